@@ -1,20 +1,23 @@
 //! Runs a command in a job or on a node as if it ran locally: it uses this program's input, output, terminal and exit status.
 //!
-//! The remote command stops when this program exits, for any reason. The user's terminal must always be restored to its original mode.
+//! The remote command stops when this program exits, for any reason. Only a resumable one survives a lost connection.
+//! The user's terminal must always be restored to its original mode.
 
-use std::io::{self, IsTerminal, Read, Write};
+mod session;
+
+use std::io::{self, IsTerminal};
 
 use clap::Args;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 use trainyard_proto::v1::inside_service_client::InsideServiceClient;
 use trainyard_proto::v1::{
-    ExecEnd, ExecRequest, ExecResponse, ExecStart, InputEnd, exec_request::Kind, exec_response,
+    ExecRequest, ExecResponse, ExecStart, exec_request::Kind, exec_response,
 };
-use trainyard_shared::client::terminal::{self, RawMode};
+use trainyard_shared::client::terminal;
 
+use self::session::Session;
 use crate::api::Api;
 use crate::error::Error;
 use crate::output::console::note;
@@ -23,8 +26,6 @@ use crate::output::console::note;
 const QUEUED: usize = 4;
 /// Bytes of a message at most.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Number of SIGINT, the same on every system.
-const SIGINT: i32 = 2;
 
 /// What a command gets of this terminal.
 #[derive(Debug, Clone, Copy, Default, Args)]
@@ -62,16 +63,8 @@ pub(crate) async fn run(
         start.terminal = Some(terminal::size());
         start.term = std::env::var("TERM").unwrap_or_default();
     }
-    let (to, answers) = begin(api, place, &start).await?;
-    let raw = tty.then(RawMode::begin).transpose()?;
-    if start.input {
-        let to = to.clone();
-        std::thread::spawn(move || read_stdin(&to));
-    }
-    let end = Session { to, answers, tty }.run().await;
-    // Before anything is said.
-    drop(raw);
-    let end = end?;
+    let connection = begin(api, place, &start).await?;
+    let end = Session::new(api, start)?.run(connection).await?;
     if !end.message.is_empty() {
         note(&format!("trainyard: {}", end.message));
     }
@@ -129,13 +122,10 @@ pub(crate) fn quoted(word: &str) -> String {
 }
 
 type RequestSender = mpsc::Sender<ExecRequest>;
+type Connection = (RequestSender, Streaming<ExecResponse>);
 
 /// Begins the command, at another scheduler if the first does not answer, but never twice.
-async fn begin(
-    api: &Api,
-    place: ExecTarget,
-    start: &ExecStart,
-) -> Result<(RequestSender, Streaming<ExecResponse>), Error> {
+async fn begin(api: &Api, place: ExecTarget, start: &ExecStart) -> Result<Connection, Status> {
     let call = |channel| {
         let first = ExecRequest {
             kind: Some(Kind::Start(start.clone())),
@@ -153,94 +143,21 @@ async fn begin(
             Ok(answers.map(|answers| (to, answers)))
         }
     };
-    Ok(api.client().update(call).await?)
-}
-
-/// Passes stdin on until its end. Has a thread of its own, which may wait for ever.
-fn read_stdin(to: &RequestSender) {
-    let mut stdin = io::stdin().lock();
-    let mut block = vec![0; CHUNK_BYTES];
-    loop {
-        let kind = match stdin.read(&mut block) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Ok(count @ 1..) => Kind::Input(block[..count].to_vec()),
-            // What cannot be read any more has an end as well.
-            Ok(0) | Err(_) => Kind::InputEnd(InputEnd {}),
-        };
-        let last = matches!(kind, Kind::InputEnd(_));
-        if to.blocking_send(ExecRequest { kind: Some(kind) }).is_err() || last {
-            return;
-        }
-    }
-}
-
-/// A command that runs.
-struct Session {
-    to: RequestSender,
-    answers: Streaming<ExecResponse>,
-    tty: bool,
-}
-
-impl Session {
-    async fn run(mut self) -> Result<ExecEnd, Error> {
-        let mut resized = signal(SignalKind::window_change())?;
-        // These would end this program and leave the terminal as it is.
-        let mut ended = [SignalKind::terminate(), SignalKind::hangup()].map(signal);
-        let mut interrupted = signal(SignalKind::interrupt())?;
-        let mut asked = false;
-        loop {
-            tokio::select! {
-                answer = self.answers.message() => match answer.map_err(lost)?.and_then(|a| a.kind) {
-                    Some(exec_response::Kind::Stdout(bytes)) => write(&mut io::stdout().lock(), &bytes)?,
-                    Some(exec_response::Kind::Stderr(bytes)) => write(&mut io::stderr().lock(), &bytes)?,
-                    Some(exec_response::Kind::End(end)) => return Ok(end),
-                    Some(exec_response::Kind::Begin(_)) => {}
-                    None => return Err(lost(Status::cancelled("the stream ended early")).into()),
-                },
-                _ = resized.recv(), if self.tty => self.send(Kind::Size(terminal::size())),
-                // In a terminal of its own the command reads it as typed.
-                _ = interrupted.recv(), if !self.tty => {
-                    if std::mem::replace(&mut asked, true) {
-                        return Err(Error::Interrupted);
-                    }
-                    self.send(Kind::Signal(SIGINT));
-                }
-                () = any(&mut ended) => return Err(Error::Interrupted),
-            }
-        }
-    }
-
-    /// A command that takes nothing any more misses it.
-    fn send(&self, kind: Kind) {
-        let _ = self.to.try_send(ExecRequest { kind: Some(kind) });
-    }
-}
-
-async fn any(signals: &mut [io::Result<Signal>; 2]) {
-    match signals {
-        [Ok(first), Ok(second)] => tokio::select! {
-            _ = first.recv() => {}
-            _ = second.recv() => {}
-        },
-        _ => std::future::pending().await,
-    }
-}
-
-fn write(to: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
-    to.write_all(bytes)?;
-    to.flush()
+    api.client().update(call).await
 }
 
 /// Says of a connection that broke what became of the command.
 fn lost(status: Status) -> Status {
-    match status.code() {
-        Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal => {
-            let text = format!(
-                "the connection was lost, which stops the command: {}; run it again",
-                status.message()
-            );
-            Status::aborted(text)
-        }
-        _ => status,
+    if !is_broken(&status) {
+        return status;
     }
+    Status::aborted(format!(
+        "the connection was lost, which stops the command: {}; run it again",
+        status.message()
+    ))
+}
+
+fn is_broken(status: &Status) -> bool {
+    use Code::{Cancelled, Internal, Unavailable, Unknown};
+    matches!(status.code(), Unavailable | Unknown | Cancelled | Internal)
 }

@@ -15,6 +15,8 @@ pub mod leader_term;
 pub mod overload;
 pub mod reason;
 pub mod redact;
+#[cfg(feature = "client")]
+pub mod replay;
 #[cfg(feature = "status")]
 pub mod status_size;
 pub mod unknown_fields;

@@ -163,6 +163,15 @@ impl Metrics {
         self.connected.load(Ordering::Relaxed)
     }
 
+    /// Returns when there has been a session for this long without a break, counted from now. A client cannot reach the node without one.
+    pub async fn connected_for(&self, time: std::time::Duration) {
+        let mut seconds = 0;
+        while seconds < time.as_secs() {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            seconds = if self.is_connected() { seconds + 1 } else { 0 };
+        }
+    }
+
     /// CPUs, memory and processes of all attempts on the node.
     #[must_use]
     pub fn sums(&self) -> (f64, u64, usize) {

@@ -6,13 +6,15 @@
 //!                   ◄── stdout, stderr, exit status ──── pipes or a terminal ───────────┘
 //! ```
 //!
-//! Nothing is persisted: a command stops with its stream, with its job, and with the agent. The scheduler has already authorised the
+//! Nothing is persisted: a command stops with its stream unless it is [`resumable`], with its job, and with the agent. The scheduler has already authorised the
 //! request, and this service trusts the user name that the scheduler sends.
 
 pub(crate) mod command;
+mod common;
 mod listener;
 mod node;
 mod port_forward;
+mod resumable;
 mod session;
 mod stacks;
 mod storage;
@@ -32,6 +34,8 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::daemon::spawn;
 
+use self::common::{QUEUED, key, not_running};
+use self::resumable::{Connection, Resumable};
 use crate::attempt::open_logs;
 use crate::node::host::Host;
 use crate::node::progress::Monitors;
@@ -51,10 +55,6 @@ const STORAGE_HELPERS_MAX: usize = 128;
 const INSPECTIONS_MAX: usize = 8;
 /// Logs of each stream that are searched for progress.
 const LOGS_MAX: usize = 64;
-/// Messages on their way to the one who asked.
-const QUEUED: usize = 4;
-/// Bytes of a message at most.
-const PIECE: usize = 64 * 1024;
 /// Longest command: the kernel takes no longer argument.
 const COMMAND_MAX: usize = 120 * 1024;
 
@@ -67,6 +67,7 @@ pub struct InsideService {
     cluster_id: String,
     allow_node_exec: bool,
     commands: Permits,
+    resumable: Resumable,
     connections: Permits,
     storage_helpers: Permits,
     inspections: Permits,
@@ -95,6 +96,7 @@ impl InsideService {
                 "this node is already collecting stacks, in total or for your user; try again in a moment",
             ),
             monitors: Monitors::default(),
+            resumable: Resumable::default(),
             connections: Permits::new(
                 CONNECTIONS_MAX,
                 "too many port connections are open on this node, in total or for your user; close some of them",
@@ -124,20 +126,36 @@ impl NodeInsideService for InsideService {
             );
             return Err(Status::invalid_argument(text));
         }
+        let (out, answers) = mpsc::channel(QUEUED);
+        let answers = Response::new(ReceiverStream::new(answers));
+        let connection = Connection {
+            requests,
+            out,
+            received: start.resume_after.unwrap_or_default(),
+        };
+        if start.resume_after.is_some() {
+            self.resumable.resume(&target, connection).await?;
+            return Ok(answers);
+        }
         let permit = self.commands.take(&target.user)?;
         if target.job.is_empty() && !self.allow_node_exec {
             return Err(Status::failed_precondition(
                 "this node's agent does not allow commands on its host; an administrator can set `allow_node_exec = true` in agent.toml",
             ));
         }
+        let later = start.resumable.then(|| self.resumable.register(&target));
         let session = session::begin(&self.host, &target, start).await?;
-        let (sender, answers) = mpsc::channel(QUEUED);
-        let node = format!("nodes/{}", self.host.node);
+        let host = Arc::clone(&self.host);
         spawn::spawn(async move {
-            session.run(node, requests, sender).await;
+            if let Some(later) = later.flatten() {
+                resumable::run(host, session, connection, later).await;
+            } else {
+                connection.begin(&host, false, 0);
+                session.run(connection.requests, connection.out).await;
+            }
             drop(permit);
         });
-        Ok(Response::new(ReceiverStream::new(answers)))
+        Ok(answers)
     }
 
     async fn forward_here(
@@ -293,19 +311,4 @@ async fn read_files(host: Arc<Host>, monitors: Monitors, key: AttemptKey) {
         None => None,
     };
     let _ = tokio::task::spawn_blocking(move || monitors.add_files(&key, tails)).await;
-}
-
-fn key(target: &InsideTarget) -> AttemptKey {
-    AttemptKey {
-        uid: target.uid.clone(),
-        attempt: target.attempt,
-    }
-}
-
-/// The attempt has not begun here, or is over.
-fn not_running(target: &InsideTarget) -> Status {
-    Status::failed_precondition(format!(
-        "{} is not running on this node: it is being prepared or has finished",
-        target.job
-    ))
 }

@@ -17,8 +17,8 @@ use trainyard_proto::v1::{
     forward_response::Kind,
 };
 
+use super::common::{PIECE, key, not_running};
 use super::listener::{self, Found, Listener};
-use super::{PIECE, key, not_running};
 use crate::node::host::Host;
 use crate::rpc::remote_run::Remote;
 use crate::supervisor::reconcile::AttemptKey;
@@ -136,7 +136,10 @@ impl Connection {
     ) {
         let (from, to) = self.socket.into_split();
         let begin = ForwardResponse {
-            kind: Some(Kind::Begin(ExecBegin { node })),
+            kind: Some(Kind::Begin(ExecBegin {
+                node,
+                ..ExecBegin::default()
+            })),
         };
         let _ = out.send(Ok(begin)).await;
         tokio::select! {

@@ -9,15 +9,17 @@ use nix::unistd::Pid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot};
-use tonic::{Status, Streaming};
+use tokio_stream::{Stream, StreamExt};
+use tonic::Status;
 use tracing::info;
 use trainyard_proto::v1::{
-    ExecBegin, ExecEnd, ExecResponse, ExecStart, InsideTarget, NodeExecRequest, exec_request,
+    ExecEnd, ExecResponse, ExecStart, InsideTarget, NodeExecRequest, exec_request,
     exec_response::Kind,
 };
 
+use super::common::{PIECE, key, not_running};
+use super::node;
 use super::streams::{self, AgentEnds};
-use super::{PIECE, key, node, not_running};
 use crate::launch::program_of;
 use crate::node::host::Host;
 use crate::os::processes;
@@ -30,7 +32,12 @@ use crate::rpc::remote_run::RunnerRequest;
 /// What a terminal takes for the end of its input.
 const END_OF_TYPING: &[u8] = &[4];
 
-type ResponseSender = mpsc::Sender<Result<ExecResponse, Status>>;
+pub(super) type ResponseSender = mpsc::Sender<Result<ExecResponse, Status>>;
+
+/// The messages of a client.
+pub(super) trait Requests: Stream<Item = Result<NodeExecRequest, Status>> + Unpin {}
+
+impl<S: Stream<Item = Result<NodeExecRequest, Status>> + Unpin> Requests for S {}
 
 /// A command that runs.
 #[derive(Debug)]
@@ -108,12 +115,7 @@ pub(super) async fn begin(
 
 impl Session {
     /// Goes on until the command has ended or the caller has left.
-    pub(super) async fn run(
-        self,
-        node: String,
-        requests: Streaming<NodeExecRequest>,
-        out: ResponseSender,
-    ) {
+    pub(super) async fn run(self, requests: impl Requests, out: ResponseSender) {
         let Session {
             ours,
             input,
@@ -126,9 +128,6 @@ impl Session {
             mut ended,
             ..
         } = entered;
-        if !send(&out, Kind::Begin(ExecBegin { node })).await {
-            control.stop();
-        }
         let (terminal, pipes) = match ours {
             AgentEnds::Terminal(terminal) => (Some(terminal), None),
             AgentEnds::Pipes(stdout, stderr) => (None, Some((stdout, stderr))),
@@ -226,8 +225,8 @@ struct InputFeeder<'a> {
 
 impl InputFeeder<'_> {
     /// Returns when the caller has left.
-    async fn run(mut self, mut requests: Streaming<NodeExecRequest>) {
-        while let Ok(Some(message)) = requests.message().await {
+    async fn run(mut self, mut requests: impl Requests) {
+        while let Some(Ok(message)) = requests.next().await {
             match message.request.and_then(|request| request.kind) {
                 Some(exec_request::Kind::Input(bytes)) => self.feed(&bytes).await,
                 Some(exec_request::Kind::InputEnd(_)) => match self.terminal {

@@ -23,12 +23,10 @@ use crate::rpc::callers::is_final;
 const OPEN_MAX: usize = 512;
 /// Maximum length of a step's name in the status.
 const NAME_MAX: usize = 64;
-/// Time between two checks of a step without a client.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Consecutive checks after which such a step is killed.
-const CHECKS: u32 = 60;
+/// Time after which a step without a client is killed.
+const CLIENT_WAIT: Duration = Duration::from_secs(60);
 /// The same for a client on another node, whose agent reports when the client exits. That agent may be unreachable for a long time.
-const CHECKS_IF_FORWARDED: u32 = 3_600;
+const FORWARDED_CLIENT_WAIT: Duration = Duration::from_secs(3_600);
 /// Minimum time between two reports.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
@@ -189,16 +187,12 @@ impl Coordinator {
 
     /// Only time with a session counts: without schedulers, a client outside the job cannot return.
     async fn until_abandoned(&self, record: &Record) {
-        let limit = match record.is_forwarded {
-            true => CHECKS_IF_FORWARDED,
-            false => CHECKS,
+        let wait = if record.is_forwarded {
+            FORWARDED_CLIENT_WAIT
+        } else {
+            CLIENT_WAIT
         };
-        let mut checks = 0;
-        while checks < limit {
-            tokio::time::sleep(CHECK_EVERY).await;
-            let is_connected = self.context.metrics.is_connected();
-            checks = if is_connected { checks + 1 } else { 0 };
-        }
+        self.context.metrics.connected_for(wait).await;
     }
 
     async fn close(self: &Arc<Self>, record: Record) {

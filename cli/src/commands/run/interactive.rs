@@ -1,6 +1,6 @@
 //! `trainyard run -it`: runs the command with this terminal or this stdin, in a job that ends when the command does.
 //!
-//! The command runs as `job exec` runs it, so the node stops it when the client disappears. The job's own task only waits: it reads a named
+//! The command runs as `job exec` runs it, so the node stops it when the client disappears and does not reconnect. The job's own task only waits: it reads a named
 //! pipe that the command's wrapper holds open. The job therefore frees its GPUs without any help from the client.
 
 use std::time::Duration;
@@ -58,17 +58,22 @@ pub(super) async fn attach(
             let start = ExecStart {
                 job: name.to_string(),
                 command: session(line),
+                resumable: true,
                 ..ExecStart::default()
             };
-            remote_exec::run(&api, ExecTarget::Job, start, streams).await
-        }
-        // The job has finished, for example because its setup failed. Its logs and result say why.
-        Err(Error::Failure(_)) => {
-            let follow = Follow::new(api, name, Console::standard(), Options::whole_job());
-            return follow.run().await;
+            let result = remote_exec::run(&api, ExecTarget::Job, start, streams).await;
+            if let Err(Error::Failure(text)) = &result {
+                note(&format!("trainyard: {text}"));
+            }
+            result
         }
         Err(error) => Err(error),
     };
+    // The job has finished without its client, for example because its setup failed. Its logs and result say why.
+    if let Err(Error::Failure(_)) = result {
+        let follow = Follow::new(api, name, Console::standard(), Options::whole_job());
+        return follow.run().await;
+    }
     let finished = tokio::time::timeout(FINISH_TIMEOUT, finished(&api, &name));
     if result.is_err() || finished.await != Ok(true) {
         let request = TerminateJobRequest {

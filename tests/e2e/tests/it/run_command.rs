@@ -1,9 +1,10 @@
 //! `trainyard run` with real daemons: the first run on an empty site, `--each-node`, `--mount`, and interactive jobs.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use trainyard_e2e::cluster::{Cluster, WORKSPACE, in_experiment, text};
+use trainyard_e2e::cluster::{Cluster, Following, Gate, WORKSPACE, in_experiment, text};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -75,4 +76,37 @@ fn a_job_sees_its_mounts_and_an_interactive_job_ends_with_its_client() {
     client.wait_line("attached").unwrap();
     drop(client);
     assert_eq!(site.wait("desk").unwrap(), 129);
+}
+
+#[test]
+fn an_interactive_job_keeps_its_input_and_output_when_its_scheduler_is_killed() {
+    let mut site = Cluster::builder().schedulers(1).nodes(1).start().unwrap();
+    let gate = Gate::new(&site.open_folder("gates").unwrap(), "down").unwrap();
+    let rows = site.folder().join("rows");
+    let sent: String = (0..1_000_000).map(|row| row.to_string() + "\n").collect();
+    std::fs::write(&rows, &sent).unwrap();
+    let line = format!("echo attached >&2; {}; cat; exit 3", gate.wait_command());
+    let client = site.raw_command().unwrap();
+    let mut client = with_stdin(&client, &rows);
+    client.current_dir(site.folder());
+    client.args(["run", "-i", "--", &line]);
+    let mut client = Following::start(client).unwrap();
+    client.wait_error_line("attached").unwrap();
+
+    site.scheduler(1).daemon.kill().unwrap();
+    client.wait_error_line("the command continues").unwrap();
+    gate.open().unwrap();
+    site.scheduler(1).daemon.start().unwrap();
+    let finished = client.finish(TIMEOUT).unwrap();
+    assert_eq!(finished.status, 3, "{}", finished.stderr);
+    assert!(finished.stdout == sent, "{} bytes", finished.stdout.len());
+}
+
+fn with_stdin(command: &Command, file: &Path) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "exec \"$@\" <\"$0\""]).arg(file);
+    shell.arg(command.get_program()).args(command.get_args());
+    let variables = command.get_envs();
+    shell.envs(variables.filter_map(|(name, value)| Some((name, value?))));
+    shell
 }

@@ -373,7 +373,7 @@ impl Layout {
             volume,
             segment: segment.to_owned(),
             rest: UserPath::default(),
-            is_marked: !is_in_scratch,
+            is_marked: true,
             sharing: Sharing {
                 several_accounts: sharing.several_accounts && !is_in_scratch,
                 ..sharing

@@ -20,7 +20,7 @@ use nix::sys::stat::{Mode, SFlag, fstatat};
 use serde::{Deserialize, Serialize};
 use trainyard_shared::text::plural;
 
-use crate::isolation::paths::{UserPath, beneath};
+use crate::isolation::paths::{UserPath, beneath, identity};
 use crate::isolation::sandbox::{SHM_NAME, TMP_NAME};
 use crate::layout::{HOME_NAME, Layout};
 use crate::os::removal::{remove_shallow, remove_tree};
@@ -258,7 +258,7 @@ fn count(
             for entry in Dir::from_fd(directory.try_clone()?)?.iter() {
                 let entry = entry?;
                 let name = OsStr::from_bytes(entry.file_name().to_bytes());
-                if name != "." && name != ".." {
+                if name != "." && name != ".." && name != identity::MARKER {
                     count(&directory, &path.join(name), passed_over, left, depth + 1)?;
                 }
             }

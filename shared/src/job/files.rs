@@ -1,5 +1,7 @@
 //! Names that schedulers and agents use when a job's files are listed and read.
 
+use std::path::Path;
+
 /// Directory ID of the job's working directory. To an agent it means the attempt's scratch directory, unless the job has an output
 /// directory with this ID.
 pub const WORKDIR: &str = "workdir";
@@ -8,11 +10,24 @@ pub const WORKDIR: &str = "workdir";
 /// only on behalf of users who may enter the job. It is not a valid ID in a client's request.
 pub const NAMED_WORKDIR: &str = "/workingDirectory";
 
-/// Whether an entry of the scratch directory is for users who may enter the job alone: the temporary directories, the job's volumes, and
-/// hidden entries, among which are `$HOME` or the settings and keys that programs keep there.
+/// The entry of the scratch directory that is the working directory of a job with `--context`.
+const CONTEXT: &str = "context";
+
+/// Whether a path in the scratch directory is only for users who may enter the job: the temporary directories, the job's volumes, and
+/// the hidden entries of the working directory.
 #[must_use]
-pub fn is_private(name: &str) -> bool {
-    name.starts_with('.') || matches!(name, "tmp" | "shared" | "mounts")
+pub fn is_private(path: &Path) -> bool {
+    let is_reserved = ["tmp", "shared", "mounts"]
+        .iter()
+        .any(|name| path.starts_with(name));
+    is_reserved || is_hidden(path.strip_prefix(CONTEXT).unwrap_or(path))
+}
+
+/// Whether a path in a working directory starts with a hidden entry, such as `$HOME`, `.netrc` or `.env`.
+#[must_use]
+pub fn is_hidden(path: &Path) -> bool {
+    let top = path.iter().next();
+    top.is_some_and(|top| top.as_encoded_bytes().starts_with(b"."))
 }
 
 /// Metadata key of an agent's NOT_FOUND whose message says when and why the agent removed the files.

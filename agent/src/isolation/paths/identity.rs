@@ -20,7 +20,7 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 use super::{AsUser, UserPath, beneath};
 use crate::os::user::Credentials;
 
-const MARKER: &str = ".trainyard-job";
+pub(crate) const MARKER: &str = ".trainyard-job";
 pub(super) const STICKY: u32 = 0o1000;
 const NOBODY: u32 = 65_534;
 /// Root, and what NFS servers usually squash it to.

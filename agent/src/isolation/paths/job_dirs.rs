@@ -48,7 +48,7 @@ pub struct JobDirectory {
     pub segment: PathBuf,
     /// The path below the segment.
     pub rest: UserPath,
-    /// Whether the last directory of the segment gets the marker of its [`identity`], as a job's does outside its scratch directory.
+    /// Whether the last directory of the segment gets the marker of its [`identity`], as a job's does.
     pub is_marked: bool,
     /// Who owns the directories.
     pub sharing: Sharing,

@@ -8,7 +8,8 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use trainyard_shared::job::files::is_private;
+use trainyard_shared::job::files::{is_hidden, is_private};
+use trainyard_shared::text::file_name;
 
 use super::listing::{PAGE_ENTRIES, Page, list_at};
 use crate::isolation::paths::{AsUser, UserPath, beneath};
@@ -36,6 +37,8 @@ pub enum Access {
     Own,
     /// The results in a scratch directory: see [`is_private`].
     Results,
+    /// The results in a working directory on a storage: see [`is_hidden`].
+    Visible,
     /// Whatever is at the path, because the client may enter the job.
     Any,
 }
@@ -76,13 +79,18 @@ impl Root {
         path: &Path,
     ) -> io::Result<PathBuf> {
         let inside = beneath::inside(opened, &self.names(user), path);
-        match inside.iter().next().map(|top| top.to_string_lossy()) {
-            Some(top) if self.hides(&top) => Err(io::Error::new(
+        let is_withheld = match self.access {
+            Access::Results => is_private(&inside),
+            Access::Visible => is_hidden(&inside),
+            Access::Own | Access::Any => false,
+        };
+        if is_withheld {
+            return Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 "only users who may run commands in the job can read its home, temporary and hidden files",
-            )),
-            _ => Ok(inside),
+            ));
         }
+        Ok(inside)
     }
 
     /// Lists the page of `directory` that starts after the name `after`.
@@ -96,8 +104,12 @@ impl Root {
         AsUser::during(&reader, |user| {
             let directory = self.resolve(user, &opened, directory)?;
             let mut page = list_at(&opened, &self.names(user), &directory, after, PAGE_ENTRIES)?;
-            if directory.as_os_str().is_empty() {
-                page.entries.retain(|entry| !self.hides(&entry.name));
+            if matches!(self.access, Access::Results | Access::Visible) {
+                // Also the links to such files: one that is listed and cannot be read would stop a download.
+                page.entries.retain(|entry| {
+                    let path = directory.join(file_name::decode(&entry.name));
+                    self.resolve(user, &opened, &path).is_ok()
+                });
             }
             Ok(page)
         })
@@ -105,9 +117,5 @@ impl Root {
 
     fn names<'a>(&'a self, user: &'a AsUser<'_>) -> [&'a Path; 2] {
         [user.path(&self.path), user.path(&self.known_as)]
-    }
-
-    fn hides(&self, top: &str) -> bool {
-        self.access == Access::Results && is_private(top)
     }
 }

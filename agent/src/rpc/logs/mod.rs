@@ -495,14 +495,15 @@ struct Wanted<'a> {
 impl Wanted<'_> {
     fn root(self, files: &AttemptFiles) -> Result<Root, Status> {
         let (path, known_as) = reachable(files, self.id).ok_or_else(|| no_directory(self.id))?;
-        // An output directory can have the same ID.
-        let is_scratch = self.id == WORKDIR && path.at_job().is_none();
         let access = if self.id == NAMED_WORKDIR {
             Access::Any
-        } else if is_scratch && !self.include_private {
-            Access::Results
-        } else {
+        } else if self.id != WORKDIR || self.include_private {
             Access::Own
+        } else if path.at_job().is_some() {
+            // The output directory of `--context` has the same ID.
+            Access::Visible
+        } else {
+            Access::Results
         };
         Ok(Root {
             path: path.clone(),

@@ -32,7 +32,7 @@ fn a_user_without_an_account_is_refused_with_the_remedy() {
 fn only_users_who_may_enter_a_job_get_its_home_and_temporary_files() {
     let site = Site::start("");
     // The shared account has no home on the host.
-    let command = "echo key | tee ~/key $TMPDIR/key .netrc; echo result >model; ln -s tmp/key link; sleep 600";
+    let command = "mkdir context; echo key | tee ~/key $TMPDIR/key .netrc context/.env; echo result >model; ln -s tmp/key link; sleep 600";
     site.submit("carl", "works", &JobFile::custom(command));
     site.exec("carl", "works", "until [ -e link ]; do sleep 0.1; done");
     let file = |user: &str, verb: &str, more: &[&str]| {
@@ -52,10 +52,14 @@ fn only_users_who_may_enter_a_job_get_its_home_and_temporary_files() {
         ("tmp", "key"),
         (".", ".netrc"),
         (".", "link"),
+        ("context", ".env"),
     ] {
         let read = file("bob", "stream", &["-p", directory, "-f", name]);
         read.refused(1, &["may run commands in the job"]).unwrap();
     }
+    file("bob", "get", &["**", "--to", "all"])
+        .success()
+        .unwrap();
     site.terminate("works");
     let listed = |user| file(user, "list", &[]).success().unwrap();
     assert!(listed("carl").contains(".home"));
@@ -64,6 +68,24 @@ fn only_users_who_may_enter_a_job_get_its_home_and_temporary_files() {
         others.contains("model") && !others.contains(".home") && !others.contains(".netrc"),
         "{others}"
     );
+}
+
+#[test]
+fn readers_get_the_results_of_a_working_directory_that_is_an_output_but_not_its_hidden_files() {
+    let site = Site::start("");
+    let output = json!([{"id": "workdir", "pathPrefix": "$AZ_BATCHAI_JOB_TEMP"}]);
+    // The job's directory stays its own when others may write to it.
+    let command = "cd $AZ_BATCHAI_OUTPUT_workdir; echo key >.env; echo result >model; chmod -R g+w $AZ_BATCHAI_JOB_TEMP/workspaces";
+    let job = JobFile::custom(command).set("outputDirectories", output);
+    site.succeed("ann", "works", &job);
+    let read = |user: &str, name: &str| {
+        let rest = ["-n", "works", "-d", "workdir", "-f", name];
+        site.run(user, &in_experiment(&["job", "file", "stream"], &rest))
+    };
+    assert_eq!(read("ann", ".env").success().unwrap(), "key\n");
+    assert_eq!(read("bob", "model").success().unwrap(), "result\n");
+    let hidden = read("bob", ".env");
+    hidden.refused(1, &["may run commands in the job"]).unwrap();
 }
 
 #[test]

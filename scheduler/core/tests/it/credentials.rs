@@ -446,3 +446,18 @@ fn a_suspension_stops_and_holds_jobs_and_its_end_restores_them() {
     assert_eq!(w.execution("runs"), ExecutionState::Running);
     assert_eq!(w.job("runs").retry_count, 0);
 }
+
+#[test]
+fn a_retry_forgets_that_a_suspension_had_held_the_job() {
+    let mut w = site(JobCredential::Unspecified);
+    submit(&mut w, "waits", spec(1), false);
+    suspend(&mut w);
+    w.terminate("waits");
+    resume(&mut w);
+    let job = Some(store::JobReference {
+        name: job("waits"),
+        uid: String::new(),
+    });
+    w.ok(Kind::RetryJob(store::RetryJob { job }));
+    assert!(!w.job("waits").held_by_suspension);
+}

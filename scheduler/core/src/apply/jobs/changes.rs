@@ -280,7 +280,7 @@ impl State {
             job.spec = Some(spec);
             job.execution_info = None;
             job.retry_count = 0;
-            job.held = hold;
+            (job.held, job.held_by_suspension) = (hold, false);
             job.ended_by.clear();
             job.waiting_for = waiting_for;
             set_state(job, ExecutionState::Queued, context);

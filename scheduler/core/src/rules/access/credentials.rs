@@ -278,6 +278,9 @@ impl State {
         };
         let why = if self.is_user_suspended(user) {
             "is suspended".to_owned()
+        } else if self.rights(user, true).include(role, "") {
+            let role = name_of(role);
+            format!("has the role {role} only through a group and must sign in again to renew it")
         } else {
             format!("no longer has the role {}", name_of(role))
         };

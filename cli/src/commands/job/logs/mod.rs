@@ -106,9 +106,10 @@ async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
             ..StreamLogsRequest::default()
         };
         request.offset = args.start().offset(&api, &request).await?;
-        match &args.grep {
-            Some(text) => print_matching(&api, request, text, &mut console).await?,
-            None => file::stream(&api, request, &mut console).await?,
+        let most = args.tail.filter(|_| !args.follow);
+        match (args.grep.as_deref(), most) {
+            (None, None) => file::stream(&api, request, &mut console).await?,
+            (text, most) => print_some(&api, request, text, most, &mut console).await?,
         }
         return Ok(0);
     }
@@ -123,17 +124,26 @@ async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
     Ok(0)
 }
 
-/// Prints the lines of one file that hold a text.
-async fn print_matching(
+/// Prints the lines of one file that contain `text`, of its `most` next lines. The file may grow faster than it can be read.
+async fn print_some(
     api: &Api,
     request: StreamLogsRequest,
-    text: &str,
+    text: Option<&str>,
+    most: Option<usize>,
     console: &mut Console,
 ) -> Result<(), Error> {
-    let mut lines = Lines::new(String::new()).only(Some(text));
+    let mut lines = Lines::new(String::new()).only(text);
     let mut chunks = api.client().stream_logs(request);
+    let mut left = most.unwrap_or(usize::MAX);
     while let Some(chunk) = chunks.message().await? {
-        console.out(&lines.push(&chunk.data))?;
+        let data = tail::take_lines(&chunk.data, &mut left);
+        match text {
+            Some(_) => console.out(&lines.push(data))?,
+            None => console.out(data)?,
+        }
+        if left == 0 {
+            break;
+        }
     }
     console.out(&lines.finish())
 }

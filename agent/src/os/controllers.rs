@@ -224,6 +224,10 @@ impl LimitGroup {
         Ok(())
     }
 
+    pub(crate) fn limits_memory(&self) -> bool {
+        (self.settings.iter()).any(|(name, _)| name.starts_with("memory."))
+    }
+
     /// Processes of the job that the kernel killed because there was no memory for them.
     pub(crate) fn killed_for_memory(&self) -> u64 {
         let files = ["memory.events", "memory.oom_control"];
@@ -257,6 +261,27 @@ pub(super) fn own_group(mounts: &[MountEntry], own: &str, controller: &str) -> O
         is_it.then(|| parts.next())?
     })?;
     Some(root.join(path.trim_start_matches('/')))
+}
+
+/// The files by which this process can return to its present groups, in each hierarchy that jobs use.
+pub(crate) fn own_member_files() -> io::Result<Vec<PathBuf>> {
+    let (mounts, own) = (
+        mountinfo::table()?,
+        fs::read_to_string("/proc/self/cgroup")?,
+    );
+    let separate = NEEDED.iter().chain(&["devices"]);
+    let separate = separate.filter_map(|controller| own_group(&mounts, &own, controller));
+    let unified = own_unified_group(&mounts, &own).map(|group| group.join("cgroup.procs"));
+    Ok(separate
+        .map(|group| group.join("tasks"))
+        .chain(unified)
+        .collect())
+}
+
+/// The group of a process in the v2 tree. `own` is the text of its `/proc/PID/cgroup`.
+pub(super) fn own_unified_group(mounts: &[MountEntry], own: &str) -> Option<PathBuf> {
+    let path = own.lines().find_map(|line| line.strip_prefix("0::/"))?;
+    Some(cgroup_root(mounts, "cgroup2", "")?.join(path))
 }
 
 /// The root of the v2 tree, if it has the controllers that jobs need and this process is root.

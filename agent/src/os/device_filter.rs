@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::bpf;
 pub use super::bpf::DeviceRange;
 use super::confinement::{BASE_GROUP, Confinement};
-use super::controllers::{Controllers, LimitGroup, own_group};
-use super::mountinfo::{self, cgroup_root};
+use super::controllers::{Controllers, LimitGroup, own_group, own_unified_group};
+use super::mountinfo;
 use super::user::Credentials;
 
 /// Major number of `/dev/nvidiaN`.
@@ -144,9 +144,7 @@ fn group_of(process: &str, is_v1: bool) -> io::Result<PathBuf> {
     let group = if is_v1 {
         own_group(&mounts, &groups, "devices")
     } else {
-        let path = groups.lines().find_map(|line| line.strip_prefix("0::/"));
-        let root = cgroup_root(&mounts, "cgroup2", "");
-        root.zip(path).map(|(root, path)| root.join(path))
+        own_unified_group(&mounts, &groups)
     };
     group.ok_or_else(|| io::Error::other(format!("cannot find the cgroup of process {process}")))
 }

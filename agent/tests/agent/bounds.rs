@@ -7,6 +7,7 @@ use trainyard_agent::process::shim::ExitRecord;
 use trainyard_proto::v1::ResourcesPerNode;
 
 use super::shim::{Scene, wait};
+use super::slurm_shim;
 
 /// Runs a command under bounds of this host's controllers.
 async fn run(
@@ -15,9 +16,17 @@ async fn run(
     part: ResourcesPerNode,
     change: impl Fn(&mut LimitGroup),
 ) -> (Scene, ExitRecord) {
+    run_scene(name, Scene::new(command), part, change).await
+}
+
+async fn run_scene(
+    name: &str,
+    mut scene: Scene,
+    part: ResourcesPerNode,
+    change: impl Fn(&mut LimitGroup),
+) -> (Scene, ExitRecord) {
     let controllers = Controllers::detect().expect("needs cgroup controllers");
     let job = format!("test-{name}-{}", std::process::id());
-    let mut scene = Scene::new(command);
     scene.spec.bounds = controllers.bounds(&job, &part, 64);
     scene.spec.bounds.iter_mut().for_each(change);
     if let Some(bound) = scene.spec.bounds.iter().find(|bound| !bound.joined) {
@@ -30,20 +39,42 @@ async fn run(
     (scene, record)
 }
 
+/// Turns a gigabyte into a fortieth of it, so that a test needs little memory itself.
+fn smaller(bound: &mut LimitGroup) {
+    for (_, value) in &mut bound.settings {
+        if value == "1000000000" {
+            *value = "25000000".to_owned();
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs cgroup controllers"]
+async fn the_shim_of_a_step_is_in_its_job_and_records_that_the_job_ran_out_of_memory() {
+    let part = ResourcesPerNode {
+        memory_gb: 1,
+        ..ResourcesPerNode::default()
+    };
+    // Memory in a file stays in use after its writer is killed.
+    let file = tempfile::NamedTempFile::new_in("/dev/shm").unwrap();
+    let command = format!(
+        "for _ in $(seq 300); do grep -q test-step /proc/$PPID/cgroup && echo inside && break; sleep 0.1; done; exec head -c 100M /dev/zero >{}",
+        file.path().display()
+    );
+    let scene = slurm_shim::bash(&command, |_| {});
+    let (scene, record) = run_scene("step", scene, part, smaller).await;
+    let is_required = scene.spec.bounds.iter().any(|bound| bound.joined)
+        || std::fs::write("/proc/self/oom_score_adj", "-1000").is_ok();
+    assert_eq!(scene.read("spool/stdout.txt") == "inside\n", is_required);
+    assert_eq!((record.exit_code, record.out_of_memory), (137, true));
+}
+
 #[tokio::test]
 #[ignore = "needs cgroup controllers"]
 async fn a_task_that_wants_more_memory_than_its_job_has_is_ended_and_says_so() {
     let part = ResourcesPerNode {
         memory_gb: 1,
         ..ResourcesPerNode::default()
-    };
-    // A fortieth, so that the test needs little itself.
-    let smaller = |bound: &mut LimitGroup| {
-        for (_, value) in &mut bound.settings {
-            if value == "1000000000" {
-                *value = "25000000".to_owned();
-            }
-        }
     };
     let takes = |mb: u32| format!("exec /usr/bin/perl -e '$x = qq(a) x {mb}_000_000'");
     let (_, record) = run("memory", &takes(100), part, smaller).await;

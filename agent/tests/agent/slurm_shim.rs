@@ -26,7 +26,7 @@ fn scene(words: &[&[u8]], change: impl FnOnce(&mut SlurmTask)) -> Scene {
     scene
 }
 
-fn bash(command: &str, change: impl FnOnce(&mut SlurmTask)) -> Scene {
+pub(super) fn bash(command: &str, change: impl FnOnce(&mut SlurmTask)) -> Scene {
     scene(&[b"bash", b"-c", command.as_bytes()], change)
 }
 

@@ -17,6 +17,7 @@ use super::detached::write_detached;
 use super::exit::{ExitFile, ExitReason, ExitRecord, Leftover};
 use super::graceful::Stop;
 use super::guard::Guard;
+use super::job_groups::Membership;
 use super::lease::Lease;
 use super::log_limit::LogLimit;
 use super::pid_file::{PidFile, claim};
@@ -119,6 +120,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         lease,
         attendant,
         guard: Some(guard),
+        membership: Membership::new(spec),
         copiers: (copier.iter().chain(relay.iter().map(|it| &it.process)))
             .map(Copier::pid)
             .collect(),
@@ -210,6 +212,7 @@ struct Supervisor<'a> {
     attendant: Option<OwnedFd>,
     /// Not part of the task.
     guard: Option<Guard>,
+    membership: Membership,
     /// Not part of the task either.
     copiers: Vec<i32>,
     /// One of those.
@@ -289,11 +292,15 @@ impl Supervisor<'_> {
                 .into_iter()
                 .chain(self.deliver(now))
                 .chain(checked)
+                .chain(self.membership.join_when_due(self.spec, now))
                 .min();
             self.sleep(until.map_or(PollTimeout::NONE, timeout_until));
             self.obey();
             self.check_lease();
             self.check_attendant();
+            if self.ending.is_some() {
+                self.membership.leave();
+            }
         }
     }
 
@@ -350,6 +357,9 @@ impl Supervisor<'_> {
 
     fn ended(&mut self, pid: Pid, code: i32, signal: Option<i32>) {
         let guard = self.guard.take_if(|guard| guard.pid() == pid.as_raw());
+        if guard.is_some() || pid == self.main {
+            self.membership.leave();
+        }
         // A shell that fails would fail again at once.
         if guard.is_some() && signal == Some(Signal::SIGKILL as i32) {
             self.guard = Guard::start(self.spec).ok();
@@ -427,6 +437,7 @@ impl Supervisor<'_> {
             match Signal::try_from(info.ssi_signo as i32) {
                 Ok(Signal::SIGTERM) if self.ending.is_none() => {
                     self.ending = Some(ExitReason::Stopped);
+                    self.membership.leave();
                     self.stop = Some(Stop::start(self.spec, &self.living()));
                     if let Some(relay) = &self.relay {
                         relay::announce_stop(self.spec, relay);

@@ -25,6 +25,8 @@ use crate::streams::Arrival;
 const PROGRESS: Nanos = 120 * SECOND;
 /// The same where some tasks run for more than a minute. Less than a lease: a host that has booted again is not waited for.
 const SLOW_PROGRESS: Nanos = 250 * SECOND;
+/// How long quarantines may delay that: one job can cause four in a row, of up to five minutes each.
+const QUARANTINES: Nanos = 1_200 * SECOND;
 /// Events of one history: far more than any needs.
 const EVENTS_MAX: u64 = 20_000_000;
 
@@ -57,6 +59,8 @@ pub struct World {
     cut_number: u64,
     /// Jobs and clients that are done, and since when.
     done: (usize, Nanos),
+    /// When a node or a GPU was last seen in quarantine.
+    quarantined: Nanos,
 }
 
 /// Runs the history of a seed; with `traced` its last events are kept as text.
@@ -116,6 +120,7 @@ impl World {
             cuts: BTreeMap::new(),
             cut_number: 0,
             done: (0, 0),
+            quarantined: 0,
         };
         world.env.witness.has_bad_host = world.env.conditions.bad_host.is_some();
         for fault in [
@@ -362,6 +367,10 @@ impl World {
             self.done = (done, self.env.now);
         }
         let since = self.done.1.max(self.env.conditions.heal_at);
+        if self.has_quarantine() {
+            self.quarantined = self.env.now;
+        }
+        let since = self.quarantined.clamp(since, since + QUARANTINES);
         let progress = match self.env.conditions.patient || self.env.conditions.witnesses {
             true => SLOW_PROGRESS,
             false => PROGRESS,
@@ -373,6 +382,15 @@ impl World {
                 .accuse(|| format!("nothing was done for {seconds} s without faults: {why}"));
         }
         self.env.after(SECOND, Event::Look);
+    }
+
+    fn has_quarantine(&self) -> bool {
+        self.env.witness.with_state(|state| {
+            state.nodes("", usize::MAX).iter().any(|node| {
+                node.quarantine.iter().any(|whole| !whole.on_probation)
+                    || node.gpu_quarantines.iter().any(|gpu| !gpu.on_probation)
+            })
+        })
     }
 
     /// Whether everything that was asked for is done, and everybody knows it; else what is missing.

@@ -29,10 +29,11 @@ fn known_histories_hold() {
     check(1, FIXED);
 }
 
-/// A node that goes back and forth, a failure that becomes a loss, a step on a host with a wrong clock, a start by an old view, and a snapshot under the index of another.
+/// A node that goes back and forth, a failure that becomes a loss, a step on a host with a wrong clock, quarantines in a row, a start by an
+/// old view, and a snapshot under the index of another.
 #[test]
 fn rare_histories_hold() {
-    for seed in [279, 458, 2226, 6878, 8541] {
+    for seed in [279, 458, 509, 620, 2226, 6878, 8541] {
         check(seed, 1);
     }
 }

@@ -99,7 +99,7 @@ impl<'a> Failures<'a> {
         };
         let beside = worked_beside(&on_gpu);
         if let Support::NodeSuspected(key) = support
-            && on_gpu.len() >= WITH_OTHER_EVIDENCE
+            && count_jobs(&on_gpu) >= WITH_OTHER_EVIDENCE
             && on_gpu.iter().any(|failure| failure.similar_jobs == key)
             && on_others.iter().all(|failure| failure.similar_jobs != key)
             && beside >= Comparison::SameUser
@@ -110,8 +110,8 @@ impl<'a> Failures<'a> {
         let similar: Vec<&QuickFailure> = on_gpu.iter().copied().filter(is_similar).collect();
         let is_flaky = || on_others.iter().any(is_similar) || self.fails_elsewhere(last);
         let by_similar_jobs = worked_beside(&similar) == Comparison::Similar
-            && (similar.len() >= MANY
-                || similar.len() >= FEW && support != Support::Nothing && !is_flaky());
+            && (count_jobs(&similar) >= MANY
+                || count_jobs(&similar) >= FEW && support != Support::Nothing && !is_flaky());
         let by_unrelated_jobs = are_many_programs(&on_gpu)
             && (beside >= Comparison::SameUser
                 || beside == Comparison::OtherUser && are_of_several_users(&on_gpu));
@@ -246,9 +246,15 @@ fn worked_beside(failures: &[&QuickFailure]) -> Comparison {
     all.max().unwrap_or_default()
 }
 
+/// The retries of a broken job fail again, so each job counts once.
+fn count_jobs(failures: &[&QuickFailure]) -> usize {
+    let jobs = failures.iter().map(|failure| failure.job.as_str());
+    jobs.collect::<BTreeSet<&str>>().len()
+}
+
 fn are_many_programs(failures: &[&QuickFailure]) -> bool {
     let programs = failures.iter().map(|failure| failure.similar_jobs);
-    failures.len() >= MANY && programs.collect::<BTreeSet<u64>>().len() >= PROGRAMS
+    count_jobs(failures) >= MANY && programs.collect::<BTreeSet<u64>>().len() >= PROGRAMS
 }
 
 fn are_of_several_users(failures: &[&QuickFailure]) -> bool {

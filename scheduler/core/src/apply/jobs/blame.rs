@@ -121,10 +121,13 @@ impl State {
             .then(|| self.add_quick_failure(context, &job, is_suspected))
             .flatten();
         if let Some(culprit @ Culprit::Gpus(gpus)) = &found {
-            let is_excused = excuses < MAX_EXCUSES;
+            let is_repeated = self.repeats_failure(&job, node, nodes <= places);
+            let is_excused = excuses < MAX_EXCUSES && !is_repeated;
             self.edit_attempt(name, |attempt| blame(attempt, node, culprit, !is_excused));
             self.jobs.edit(name, |job| avoid(job, counted));
-            self.quarantine_gpus(context, node, gpus, &evidence.reason);
+            if !is_repeated {
+                self.quarantine_gpus(context, node, gpus, &evidence.reason);
+            }
             return is_excused;
         }
         let is_excused =
@@ -177,6 +180,20 @@ impl State {
             }
             _ => kind == Failure::StorageTimeout,
         }
+    }
+
+    /// Whether a job that cannot avoid any GPU of the node has been excused there before. A broken job and a faulty GPU would both fail
+    /// again, so only another job can test the GPU.
+    fn repeats_failure(&self, job: &Job, node: &str, needs_all_nodes: bool) -> bool {
+        let inventory = self
+            .nodes
+            .get(node)
+            .and_then(|node| node.inventory.as_ref());
+        let mut parts = job.attempts.last().into_iter().flat_map(|last| &last.nodes);
+        let has_all_gpus = parts.find(|part| part.node == node).zip(inventory);
+        needs_all_nodes
+            && has_all_gpus.is_some_and(|(part, inventory)| part.gpus.len() >= inventory.gpus.len())
+            && job.attempts.iter().any(|it| blamed_node(it) == Some(node))
     }
 
     /// Whether a quick failure on this node is more likely the node's fault than the job's.

@@ -247,3 +247,33 @@ fn one_user_takes_gpus_out_of_service_on_at_most_half_of_the_nodes() {
     };
     assert_eq!((most_nodes(true), most_nodes(false)), (2, 4));
 }
+
+#[test]
+fn the_retries_of_one_broken_job_blame_no_gpu() {
+    let mut site = Site::new(1, 2);
+    site.submit("sweep", "ann", 2, 12);
+    site.run(|id, _| {
+        if id == "sweep-0" {
+            End::Exit(200, 0)
+        } else {
+            End::Exit(2, 1)
+        }
+    });
+    let failed = site.failed();
+    assert!(failed.len() == 1 && !is_blamed(&failed[0]));
+    assert_eq!(failed[0].attempts.len(), 13);
+}
+
+#[test]
+fn a_broken_job_that_needs_all_gpus_extends_their_quarantine_once() {
+    let mut site = Site::new(1, 4);
+    site.submit("sweep", "ann", 12, 0);
+    site.run(|_, _| End::BadGpu(2, 15));
+    let round = site.node("n1").gpu_quarantines[0].round;
+    site.w.submit("whole", 1);
+    site.open.push("whole".to_owned());
+    site.run(|_, _| End::Exit(0, 1));
+    assert_eq!(site.w.job("whole").attempts.len(), 2);
+    let quarantine = &site.node("n1").gpu_quarantines[0];
+    assert!(quarantine.on_probation && quarantine.round == round + 1);
+}

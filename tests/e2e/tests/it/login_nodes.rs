@@ -189,6 +189,9 @@ fn nightly_sixty_ldap_users_run_their_first_job_after_one_apply_on_hosts_with_th
     wait_for(&mut s1, "trainyard group list", " 19\n");
     wait_for(&mut gpu01, &list, denied);
 
+    // An agent renews the credentials of recent users without the directory service. A restart makes it forget them.
+    login1.run("systemctl restart trainyard-agent");
+    wait_for(&mut login1, &as_user(5, "trainyard user show"), "users/u05");
     let nslcd = |signal: &str| format!("systemctl kill --signal={signal} nslcd\n");
     // `setpriv` would ask the directory service itself.
     let ps = "HOME=/home/u06 /usr/bin/python3 -c \

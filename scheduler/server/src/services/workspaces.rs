@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
+use trainyard_core::Reply;
 use trainyard_core::access::Need;
-use trainyard_core::{Reply, State};
 use trainyard_proto::store::v1::{self as store, command::Kind};
 use trainyard_proto::v1::workspace_service_server::WorkspaceService;
 use trainyard_proto::v1::{
@@ -73,8 +73,11 @@ impl Workspaces {
             wanted.image_bindings.clone_from(&current.image_bindings);
         }
         let is_restricted = self.0.config.user_limits.restrict_bindings == Some(true);
-        let rebinding =
-            || State::rebinding_for_operators(current, wanted).filter(|_| is_restricted);
+        let rebinding = || {
+            state
+                .rebinding_for_operators(current, wanted)
+                .filter(|_| is_restricted)
+        };
         if let Some(why) = state
             .binding_for_operators(current, wanted)
             .or_else(rebinding)

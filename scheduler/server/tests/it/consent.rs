@@ -5,6 +5,7 @@ use std::time::Duration;
 use tonic::{Code, Status};
 use trainyard_proto::v1::access_service_client::AccessServiceClient;
 use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
+use trainyard_proto::v1::file_server_service_client::FileServerServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
@@ -170,6 +171,27 @@ async fn only_an_operator_changes_what_the_names_in_jobs_mean() {
     update(&operator, "storage_bindings", shares(&[code, data]))
         .await
         .unwrap();
+    let server = CreateFileServerRequest {
+        parent: W.into(),
+        file_server_id: "nas".into(),
+        file_server: Some(FileServer {
+            kind: Some(file_server::Kind::External(ExternalFileServer {
+                address: "nas.example".into(),
+                export: "/export".into(),
+                ..ExternalFileServer::default()
+            })),
+            ..FileServer::default()
+        }),
+        ..CreateFileServerRequest::default()
+    };
+    let mut servers = FileServerServiceClient::new(group.admin(0));
+    servers.create_file_server(server).await.unwrap();
+    let hiding = update(
+        &owner,
+        "storage_bindings",
+        shares(&[code, data, ("nas", "/data")]),
+    );
+    assert_denied(hiding.await, "nas, so only an operator");
     for paths in [
         &[("code", "/data"), data][..],
         &[data],

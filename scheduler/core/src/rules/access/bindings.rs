@@ -30,7 +30,11 @@ impl State {
 
     /// With `restrict_bindings`: why only an operator may make this change, if it gives a name in other users' jobs another meaning.
     /// Those jobs would then run the owner's code under their users' accounts.
-    pub fn rebinding_for_operators(current: &Workspace, wanted: &Workspace) -> Option<String> {
+    pub fn rebinding_for_operators(
+        &self,
+        current: &Workspace,
+        wanted: &Workspace,
+    ) -> Option<String> {
         let mut images = current.image_bindings.iter().chain(&wanted.image_bindings);
         let image = images.find(|binding| {
             bind_image(current, &binding.image) != bind_image(wanted, &binding.image)
@@ -42,7 +46,7 @@ impl State {
                 binding.image
             ));
         }
-        // No job can use a share without a binding, so a new name changes no job. It can hide a shorter name, though.
+        // No job can use a share without a binding, so a new name changes no job. It can hide a shorter name or a file server, though.
         let mut shares = current
             .storage_bindings
             .iter()
@@ -53,7 +57,9 @@ impl State {
                 .split_once('/')
                 .unwrap_or(("", &binding.share));
             let target = |workspace| bind(workspace, account, share).map(|found| &found.target);
-            target(current).is_some() && target(current) != target(wanted)
+            let server = format!("{}/fileServers/{}", current.name, binding.share);
+            let is_known = target(current).is_some() || self.file_server(&server).is_some();
+            is_known && target(current) != target(wanted)
         })?;
         Some(format!(
             "other users' jobs may run programs from the share {}, so only an operator can change or remove its binding; bind a new \

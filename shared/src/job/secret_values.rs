@@ -50,7 +50,13 @@ fn looks_secret(name: &str) -> bool {
     let name = name.to_ascii_uppercase();
     let name = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '_');
     let last = name.rsplit(['_', '-', '.']).next().unwrap_or_default();
-    ["KEY", "PASS", "PAT"].contains(&last) || ENDINGS.iter().any(|it| last.ends_with(it))
+    // The URL of a webhook is its credential.
+    let has_suffix = ["_PWD", "WEBHOOK", "WEBHOOK_URL"]
+        .iter()
+        .any(|suffix| name.ends_with(suffix));
+    has_suffix
+        || ["KEY", "PASS", "PAT"].contains(&last)
+        || ENDINGS.iter().any(|it| last.ends_with(it))
 }
 
 #[cfg(test)]
@@ -59,7 +65,14 @@ mod tests {
 
     #[test]
     fn credentials_are_recognized_by_their_names() {
-        for name in ["HF_TOKEN", "wandb_api_key", "PGPASSWORD", "API_KEY_2"] {
+        for name in [
+            "HF_TOKEN",
+            "wandb_api_key",
+            "PGPASSWORD",
+            "API_KEY_2",
+            "MYSQL_PWD",
+            "SLACK_WEBHOOK_URL",
+        ] {
             assert!(looks_secret(name), "{name}");
         }
         for name in [
@@ -67,6 +80,7 @@ mod tests {
             "TOKENIZERS_PARALLELISM",
             "HF_TOKEN_PATH",
             "MONKEY",
+            "PWD",
         ] {
             assert!(!looks_secret(name), "{name}");
         }

@@ -148,11 +148,13 @@ impl Runner {
             ));
         }
         let plans = self.plans();
+        let mut cut_short = std::pin::pin!(super::step::until_grace_is_cut(self.goal.clone()));
+        let mut is_killed = false;
         while self.tasks.len() > 0 {
             let report = tokio::select! {
                 report = self.tasks.next() => report,
-                // The lease may end while tasks use up their grace.
-                Ok(_) = self.goal.wait_for(|goal| goal.fence), if !self.goal.borrow().fence => {
+                () = &mut cut_short, if !is_killed => {
+                    is_killed = true;
                     self.tasks.kill();
                     continue;
                 }

@@ -1,7 +1,7 @@
 //! Interrupts the steps of an attempt: every wait ends when the goal is to stop or to fence.
 
 use std::future::Future;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -47,6 +47,23 @@ pub(super) async fn interruptible<T>(
         biased;
         interrupt = interrupted => Err(interrupt),
         value = work => Ok(value),
+    }
+}
+
+/// Returns when stopping tasks must not use up their grace time: the lease has ended, or their user was suspended.
+pub(super) async fn until_grace_is_cut(mut goal: watch::Receiver<Goal>) {
+    let mut lease = goal.clone();
+    let limited = async {
+        let limit = goal.wait_for(|goal| goal.assignment.kill_after_ms > 0);
+        let limit_ms = limit.await.ok()?.assignment.kill_after_ms;
+        tokio::time::sleep(Duration::from_millis(limit_ms)).await;
+        Some(())
+    };
+    let fenced = async { lease.wait_for(|goal| goal.fence).await.is_ok() };
+    tokio::select! {
+        true = fenced => {}
+        Some(()) = limited => {}
+        else => std::future::pending().await,
     }
 }
 

@@ -1,12 +1,14 @@
 //! `trainyard user`: create, invite, link, list, show, update, enforce, suspend, resume, delete. A user is a person or a program that sends requests to the schedulers.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use prost_types::{FieldMask, Timestamp};
 use tonic::metadata::MetadataMap;
 use trainyard_proto::v1::{
     CreateUserRequest, DeleteUserRequest, EnforceRolesRequest, GetUserRequest, GrantRoleRequest,
-    ListUsersRequest, Membership, ResumeUserRequest, RevokeRoleRequest, Role, RoleGrant,
-    SuspendUserRequest, UpdateUserRequest, User, WhoAmIRequest,
+    ListTokensRequest, ListUsersRequest, Membership, ResumeUserRequest, RevokeRoleRequest, Role,
+    RoleGrant, SuspendUserRequest, Token, UpdateUserRequest, User, WhoAmIRequest,
 };
 use trainyard_shared::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS, new_request_id};
 use trainyard_shared::names::{GroupName, UserName, WorkspaceName};
@@ -192,6 +194,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             output.one(&user, details)?;
         }
         Command::Update(args) => {
+            if (args.revoked.iter()).any(|grant| grant.role() == Role::Administrator) {
+                name_dependents(&api, &args.name.name).await;
+            }
             output.done("updated", &update(&api, args).await?)?;
         }
         Command::Enforce(args) => {
@@ -219,6 +224,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         }
         Command::Suspend(args) => {
             let name = args.name.name.to_string();
+            name_dependents(&api, &args.name.name).await;
             let question = format!("Suspend {name} and stop their running jobs?");
             if !confirm(args.yes.yes, &question)? {
                 return Err(Error::failure("nothing was changed"));
@@ -233,6 +239,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         }
         Command::Delete(args) => {
             let name = args.name.name.to_string();
+            name_dependents(&api, &args.name.name).await;
             confirm_delete(args.yes.yes, &name)?;
             let request = DeleteUserRequest {
                 name: name.clone(),
@@ -273,6 +280,30 @@ fn jobs_of_deleted(answer: &MetadataMap) -> Vec<String> {
         }
     }
     lines
+}
+
+/// Names the users whose API tokens work only while this user is an administrator.
+async fn name_dependents(api: &Api, user: &UserName) {
+    let request = ListTokensRequest {
+        parent: "users/-".to_owned(),
+        ..ListTokensRequest::default()
+    };
+    let tokens: Vec<Token> = api.list(request).await.unwrap_or_default();
+    let depends = |token: &&Token| {
+        let mut issuers = token.origin.iter().flat_map(|origin| &origin.issuers);
+        issuers.any(|issuer| issuer == user.id())
+    };
+    let holders = tokens.iter().filter(depends);
+    let holders: BTreeSet<&str> = holders
+        .filter_map(|token| token.name.split('/').nth(1))
+        .collect();
+    if !holders.is_empty() {
+        note(&format!(
+            "warning: this change stops the API tokens that {} issued to {}; see `trainyard token list --all`",
+            user.id(),
+            Vec::from_iter(holders).join(", ")
+        ));
+    }
 }
 
 /// Gives before it takes, so that nobody is without a role in between.

@@ -5,11 +5,30 @@ use trainyard_shared::names::QuotaName;
 use trainyard_shared::validate;
 
 use crate::apply::context::{Applied, Context, check_etag, incomplete, parse};
+use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::user_limits;
 use crate::state::State;
 
 impl State {
+    /// Removes the limits that were set for a user who is being deleted, so that a new user of that name does not inherit them.
+    pub(super) fn delete_limits_of(&mut self, context: &mut Context, user: &str) {
+        if self.level < Level::SUBMISSION_LIMITS {
+            return;
+        }
+        let with_user = self
+            .quotas
+            .values()
+            .filter(|quota| quota.users.contains_key(user));
+        for mut quota in with_user.cloned().collect::<Vec<_>>() {
+            quota.users.remove(user);
+            quota.etag = context.etag();
+            self.quotas.insert(quota.name.clone(), quota);
+            self.follow_quotas();
+            context.changed(Change::Placement);
+        }
+    }
+
     pub(super) fn update_quota(&mut self, context: &mut Context, command: &UpdateQuota) -> Applied {
         let wanted = command.quota.as_ref().ok_or_else(|| incomplete("quota"))?;
         let parsed = parse::<QuotaName>(&wanted.name)?;

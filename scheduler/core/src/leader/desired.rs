@@ -172,6 +172,7 @@ impl State {
             idle_warning_seconds: self.idle_warning_seconds(job, phase_of(mine)),
             idle_notice: crate::rules::idle_gpus::notice(attempt),
             is_suspended: self.is_suspended(attempt),
+            kill_after_ms: 0,
             number: job.number,
             array: job.array.clone(),
             restart_count: restart_count(job),

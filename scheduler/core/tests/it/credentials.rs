@@ -290,6 +290,17 @@ fn credentials(w: &mut World) -> Vec<(&'static str, Works)> {
         ("token of another user", token("root", "token/issued")),
         ("session of another user", token("root", "session/issued")),
         ("token from such a token", token("root", "token/derived")),
+        ("subscription from such a token", {
+            let subscription = Subscription {
+                origin: w.state.origin_of(&as_root, Some("root")),
+                ..Subscription::default()
+            };
+            Box::new(move |w, present| {
+                w.state
+                    .check_subscription_source(&subscription, present)
+                    .is_ok()
+            })
+        }),
         ("node join token", join("joinTokens/node")),
         ("member join token", join("joinTokens/member")),
         ("join token from such a token", join("joinTokens/derived")),
@@ -460,4 +471,28 @@ fn a_retry_forgets_that_a_suspension_had_held_the_job() {
     });
     w.ok(Kind::RetryJob(store::RetryJob { job }));
     assert!(!w.job("waits").held_by_suspension);
+}
+
+#[test]
+fn a_new_user_does_not_inherit_the_limits_of_a_deleted_one() {
+    let mut w = site(JobCredential::Unspecified);
+    let limits = UserLimits {
+        gpus: Some(64),
+        ..UserLimits::default()
+    };
+    w.ok(Kind::UpdateQuota(store::UpdateQuota {
+        quota: Some(Quota {
+            name: "quota".into(),
+            users: ["ann", "bob"].map(|user| (user.to_owned(), limits)).into(),
+            ..Quota::default()
+        }),
+        update_mask: Some(prost_types::FieldMask {
+            paths: vec!["users.gpus".into()],
+        }),
+    }));
+    delete(&mut w);
+    assert_eq!(
+        Vec::from_iter(w.state.quota("quota").users.into_keys()),
+        ["bob"]
+    );
 }

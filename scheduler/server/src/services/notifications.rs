@@ -54,6 +54,7 @@ impl NotificationService for Subscriptions {
                 destination,
                 events,
                 workspace: wanted.workspace,
+                origin: auth::origin(context, Some(user.id())),
                 ..Subscription::default()
             }),
             request_id: request.request_id,
@@ -86,7 +87,11 @@ impl NotificationService for Subscriptions {
         }
         let mut subscriptions = self.0.state().subscriptions(subscriber(&parent));
         for it in &mut subscriptions {
-            it.last_error = self.0.notifier.error(&it.name).unwrap_or_default();
+            let source = (self.0.state()).check_subscription_source(it, &auth::present(&self.0));
+            let error = source.err().map(|lapsed| lapsed.0);
+            it.last_error = error
+                .or_else(|| self.0.notifier.error(&it.name))
+                .unwrap_or_default();
         }
         Ok(Response::new(ListSubscriptionsResponse { subscriptions }))
     }

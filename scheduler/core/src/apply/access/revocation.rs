@@ -45,6 +45,7 @@ impl State {
         self.access.deleted.insert(user.to_owned(), context.index);
         self.revoke(context, &format!("client/{user}"));
         self.delete_join_tokens_of(user);
+        self.delete_limits_of(context, user);
         let tokens = self.access.tokens().filter_map(|kept| kept.token.as_ref());
         let issued = tokens.filter(|token| is_issuer(user, token.origin.as_ref()));
         for token in issued.map(|token| token.name.clone()).collect::<Vec<_>>() {

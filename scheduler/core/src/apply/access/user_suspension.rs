@@ -9,7 +9,7 @@ use trainyard_shared::names::last_segment;
 
 use crate::apply::access::roles::last_administrator;
 use crate::apply::context::{Applied, Context};
-use crate::model::outcome::{Refusal, Reply};
+use crate::model::outcome::{Change, Refusal, Reply};
 use crate::state::State;
 
 impl State {
@@ -37,6 +37,12 @@ impl State {
         let running: Vec<String> = self.running_jobs_of(id).map(str::to_owned).collect();
         for job in running {
             self.stop_for_suspension(context, &job, id);
+        }
+        // Jobs that were stopping already lose their own grace time too.
+        for (node, jobs) in &self.indexes.holdings {
+            if (jobs.keys()).any(|job| self.jobs.open(job).is_some_and(|job| job.user == id)) {
+                context.changed(Change::Desired(node.clone()));
+            }
         }
         Ok(Reply::User(user))
     }

@@ -434,6 +434,9 @@ impl Session {
         desired.deleted_jobs.clone_from(&self.deleted_jobs);
         for assignment in &mut desired.assignments {
             assignment.stop_grace_ms = own_grace_ms(assignment).unwrap_or(usual_grace_ms);
+            if state.is_user_suspended(&assignment.user) {
+                assignment.kill_after_ms = usual_grace_ms;
+            }
         }
         let kind = scheduler_message::Kind::Desired(desired);
         SchedulerMessage { kind: Some(kind) }

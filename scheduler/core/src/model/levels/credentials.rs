@@ -24,6 +24,9 @@ pub(super) fn has_fields(kind: &Kind) -> bool {
             let mut tokens = create.token.iter().flat_map(|kept| &kept.token);
             tokens.any(|token| token.origin.is_some())
         }
+        Kind::CreateSubscription(create) => {
+            (create.subscription.iter()).any(|subscription| subscription.origin.is_some())
+        }
         Kind::TakeAudit(take) => !take.used_tokens.is_empty(),
         _ => false,
     }

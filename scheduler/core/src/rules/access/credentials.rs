@@ -7,7 +7,7 @@ use std::fmt;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::Caller;
-use trainyard_proto::v1::{JobCredential, JoinTokenKind, Origin, Role, Token};
+use trainyard_proto::v1::{JobCredential, JoinTokenKind, Origin, Role, Subscription, Token};
 
 use crate::model::job::workspace_of;
 use crate::model::levels::Level;
@@ -223,7 +223,7 @@ impl State {
     pub fn check_token_source(&self, token: &Token, present: &Present<'_>) -> Result<(), Lapsed> {
         self.check_active(token.name.split('/').nth(1).unwrap_or_default())?;
         let source = (None, token.origin.as_ref());
-        self.check_source("API token", source, "user invite", present)
+        self.check_source("API token", source, &replace("user invite"), present)
     }
 
     /// Checks that the creator of a join token could still create it. The tokens of `init` have no creator.
@@ -243,7 +243,7 @@ impl State {
             }
         };
         let source = (Some((token.user.as_str(), role)), token.origin.as_ref());
-        self.check_source("join token", source, command, present)
+        self.check_source("join token", source, &replace(command), present)
     }
 
     /// Checks that the creator of an invitation could still create it.
@@ -258,14 +258,32 @@ impl State {
         let inviter = Some(permit.inviter.as_str()).filter(|inviter| !inviter.is_empty());
         let creator = inviter.map(|inviter| (inviter, Role::Administrator));
         let source = (creator, permit.origin.as_ref());
-        self.check_source("invitation", source, "user invite", present)
+        self.check_source("invitation", source, &replace("user invite"), present)
+    }
+
+    /// Checks the issuers of the token with which a subscription was created, so that its messages do not outlive that token's source.
+    ///
+    /// # Errors
+    /// Who no longer stands behind it.
+    pub fn check_subscription_source(
+        &self,
+        subscription: &Subscription,
+        present: &Present<'_>,
+    ) -> Result<(), Lapsed> {
+        let source = (None, subscription.origin.as_ref());
+        self.check_source(
+            "subscription",
+            source,
+            "delete it and create it again",
+            present,
+        )
     }
 
     fn check_source(
         &self,
         noun: &str,
         (creator, origin): (Option<(&str, Role)>, Option<&Origin>),
-        command: &str,
+        remedy: &str,
         present: &Present<'_>,
     ) -> Result<(), Lapsed> {
         let issuers = issuers(origin).iter();
@@ -285,7 +303,7 @@ impl State {
             format!("no longer has the role {}", name_of(role))
         };
         Err(Lapsed(format!(
-            "this {noun} depends on the user {user}, who {why}; ask an administrator to replace it (`trainyard {command}`)"
+            "this {noun} depends on the user {user}, who {why}; {remedy}"
         )))
     }
 
@@ -303,6 +321,10 @@ impl State {
         let decided = self.authorize(user, Rights::Roles(own), Need::GiveRole, workspace);
         decided.is_err()
     }
+}
+
+fn replace(command: &str) -> String {
+    format!("ask an administrator to replace it (`trainyard {command}`)")
 }
 
 /// The administrators on whom a credential with this origin depends.

@@ -295,6 +295,14 @@ async fn send(
     message: &Notification,
 ) -> Result<DeliveryResult, Failure> {
     let user = subscriber(queue);
+    let has_lapsed = {
+        let (state, present) = (context.state(), auth::present(context));
+        let subscription = state.subscription(queue);
+        subscription.is_some_and(|own| state.check_subscription_source(&own, &present).is_err())
+    };
+    if has_lapsed {
+        return Ok(DeliveryResult::Withheld);
+    }
     let has_role =
         |role, name: &str| auth::authorize(context, user, Need::Role(role), name).is_ok();
     let can_read = |name: &str| has_role(Role::Reader, name);

@@ -147,3 +147,20 @@ fn nightly_an_output_file_in_memory_counts_against_the_jobs_limit() {
     let error = site.fail("bob", "fills", &job);
     assert!(error.contains("used all of its 1 GB"), "{error}");
 }
+
+#[test]
+fn nightly_a_suspension_cuts_the_grace_time_of_a_job_short() {
+    let site = Site::start("");
+    let job = JobFile::custom("trap '' TERM; touch $TMPDIR/ready; sleep 3000")
+        .set("constraints", json!({"stopGraceTime": "PT1H"}));
+    site.submit("ann", "stays", &job);
+    site.exec(
+        "ann",
+        "stays",
+        "until [ -e $TMPDIR/ready ]; do sleep 0.1; done",
+    );
+    let suspend = ["user", "suspend", "-y", "-n", "ann"];
+    site.cluster.command(suspend).unwrap();
+    // It needs the whole node.
+    site.succeed("bob", "next", &JobFile::custom("true"));
+}

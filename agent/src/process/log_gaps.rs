@@ -21,6 +21,8 @@ pub(crate) const NOTICE: &[u8] = b"\ntrainyard: output left out: ";
 const ALIGNMENT: u64 = 64 << 10;
 /// The smallest limit of a stream.
 const LEAST: u64 = 1 << 20;
+/// Free bytes that no log in a log directory takes beyond the limit of a stream.
+const RESERVE: u64 = 1 << 30;
 
 /// The space on a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +47,11 @@ impl Room {
         let spare = self.free.saturating_sub(self.total / 4);
         let small = (self.total / 512).min(self.free / 64);
         (spare / 3).max(small).max(LEAST)
+    }
+
+    /// What a log in its log directory may hold. That is its last copy, so it may also use a fuller disk as long as much remains free.
+    pub(crate) fn most_bytes_of_copy(self) -> u64 {
+        (self.free.saturating_sub(RESERVE) / 4).max(self.most_bytes())
     }
 }
 
@@ -130,6 +137,17 @@ pub(crate) fn read_after_gap(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_log_stays_whole_on_a_large_disk_that_is_mostly_used() {
+        let room = |free| Room {
+            free,
+            total: 250 << 30,
+        };
+        assert!(room(40 << 30).most_bytes() < 1 << 30);
+        assert!(room(40 << 30).most_bytes_of_copy() > 9 << 30);
+        assert_eq!(room(1 << 30).most_bytes_of_copy(), 16 << 20);
+    }
 
     #[test]
     fn any_number_of_streams_leaves_room_for_other_jobs() {

@@ -293,8 +293,8 @@ impl Copy {
                 continue;
             }
             self.checked = self.copied;
-            let most = Room::of(&self.spool).map_or(u64::MAX, Room::most_bytes);
-            let kept = self.kept.min(most / 4);
+            let room = Room::of(&self.spool);
+            let kept = self.kept.min(room.map_or(u64::MAX, Room::most_bytes) / 4);
             if self.copied >= self.freed + 2 * kept {
                 if is_remote(target) {
                     target.sync_data().map_err(failed)?;
@@ -304,8 +304,8 @@ impl Copy {
                 free(&self.spool, self.freed, end);
                 self.freed = end;
             }
-            if !is_remote(target) {
-                limit_local_copy(&self.spool, target, self.copied, most);
+            if let Some(room) = room.filter(|_| !is_remote(target)) {
+                limit_local_copy(&self.spool, target, self.copied, room.most_bytes_of_copy());
             }
         }
     }
@@ -324,7 +324,7 @@ impl Copy {
     }
 }
 
-/// A log directory on the disk of the spool has the same limit as the spool. `length`: of the copy.
+/// A log directory on the disk of the spool must not fill it either. `length`: of the copy.
 fn limit_local_copy(spool: &File, copy: &File, length: u64, most: u64) {
     let device = |file: &File| file.metadata().ok().map(|found| found.dev());
     if device(spool) == device(copy)

@@ -91,10 +91,20 @@ async fn a_transfer_that_breaks_goes_on_where_it_was() {
         rig.start(id).await;
     }
     rig.insist(&command(COMMANDS)).await;
+    // The log has other entries too. With an earlier snapshot, the member would need two.
+    let last = until("the last command was applied", || {
+        let journal = rig.running.values().next()?.journal.0.lock().unwrap();
+        let (index, text) = journal.commands.last()?;
+        (*text == command(COMMANDS).as_bytes()).then_some(*index)
+    })
+    .await;
     until("the log was compacted", || {
         let mut running = rig.running.values();
         running
-            .all(|running| running.handle.status().borrow().first_index >= COMMANDS)
+            .all(|running| {
+                let status = running.handle.status().borrow().clone();
+                status.snapshot_index >= last && status.first_index >= COMMANDS
+            })
             .then_some(())
     })
     .await;

@@ -8,5 +8,6 @@ pub mod host;
 pub mod inventory;
 pub mod metrics;
 pub(crate) mod progress;
+pub(crate) mod ranks;
 pub(crate) mod reboot;
 pub mod setup;

@@ -49,24 +49,7 @@ pub(crate) fn age(from: Option<&Timestamp>, now: &Timestamp) -> String {
     from.map_or_else(String::new, |from| length(seconds_between(from, now)))
 }
 
-/// A length of time in at most two units.
-pub(crate) fn length(seconds: u64) -> String {
-    match seconds {
-        0..60 => format!("{seconds}s"),
-        60..3600 => two(seconds / 60, 'm', seconds % 60, 's'),
-        3600..86_400 => two(seconds / 3600, 'h', seconds % 3600 / 60, 'm'),
-        _ if seconds < 10 * 86_400 => two(seconds / 86_400, 'd', seconds % 86_400 / 3600, 'h'),
-        _ => format!("{}d", seconds / 86_400),
-    }
-}
-
-fn two(large: u64, large_unit: char, small: u64, small_unit: char) -> String {
-    if small == 0 {
-        format!("{large}{large_unit}")
-    } else {
-        format!("{large}{large_unit}{small}{small_unit}")
-    }
-}
+pub(crate) use trainyard_shared::text::duration::length;
 
 /// In how long a job is expected to start; `~` stands before what does not rest on time limits. Empty: nobody knows.
 pub(crate) fn starts_in(estimate: Option<&StartEstimate>, now: &Timestamp) -> String {

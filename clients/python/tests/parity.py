@@ -53,6 +53,7 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--credential none true", "true", {"credential": "none"}),
     ("--stall-timeout 20m --fail-on-nan --retry-on stall,nan --max-retries 2 true", "true",
      {"stall_timeout": "20m", "fail_on_nan": True, "retry_on": ["stall", "nan"], "max_retries": 2}),
+    ("--progress-file alive --progress-pattern ^step true", "true", {"progress_file": "alive", "progress_pattern": "^step"}),
     ("--stall-timeout none true", "true", {"stall_timeout": "none"}),
     ("--warning-time 5m --warning-signal SIGUSR2 true", "true", {"warning_time": timedelta(minutes=5), "warning_signal": "SIGUSR2"}),
     ("--notify failed,started --notify-to a@b.example,c true", "true", {"notify": "failed,started", "notify_to": ["a@b.example", "c"]}),

@@ -16,6 +16,9 @@ pub mod log_metrics;
 pub mod mount_options;
 pub mod notifications;
 pub mod oom_kills;
+pub mod progress_signal;
+#[cfg(feature = "samples")]
+pub mod samples;
 pub mod secret_values;
 pub mod shell;
 pub mod slurm_tasks;

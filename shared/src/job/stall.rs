@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use trainyard_proto::v1::{AttemptPhase, Job, JobSpec, JobStacks, RankProcess, Stall};
+use prost_types::Timestamp;
+use trainyard_proto::v1::{
+    AttemptPhase, BatchAiError, Job, JobProgress, JobSpec, JobStacks, RankProcess, Stall,
+};
 
 use crate::names::last_segment;
 use crate::text::{duration, escape, plural, time};
@@ -11,6 +14,37 @@ use crate::text::{duration, escape, plural, time};
 pub const JOB_STALLED: &str = "JobStalled";
 /// Error code of an attempt whose loss was not finite.
 pub const LOSS_IS_NAN: &str = "LossIsNaN";
+/// Detail of [`JOB_STALLED`]: see [`log_before_stop`].
+pub const LOG_FILE: &str = "logFile";
+/// Detail of [`JOB_STALLED`]: see [`log_before_stop`].
+pub const LOG_BYTES: &str = "logBytes";
+
+/// Most groups of workers of one stack.
+pub const WORKERS_MAX: usize = 4;
+/// Start of the frame of a process that cannot run.
+pub const BLOCKED_FRAME: &str = "blocked: ";
+/// Start of the frame that names the kernel function in which a process waits.
+pub const KERNEL_FRAME: &str = "kernel: ";
+/// Start of the frame of a process that polls for other ranks or for its GPU.
+pub const SPINNING_FRAME: &str = "spinning: ";
+/// Part of the frames in which a rank waits for the workers of its DataLoader.
+pub const DATA_LOADER_FRAME: &str = "(torch/utils/data/dataloader.py:";
+
+/// Whether a frame such as `load (train.py:4)` is in the user's own code. Only the files of libraries are named with a directory.
+#[must_use]
+pub fn is_user_frame(frame: &str) -> bool {
+    let place = frame.rsplit_once(" (").map(|(_, place)| place);
+    place.is_some_and(|place| {
+        place.contains(':') && !place.contains('/') && !place.starts_with("<frozen")
+    })
+}
+
+/// The frames that the innermost frame of the user's code has called, innermost first.
+#[must_use]
+pub fn library_frames(frames: &[String]) -> &[String] {
+    let user = frames.iter().position(|frame| is_user_frame(frame));
+    &frames[..user.unwrap_or(frames.len())]
+}
 
 /// Name of the report of stacks among the logs of a stalled attempt.
 #[must_use]
@@ -26,31 +60,66 @@ pub fn of(job: &Job) -> Option<&Stall> {
     stall.filter(|_| attempt.phase() == AttemptPhase::Run)
 }
 
-/// A number of seconds as users write durations.
-#[must_use]
-pub fn seconds(seconds: u32) -> String {
-    duration::format(&prost_types::Duration {
-        seconds: seconds.into(),
-        nanos: 0,
-    })
-}
-
-/// One phrase, starting with `no progress`.
+/// One or more sentences without a final full stop, starting with `no progress`.
 #[must_use]
 pub fn describe(stall: &Stall) -> String {
-    let since = time::format(&stall.since.unwrap_or_default());
-    let pace = match stall.longest_pause_seconds {
-        0 => String::new(),
-        pause => format!(" (longest earlier pause: {})", seconds(pause)),
+    let since = time::format(&Timestamp {
+        nanos: 0,
+        ..stall.since.unwrap_or_default()
+    });
+    let evidence = stall.evidence.as_deref().cloned().unwrap_or_default();
+    let mut remarks = Vec::new();
+    if !evidence.last_progress.is_empty() {
+        remarks.push(format!("last progress: {}", evidence.last_progress));
+    }
+    if stall.longest_pause_seconds > 0 {
+        let pause = duration::length(stall.longest_pause_seconds.into());
+        remarks.push(format!("longest earlier pause: {pause}"));
+    }
+    let remarks = if remarks.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", remarks.join("; "))
     };
-    let action = match stall.timeout_seconds {
-        0 => "the job keeps running, because it has no stall timeout".to_owned(),
-        timeout => format!(
+    let action = match (stall.timeout_seconds, evidence.doubt.as_str()) {
+        (0, "") => "the job keeps running, because it has no stall timeout".to_owned(),
+        (timeout, "") => format!(
             "the attempt is stopped after {} without progress",
-            seconds(timeout)
+            duration::length(timeout.into())
+        ),
+        (_, doubt) => format!("the job keeps running, because a hang is only suspected: {doubt}"),
+    };
+    let text = format!("no progress since {since}{remarks}; {action}");
+    match evidence.ranks.trim_end_matches('.') {
+        "" => text,
+        ranks => format!("{text}. {ranks}"),
+    }
+}
+
+/// What last counted as progress, and how closely the job is watched.
+#[must_use]
+pub fn describe_progress(progress: &JobProgress) -> String {
+    let last = match progress.cause.as_str() {
+        "" => "none seen yet".to_owned(),
+        cause => format!(
+            "{cause}, {} ago",
+            duration::length(progress.age_seconds.into())
         ),
     };
-    format!("no progress since {since}{pace}; {action}")
+    match progress.limitation.as_str() {
+        "" => last,
+        limitation => format!("{last}; {limitation}"),
+    }
+}
+
+/// The log that a stalled attempt wrote last, and its size before Trainyard's signal made the job print more.
+#[must_use]
+pub fn log_before_stop(error: &BatchAiError) -> Option<(&str, u64)> {
+    let value = |name: &str| {
+        let detail = error.details.iter().find(|detail| detail.name == name)?;
+        Some(detail.value.as_str())
+    };
+    Some((value(LOG_FILE)?, value(LOG_BYTES)?.parse().ok()?))
 }
 
 /// Whether the job's task only waits for a user: `trainyard run -it`, or a placeholder for `job exec` and SSH.
@@ -58,11 +127,11 @@ pub fn describe(stall: &Stall) -> String {
 pub fn is_interactive(spec: &JobSpec) -> bool {
     spec.custom_toolkit_settings.as_ref().is_some_and(|custom| {
         let line = custom.command_line.trim();
+        let command = line.strip_prefix("exec ").unwrap_or(line);
+        let is_time = |time: &str| time.chars().all(|c| c.is_ascii_alphanumeric() || c == '.');
         line.starts_with(": interactive ")
-            || matches!(
-                line.strip_prefix("exec ").unwrap_or(line),
-                "sleep infinity" | "sleep inf" | "tail -f /dev/null"
-            )
+            || command == "tail -f /dev/null"
+            || command.strip_prefix("sleep ").is_some_and(is_time)
     })
 }
 
@@ -111,6 +180,18 @@ pub fn report(stacks: &JobStacks) -> String {
         lines.push(String::new());
         lines.push(format!("{}{mark}:", name_ranks(&group.ranks, usize::MAX)));
         lines.extend(group.frames.iter().map(|frame| format!("    {frame}")));
+        for workers in &group.workers {
+            lines.push(format!(
+                "    started {}:",
+                name_ranks(&workers.ranks, usize::MAX)
+            ));
+            lines.extend(
+                workers
+                    .frames
+                    .iter()
+                    .map(|frame| format!("        {frame}")),
+            );
+        }
     }
     if !stacks.warnings.is_empty() {
         lines.push(String::new());
@@ -123,6 +204,50 @@ pub fn report(stacks: &JobStacks) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_command_that_does_nothing_but_wait_is_a_placeholder() {
+        let is_placeholder = |line: &str| {
+            let mut spec = JobSpec::default();
+            spec.custom_toolkit_settings
+                .get_or_insert_default()
+                .command_line = line.to_owned();
+            is_interactive(&spec)
+        };
+        assert!(
+            ["sleep 4h", "exec sleep infinity", "sleep 1.5d"]
+                .into_iter()
+                .all(is_placeholder)
+        );
+        assert!(
+            !["sleep 5; train", "sleep 5 && train", "train"]
+                .into_iter()
+                .any(is_placeholder)
+        );
+    }
+
+    #[test]
+    fn a_suspected_hang_is_described_with_its_doubt_and_its_rank() {
+        let stall = Stall {
+            since: Some(Timestamp {
+                seconds: 60,
+                nanos: 5,
+            }),
+            longest_pause_seconds: 90,
+            timeout_seconds: 600,
+            evidence: Some(Box::new(trainyard_proto::v1::StallEvidence {
+                last_progress: "a new step".to_owned(),
+                doubt: "a rank computes".to_owned(),
+                ranks: "Probably stuck: rank 1.".to_owned(),
+            })),
+            ..Stall::default()
+        };
+        assert_eq!(
+            describe(&stall),
+            "no progress since 1970-01-01T00:01:00Z (last progress: a new step; longest earlier pause: 1m30s); the job keeps running, \
+             because a hang is only suspected: a rank computes. Probably stuck: rank 1"
+        );
+    }
 
     #[test]
     fn ranks_are_named_in_ranges_with_their_nodes() {

@@ -134,6 +134,26 @@ fn parse_days(text: &str) -> Option<Result<Duration, ()>> {
     Some(total(parts).map(|seconds| Duration { seconds, nanos: 0 }))
 }
 
+/// A length of time in at most two units, as people write it: `1m30s`.
+#[must_use]
+pub fn length(seconds: u64) -> String {
+    match seconds {
+        0..60 => format!("{seconds}s"),
+        60..3600 => two(seconds / 60, 'm', seconds % 60, 's'),
+        3600..86_400 => two(seconds / 3600, 'h', seconds % 3600 / 60, 'm'),
+        _ if seconds < 10 * 86_400 => two(seconds / 86_400, 'd', seconds % 86_400 / 3600, 'h'),
+        _ => format!("{}d", seconds / 86_400),
+    }
+}
+
+fn two(large: u64, large_unit: char, small: u64, small_unit: char) -> String {
+    if small == 0 {
+        format!("{large}{large_unit}")
+    } else {
+        format!("{large}{large_unit}{small}{small_unit}")
+    }
+}
+
 /// Writes a duration in ISO 8601: `P7D`, `PT1H30M`, `PT0.25S`, `PT0S`.
 #[must_use]
 pub fn format(duration: &Duration) -> String {

@@ -506,6 +506,9 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
                 "must be a whole number of seconds up to ten years, such as PT20M, or PT0S for no timeout",
             );
         }
+        for (field, problem) in crate::job::progress_signal::problems(constraints) {
+            c.wrong(field, &problem);
+        }
         let is_slurm = spec.slurm_settings.is_some();
         c.within("constraints", |c| signals(c, constraints, is_slurm));
     }

@@ -1,6 +1,7 @@
 //! Stalls: jobs that hang, storage that hangs on all hosts, and an operator who pauses the site. The leader's `Stalls` decides.
 //!
-//! A healthy task makes progress except while the storage hangs, and a hung one never does. These must hold:
+//! A healthy task makes progress except while the storage hangs, or shows none but keeps computing. A hung one stands still. These must
+//! hold:
 //!
 //! - No healthy job is stopped for a stall, however long the storage hangs.
 //! - While the site is paused, no attempt starts and none is stopped for a stall.
@@ -14,7 +15,9 @@ use trainyard_core::State;
 use trainyard_core::levels::Level;
 use trainyard_core::stalls::{Stalls, Verdict, Watched, timed_out};
 use trainyard_proto::store::v1::command::Kind;
-use trainyard_proto::v1::{AttemptProgress, JobStacks, PauseSiteRequest, ResumeSiteRequest};
+use trainyard_proto::v1::{
+    AttemptProgress, JobStacks, PauseSiteRequest, RankActivity, ResumeSiteRequest,
+};
 use trainyard_shared::job::stall::JOB_STALLED;
 
 use crate::clock::{MS, Nanos, SECOND};
@@ -123,9 +126,11 @@ impl Watch {
                 let reports: Vec<AttemptProgress> = responding.filter_map(report).collect();
                 match stalls.judge(&watched, &reports, &time, now_ms) {
                     Verdict::Unchanged => {}
-                    Verdict::Write(command) => commands.push(Kind::ReportProgress(command)),
+                    Verdict::Write(command) | Verdict::Stalled(command) => {
+                        commands.push(Kind::ReportProgress(command))
+                    }
                     Verdict::TimedOut(mark) => {
-                        let command = timed_out(mark, &JobStacks::default(), false);
+                        let command = timed_out(mark, &JobStacks::default(), false, None);
                         commands.push(Kind::ReportProgress(command));
                     }
                 }
@@ -192,7 +197,8 @@ fn progress(
     host.agent.as_ref()?.slots.get(&key)?;
     let started = *env.witness.timing.starts.get(&key)?;
     let is_hung = script(state.job(&target.job)?.spec.as_ref()).0 == ENDLESS_MS;
-    let last_step = if is_hung {
+    let is_silent = !is_hung && target.job.ends_with(['0', '3', '6']);
+    let last_step = if is_hung || is_silent {
         started
     } else {
         hangs_since.map_or(env.now, |since| since.max(started))
@@ -202,6 +208,16 @@ fn progress(
         watched_ms: (env.now - started) / MS,
         progress_age_ms: Some((env.now - last_step) / MS),
         has_steps: true,
+        ranks: Some(RankActivity {
+            still_ms: if is_silent {
+                0
+            } else {
+                (env.now - last_step) / MS
+            },
+            doubt: if is_silent { "it uses the CPU" } else { "" }.to_owned(),
+            has_ranks: true,
+            ..RankActivity::default()
+        }),
         has_outage: host.knows_outage,
         ..AttemptProgress::default()
     })

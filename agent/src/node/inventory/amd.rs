@@ -263,6 +263,10 @@ impl Node {
         Some(GpuLoad {
             uuid: uuid.to_owned(),
             busy_percent: u32::try_from(self.number("gpu_busy_percent")?.min(100)).ok()?,
+            memory_busy_percent: u32::try_from(
+                self.number("mem_busy_percent").unwrap_or(0).min(100),
+            )
+            .ok()?,
             memory_bytes: self.number("mem_info_vram_used").unwrap_or(0),
             temperature: millidegrees.map(|it| it / 1000),
         })

@@ -240,6 +240,9 @@ pub struct GpuLoad {
     pub uuid: String,
     /// Part of the last second or so in which it had work.
     pub busy_percent: u32,
+    /// Part of that time in which its memory was read or written. A GPU that waits for other ranks is busy, but its memory is not.
+    #[serde(default)]
+    pub memory_busy_percent: u32,
     /// Memory that is in use.
     pub memory_bytes: u64,
     /// Degrees Celsius, if it tells.

@@ -160,9 +160,11 @@ fn look<'n>(
 }
 
 fn load(gpu: &FoundGpu, device: &Device<'_>) -> Option<GpuLoad> {
+    let rates = device.utilization_rates().ok()?;
     Some(GpuLoad {
         uuid: gpu.uuid.clone(),
-        busy_percent: device.utilization_rates().ok()?.gpu,
+        busy_percent: rates.gpu,
+        memory_busy_percent: rates.memory,
         memory_bytes: device.memory_info().map_or(0, |memory| memory.used),
         temperature: device.temperature(TemperatureSensor::Gpu).ok(),
     })

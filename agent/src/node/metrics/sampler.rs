@@ -19,6 +19,7 @@ use trainyard_shared::job::gpu_sharing::card_of;
 use super::recorder::{Reading, Recorder};
 use super::{RECORDER_FILE, age, measure, times};
 use crate::node::host::Host;
+use crate::node::inventory::gpus::GpuLoad;
 use crate::os::file::replace;
 use crate::os::{clock, sys};
 use crate::rpc::callers::admit_member;
@@ -164,6 +165,29 @@ async fn read_gpus(host: &Host) -> Vec<GpuMetrics> {
         true => gpus(host),
         false => Vec::new(),
     }
+}
+
+/// The last known loads of an attempt's GPUs.
+pub(crate) fn loads_of(host: &Host, key: &AttemptKey) -> Vec<GpuLoad> {
+    let own = host
+        .metrics
+        .attempts()
+        .recorders
+        .get(key)
+        .map(|recorder| recorder.gpus.clone());
+    let cards: BTreeSet<u32> = own.into_iter().flatten().map(card_of).collect();
+    let offered = host.driver.offer().and_then(|offer| offer.borrow().clone());
+    let gpus = offered.map(|offer| offer.gpus).unwrap_or_default();
+    let is_own = |load: &GpuLoad| {
+        gpus.iter()
+            .any(|gpu| gpu.uuid == load.uuid && cards.contains(&gpu.index))
+    };
+    host.driver
+        .loads()
+        .iter()
+        .filter(|load| is_own(load))
+        .cloned()
+        .collect()
 }
 
 /// The GPUs in the driver's last response whose utilisation is known.

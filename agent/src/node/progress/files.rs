@@ -16,21 +16,25 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Whether these files show progress since the last ones.
-    pub(super) fn read(&mut self, tails: Vec<Tail>) -> bool {
+    /// What these files show since the last ones.
+    pub(super) fn read(&mut self, tails: Vec<Tail>) -> Shown {
         if self.known.len() >= FILES_MAX {
             let is_current = |name: &String| tails.iter().any(|it| it.name == *name);
             self.known.retain(|name, _| is_current(name));
         }
-        let mut has_progressed = false;
+        let mut most = Shown::Nothing;
         for tail in tails {
+            if !self.known.contains_key(&tail.name) {
+                most = most.max(Shown::Count);
+            }
             let (old, lines) = self.known.entry(tail.name.clone()).or_default();
             if *old != tail {
-                has_progressed |= shown(old, &tail, lines) >= Shown::News;
+                most = most.max(shown(old, &tail, lines));
                 *old = tail;
             }
         }
-        std::mem::replace(&mut self.was_read, true) && has_progressed
+        let was_read = std::mem::replace(&mut self.was_read, true);
+        if was_read { most } else { Shown::Nothing }
     }
 }
 
@@ -73,7 +77,7 @@ mod tests {
                 name: name.replace('#', &n.to_string()),
                 length: text.len() as u64,
                 text: Some(text.clone()).filter(|it| !it.contains('\0')),
-            }])
+            }]) >= Shown::News
         });
         let each: Vec<bool> = each.collect();
         assert!(!each[0], "what was there before is no progress");

@@ -4,14 +4,18 @@
 //! position differs from the last ones of that shape. If a line has counters, only they are its position; times never are.
 //!
 //! The numbers of a hardware monitor go up and down. In such a line, only a number that is higher than ever before shows progress.
+//!
+//! The words here only decide when the ranks are sampled, and how soon a job is reported. They prove no hang: see [`super::evidence`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Most shapes that are remembered.
 const SHAPES_MAX: usize = 2_048;
-/// Positions remembered of each shape, because several threads may repeat the same line with their own numbers.
+/// Steps remembered of each shape, because several threads may repeat the same line with their own numbers.
 const POSITIONS: usize = 3;
+/// Most lines without a step that are remembered. A repeated block, such as a backtrace, has many lines of one shape.
+const LINES_MAX: usize = 4_096;
 /// Words before a number that counts training steps.
 const STEPS: &str = "step steps iter iteration it epoch batch update episode loss";
 /// Words before a number that identifies the writer.
@@ -19,13 +23,15 @@ const WRITERS: &str = "rank worker gpu pid";
 /// Words before and after a time.
 const BEFORE_TIME: &str = "elapsed eta time uptime timestamp ts t for after since";
 const AFTER_TIME: &str = "s ms sec secs second seconds min mins minute minutes h am pm";
-/// Words of lines that a job prints whether or not it works.
-const NOISE: &str = "warn warning userwarning error wait waiting retry retrying reconnecting timeout timed heartbeat alive keepalive \
-                     watchdog still stuck ping tick monitor";
+/// Words of lines that a job prints while it waits. A number next to one of them counts retries or heartbeats.
+const WAITING: &str = "wait waiting retry retries retrying attempt reconnecting timeout timed heartbeat alive keepalive watchdog \
+                       still stuck ping";
+/// How many tokens before and after a number are next to it.
+const NEAR: (usize, usize) = (4, 1);
 /// Words before a measurement of the hardware.
 const GAUGES: &str = "util utilization utilisation temp temperature power fan clock clocks mem memory ram vram rss swap cpu load";
 /// Units that only a hardware monitor prints, and units of sizes.
-const GAUGE_UNITS: &str = "c w watts mhz ghz rpm";
+const GAUGE_UNITS: &str = "c w watts kwh mhz ghz rpm";
 const SIZE_UNITS: &str = "k m g kb mb gb tb kib mib gib tib";
 /// A line without words is a monitor's if it has this many numbers, as in the output of `nvidia-smi dmon`.
 const TABLE_COLUMNS: usize = 6;
@@ -37,14 +43,16 @@ const ID_LENGTH: usize = 7;
 /// What a line shows, in ascending order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Shown {
-    /// A repeated warning or heartbeat.
+    /// A repeated retry, heartbeat or measurement.
     #[default]
     Nothing,
     /// Another repeated line.
     Repeat,
     /// A new kind of line, or new numbers.
     News,
-    /// A step or a loss has changed.
+    /// A whole number is higher than ever before, or there is a new file.
+    Count,
+    /// A step, a loss or the finished part of a total has changed.
     Step,
 }
 
@@ -52,24 +60,30 @@ pub(super) enum Shown {
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     shapes: BTreeMap<u64, Known>,
+    /// The shapes and positions of the lines without a step.
+    seen: BTreeSet<(u64, u64)>,
 }
 
 /// What is remembered of a shape.
 #[derive(Debug)]
 struct Known {
     positions: [u64; POSITIONS],
-    highest: Vec<f64>,
+    highest: Vec<(f64, Shown)>,
 }
 
 impl Lines {
     pub(super) fn read(&mut self, text: &str) -> Shown {
         if is_dots(text) {
-            return Shown::News;
+            return Shown::Count;
         }
         let line = Line::of(text);
         if self.shapes.len() >= SHAPES_MAX && !self.shapes.contains_key(&line.shape) {
             self.shapes.pop_first();
         }
+        if self.seen.len() >= LINES_MAX {
+            self.seen.clear();
+        }
+        let is_unseen = !line.has_step && self.seen.insert((line.shape, line.position));
         let Some(known) = self.shapes.get_mut(&line.shape) else {
             let known = Known {
                 positions: [line.position; POSITIONS],
@@ -78,33 +92,31 @@ impl Lines {
             self.shapes.insert(line.shape, known);
             return Shown::News;
         };
-        let mut has_risen = false;
-        for (highest, value) in known.highest.iter_mut().zip(line.columns) {
-            has_risen |= value > *highest;
-            *highest = highest.max(value);
+        let mut risen = None;
+        for (highest, (value, shown)) in known.highest.iter_mut().zip(line.columns) {
+            risen = risen.max((value > highest.0).then_some(shown));
+            highest.0 = highest.0.max(value);
         }
-        if known.positions.contains(&line.position) {
-            return match (has_risen, line.is_background) {
-                (true, _) => Shown::News,
-                (false, true) => Shown::Nothing,
-                (false, false) => Shown::Repeat,
-            };
+        if line.has_step && !known.positions.contains(&line.position) {
+            known.positions.rotate_right(1);
+            known.positions[0] = line.position;
+            return Shown::Step;
         }
-        known.positions.rotate_right(1);
-        known.positions[0] = line.position;
-        match line.has_step {
-            true => Shown::Step,
-            false => Shown::News,
-        }
+        let repeat = if line.is_background {
+            Shown::Nothing
+        } else {
+            Shown::Repeat
+        };
+        risen.unwrap_or(if is_unseen { Shown::News } else { repeat })
     }
 }
 
 /// What a line shows that has grown and has not ended yet. `is_alone`: no other line came with it.
 pub(super) fn unfinished(text: &str, is_alone: bool) -> Shown {
     match is_alone {
-        _ if is_dots(text) => Shown::News,
+        _ if is_dots(text) => Shown::Count,
         true if Line::of(text).is_background => Shown::Repeat,
-        true => Shown::News,
+        true => Shown::Count,
         false => Shown::Nothing,
     }
 }
@@ -128,18 +140,19 @@ fn is_among(word: &str, list: &str) -> bool {
 struct Line {
     shape: u64,
     position: u64,
-    /// The numbers of a monitor's line that may be counters.
-    columns: Vec<f64>,
+    /// The numbers that may be counters, and what each shows by rising.
+    columns: Vec<(f64, Shown)>,
     has_step: bool,
-    /// A warning, a heartbeat or a monitor's line.
+    /// A retry, a heartbeat or a monitor's line.
     is_background: bool,
 }
 
 impl Line {
     fn of(line: &str) -> Self {
-        let lower = line.to_ascii_lowercase();
+        let lower = with_plain_times(line).to_ascii_lowercase();
         let tokens = tokens(&lower);
-        let is_noise = tokens.iter().any(|word| is_among(word, NOISE));
+        let is_waiting = |words: &[&str]| words.iter().any(|word| is_among(word, WAITING));
+        let is_bar = lower.contains("it/s") || lower.contains("s/it");
         let is_number = |token: &str| token.starts_with(|c: char| c.is_ascii_digit());
         let is_monitor = is_monitor(&tokens, lower.contains('%'));
         let mut shape = DefaultHasher::new();
@@ -150,6 +163,7 @@ impl Line {
                 |at: Option<usize>| at.and_then(|at| tokens.get(at)).map_or("", |it| it);
             let (before, after) = (neighbour(index.checked_sub(1)), neighbour(Some(index + 1)));
             let has_unit = is_among(after, GAUGE_UNITS) || is_among(after, SIZE_UNITS);
+            let near = &tokens[index.saturating_sub(NEAR.0)..tokens.len().min(index + NEAR.1 + 1)];
             if is_id(token) {
                 ids.push(token);
             } else if !is_number(token)
@@ -161,6 +175,7 @@ impl Line {
             } else if is_time(token)
                 || is_among(before, BEFORE_TIME)
                 || is_among(after, AFTER_TIME)
+                || is_waiting(near) && !is_bar
                 || is_monitor && (has_unit || is_among(before, GAUGES))
             {
                 continue;
@@ -170,23 +185,31 @@ impl Line {
                 others.push(token);
             }
         }
-        let (has_step, has_fraction) = (!steps.is_empty(), !fractions.is_empty());
-        // A warning may count its retries.
-        let is_bar = lower.contains("it/s") || lower.contains("s/it");
-        if !is_noise || is_bar {
-            steps.append(&mut fractions);
-        }
-        let mut columns = Vec::new();
-        if !is_noise {
+        let has_fraction = !fractions.is_empty();
+        let has_step = !steps.is_empty() || has_fraction;
+        steps.append(&mut fractions);
+        // Each retry may be a request with an ID of its own.
+        if !is_waiting(&tokens) {
             steps.append(&mut ids);
-            if is_monitor {
-                let values = others.iter().filter_map(|it| it.parse::<f64>().ok());
-                columns.extend(values.take(COLUMNS_MAX));
-            } else if !has_fraction {
-                // An evaluation counts its samples while the epoch stands still. A number with a point may be a speed.
-                steps.extend(others.iter().filter(|it| !has_step || !it.contains('.')));
-            }
         }
+        if !is_monitor && !has_fraction {
+            // An evaluation counts its samples while the epoch stands still. A number with a point may be a speed.
+            steps.extend(
+                others
+                    .iter()
+                    .filter(|number| !has_step || !number.contains('.')),
+            );
+        }
+        let column = |number: &&str| {
+            let shown = if number.contains('.') {
+                Shown::News
+            } else {
+                Shown::Count
+            };
+            Some((number.parse::<f64>().ok()?, shown))
+        };
+        let columns = others.iter().filter(|_| is_monitor || !has_step);
+        let columns = columns.filter_map(column).take(COLUMNS_MAX).collect();
         let mut position = DefaultHasher::new();
         steps.hash(&mut position);
         Self {
@@ -194,9 +217,31 @@ impl Line {
             position: position.finish(),
             columns,
             has_step,
-            is_background: is_noise || is_monitor,
+            is_background: is_waiting(&tokens) || is_monitor,
         }
     }
+}
+
+/// Spells out the unit in `9.5m` and `1h12m30s`, which in lower case could be millions, and joins `08:30:00,123` into one number.
+fn with_plain_times(line: &str) -> String {
+    let bytes = line.as_bytes();
+    let is_unit = |at: usize| {
+        at > 0
+            && bytes[at - 1].is_ascii_digit()
+            && !bytes.get(at + 1).is_some_and(u8::is_ascii_alphabetic)
+    };
+    let mut text = String::with_capacity(line.len());
+    for (at, character) in line.char_indices() {
+        let is_fraction = character == ','
+            && at >= 3
+            && bytes[at - 3] == b':'
+            && bytes.get(at + 1).is_some_and(u8::is_ascii_digit);
+        text.push(if is_fraction { '.' } else { character });
+        if character == 'm' && is_unit(at) {
+            text.push_str("in");
+        }
+    }
+    text
 }
 
 /// Whether a line has measurements of the hardware, or is a row of a table of them.
@@ -277,22 +322,33 @@ mod tests {
             "heartbeat step #",
             "epoch 3 evaluated # samples",
             "epoch 3: #/500 mem 3GB",
+            "evaluating #/500",
         ] {
             assert_eq!(last(line), Shown::Step, "{line}");
         }
         for line in [
-            "evaluating #/500",
+            "scored sample 3fa#c09b1e7d",
+            "done: 123e45#-e89b-12d3-a456-426614174000.",
+            "energy 0.0#",
+        ] {
+            assert_eq!(last(line), Shown::News, "{line}");
+        }
+        for line in [
             "processed # rows",
             "#",
             "saved shard-#.bin",
-            "scored sample 3fa#c09b1e7d",
-            "done: 123e45#-e89b-12d3-a456-426614174000.",
+            "decoded #00 utterances, word error rate 12.5%",
+            "[#] train-error:0.1",
+            "WARNING:root:processed # files",
+            "tick # kimg 4.0",
+            "fetched # pages from the archive (3 retries)",
+            "trained on #M tokens",
             "processed # rows, mem 3GB",
             "writing temp file #",
             "# 0.5 0.4 0.3 0.2 0.1",
             "........",
         ] {
-            assert_eq!(last(line), Shown::News, "{line}");
+            assert_eq!(last(line), Shown::Count, "{line}");
         }
     }
 
@@ -315,10 +371,25 @@ mod tests {
             "working",
             "[08:30:#] step 40 loss 0.5 speed 1.#",
             "17000000#.5 sync",
+            "uploading 0B/640B (#.5m)",
+            "running for 1h#m30s",
+            "2031-05-17 08:30:#,1# INFO no free block",
             " 40%|#### | 40/100 [00:#<01:00, 1.#s/it]",
         ] {
             assert_eq!(last(line), Shown::Repeat, "{line}");
         }
+    }
+
+    #[test]
+    fn a_repeated_block_is_no_progress_however_long_it_is() {
+        let mut lines = Lines::default();
+        let mut block = || {
+            (0..300)
+                .map(|n| lines.read(&format!("frame #{n}: at 0x7f{n:x}")))
+                .max()
+        };
+        assert_eq!(block(), Some(Shown::Count));
+        assert_eq!(block(), Some(Shown::Repeat));
     }
 
     #[test]

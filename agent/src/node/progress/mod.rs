@@ -1,345 +1,326 @@
-//! Measures how long ago each attempt made progress on this node. The leader combines the nodes and decides.
+//! Measures how long ago each attempt made progress on this node, and for how long its ranks have stood still. The leader combines the
+//! nodes and decides.
 //!
-//! Samples are taken only when the leader polls, so an idle agent does nothing. Progress is dated to the sample that shows it, and only
-//! the monotonic clock is used: a late poll or a restart of the agent can delay a stall, but never cause one.
+//! An attempt is examined only when the leader polls, so an idle agent does nothing. Each time, the agent reads what is new in its logs
+//! and the kernel's counters. It reads the job's files only if those show no progress, and samples its ranks only once it is quiet.
 
+mod evidence;
 mod files;
+mod interactive;
 mod lines;
 mod losses;
+mod monitor;
 mod output;
+#[cfg(test)]
+mod tests;
+mod threads;
 mod work;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use trainyard_proto::v1::AttemptProgress;
+use tokio::task::spawn_blocking;
+use trainyard_proto::v1::{AttemptProgress, ProgressWatch};
+use trainyard_shared::daemon::spawn;
+use trainyard_shared::job::files::NAMED_WORKDIR;
 use trainyard_shared::job::log_metrics::Source;
+use trainyard_shared::job::progress_signal;
 
+use crate::node::host::Host;
+use crate::node::metrics::sampler::loads_of;
+use crate::node::ranks::{self, job_processes, sampler};
 use crate::os::file::replace;
-use crate::os::processes::{self, Process};
-use crate::process::job_files::tails::Tail;
-use crate::process::shim;
+use crate::os::processes::Process;
+use crate::process::job_files::tails::Version;
+use crate::session::observed::AttemptFiles;
+use crate::storage::workdir;
 use crate::supervisor::reconcile::AttemptKey;
-use files::Files;
-use lines::Shown;
-use output::Output;
+use evidence::Evidence;
+use monitor::{Monitor, Observation};
 
 /// File in an attempt's state directory that keeps its pace across restarts of the agent.
 const PACE_FILE: &str = "pace.json";
-/// Starts of the names of notebook servers and editors.
-const NOTEBOOKS: [&str; 5] = ["jupyter", "notebook", "marimo", "code-server", "rserver"];
-/// The same for servers that also run beside training.
-const SERVERS: [&str; 3] = ["sshd", "tensorboard", "ttyd"];
-/// How long after the last step the CPU time of a new process is work. It may also be a restarted rank that spins.
-const HELPER_MS: u64 = 30 * 60_000;
-/// How long a dump of the flight recorder may write and print.
-const DUMP_MS: u64 = 5_000;
-/// How long a job counts as computing after it last did, so that one idle sample does not shorten its timeout.
-const COMPUTING_MS: u64 = 5_000;
-/// Polls come at least every 30 s. A longer time without one was an outage of the schedulers.
-const UNWATCHED_MS: u64 = 120_000;
+/// How long a poll waits for new samples. After that it gets the previous ones.
+const POLL_WAIT: Duration = Duration::from_secs(1);
 /// For how many samples after the job's last write a change of a file is its own. Other jobs may use the same directory.
 const WRITE_SAMPLES: u8 = 4;
+/// Most threads of an attempt that are followed.
+const THREADS_MAX: usize = 8_192;
+
+/// Opens the logs of an attempt. Blocks.
+pub(crate) type OpenLogs = fn(&Host, &AttemptKey) -> Vec<(File, PathBuf, Source)>;
 
 /// The monitors of the attempts that have been polled. Cheap to share.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Monitors(Arc<Mutex<BTreeMap<AttemptKey, Arc<Mutex<Monitor>>>>>);
+pub(crate) struct Monitors(Arc<Mutex<BTreeMap<AttemptKey, Slot>>>);
+
+#[derive(Debug)]
+struct Slot {
+    /// `None` while it takes a sample, which can be slow: storage and processes can hang.
+    watcher: Option<Box<Watcher>>,
+    report: Option<AttemptProgress>,
+    /// Both are for the next sample.
+    is_excused: bool,
+    expects_dump: bool,
+}
 
 impl Monitors {
-    fn of(&self, key: &AttemptKey) -> Arc<Mutex<Monitor>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(all.entry(key.clone()).or_default())
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<AttemptKey, Slot>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets the other attempts.
-    pub(crate) fn retain(&self, is_running: impl Fn(&AttemptKey) -> bool) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|key, _| is_running(key));
-    }
-
-    /// Takes a sample; blocks. `None`: the previous sample has not finished.
-    pub(crate) fn sample(
+    /// Samples the attempts, and forgets those that no longer run. With each comes whether the time until now was no pause of its own.
+    pub(crate) async fn poll(
         &self,
-        key: &AttemptKey,
-        state_dir: &Path,
-        logs: Vec<(File, PathBuf, Source)>,
-    ) -> Option<AttemptProgress> {
-        let monitor = self.of(key);
-        let progress = monitor.try_lock().ok()?.sample(state_dir, logs);
-        Some(AttemptProgress {
-            uid: key.uid.clone(),
-            ..progress
-        })
-    }
-
-    /// The time until now is no pause of the job's own, so its pace must not be learned from it.
-    pub(crate) fn excuse(&self, key: &AttemptKey) {
-        if let Ok(mut monitor) = self.of(key).try_lock() {
-            monitor.excused_ms = Some(monitor.now_ms());
+        host: &Arc<Host>,
+        attempts: Vec<(AttemptKey, ProgressWatch, bool)>,
+        open: OpenLogs,
+    ) -> Vec<AttemptProgress> {
+        let is_running = |key: &AttemptKey| host.remote.orders(key).is_some();
+        self.lock().retain(|key, _| is_running(key));
+        let attempts: Vec<_> = attempts
+            .into_iter()
+            .filter(|(key, ..)| is_running(key))
+            .collect();
+        let mut samples = Vec::new();
+        for (key, watch, is_excused) in &attempts {
+            if let Some(watcher) = self.take(key, *is_excused) {
+                let (monitors, host, key, watch) =
+                    (self.clone(), Arc::clone(host), key.clone(), watch.clone());
+                samples.push(spawn::spawn(async move {
+                    let sampled = watcher.sample(&host, &key, &watch, open).await;
+                    if let Some(slot) = monitors.lock().get_mut(&key) {
+                        slot.report = sampled.as_ref().map(|watcher| watcher.report(&watch));
+                        slot.watcher = Some(sampled.unwrap_or_default());
+                    }
+                }));
+            }
         }
+        let deadline = tokio::time::Instant::now() + POLL_WAIT;
+        for sample in samples {
+            let _ = tokio::time::timeout_at(deadline, sample).await;
+        }
+        let slots = self.lock();
+        attempts
+            .iter()
+            .filter_map(|(key, ..)| slots.get(key)?.report.clone())
+            .collect()
     }
 
-    /// Whether to read the attempt's files now. If so, [`Monitors::add_files`] must follow.
-    pub(crate) fn wants_files(&self, key: &AttemptKey) -> bool {
-        self.of(key).try_lock().is_ok_and(|mut it| {
-            // Before the first step, every write counts.
-            let is_quiet = it.pace.has_steps && it.progress_ms != Some(it.sampled_ms);
-            is_quiet && it.recent_writes > 0 && !std::mem::replace(&mut it.is_reading_files, true)
-        })
-    }
-
-    /// Takes the ends of the attempt's files, which count in its next sample. `None`: they could not be read. Blocks.
-    pub(crate) fn add_files(&self, key: &AttemptKey, tails: Option<Vec<Tail>>) {
-        let monitor = self.of(key);
-        let mut monitor = monitor.lock().unwrap_or_else(PoisonError::into_inner);
-        monitor.is_reading_files = false;
-        monitor.has_file_progress = tails.is_some_and(|tails| monitor.files.read(tails));
+    fn take(&self, key: &AttemptKey, is_excused: bool) -> Option<Box<Watcher>> {
+        let mut slots = self.lock();
+        let slot = slots.entry(key.clone()).or_insert_with(|| Slot {
+            watcher: Some(Box::default()),
+            report: None,
+            is_excused: false,
+            expects_dump: false,
+        });
+        slot.is_excused |= is_excused;
+        let mut watcher = slot.watcher.take()?;
+        let now_ms = watcher.now_ms();
+        if std::mem::take(&mut slot.is_excused) {
+            watcher.monitor.excuse(now_ms);
+        }
+        if std::mem::take(&mut slot.expects_dump) {
+            watcher.monitor.expect_dump(now_ms);
+        }
+        Some(watcher)
     }
 
     /// The tasks are about to write and print on request, which is no progress.
     pub(crate) fn expect_dump(&self, key: &AttemptKey) {
-        if let Ok(mut monitor) = self.of(key).try_lock() {
-            monitor.dump_until_ms = Some(monitor.now_ms() + DUMP_MS);
+        if let Some(slot) = self.lock().get_mut(key) {
+            slot.expects_dump = true;
         }
     }
 }
 
-/// What is kept across restarts of the agent.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-struct Pace {
-    longest_pause_ms: u64,
-    has_steps: bool,
-}
-
-/// One attempt. Times are milliseconds since the first sample.
+/// Gathers what the [`Monitor`] of one attempt judges.
 #[derive(Debug, Default)]
-struct Monitor {
+struct Watcher {
+    monitor: Monitor,
     started: Option<Instant>,
-    output: Output,
-    files: Files,
-    is_reading_files: bool,
-    has_file_progress: bool,
+    output: output::Output,
+    files: files::Files,
+    programs: interactive::Programs,
+    counters: work::Sample,
     /// Counts down from [`WRITE_SAMPLES`].
     recent_writes: u8,
-    counters: work::Sample,
-    /// The processes that existed at the last step.
-    trainers: BTreeSet<(i32, u64)>,
-    /// The [`program`] of each Python process.
-    programs: BTreeMap<(i32, u64), String>,
-    pace: Pace,
-    sampled_ms: u64,
-    step_ms: u64,
-    progress_ms: Option<u64>,
-    output_ms: Option<u64>,
-    excused_ms: Option<u64>,
-    computed_ms: Option<u64>,
-    dump_until_ms: Option<u64>,
+    /// The progress file at the last sample. `None`: it has not been examined.
+    signal_file: Option<Option<Version>>,
 }
 
-impl Monitor {
+impl Watcher {
     fn now_ms(&self) -> u64 {
-        let elapsed = self.started.map(|it| it.elapsed()).unwrap_or_default();
+        let elapsed = self
+            .started
+            .map(|started| started.elapsed())
+            .unwrap_or_default();
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn sample(&mut self, state_dir: &Path, logs: Vec<(File, PathBuf, Source)>) -> AttemptProgress {
-        let (is_first, pace_file) = (self.started.is_none(), state_dir.join(PACE_FILE));
+    /// `None`: the runtime is shutting down.
+    async fn sample(
+        mut self: Box<Self>,
+        host: &Arc<Host>,
+        key: &AttemptKey,
+        watch: &ProgressWatch,
+        open: OpenLogs,
+    ) -> Option<Box<Self>> {
+        let (state_dir, is_first) = (
+            host.dirs.state_dir(&key.uid, key.attempt),
+            self.started.is_none(),
+        );
+        if is_first && !watch.progress_pattern.is_empty() {
+            self.output.pattern = progress_signal::compile(&watch.progress_pattern).ok();
+        }
+        let read = {
+            let (host, key, state_dir) = (Arc::clone(host), key.clone(), state_dir.clone());
+            spawn_blocking(move || {
+                let found = self.read(&state_dir, open(&host, &key));
+                (self, found)
+            })
+        };
+        let (mut this, (mut seen, processes, now_ms)) = read.await.ok()?;
+        let identity = |process: &Process| (process.pid, process.start, process.name);
+        let known = this
+            .monitor
+            .ranks
+            .members
+            .iter()
+            .map(|member| identity(&member.process));
+        if !known.eq(processes.iter().map(identity)) {
+            this.monitor.ranks.members = ranks::find(processes).await;
+        }
+        let files = host
+            .observed
+            .files(key)
+            .map(|files| files.borrow().clone())
+            .unwrap_or_default();
+        seen.has_signalled |= this.has_touched(host, &files, &watch.progress_file).await;
         if is_first {
+            // What was there before is no progress.
+            return Some(this);
+        }
+        let has_progressed = |this: &Self, seen: &Observation| {
+            matches!(this.monitor.weigh(seen), Evidence::Progress(_))
+        };
+        if let Some(user) = files
+            .credentials
+            .as_ref()
+            .filter(|_| !has_progressed(&this, &seen))
+        {
+            if this.recent_writes > 0 {
+                let directories = files
+                    .directories
+                    .iter()
+                    .filter(|directory| directory.id != "stdouterr");
+                let tails = host.share.read_tails(
+                    user,
+                    directories
+                        .map(|directory| directory.path.clone())
+                        .collect(),
+                );
+                seen.files = tails
+                    .await
+                    .map(|tails| this.files.read(tails))
+                    .unwrap_or_default();
+            }
+            if this.monitor.is_quiet(watch, now_ms) && !has_progressed(&this, &seen) {
+                let samples = sampler::run(user, this.monitor.ranks.targets()).await;
+                this.monitor.ranks.add_samples(samples);
+            }
+        }
+        let pace = this.monitor.pace;
+        this.monitor
+            .note(&seen, &loads_of(host, key), watch, now_ms);
+        if this.monitor.pace != pace {
+            let text = serde_json::to_vec(&this.monitor.pace).unwrap_or_default();
+            // Without the file, the pace is learned again.
+            let _ = spawn_blocking(move || replace(&state_dir.join(PACE_FILE), &text)).await;
+        }
+        Some(this)
+    }
+
+    /// Reads the logs and the kernel's counters. Returns what they show, the processes with the oldest first, and the time. Blocks.
+    fn read(
+        &mut self,
+        state_dir: &Path,
+        logs: Vec<(File, PathBuf, Source)>,
+    ) -> (Observation, Vec<Process>, u64) {
+        if self.started.is_none() {
             self.started = Some(Instant::now());
-            let stored = std::fs::read(&pace_file).unwrap_or_default();
-            self.pace = serde_json::from_slice(&stored).unwrap_or_default();
+            let stored = std::fs::read(state_dir.join(PACE_FILE)).unwrap_or_default();
+            self.monitor.pace = serde_json::from_slice(&stored).unwrap_or_default();
         }
-        let (now_ms, pace) = (self.now_ms(), self.pace);
-        if now_ms - self.sampled_ms > UNWATCHED_MS {
-            self.excused_ms = Some(now_ms);
-        }
+        let now_ms = self.now_ms();
+        let elapsed_ms = now_ms - self.monitor.sampled_ms;
+        // The logs come first, so that the counters include the writes of all that was read.
+        let (shown, log_bytes) = self.output.read(logs, now_ms);
         let (processes, has_session) = job_processes(state_dir);
         let counters = work::sample(&processes);
-        let (shown, log_bytes) = self.output.read(logs, now_ms);
-        if shown == Shown::Step || is_first {
-            self.trainers = counters.keys().copied().collect();
-            self.step_ms = now_ms;
-        }
-        if !is_first {
-            let has_helpers = pace.has_steps && now_ms - self.step_ms < HELPER_MS;
-            let activity = work::between(
-                (&self.counters, &counters),
-                now_ms - self.sampled_ms,
-                log_bytes,
-                |process| has_helpers && !self.trainers.contains(process),
-            );
-            self.recent_writes = match activity.may_have_written {
-                true => WRITE_SAMPLES,
-                false => self.recent_writes.saturating_sub(1),
-            };
-            let shown = match std::mem::take(&mut self.has_file_progress) {
-                true => shown.max(Shown::News),
-                false => shown,
-            };
-            self.note(shown, activity, now_ms);
-        }
-        if shown == Shown::Step && !pace.has_steps {
-            // Starting takes longer than any later pause should.
-            self.pace = Pace {
-                longest_pause_ms: 0,
-                has_steps: true,
-            };
-        }
-        if self.pace != pace {
-            // Without the file, the pace is learned again.
-            let _ = replace(
-                &pace_file,
-                &serde_json::to_vec(&self.pace).unwrap_or_default(),
-            );
-        }
-        (self.counters, self.sampled_ms) = (counters, now_ms);
-        let programs = self.programs_of(&processes);
-        let runs = |names: &[&str]| {
-            programs
-                .iter()
-                .any(|it| names.iter().any(|name| it.starts_with(name)))
+        let activity = work::between((&self.counters, &counters), elapsed_ms, log_bytes);
+        self.counters = counters;
+        self.recent_writes = if activity.may_have_written {
+            WRITE_SAMPLES
+        } else {
+            self.recent_writes.saturating_sub(1)
         };
-        // A user may open a shell in a training job to inspect its hang.
-        let is_interactive =
-            runs(&NOTEBOOKS) || !self.pace.has_steps && (has_session || runs(&SERVERS));
+        let threads = processes
+            .iter()
+            .flat_map(|process| threads::read(process.pid));
+        self.monitor
+            .ranks
+            .threads
+            .advance(threads.take(THREADS_MAX).collect(), elapsed_ms);
+        let seen = Observation {
+            logs: (log_bytes > 0).then_some(shown),
+            files: lines::Shown::Nothing,
+            has_worked: activity.has_worked,
+            has_signalled: std::mem::take(&mut self.output.has_matched),
+            is_interactive: self.programs.is_interactive(
+                &processes,
+                has_session,
+                self.monitor.pace.has_steps,
+            ),
+        };
+        (seen, processes, now_ms)
+    }
+
+    /// Whether the job has touched its progress file. Once it has, a file that cannot be examined counts as touched.
+    async fn has_touched(&mut self, host: &Host, files: &AttemptFiles, path: &str) -> bool {
+        let start = files
+            .directory(NAMED_WORKDIR)
+            .or(files.directory(workdir::ID));
+        let Some((user, start)) = files
+            .credentials
+            .as_ref()
+            .zip(start)
+            .filter(|_| !path.is_empty())
+        else {
+            return false;
+        };
+        match host.share.modified(user, start.join(path)).await {
+            Ok(version) => self
+                .signal_file
+                .replace(version)
+                .is_some_and(|last| version.is_some() && version != last),
+            Err(_) => self.monitor.has_signal(),
+        }
+    }
+
+    fn report(&self, watch: &ProgressWatch) -> AttemptProgress {
+        let losses = &self.output.losses;
         AttemptProgress {
-            uid: String::new(),
-            has_outage: false,
-            watched_ms: now_ms,
-            progress_age_ms: self.progress_ms.map(|at| now_ms - at),
-            output_age_ms: self.output_ms.map(|at| now_ms - at),
-            longest_pause_ms: self.pace.longest_pause_ms,
-            has_steps: self.pace.has_steps,
-            is_computing: self
-                .computed_ms
-                .is_some_and(|at| now_ms - at < COMPUTING_MS),
-            is_interactive,
-            nan_loss: self
-                .output
-                .losses
-                .diverged(now_ms)
+            nan_loss: losses
+                .diverged(self.monitor.sampled_ms)
                 .unwrap_or_default()
                 .to_owned(),
-            has_loss: !self.output.losses.is_empty(),
+            has_loss: !losses.is_empty(),
+            ..self.monitor.report(watch)
         }
-    }
-
-    /// Reads each command line only once, because reading it can block while a thread of the process hangs.
-    fn programs_of(&mut self, processes: &[Process]) -> Vec<String> {
-        let mut known = std::mem::take(&mut self.programs);
-        let name = |process: &Process| {
-            let (name, key) = (process.name.as_str(), (process.pid, process.start));
-            let is_python = name.starts_with("python");
-            let found = is_python.then(|| known.remove(&key).or_else(|| program(process)));
-            let Some(found) = found.flatten() else {
-                return name.to_owned();
-            };
-            self.programs.insert(key, found.clone());
-            found
-        };
-        processes.iter().map(name).collect()
-    }
-
-    fn note(&mut self, shown: Shown, activity: work::Activity, now_ms: u64) {
-        let is_dumping = self.dump_until_ms.is_some();
-        self.dump_until_ms = self.dump_until_ms.filter(|until| *until > now_ms);
-        if activity.has_computed {
-            self.computed_ms = Some(now_ms);
-        }
-        if is_dumping && shown != Shown::Step {
-            return;
-        }
-        let has_progressed = shown >= Shown::News || activity.has_worked;
-        let has_output = shown >= Shown::Repeat || activity.has_written;
-        if has_progressed || has_output && !self.pace.has_steps {
-            let output_ms = self.output_ms.filter(|_| !self.pace.has_steps);
-            // Up to the previous sample: the progress may have come directly after it.
-            let last_ms = self
-                .progress_ms
-                .max(output_ms)
-                .max(self.excused_ms)
-                .unwrap_or(0);
-            let pause = self.sampled_ms.saturating_sub(last_ms);
-            self.pace.longest_pause_ms = self.pace.longest_pause_ms.max(pause);
-        }
-        if has_progressed {
-            self.progress_ms = Some(now_ms);
-        }
-        if has_output {
-            self.output_ms = Some(now_ms);
-        }
-    }
-}
-
-/// The name of a Python process, or of the module or installed program that it runs, as in `python -m jupyterlab`. `None`: not known yet.
-fn program(process: &Process) -> Option<String> {
-    // A process that waits for storage may hold the lock that reading its memory needs.
-    if process.state == 'D' {
-        return None;
-    }
-    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).ok();
-    let line = line.filter(|line| !line.is_empty())?;
-    let line = String::from_utf8_lossy(&line);
-    let first = line.split('\0').skip(1).find(|word| !word.starts_with('-'));
-    let first = first.filter(|word| !word.ends_with(".py"));
-    let program = first.and_then(|word| word.rsplit('/').next());
-    Some(program.unwrap_or(process.name.as_str()).to_owned())
-}
-
-/// The processes of an attempt without those of `job exec`, and whether there are such commands. Blocks.
-pub(crate) fn job_processes(state_dir: &Path) -> (Vec<Process>, bool) {
-    let tasks = shim::supervised(&state_dir.join("tasks")).into_iter();
-    let (sessions, tasks): (Vec<_>, Vec<_>) =
-        tasks.partition(|task| task.name.starts_with("exec-"));
-    let (mut host, mut found) = (None, Vec::new());
-    for task in tasks
-        .iter()
-        .filter(|task| !task.name.starts_with("stacks-"))
-    {
-        match &task.group {
-            Some(group) => {
-                let pids = std::fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
-                let pids = pids.lines().filter_map(|pid| pid.parse().ok());
-                found.extend(
-                    pids.filter(|pid| *pid != task.shim)
-                        .filter_map(processes::get),
-                );
-            }
-            None => {
-                let host = host.get_or_insert_with(processes::all);
-                found.extend(processes::descendants(host, task.shim, None));
-            }
-        }
-    }
-    (found, !sessions.is_empty())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_restarted_agent_keeps_the_pace_and_sees_no_progress_in_old_output() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("stdout.txt");
-        let logs = || vec![(File::open(&path).unwrap(), path.clone(), Source::Stdout)];
-        std::fs::write(&path, "step 1\nstep 2\n").unwrap();
-        let mut monitor = Monitor::default();
-        monitor.sample(directory.path(), logs());
-        let earlier = Instant::now().checked_sub(std::time::Duration::from_secs(9));
-        monitor.started = earlier;
-        assert_eq!(monitor.sample(directory.path(), logs()).longest_pause_ms, 0);
-        std::fs::write(&path, "step 1\nstep 2\nstep 3\n").unwrap();
-        let resumed = monitor.sample(directory.path(), logs());
-        assert_eq!(resumed.progress_age_ms, Some(0));
-        assert!(resumed.longest_pause_ms >= 9_000);
-
-        let restarted = Monitor::default().sample(directory.path(), logs());
-        assert_eq!(restarted.progress_age_ms, None);
-        assert_eq!(restarted.longest_pause_ms, resumed.longest_pause_ms);
-        assert!(restarted.has_steps && restarted.watched_ms < 9_000);
     }
 }

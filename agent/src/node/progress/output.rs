@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use trainyard_shared::job::log_metrics::{Parser, Source};
+use trainyard_shared::job::progress_signal::Regex;
 use trainyard_shared::text::escape::without_terminal_codes;
 
 use super::lines::{self, Lines, Shown};
@@ -17,11 +19,18 @@ use super::losses::Losses;
 const FILE_BYTES: u64 = 64 << 10;
 const SAMPLE_BYTES: u64 = 512 << 10;
 
+/// Most bytes that are searched for the job's own pattern in one sample. More output than that counts as a match.
+const SEARCH_BYTES: u64 = 4 << 20;
+
 /// The logs of one attempt.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     files: BTreeMap<PathBuf, Log>,
     pub(super) losses: Losses,
+    /// The job's pattern for lines that signal progress.
+    pub(super) pattern: Option<Regex>,
+    /// Whether a line has matched since this was last reset.
+    pub(super) has_matched: bool,
 }
 
 #[derive(Debug, Default)]
@@ -41,6 +50,7 @@ impl Output {
     ) -> (Shown, u64) {
         let (mut shown, mut bytes) = (Shown::Nothing, 0);
         let most = FILE_BYTES.min(SAMPLE_BYTES / files.len().max(1) as u64);
+        let mut searchable = SEARCH_BYTES;
         for (file, path, source) in files {
             let log = self.files.entry(path).or_default();
             let length = file.metadata().map_or(log.length, |it| it.len());
@@ -52,6 +62,10 @@ impl Output {
                 log.offset = 0;
             }
             bytes += length.saturating_sub(log.length);
+            if let Some(pattern) = self.pattern.as_ref().filter(|_| !self.has_matched) {
+                let unread = log.offset.min(length)..length;
+                self.has_matched = may_match(pattern, &file, unread, log.length, &mut searchable);
+            }
             let start = log.offset.min(length).max(length.saturating_sub(most));
             let mut block = vec![0; usize::try_from(length - start).unwrap_or(0)];
             if file.read_exact_at(&mut block, start).is_err() {
@@ -79,6 +93,31 @@ impl Output {
         }
         (shown, bytes)
     }
+}
+
+/// Whether a line in this part of a file matches, or the part cannot be searched. `known`: the length of the file at the last search.
+fn may_match(
+    pattern: &Regex,
+    file: &File,
+    part: Range<u64>,
+    known: u64,
+    searchable: &mut u64,
+) -> bool {
+    let Some(left) = searchable.checked_sub(part.end - part.start) else {
+        return true;
+    };
+    *searchable = left;
+    let mut block = vec![0; usize::try_from(part.end - part.start).unwrap_or(0)];
+    if file.read_exact_at(&mut block, part.start).is_err() {
+        return true;
+    }
+    // A progress bar ends its line only when it prints the next, and that line has been searched already.
+    let searched = usize::try_from(known.saturating_sub(part.start)).unwrap_or(0);
+    let has_ended = known <= part.end && block.get(searched).is_some_and(is_line_end);
+    let lines = block[if has_ended { searched } else { 0 }..].rsplit(is_line_end);
+    lines
+        .filter(|line| !line.is_empty())
+        .any(|line| pattern.is_match(&without_terminal_codes(&String::from_utf8_lossy(line))))
 }
 
 fn is_line_end(byte: &u8) -> bool {
@@ -111,10 +150,29 @@ mod tests {
         assert_eq!(show("heartbeat\nste"), Shown::Nothing);
         assert_eq!(show("p 3\n"), Shown::Step);
         for part in ["evaluating ", ".", ".", "#"] {
-            assert_eq!(show(part), Shown::News);
+            assert_eq!(show(part), Shown::Count);
         }
         show("\nwaiting");
         assert_eq!(show("."), Shown::Repeat);
+    }
+
+    #[test]
+    fn the_pattern_is_found_among_much_other_output() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, mut output) = (directory.path().join("stdout.txt"), Output::default());
+        output.pattern = Regex::new(r"^saved \d+").ok();
+        let mut matches = |text: &str| {
+            append(&mut output, &path, text, 0);
+            std::mem::take(&mut output.has_matched)
+        };
+        assert!(!matches("not saved 1\nsav"));
+        assert!(matches("ed 2"));
+        assert!(!matches("\nother\n"));
+        assert!(matches(&format!("saved 3\n{}", "other\n".repeat(20_000))));
+        assert!(
+            matches(&"\n".repeat(5 << 20)),
+            "what was not searched may have matched"
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Tells a job that works silently from one that is stuck, by the counters of its processes.
+//! Recognises silent work by the counters of whole processes.
 //!
 //! CPU time alone shows nothing, because a rank spins while it waits in a collective. Saving writes, evaluating reads and allocates, and
 //! compiling starts processes. The rates are above those of heartbeats and monitoring threads.
@@ -26,7 +26,6 @@ pub(super) struct Counters {
     read: u64,
     reads: u64,
     faults: u64,
-    ticks: u64,
     child_ticks: u64,
 }
 
@@ -37,11 +36,8 @@ pub(super) type Sample = BTreeMap<(i32, u64), Counters>;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Activity {
     pub(super) has_worked: bool,
-    /// They wrote something other than their logs.
-    pub(super) has_written: bool,
     /// They wrote more than their logs, which may also be copies of them.
     pub(super) may_have_written: bool,
-    pub(super) has_computed: bool,
 }
 
 pub(super) fn sample(processes: &[Process]) -> Sample {
@@ -60,7 +56,6 @@ pub(super) fn sample(processes: &[Process]) -> Sample {
             read: count("rchar: "),
             reads: count("syscr: "),
             faults: field(10)? + field(12)?,
-            ticks: process.ticks,
             child_ticks: field(16)? + field(17)?,
         };
         Some(((process.pid, process.start), counters))
@@ -68,23 +63,16 @@ pub(super) fn sample(processes: &[Process]) -> Sample {
     processes.iter().filter_map(counters).collect()
 }
 
-/// `is_helper`: whether a process was started during the current pause, so that its CPU time is work.
 pub(super) fn between(
     (before, after): (&Sample, &Sample),
     elapsed_ms: u64,
     log_bytes: u64,
-    is_helper: impl Fn(&(i32, u64)) -> bool,
 ) -> Activity {
     let mut sum = Counters::default();
     for (process, now) in after {
         let old = before.get(process).copied().unwrap_or_default();
-        let ticks = now.ticks.saturating_sub(old.ticks);
         sum.written += now.written.saturating_sub(old.written);
-        sum.ticks += ticks;
         sum.child_ticks += now.child_ticks.saturating_sub(old.child_ticks);
-        if is_helper(process) {
-            sum.child_ticks += ticks;
-        }
         let read = now.read.saturating_sub(old.read);
         if read / now.reads.saturating_sub(old.reads).max(1) >= BYTES_PER_READ {
             sum.read += read;
@@ -104,9 +92,7 @@ pub(super) fn between(
             || exceeds(sum.read, READ_BYTES)
             || exceeds(sum.faults, PAGE_FAULTS)
             || exceeds(sum.child_ticks, CPU_TICKS),
-        has_written: written > 0,
         may_have_written: sum.written > log_bytes,
-        has_computed: exceeds(sum.ticks, CPU_TICKS / 2),
     }
 }
 
@@ -114,37 +100,27 @@ pub(super) fn between(
 mod tests {
     use super::*;
 
-    fn works(change: fn(&mut Counters), log_bytes: u64, is_helper: bool) -> bool {
+    fn works(change: fn(&mut Counters), log_bytes: u64) -> bool {
         let mut counters = Counters::default();
         let before = Sample::from([((1, 1), counters)]);
         change(&mut counters);
         let after = Sample::from([((1, 1), counters)]);
-        between((&before, &after), 1_000, log_bytes, |_| is_helper).has_worked
+        between((&before, &after), 1_000, log_bytes).has_worked
     }
 
     #[test]
     fn saving_loading_and_compiling_are_work() {
-        assert!(works(|it| it.written = 1 << 20, 100, false));
-        assert!(works(|it| (it.read, it.reads) = (1 << 20, 16), 0, false));
-        assert!(works(|it| it.faults = 5_000, 0, false));
-        assert!(works(|it| it.child_ticks = 50, 0, false));
-        assert!(works(|it| it.ticks = 50, 0, true));
+        assert!(works(|it| it.written = 1 << 20, 100));
+        assert!(works(|it| (it.read, it.reads) = (1 << 20, 16), 0));
+        assert!(works(|it| it.faults = 5_000, 0));
+        assert!(works(|it| it.child_ticks = 50, 0));
     }
 
     #[test]
-    fn spinning_polling_and_logging_are_not() {
-        assert!(!works(|it| it.ticks = 800, 0, false));
-        assert!(!works(
-            |it| (it.read, it.reads) = (1 << 20, 1 << 18),
-            0,
-            false
-        ));
-        assert!(!works(|it| it.written = 1 << 20, 1 << 20, false));
-        assert!(!works(
-            |it| (it.written, it.child_ticks) = (200, 1),
-            0,
-            false
-        ));
+    fn polling_and_logging_are_not() {
+        assert!(!works(|it| (it.read, it.reads) = (1 << 20, 1 << 18), 0));
+        assert!(!works(|it| it.written = 1 << 20, 1 << 20));
+        assert!(!works(|it| (it.written, it.child_ticks) = (200, 1), 0));
     }
 
     #[test]

@@ -90,6 +90,11 @@ pub enum Operation {
         /// The job's directories.
         roots: Vec<UserPath>,
     },
+    /// Finds when a file last changed.
+    Modified {
+        /// The file.
+        path: UserPath,
+    },
     /// Send a file: after the answer its bytes follow on stdout, and the process ends.
     Read {
         /// The output directory.
@@ -116,6 +121,8 @@ pub enum Answer {
     Scalars(Vec<NewScalars>),
     /// The response to `Checkpoint`.
     Checkpoint(Option<std::time::SystemTime>),
+    /// The response to `Modified`.
+    Modified(Option<tails::Version>),
     /// The response to `Tails`.
     Tails(Vec<tails::Tail>),
     /// The file or directory is not there.
@@ -189,6 +196,10 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
             Operation::Tails { roots } => {
                 let read = AsUser::during(credentials, |user| Ok(tails::read(user, &roots)));
                 read.map_or_else(|error| answer(Err(error)), Answer::Tails)
+            }
+            Operation::Modified { path } => {
+                let read = AsUser::during(credentials, |user| tails::modified(user, &path));
+                read.map_or_else(|error| answer(Err(error)), Answer::Modified)
             }
             Operation::Events(search) => {
                 let read = AsUser::during(credentials, |user| Ok(events::read(user, &search)));

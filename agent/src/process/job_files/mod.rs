@@ -268,6 +268,26 @@ impl JobFilesHelper {
         }
     }
 
+    /// The version of a file. `None`: it does not exist.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn modified(
+        &self,
+        credentials: &Credentials,
+        path: UserPath,
+    ) -> Result<Option<tails::Version>, JobFilesError> {
+        let what = format!("examining {path}");
+        let (conversation, answer) = self
+            .ask(credentials, Operation::Modified { path }, what)
+            .await?;
+        self.keep(conversation);
+        match answer {
+            Answer::Modified(version) => Ok(version),
+            other => done(other).map(|_| None),
+        }
+    }
+
     /// Opens a file of a job for reading.
     ///
     /// # Errors
@@ -371,7 +391,9 @@ pub(crate) fn set_log_aside(
 fn done(answer: Answer) -> Result<Page, JobFilesError> {
     match answer {
         Answer::Done { page } => Ok(page),
-        Answer::Scalars(_) | Answer::Checkpoint(_) | Answer::Tails(_) => Ok(Page::default()),
+        Answer::Scalars(_) | Answer::Checkpoint(_) | Answer::Tails(_) | Answer::Modified(_) => {
+            Ok(Page::default())
+        }
         Answer::Missing { message } => Err(JobFilesError::Missing(message)),
         Answer::Failed { message } => Err(JobFilesError::Failed(message)),
     }

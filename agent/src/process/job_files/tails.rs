@@ -1,8 +1,9 @@
 //! Reads the ends of the files that a job changed last, which may show its progress. Runs in the helper process, as the job's user.
 
 use std::fs::File;
+use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use nix::fcntl::OFlag;
@@ -33,6 +34,18 @@ pub struct Tail {
     pub length: u64,
     /// Its last bytes, with a space for each that is not ASCII. `None`: the file is not text.
     pub text: Option<String>,
+}
+
+/// The time of a file's last change, in seconds and nanoseconds, and its length.
+pub type Version = (i64, i64, u64);
+
+/// `None`: the file does not exist.
+pub(super) fn modified(user: &AsUser<'_>, path: &UserPath) -> io::Result<Option<Version>> {
+    match std::fs::metadata(user.path(path)) {
+        Ok(found) => Ok(Some((found.ctime(), found.ctime_nsec(), found.len()))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Directories and files that cannot be read are left out.

@@ -6,8 +6,8 @@
 //!                   ◄── stdout, stderr, exit status ──── pipes or a terminal ───────────┘
 //! ```
 //!
-//! Nothing is persisted: a command stops with its stream unless it is [`resumable`], with its job, and with the agent. The scheduler has already authorised the
-//! request, and this service trusts the user name that the scheduler sends.
+//! Nothing is persisted: a command stops with its job, with the agent, and with its stream unless it is [`resumable`]. The scheduler has
+//! already authorised the request, and this service trusts the user name that the scheduler sends.
 
 pub(crate) mod command;
 mod common;
@@ -27,10 +27,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use trainyard_proto::v1::node_inside_service_server::NodeInsideService;
 use trainyard_proto::v1::{
-    AttemptProgress, ExecResponse, ExecStart, ForwardResponse, ForwardStart,
-    GetProgressHereRequest, GetProgressHereResponse, InsideTarget, NodeExecRequest,
-    NodeForwardRequest, NodeStacks, NodeStorageRequest, SaveStacksHereRequest,
-    SaveStacksHereResponse, StorageResponse, exec_request, forward_request,
+    ExecResponse, ExecStart, ForwardResponse, ForwardStart, GetProgressHereRequest,
+    GetProgressHereResponse, InsideTarget, NodeExecRequest, NodeForwardRequest, NodeStacks,
+    NodeStorageRequest, ProgressWatch, SaveStacksHereRequest, SaveStacksHereResponse,
+    StorageResponse, exec_request, forward_request,
 };
 use trainyard_shared::daemon::spawn;
 
@@ -182,40 +182,44 @@ impl NodeInsideService for InsideService {
         request: Request<GetProgressHereRequest>,
     ) -> Result<Response<GetProgressHereResponse>, Status> {
         admit_member(&request, &self.cluster_id, SERVICE)?;
-        let (host, monitors) = (Arc::clone(&self.host), self.monitors.clone());
-        let sample = move || {
-            let is_running = |key: &AttemptKey| host.remote.orders(key).is_some();
-            monitors.retain(is_running);
-            let has_outage = host.observed.has_outage();
-            let keys = request.get_ref().attempts.iter().map(key);
-            let attempts = keys.filter(is_running).filter_map(|key| {
-                let (dirs, uid, attempt) = (&host.dirs, &key.uid, key.attempt);
-                let (spool, scratch) =
-                    (dirs.spool_dir(uid, attempt), dirs.scratch_dir(uid, attempt));
-                let logs = open_logs(&spool, &scratch, LOGS_MAX);
-                if has_outage || request.get_ref().suspended.contains(uid) {
-                    monitors.excuse(&key);
-                }
-                let progress = monitors.sample(&key, &dirs.state_dir(uid, attempt), logs);
-                if progress
-                    .iter()
-                    .any(|progress| progress.progress_age_ms != Some(0))
-                {
-                    host.hung_storage.checks.request();
-                }
-                if monitors.wants_files(&key) {
-                    spawn::spawn(read_files(Arc::clone(&host), monitors.clone(), key));
-                }
-                progress.map(|progress| AttemptProgress {
-                    has_outage: has_outage || host.hung_storage.checks.is_slow(),
-                    ..progress
-                })
-            });
-            attempts.collect::<Vec<_>>()
+        let (request, checks) = (request.into_inner(), &self.host.hung_storage.checks);
+        let has_outage = self.host.observed.has_outage();
+        let watched = request.attempts.iter().map(|target| {
+            let uid = target.uid.clone();
+            let is_excused = has_outage || request.suspended.contains(&uid);
+            let watch = request
+                .watches
+                .iter()
+                .find(|watch| watch.uid == uid)
+                .cloned();
+            // An older scheduler stops a quiet job without proof, so it must learn of any movement.
+            let default = || ProgressWatch {
+                uid,
+                sample_after_ms: 1,
+                ..ProgressWatch::default()
+            };
+            (key(target), watch.unwrap_or_else(default), is_excused)
+        });
+        let open = |host: &Host, key: &AttemptKey| {
+            let (spool, scratch) = (
+                host.dirs.spool_dir(&key.uid, key.attempt),
+                host.dirs.scratch_dir(&key.uid, key.attempt),
+            );
+            open_logs(&spool, &scratch, LOGS_MAX)
         };
-        let attempts = tokio::task::spawn_blocking(sample)
-            .await
-            .unwrap_or_default();
+        let mut attempts = self
+            .monitors
+            .poll(&self.host, watched.collect(), open)
+            .await;
+        if attempts
+            .iter()
+            .any(|attempt| attempt.progress_age_ms != Some(0))
+        {
+            checks.request();
+        }
+        for attempt in &mut attempts {
+            attempt.has_outage = has_outage || checks.is_slow();
+        }
         Ok(Response::new(GetProgressHereResponse { attempts }))
     }
 
@@ -297,18 +301,4 @@ fn forward_start(first: NodeForwardRequest) -> Result<(InsideTarget, ForwardStar
         (Some(target), Some(forward_request::Kind::Start(start))) => Ok((target, start)),
         _ => Err(no_begin()),
     }
-}
-
-/// Reads the ends of an attempt's files for its monitor. A poll does not wait for this, because storage can hang.
-async fn read_files(host: Arc<Host>, monitors: Monitors, key: AttemptKey) {
-    let files = host.observed.files(&key).map(|it| it.borrow().clone());
-    let files = files.unwrap_or_default();
-    let directories = files.directories.into_iter();
-    let roots = directories.filter(|it| it.id != "stdouterr");
-    let roots = roots.map(|it| it.path).collect();
-    let tails = match &files.credentials {
-        Some(user) => host.share.read_tails(user, roots).await.ok(),
-        None => None,
-    };
-    let _ = tokio::task::spawn_blocking(move || monitors.add_files(&key, tails)).await;
 }

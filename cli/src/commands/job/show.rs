@@ -310,6 +310,10 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
             "Stalled",
             stall::of(job).map(stall::describe).unwrap_or_default(),
         )
+        .add_all(
+            "Last progress",
+            explained.progress.as_ref().map(stall::describe_progress),
+        )
         .add("Running on", &explained.location)
         .add(
             "Waiting for",
@@ -340,6 +344,7 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         )
         .add("Time limit", time_limit(job))
         .add("Stall timeout", super::stacks::stall_timeout(job))
+        .add("Progress signal", super::stacks::progress_signal(job))
         .add("User", &job.user)
         .add("Array", array(job))
         .add("Depends on", depends_on(job))

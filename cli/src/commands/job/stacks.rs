@@ -6,6 +6,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::stall::{JOB_STALLED, report, stacks_file};
 use trainyard_shared::text::json::to_json;
+use trainyard_shared::text::{duration, escape};
 
 use super::file;
 use crate::args::Format;
@@ -86,7 +87,26 @@ pub(super) fn stall_timeout(job: &Job) -> String {
     let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
     match constraints.and_then(|it| it.stall_timeout) {
         Some(timeout) if timeout.seconds == 0 => "none".to_owned(),
-        Some(timeout) => trainyard_shared::text::duration::format(&timeout),
+        Some(timeout) => duration::length(timeout.seconds.unsigned_abs()),
         None => String::new(),
     }
+}
+
+/// The job's own progress signal, for `job show`.
+pub(super) fn progress_signal(job: &Job) -> String {
+    let constraints = job
+        .spec
+        .iter()
+        .filter_map(|spec| spec.constraints.as_deref());
+    let signals = constraints.flat_map(|own| {
+        [
+            ("the file", &own.progress_file),
+            ("lines that match", &own.progress_pattern),
+        ]
+    });
+    let signals = signals.filter(|(_, value)| !value.is_empty());
+    signals
+        .map(|(kind, value)| format!("{kind} {}", escape::line(value)))
+        .collect::<Vec<_>>()
+        .join(", or ")
 }

@@ -47,6 +47,8 @@ class CommonOptions(TypedDict, total=False):
     max_retries: int | None
     retry_on: Names | None
     stall_timeout: Duration | None
+    progress_file: str | None
+    progress_pattern: str | None
     fail_on_nan: bool | None
     stop_grace_time: Duration | None
     stop_signal: str | Signals | None
@@ -107,6 +109,8 @@ KEYS = {
     "max_retries": "constraints.max_retry_count",
     "retry_on": "constraints.retry_on",
     "stall_timeout": "constraints.stall_timeout",
+    "progress_file": "constraints.progress_file",
+    "progress_pattern": "constraints.progress_pattern",
     "fail_on_nan": "constraints.fail_on_nan",
     "stop_grace_time": "constraints.stop_grace_time",
     "stop_signal": "constraints.stop_signal",

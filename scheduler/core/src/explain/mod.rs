@@ -64,7 +64,7 @@ impl State {
             explanation.location = location::of(self, job);
             explanation.preparing_nodes = location::preparing_nodes(job, now);
             explanation.summary = state_summary(job, &explanation);
-            explanation.stall = stall::of(job).copied();
+            explanation.stall = stall::of(job).cloned();
             if let Some(stall) = &explanation.stall {
                 explanation.summary += &format!(", but has stalled: {}", stall::describe(stall));
             }

@@ -12,6 +12,7 @@ mod limit_warnings;
 pub mod load;
 pub mod node_tests;
 pub mod power;
+mod progress;
 pub mod reboots;
 pub mod remarks;
 pub mod sessions;

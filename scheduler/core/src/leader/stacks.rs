@@ -4,7 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use trainyard_proto::v1::{JobStacks, NodeStacks, RankProcess, StackGroup};
-use trainyard_shared::job::stall::name_ranks;
+use trainyard_shared::job::stall::{
+    BLOCKED_FRAME as BLOCKED, DATA_LOADER_FRAME, KERNEL_FRAME as KERNEL, SPINNING_FRAME,
+    WORKERS_MAX, library_frames, name_ranks,
+};
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::{escape, plural};
 
@@ -23,16 +26,21 @@ const COLLECTIVES: [&str; 9] = [
     "mpi4py",
     "multihost_utils.py",
 ];
-/// How agents start the frames that come from the kernel.
-const KERNEL: &str = "kernel: ";
-/// Parts of the kernel functions in which a process waits for something other than a collective.
-const OTHER_WAITS: [&str; 6] = ["nanosleep", "select", "pipe", "do_wait", "lock", "pause"];
-/// How agents start the first frame of a process that cannot run.
-const BLOCKED: &str = "blocked: ";
+/// Parts of the kernel functions in which a process may wait for other ranks, or spin.
+const KERNEL_WAITS: [&str; 6] = [
+    "futex",
+    "poll",
+    "running",
+    "sk_wait",
+    "wait_woken",
+    "unknown",
+];
+/// Parts of the frames of a rank that has left the training loop.
+const FINAL_COLLECTIVES: [&str; 2] = ["barrier (", "destroy_process_group ("];
 
 /// Combines what the nodes found, or why they found nothing.
 pub fn combine(attempt: u32, nodes: Vec<(String, Result<NodeStacks, String>)>) -> JobStacks {
-    let mut by_frames: BTreeMap<Vec<String>, Vec<RankProcess>> = BTreeMap::new();
+    let mut by_frames: BTreeMap<Vec<String>, StackGroup> = BTreeMap::new();
     let mut warnings: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut missing = Vec::new();
     for (node, found) in nodes {
@@ -47,23 +55,32 @@ pub fn combine(attempt: u32, nodes: Vec<(String, Result<NodeStacks, String>)>) -
         for warning in found.warnings {
             warnings.entry(warning).or_default().push(name.clone());
         }
-        for stack in found.stacks {
-            let ranks = stack.ranks.into_iter().map(|rank| RankProcess {
-                node: node.clone(),
-                ..rank
-            });
-            by_frames.entry(stack.frames).or_default().extend(ranks);
+        for mut stack in found.stacks {
+            stack.workers.truncate(WORKERS_MAX);
+            let workers = stack
+                .workers
+                .iter_mut()
+                .flat_map(|workers| &mut workers.ranks);
+            for process in stack.ranks.iter_mut().chain(workers) {
+                process.node.clone_from(&node);
+            }
+            let ranks = std::mem::take(&mut stack.ranks);
+            stack.odd = false;
+            stack
+                .workers
+                .iter_mut()
+                .for_each(|workers| workers.workers.clear());
+            by_frames
+                .entry(stack.frames.clone())
+                .or_insert(stack)
+                .ranks
+                .extend(ranks);
         }
     }
-    let group = |(frames, mut ranks): (_, Vec<RankProcess>)| {
-        ranks.sort_by_key(|it| it.rank);
-        StackGroup {
-            ranks,
-            frames,
-            odd: false,
-        }
-    };
-    let mut groups: Vec<StackGroup> = by_frames.into_iter().map(group).collect();
+    let mut groups: Vec<StackGroup> = by_frames.into_values().collect();
+    for group in &mut groups {
+        group.ranks.sort_by_key(|process| process.rank);
+    }
     mark_odd(&mut groups);
     groups.sort_by_key(|it| (!it.odd, Reverse(it.ranks.len())));
     let mut summary = summary(&groups);
@@ -72,6 +89,7 @@ pub fn combine(attempt: u32, nodes: Vec<(String, Result<NodeStacks, String>)>) -
     }
     for group in groups.iter_mut().skip(GROUPS_MAX) {
         group.frames.truncate(1);
+        group.workers.clear();
     }
     let warnings = warnings.into_iter().take(WARNINGS_MAX);
     JobStacks {
@@ -91,7 +109,8 @@ fn list(nodes: &[String]) -> String {
     }
 }
 
-/// The first rule that separates the ranks decides: blocked processes, ranks outside a collective, ranks outside the largest group.
+/// The first rule that separates the ranks decides: blocked processes, ranks outside a collective, ranks outside the largest group, ranks
+/// that have left the training loop.
 fn mark_odd(groups: &mut [StackGroup]) {
     let count = |is_meant: &dyn Fn(&StackGroup) -> bool| -> usize {
         let meant = groups.iter().filter(|group| is_meant(group));
@@ -99,11 +118,19 @@ fn mark_odd(groups: &mut [StackGroup]) {
     };
     let all = count(&|_| true);
     let is_blocked = |group: &StackGroup| starts_with(group, BLOCKED);
-    // A node without py-spy differs from the others for that reason alone.
+    // A rank whose Python frames cannot be read differs from the others for that reason alone.
+    let is_native = |group: &StackGroup| {
+        group
+            .frames
+            .iter()
+            .take(2)
+            .any(|frame| frame.starts_with(KERNEL))
+    };
     let has_python = groups
         .iter()
-        .any(|it| !starts_with(it, KERNEL) && !is_blocked(it));
-    let is_comparable = |group: &StackGroup| starts_with(group, KERNEL) != has_python;
+        .any(|group| !is_native(group) && !is_blocked(group));
+    let is_comparable = |group: &StackGroup| is_native(group) != has_python;
+    let has_left = |group: &StackGroup| calls(group, &FINAL_COLLECTIVES);
     let is_outside = |group: &StackGroup| is_comparable(group) && !waits_for_ranks(group);
     let sizes = groups.iter().filter(|it| is_comparable(it));
     let largest = sizes.map(|it| it.ranks.len()).max().unwrap_or(0);
@@ -115,6 +142,8 @@ fn mark_odd(groups: &mut [StackGroup]) {
         &is_outside
     } else if count(&is_largest) == largest {
         &is_smaller
+    } else if count(&is_outside) == 0 && (1..all).contains(&count(&has_left)) {
+        &has_left
     } else {
         return;
     };
@@ -130,27 +159,71 @@ fn starts_with(group: &StackGroup, prefix: &str) -> bool {
         .is_some_and(|it| it.starts_with(prefix))
 }
 
+/// Whether the user's code has called a function of a library whose frame has one of these parts.
+fn calls(group: &StackGroup, parts: &[&str]) -> bool {
+    let mut frames = library_frames(&group.frames).iter();
+    frames.any(|frame| parts.iter().any(|part| frame.contains(part)))
+}
+
 fn waits_for_ranks(group: &StackGroup) -> bool {
     let Some(innermost) = group.frames.first() else {
         return false;
     };
-    match innermost.starts_with(KERNEL) {
-        true => !OTHER_WAITS.iter().any(|part| innermost.contains(part)),
-        // Outer frames do not count: a model's own code also runs below those of its wrappers.
-        false => COLLECTIVES.iter().any(|part| innermost.contains(part)),
+    // Outer frames do not count: a model's own code also runs below those of its wrappers.
+    let parts: &[&str] = if innermost.starts_with(KERNEL) {
+        &KERNEL_WAITS
+    } else {
+        &COLLECTIVES
+    };
+    innermost.starts_with(SPINNING_FRAME) || parts.iter().any(|part| innermost.contains(part))
+}
+
+/// Where a stack is, by its innermost frame and that of the user's code.
+fn place(group: &StackGroup) -> String {
+    let bounded = |frame: &String| escape::bounded(frame, 200);
+    let innermost = group.frames.first().map(bounded).unwrap_or_default();
+    let depth = library_frames(&group.frames).len();
+    let user = group.frames.get(depth).filter(|_| depth > 0).map(bounded);
+    let caller = user
+        .map(|frame| format!(", called from {frame}"))
+        .unwrap_or_default();
+    if let Some(why) = innermost.strip_prefix(BLOCKED) {
+        format!(
+            "blocked ({why}){}",
+            caller.replacen(", called from", " in", 1)
+        )
+    } else if let Some(library) = innermost.strip_prefix(SPINNING_FRAME) {
+        format!("waiting in {library}{caller}")
+    } else if let Some(function) = innermost.strip_prefix(KERNEL) {
+        if function.starts_with("running") {
+            function.to_owned()
+        } else {
+            format!("waiting in {function}")
+        }
+    } else if calls(group, &[DATA_LOADER_FRAME]) {
+        // An idle worker is in no code of the user's above its loop.
+        let busy = group
+            .workers
+            .iter()
+            .find(|worker| !calls(worker, &["_worker_loop ("]));
+        let worker = busy
+            .map(|worker| format!(", whose worker is {}", place(worker)))
+            .unwrap_or_default();
+        format!(
+            "waiting for its DataLoader{}{worker}",
+            caller.replacen(", called from", " in", 1)
+        )
+    } else if caller.is_empty() {
+        format!("in {innermost}")
+    } else {
+        format!(
+            "in {}{caller}",
+            innermost.split(" (").next().unwrap_or_default()
+        )
     }
 }
 
 fn summary(groups: &[StackGroup]) -> String {
-    let place = |group: &StackGroup| {
-        let frame = escape::bounded(group.frames.first().map_or("", String::as_str), 200);
-        match (frame.strip_prefix(BLOCKED), frame.strip_prefix(KERNEL)) {
-            (Some(why), _) => format!("blocked ({why})"),
-            (_, Some(state)) if state.starts_with("running") => state.to_owned(),
-            (_, Some(function)) => format!("waiting in {function}"),
-            (None, None) => format!("in {frame}"),
-        }
-    };
     let (odd, others): (Vec<_>, Vec<_>) = groups.iter().partition(|group| group.odd);
     let ranks = |groups: &[&StackGroup]| -> Vec<RankProcess> {
         groups.iter().flat_map(|it| it.ranks.clone()).collect()
@@ -162,6 +235,13 @@ fn summary(groups: &[StackGroup]) -> String {
             format!("Only {} was found, {}.", named(&others), place(only))
         }
         ([], [only]) => format!("All {} ranks are {}.", only.ranks.len(), place(only)),
+        ([], [first, second]) => format!(
+            "No rank stands out: {} {}; {} {}.",
+            named(&[first]),
+            place(first),
+            named(&[second]),
+            place(second)
+        ),
         ([], _) => format!(
             "No rank stands out among {} different stacks.",
             others.len()
@@ -197,8 +277,8 @@ mod tests {
                     rank: Some(rank),
                     ..RankProcess::default()
                 }],
-                frames: vec![(*frame).to_owned()],
-                odd: false,
+                frames: frame.split('|').map(str::to_owned).collect(),
+                ..StackGroup::default()
             };
             let found = NodeStacks {
                 stacks: vec![stack],
@@ -224,6 +304,22 @@ mod tests {
         assert_eq!(odd(&[ITEM, REDUCE, ITEM]), [1], "a mismatched collective");
         assert_eq!(odd(&[LOAD, "blocked: stopped by a signal"]), [1]);
         assert_eq!(odd(&["kernel: futex_wait", "kernel: do_select"]), [1]);
+        assert_eq!(
+            odd(&["kernel: __futex_wait", "kernel: wait_for_partner"]),
+            [1]
+        );
+        assert_eq!(odd(&[&format!("spinning: libcuda|{ITEM}"), LOAD]), [1]);
+        assert_eq!(
+            odd(&[
+                "spinning: libmpi|kernel: running (a)",
+                "kernel: pipe_read (a)"
+            ]),
+            [1]
+        );
+        assert_eq!(
+            odd(&[REDUCE, "barrier (torch/distributed/distributed_c10d.py:20)"]),
+            [1]
+        );
     }
 
     #[test]
@@ -236,6 +332,32 @@ mod tests {
         ] {
             assert!(odd(frames).is_empty(), "{frames:?}");
         }
+    }
+
+    #[test]
+    fn a_place_is_given_by_the_users_code() {
+        let group = |frames: &[&str], workers| StackGroup {
+            frames: frames.iter().map(|frame| (*frame).to_owned()).collect(),
+            workers,
+            ..StackGroup::default()
+        };
+        let wait = "Condition.wait (python/threading.py:355)";
+        assert_eq!(
+            place(&group(&[wait, LOAD, ITEM], vec![])),
+            format!("in Condition.wait, called from {LOAD}")
+        );
+        let worker_loop = "_worker_loop (torch/utils/data/_utils/worker.py:9)";
+        let workers = vec![
+            group(&[wait, worker_loop, ITEM], vec![]),
+            group(&[LOAD, worker_loop, ITEM], vec![]),
+        ];
+        assert_eq!(
+            place(&group(
+                &[wait, "_next_data (torch/utils/data/dataloader.py:5)", ITEM],
+                workers
+            )),
+            format!("waiting for its DataLoader in {ITEM}, whose worker is in {LOAD}")
+        );
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Decides which attempts have stalled, from the progress that the leader polls from their nodes.
 //!
+//! A quiet attempt is only reported. It is stopped if its hang is proven, or if the progress signal that its owner chose is missing.
+//!
 //! A job is judged as a whole: progress on any node counts, and there is no verdict unless every node responds. Only monotonic clocks
 //! are compared, and only time in which this leader watched the whole job counts. The count starts again after a node was unreachable,
 //! after a pause of the site, and after an outage that one of the job's nodes reported.
@@ -10,13 +12,14 @@ use prost_types::{Duration, Timestamp};
 use trainyard_proto::store::v1::ReportProgress;
 use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptPhase, AttemptProgress, BatchAiError, InsideTarget, Job,
-    JobStacks, PrintedMetric, Stall,
+    JobProgress, JobStacks, PrintedMetric, ProgressWatch, Stall, StallEvidence,
 };
 use trainyard_shared::job::accessors::detail;
 use trainyard_shared::job::log_metrics::diverged_loss;
 use trainyard_shared::job::stall::{self, JOB_STALLED, LOSS_IS_NAN};
-use trainyard_shared::text::escape;
+use trainyard_shared::text::{duration, escape};
 
+use super::progress::Progress;
 use crate::model::attempt::phase_of;
 use crate::model::job::cluster_of;
 use crate::model::levels::Level;
@@ -25,13 +28,10 @@ use crate::state::State;
 
 /// Shortest time without progress that is reported, unless the cluster sets another.
 const WARNING_MS: u64 = 300_000;
-/// A stall is reported after this multiple of the longest earlier pause.
-const WARNING_PACE: u64 = 3;
-/// The timeout is at least this multiple of the longest earlier pause, up to [`LONGEST_TIMEOUT`] times its setting.
-const TIMEOUT_PACE: u64 = 2;
-const LONGEST_TIMEOUT: u64 = 3;
-/// A job that computes and has printed no step yet gets this multiple of both times, because it may be compiling.
-const STARTUP: u64 = 4;
+/// Ranks are sampled after this part of the shorter of the two times, and after this long at the latest.
+const SAMPLE_AFTER: (u64, u64) = (5, 60_000);
+/// Most bytes of a sentence from a node.
+const SENTENCE_BYTES: usize = 300;
 /// Polls within the shorter of the two times, and the bounds of their interval.
 const POLLS: u64 = 10;
 const POLL_MS: (u64, u64) = (250, 30_000);
@@ -56,7 +56,11 @@ pub struct Watched {
     pub running: RunningAttempt,
     /// Whether the site was paused, or one of its nodes reported an outage, since the last poll.
     pub is_suspended: bool,
+    /// What its nodes need to know.
+    pub watch: ProgressWatch,
     epoch: u64,
+    /// Whether all schedulers can store the evidence of a stall.
+    stores_evidence: bool,
     stall: Option<Stall>,
     timeout_ms: Option<u64>,
     warning_ms: u64,
@@ -73,7 +77,9 @@ pub enum Verdict {
     Unchanged,
     /// This command.
     Write(ReportProgress),
-    /// The stall timeout has expired: write this mark, collect the stacks, and write [`timed_out`].
+    /// The attempt has just stalled: collect the stacks, and write this mark [`with_stacks`].
+    Stalled(ReportProgress),
+    /// The hang is proven: collect the stacks, and write this mark [`with_stacks`] and then [`timed_out`].
     TimedOut(ReportProgress),
 }
 
@@ -84,7 +90,7 @@ pub struct Stalls {
     polls: BTreeMap<(String, u64), Poll>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Poll {
     last_ms: u64,
     /// When the attempt was last judged, or first seen.
@@ -96,6 +102,9 @@ struct Poll {
     /// A node that joins or leaves an elastic attempt interrupts the others.
     nodes: usize,
     is_pending: bool,
+    has_signal: bool,
+    /// At the last poll that all nodes answered.
+    progress: Option<JobProgress>,
 }
 
 impl Stalls {
@@ -110,14 +119,16 @@ impl Stalls {
             }
             let key = (job.uid.clone(), attempt.epoch);
             let nodes = attempt.nodes.iter().map(phase_of).filter(is_active).count();
-            let known = self.polls.get(&key).filter(|poll| poll.nodes == nodes);
-            let mut poll = known.copied().unwrap_or(Poll {
+            let known = self.polls.remove(&key).filter(|poll| poll.nodes == nodes);
+            let mut poll = known.unwrap_or(Poll {
                 last_ms: now_ms,
                 judged_ms: now_ms,
                 quiet_ms: 0,
                 was_suspended: false,
                 nodes,
                 is_pending: false,
+                has_signal: false,
+                progress: None,
             });
             poll.was_suspended |= state.suspension(attempt).is_some();
             let settings = Settings::of(state, job);
@@ -126,7 +137,7 @@ impl Stalls {
             let at = (poll.last_ms / interval + 1) * interval;
             if !poll.is_pending && at <= now_ms {
                 (poll.last_ms, poll.is_pending) = (now_ms, true);
-                due.push(watched(state, job, attempt, settings, poll.was_suspended));
+                due.push(watched(state, job, attempt, settings, &poll));
             } else if !poll.is_pending {
                 next = Some(next.map_or(at, |next| next.min(at)));
             }
@@ -152,7 +163,8 @@ impl Stalls {
             poll.quiet_ms = 0;
             return Verdict::Unchanged;
         }
-        let pace = Pace::of(reports);
+        let progress = Progress::of(reports);
+        (poll.has_signal, poll.progress) = (progress.has_signal, Some(summary(watched, &progress)));
         // A node may know of an outage before the log does, or may only suspect one. That stops the count, and does not restart it.
         let counted_ms = if reports.iter().any(|report| report.has_outage) {
             0
@@ -162,7 +174,9 @@ impl Stalls {
         poll.quiet_ms = if std::mem::take(&mut poll.was_suspended) {
             0
         } else {
-            pace.quiet_ms.min(poll.quiet_ms.saturating_add(counted_ms))
+            progress
+                .quiet_ms
+                .min(poll.quiet_ms.saturating_add(counted_ms))
         };
         let write = |stall, error| ReportProgress {
             job: watched.running.target.job.clone(),
@@ -173,36 +187,68 @@ impl Stalls {
         if let Some(loss) = nan_loss(watched, reports) {
             return Verdict::Write(write(None, Some(nan_error(loss))));
         }
-        let (warning_ms, timeout_ms) = pace.limits(watched);
-        let has_resumed = pace.progress_age_ms.is_some_and(|age| age < warning_ms);
-        if has_resumed || reports.iter().any(|it| it.is_interactive) {
+        let limits = progress.limits(watched.warning_ms, watched.timeout_ms);
+        let has_resumed = progress
+            .last
+            .is_some_and(|(age_ms, _)| age_ms < limits.recent_ms);
+        if has_resumed || !progress.has_signal && reports.iter().any(|report| report.is_interactive)
+        {
             return match watched.stall {
                 Some(_) => Verdict::Write(write(None, None)),
                 None => Verdict::Unchanged,
             };
         }
-        let quiet_ms = poll.quiet_ms;
-        if quiet_ms < warning_ms {
+        let is_proven = limits
+            .timeout_ms
+            .is_some_and(|timeout_ms| poll.quiet_ms.min(progress.proven_ms) >= timeout_ms);
+        let reported_ms = if watched.stall.is_some() {
+            limits.recent_ms
+        } else {
+            limits.warning_ms
+        };
+        if poll.quiet_ms < reported_ms && !is_proven {
             return Verdict::Unchanged;
         }
-        let stall = Some(Stall {
-            timeout_seconds: seconds(timeout_ms.unwrap_or(0)),
-            ..watched.stall.unwrap_or(Stall {
-                since: Some(time::before_ms(now, pace.quiet_ms)),
-                detection_time: Some(*now),
-                longest_pause_seconds: seconds(pace.longest_pause_ms),
-                timeout_seconds: 0,
-            })
+        let mut stall = watched.stall.clone().unwrap_or(Stall {
+            since: Some(time::before_ms(now, progress.quiet_ms)),
+            detection_time: Some(*now),
+            longest_pause_seconds: seconds(progress.longest_pause_ms),
+            ..Stall::default()
         });
-        // The mark is written again only for a new setting, not each time the job's CPU use changes.
-        let has_timeout = |stall: Option<Stall>| stall.map(|it| it.timeout_seconds > 0);
-        if timeout_ms.is_some_and(|timeout| quiet_ms >= timeout) {
-            Verdict::TimedOut(write(stall, None))
-        } else if has_timeout(stall) != has_timeout(watched.stall) {
-            Verdict::Write(write(stall, None))
-        } else {
-            Verdict::Unchanged
+        stall.timeout_seconds = seconds(limits.timeout_ms.unwrap_or(0));
+        if watched.stores_evidence {
+            let evidence = stall.evidence.get_or_insert_with(|| {
+                Box::new(StallEvidence {
+                    last_progress: sentence(progress.last.map_or("", |(_, cause)| cause)),
+                    ..StallEvidence::default()
+                })
+            });
+            evidence.doubt = sentence(if is_proven { "" } else { progress.doubt() });
         }
+        // The mark is written again only if it promises something else, not each time the words of a doubt change.
+        let promise = |stall: &Stall| {
+            (
+                stall.timeout_seconds > 0,
+                stall
+                    .evidence
+                    .iter()
+                    .any(|evidence| !evidence.doubt.is_empty()),
+            )
+        };
+        match &watched.stall {
+            _ if is_proven => Verdict::TimedOut(write(Some(stall), None)),
+            None => Verdict::Stalled(write(Some(stall), None)),
+            Some(marked) if promise(marked) != promise(&stall) => {
+                Verdict::Write(write(Some(stall), None))
+            }
+            Some(_) => Verdict::Unchanged,
+        }
+    }
+
+    /// What last counted as progress of a job's running attempt.
+    pub fn progress(&self, job: &Job) -> Option<JobProgress> {
+        let key = (job.uid.clone(), job.attempts.last()?.epoch);
+        self.polls.get(&key)?.progress.clone()
     }
 
     /// The verdict on this attempt has been carried out.
@@ -240,11 +286,33 @@ impl State {
     }
 }
 
-/// The command that fails an attempt after its `mark`. `is_saved`: the stacks are among its logs.
-pub fn timed_out(mark: ReportProgress, stacks: &JobStacks, is_saved: bool) -> ReportProgress {
-    let timeout = stall::seconds(mark.stall.unwrap_or_default().timeout_seconds);
+/// A mark that names the ranks that are probably stuck.
+pub fn with_stacks(mut mark: ReportProgress, stacks: &JobStacks) -> ReportProgress {
+    if let Some(evidence) = mark
+        .stall
+        .as_mut()
+        .and_then(|stall| stall.evidence.as_mut())
+    {
+        evidence.ranks.clone_from(&stacks.summary);
+    }
+    mark
+}
+
+/// The command that fails an attempt after its `mark`. `is_saved`: the stacks are among its logs. `log`: see [`stall::log_before_stop`].
+pub fn timed_out(
+    mark: ReportProgress,
+    stacks: &JobStacks,
+    is_saved: bool,
+    log: Option<(String, u64)>,
+) -> ReportProgress {
+    let stall = mark.stall.clone().unwrap_or_default();
+    let timeout = duration::length(stall.timeout_seconds.into());
+    let last = match stall.evidence.unwrap_or_default().last_progress.as_str() {
+        "" => String::new(),
+        cause => format!(" after {cause},"),
+    };
     let mut message = format!(
-        "The job made no progress for {timeout} and was stopped. {}",
+        "The job made no progress for {timeout}{last} and was stopped. {}",
         stacks.summary
     );
     let odd = stacks.groups.iter().filter(|group| group.odd);
@@ -260,6 +328,12 @@ pub fn timed_out(mark: ReportProgress, stacks: &JobStacks, is_saved: bool) -> Re
             " `trainyard job stacks` shows all stacks, which are in {file}."
         ));
         details.push(detail("stacks", file));
+    }
+    if let Some((file, bytes)) = log {
+        details.extend([
+            detail(stall::LOG_FILE, file),
+            detail(stall::LOG_BYTES, bytes.to_string()),
+        ]);
     }
     message.push_str(" If the pause was normal, raise --stall-timeout.");
     let error = BatchAiError {
@@ -294,13 +368,16 @@ impl Settings {
         }
     }
 
+    fn shortest_ms(self) -> u64 {
+        self.warning_ms.min(self.timeout_ms.unwrap_or(u64::MAX))
+    }
+
     fn interval_ms(self) -> u64 {
-        let shortest = self.warning_ms.min(self.timeout_ms.unwrap_or(u64::MAX));
         let longest = match self.fails_on_nan {
             true => NAN_POLL_MS,
             false => POLL_MS.1,
         };
-        (shortest / POLLS).clamp(POLL_MS.0, longest)
+        (self.shortest_ms() / POLLS).clamp(POLL_MS.0, longest)
     }
 }
 
@@ -309,15 +386,31 @@ fn watched(
     job: &Job,
     attempt: &Attempt,
     settings: Settings,
-    is_suspended: bool,
+    poll: &Poll,
 ) -> Watched {
     let mut statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
     let stored_nan = statuses.find_map(|status| stored_divergence(&status.metrics));
+    let own = job
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.constraints.as_deref());
+    let sample_after_ms = (settings.shortest_ms() / SAMPLE_AFTER.0).clamp(1, SAMPLE_AFTER.1);
     Watched {
         running: state.running_attempt(job),
-        is_suspended,
+        is_suspended: poll.was_suspended,
+        watch: ProgressWatch {
+            uid: job.uid.clone(),
+            sample_after_ms: if poll.has_signal { 0 } else { sample_after_ms },
+            timeout_ms: settings.timeout_ms.unwrap_or(settings.warning_ms),
+            is_single_node: poll.nodes == 1,
+            progress_file: own.map(|own| own.progress_file.clone()).unwrap_or_default(),
+            progress_pattern: own
+                .map(|own| own.progress_pattern.clone())
+                .unwrap_or_default(),
+        },
         epoch: attempt.epoch,
-        stall: attempt.stall,
+        stores_evidence: state.feature_level() >= Level::PROVEN_HANGS,
+        stall: attempt.stall.clone(),
         timeout_ms: settings.timeout_ms,
         warning_ms: settings.warning_ms,
         interval_ms: settings.interval_ms(),
@@ -352,50 +445,28 @@ fn is_launched(attempt: &Attempt) -> bool {
         && phases().all(|phase| is_active(&phase) || phase == AttemptNodePhase::Lost)
 }
 
-/// The progress of all nodes together.
-struct Pace {
-    /// Time since any node saw progress, if one has.
-    progress_age_ms: Option<u64>,
-    /// Time for which all nodes have been watching without seeing progress.
-    quiet_ms: u64,
-    longest_pause_ms: u64,
-    is_starting: bool,
+fn summary(watched: &Watched, progress: &Progress<'_>) -> JobProgress {
+    let (age_ms, cause) = progress.last.unwrap_or_default();
+    let wants_signal =
+        !watched.watch.progress_file.is_empty() || !watched.watch.progress_pattern.is_empty();
+    let signal = (wants_signal && !progress.has_signal)
+        .then(|| "its progress signal has not been seen yet".to_owned());
+    let limitation = progress
+        .limitation()
+        .map(|why| format!("not watched closely, because {}", sentence(why)));
+    JobProgress {
+        cause: sentence(cause),
+        age_seconds: seconds(age_ms),
+        limitation: signal
+            .into_iter()
+            .chain(limitation)
+            .collect::<Vec<_>>()
+            .join("; "),
+    }
 }
 
-impl Pace {
-    fn of(reports: &[AttemptProgress]) -> Self {
-        let has_steps = reports.iter().any(|it| it.has_steps);
-        // Without a step to compare with, a repeated line may be all that a healthy job prints.
-        let age = |it: &AttemptProgress| {
-            let output = it.output_age_ms.filter(|_| !has_steps);
-            it.progress_age_ms.into_iter().chain(output).min()
-        };
-        let quiet = |it: &AttemptProgress| age(it).unwrap_or(it.watched_ms);
-        let quiet_ms = reports.iter().map(quiet).min().unwrap_or(0);
-        // The whole job has paused no longer than any one node. A node that fell silent before the others was in a pause, too.
-        let pause = |it: &AttemptProgress| it.longest_pause_ms.max(quiet(it) - quiet_ms);
-        let stepping = reports.iter().filter(|it| it.has_steps == has_steps);
-        Self {
-            progress_age_ms: reports.iter().filter_map(age).min(),
-            quiet_ms,
-            longest_pause_ms: stepping.map(pause).min().unwrap_or(0),
-            is_starting: !has_steps && reports.iter().any(|it| it.is_computing),
-        }
-    }
-
-    /// The times without progress after which the attempt is reported, and stopped.
-    fn limits(&self, watched: &Watched) -> (u64, Option<u64>) {
-        let factor = if self.is_starting { STARTUP } else { 1 };
-        let paced = |times: u64| self.longest_pause_ms.saturating_mul(times);
-        let timeout = watched.timeout_ms.map(|set| {
-            let most = set.saturating_mul(LONGEST_TIMEOUT);
-            paced(TIMEOUT_PACE)
-                .min(most)
-                .max(set.saturating_mul(factor))
-        });
-        let warning = paced(WARNING_PACE).max(watched.warning_ms.saturating_mul(factor));
-        (warning.min(timeout.unwrap_or(u64::MAX)), timeout)
-    }
+fn sentence(from_node: &str) -> String {
+    escape::bounded(from_node, SENTENCE_BYTES)
 }
 
 fn nan_loss<'a>(watched: &'a Watched, reports: &'a [AttemptProgress]) -> Option<&'a str> {

@@ -189,6 +189,8 @@ impl Level {
     pub const SLURM_CONFIG: Self = Self(13);
     /// Witnesses let nodes keep their leases while no scheduler leads.
     pub const WITNESSES: Self = Self(14);
+    /// A stall has its evidence, and a job can have a progress signal.
+    pub const PROVEN_HANGS: Self = Self(14);
 
     /// The level of this number; 0, which is what an older release says, is the lowest.
     pub fn new(number: u32) -> Self {
@@ -248,6 +250,7 @@ pub fn level_of(kind: &Kind) -> Level {
     match kind {
         Kind::SuspendUser(_) | Kind::ResumeUser(_) => Level::CREDENTIALS,
         _ if credentials::has_fields(kind) => Level::CREDENTIALS,
+        _ if stalls::has_evidence_or_signal(kind) => Level::PROVEN_HANGS,
         Kind::ReportAttempts(it) if it.attempts.iter().any(has_subtasks) => Level::SUBTASKS,
         Kind::RegisterNode(it) if reports_subtasks(it.hello.as_ref()) => Level::SUBTASKS,
         Kind::CreateSubscription(_)

@@ -3,7 +3,7 @@
 use AttemptNodePhase::{Cleaned, Prepared, Running};
 use prost_types::Duration;
 use trainyard_core::levels::{Level, level_of};
-use trainyard_core::stalls::{Stalls, Verdict, timed_out};
+use trainyard_core::stalls::{Stalls, Verdict, timed_out, with_stacks};
 use trainyard_proto::store::v1::{ReportProgress, command::Kind};
 use trainyard_proto::v1::*;
 
@@ -34,11 +34,30 @@ fn stepped(at_s: u64, now_s: u64) -> AttemptProgress {
     }
 }
 
+/// A node whose ranks have stood still for as long as the others allow.
 fn silent(now_s: u64) -> AttemptProgress {
     AttemptProgress {
         watched_ms: now_s * 1_000,
-        is_computing: true,
+        ranks: Some(RankActivity {
+            last_progress: "a step".to_owned(),
+            still_ms: now_s * 1_000,
+            has_ranks: true,
+            ..RankActivity::default()
+        }),
         ..AttemptProgress::default()
+    }
+}
+
+/// A node with a rank that runs without visible progress.
+fn doubtful(now_s: u64) -> AttemptProgress {
+    AttemptProgress {
+        ranks: Some(RankActivity {
+            doubt: "rank 1 runs".to_owned(),
+            limitation: "rank 1 is not a Python program".to_owned(),
+            has_ranks: true,
+            ..RankActivity::default()
+        }),
+        ..silent(now_s)
     }
 }
 
@@ -86,7 +105,17 @@ impl Site {
                 let command = match verdict {
                     Verdict::Unchanged => continue,
                     Verdict::Write(command) => command,
-                    Verdict::TimedOut(mark) => timed_out(mark, &JobStacks::default(), true),
+                    Verdict::Stalled(mark) => {
+                        let summary = "Probably stuck: rank 1.".to_owned();
+                        with_stacks(
+                            mark,
+                            &JobStacks {
+                                summary,
+                                ..JobStacks::default()
+                            },
+                        )
+                    }
+                    Verdict::TimedOut(mark) => timed_out(mark, &JobStacks::default(), true, None),
                 };
                 self.w.ok(Kind::ReportProgress(command));
                 written.push(self.now_s);
@@ -137,7 +166,7 @@ fn a_stalled_attempt_fails_is_retried_and_blames_no_node() {
 }
 
 #[test]
-fn earlier_pauses_and_a_busy_start_extend_the_timeout() {
+fn earlier_pauses_extend_the_timeout() {
     let paused = |now| AttemptProgress {
         longest_pause_ms: 8_000,
         ..stepped(20, now)
@@ -146,27 +175,114 @@ fn earlier_pauses_and_a_busy_start_extend_the_timeout() {
         Site::new(timeout(10)).run(99, |now| vec![paused(now), silent(now)]),
         [36]
     );
-    assert_eq!(
-        Site::new(timeout(10)).run(99, |now| vec![silent(now); 2]),
-        [40]
-    );
 }
 
 #[test]
-fn repeated_output_counts_only_for_a_job_without_steps() {
-    let repeats = |now| AttemptProgress {
+fn a_doubt_on_any_node_allows_only_a_warning_which_names_the_rank() {
+    let mut site = Site::new(timeout(10));
+    assert_eq!(
+        site.run(999, |now| vec![stepped(5, now), doubtful(now)]),
+        [15]
+    );
+    assert_eq!(site.w.attempt("j").phase(), AttemptPhase::Run);
+    let summary = site.w.explain("j").summary;
+    let expected = "(last progress: a step); the job keeps running, because a hang is only suspected: rank 1 runs. Probably stuck: rank 1";
+    assert!(summary.contains(expected), "{summary}");
+    let progress = site.stalls.progress(&site.w.job("j")).unwrap();
+    assert_eq!(
+        (progress.cause.as_str(), progress.age_seconds),
+        ("a step", 994)
+    );
+    assert_eq!(
+        progress.limitation,
+        "not watched closely, because rank 1 is not a Python program"
+    );
+
+    // The proof takes a whole timeout after the last doubt.
+    let settled = |now: u64| AttemptProgress {
+        watched_ms: now * 1_000,
+        ..silent(now - 999)
+    };
+    let written = site.run(1_099, |now| {
+        vec![
+            stepped(5, now),
+            AttemptProgress {
+                has_steps: false,
+                ..settled(now)
+            },
+        ]
+    });
+    assert_eq!(written.last(), Some(&1_009));
+    assert_ne!(site.w.attempt("j").phase(), AttemptPhase::Run);
+}
+
+#[test]
+fn a_job_that_is_probably_working_is_reported_later() {
+    let working = |now| AttemptProgress {
+        is_computing: true,
+        ..doubtful(now)
+    };
+    let mut site = Site::new(timeout(10));
+    assert_eq!(
+        site.run(999, |now| vec![stepped(5, now), working(now)]),
+        [45]
+    );
+    assert_eq!(site.w.attempt("j").phase(), AttemptPhase::Run);
+}
+
+#[test]
+fn older_agents_and_nodes_without_ranks_prove_nothing() {
+    let older = |now| AttemptProgress {
+        ranks: None,
         output_age_ms: Some(0),
         ..silent(now)
     };
     assert!(
         Site::new(timeout(10))
-            .run(99, |now| vec![repeats(now), silent(now)])
+            .run(99, |now| vec![older(now), silent(now)])
             .is_empty()
     );
-    assert_eq!(
-        Site::new(timeout(10)).run(99, |now| vec![repeats(now), stepped(5, now)]),
-        [15]
+    let empty = |now| {
+        let mut report = stepped(5, now);
+        report.ranks.as_mut().unwrap().has_ranks = false;
+        report
+    };
+    for (first, second) in [
+        (
+            &older as &dyn Fn(u64) -> _,
+            &(|now| stepped(5, now)) as &dyn Fn(u64) -> _,
+        ),
+        (&empty, &empty),
+    ] {
+        let mut site = Site::new(timeout(10));
+        assert_eq!(site.run(99, |now| vec![first(now), second(now)]), [15]);
+        assert_eq!(site.w.attempt("j").phase(), AttemptPhase::Run);
+    }
+}
+
+#[test]
+fn a_signal_replaces_all_other_evidence_once_it_has_been_seen() {
+    let constraints = JobConstraints {
+        progress_pattern: "step".to_owned(),
+        ..timeout(10)
+    };
+    let mut site = Site::new(constraints);
+    assert!(
+        site.run(50, |now| vec![stepped(now, now), doubtful(now)])
+            .is_empty()
     );
+    let limitation = site.stalls.progress(&site.w.job("j")).unwrap().limitation;
+    assert!(limitation.starts_with("its progress signal has not been seen"));
+    let signalled = |now: u64| AttemptProgress {
+        signal_age_ms: Some(now.saturating_sub(80) * 1_000),
+        ..silent(now)
+    };
+    assert_eq!(
+        site.run(200, |now| vec![signalled(now), stepped(now, now)]),
+        [90]
+    );
+    site.report(Cleaned);
+    assert_eq!(site.w.attempt("j").cause(), FailureCause::Stall);
 }
 
 #[test]
@@ -235,7 +351,7 @@ fn a_pause_does_not_count_and_overrides_an_earlier_verdict() {
         epoch: site.w.attempt("j").epoch,
         ..ReportProgress::default()
     };
-    let late = timed_out(late, &JobStacks::default(), false);
+    let late = timed_out(late, &JobStacks::default(), false, None);
     site.w.ok(Kind::ReportProgress(late));
     assert_eq!(site.w.attempt("j").phase(), AttemptPhase::Run);
     resume(&mut site.w);

@@ -14,6 +14,7 @@ use trainyard_core::identity::Doubt;
 use trainyard_core::lease::LeaseTimes;
 pub use trainyard_core::sessions::{Heard, Superseded};
 use trainyard_core::sessions::{Remark, SessionTable, StillHeard};
+use trainyard_core::stalls::Stalls;
 use trainyard_proto::store::v1::LostNode;
 use trainyard_proto::v1::{Hello, WitnessReport};
 
@@ -33,6 +34,7 @@ pub struct Leadership {
     /// Samples of usage.
     pub usage: LiveUsage,
     began: Instant,
+    stalls: Mutex<Stalls>,
     table: Mutex<SessionTable<CancellationToken>>,
 }
 
@@ -46,6 +48,7 @@ impl Leadership {
             fence_warnings: watch::Sender::default(),
             usage: LiveUsage::default(),
             began: Instant::now(),
+            stalls: Mutex::default(),
             table: Mutex::new(SessionTable::new(lease, 0)),
         }
     }
@@ -55,6 +58,11 @@ impl Leadership {
         let leadership = Self::new(term, state.lease_times(own));
         leadership.lock().honour(state.earlier_lease_ms());
         leadership
+    }
+
+    /// The attempts that are polled for progress.
+    pub fn stalls(&self) -> MutexGuard<'_, Stalls> {
+        self.stalls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads the sessions and leases, with the present time. No heartbeat is processed meanwhile.

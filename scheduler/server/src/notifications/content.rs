@@ -195,6 +195,11 @@ impl Content {
             lines.push(format!(
                 "Details: trainyard job show -w {workspace} -e {experiment} -n {job}"
             ));
+            if it.stall.is_some() {
+                lines.push(format!(
+                    "Stacks: trainyard job stacks -w {workspace} -e {experiment} -n {job}"
+                ));
+            }
         }
         // A line break in a cause could imitate one of the other lines.
         lines

@@ -382,6 +382,11 @@ impl JobService for Jobs {
         let mut explanation = state
             .explain(&request.name, &unresponsive, &now)
             .ok_or_else(|| status::not_found(&request.name))?;
+        let job = state.job(&request.name);
+        explanation.progress = leadership
+            .as_ref()
+            .zip(job)
+            .and_then(|(leader, job)| leader.stalls().progress(&job));
         let remark = |node: &str| leadership.as_ref()?.remark(&state, node);
         remarks::add_silent_nodes(&state, &mut explanation, remark, &now);
         trainyard_core::problems::add_to(&mut explanation, &state, remark, &now);

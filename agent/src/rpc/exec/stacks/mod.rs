@@ -1,47 +1,46 @@
 //! Collects the stacks of an attempt's ranks on this node, triggers PyTorch's flight recorder, and stores the schedulers' report.
 //!
-//! A Python stack comes from the host's py-spy, or else from the job's own, which runs inside the job. Without either, the kernel's wait
+//! Stacks come from `trainyard-sampler`. If it cannot read a Python rank, an installed py-spy is tried, and then the kernel's wait
 //! channel stands in. Stacks have function names and lines, but no values of variables, which may be secret.
 
 mod program;
-mod ranks;
+mod py_spy;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Deserialize;
-use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
 use trainyard_proto::v1::{NodeStacks, RankProcess, StackGroup};
-use trainyard_shared::job::stall::stacks_file;
+use trainyard_shared::job::samples::{Python, Sample, Target};
+use trainyard_shared::job::stall::{
+    BLOCKED_FRAME, KERNEL_FRAME, SPINNING_FRAME, WORKERS_MAX, library_frames, stacks_file,
+};
 use trainyard_shared::text::escape;
 
 use crate::node::host::Host;
-use crate::node::progress::{Monitors, job_processes};
+use crate::node::progress::Monitors;
+use crate::node::ranks::{self, Member, Role, job_processes, sampler};
+use crate::os::processes::Process;
 use crate::os::user::Credentials;
 use crate::process::job_files::JobFiles;
 use crate::supervisor::reconcile::AttemptKey;
-use program::Printed;
-use ranks::Member;
 
-/// Time for all Python stacks of a node, and for one run of a program.
-const STACKS_TIME: Duration = Duration::from_secs(10);
+/// Time for all stacks of a node, and for one run of a program.
+const STACKS_TIME: Duration = Duration::from_secs(12);
 const PROGRAM_TIME: Duration = Duration::from_secs(5);
 /// Time for copying the report to the job's storage.
 const COPY_TIME: Duration = Duration::from_secs(3);
-/// Ranks that are inspected at the same time.
-const AT_ONCE: usize = 8;
+/// Most warnings of a node.
+const WARNINGS_MAX: usize = 8;
+/// The frame in which a script waits for the ranks that it has started.
+const SPAWN_FRAME: &str = "join (torch/multiprocessing/spawn.py";
 /// Most frames of a stack, and bytes of a frame.
 const FRAMES_MAX: usize = 64;
 const FRAME_BYTES: usize = 240;
-/// Runs the job's own py-spy on process `$1`. It may be beside an interpreter that is not on the PATH.
-const OWN_PY_SPY: &str = r#"IFS= read -rd '' python <"/proc/$1/cmdline"; PATH=$PATH:${python%/*}
-command -v py-spy >/dev/null || { echo 'it is not installed' >&2; exit 1; }
-exec py-spy dump --nonblocking --json --pid "$1""#;
 /// Writes to the flight recorder's pipes below the prefix `$1`, and gives the ranks time to write their dumps.
 const TRIGGER_DUMP: &str = r#"for pipe in "$1"*.pipe; do [ -p "$pipe" ] && echo 1 1<>"$pipe" && found=1; done
 [ -z "$found" ] || sleep 3"#;
@@ -51,7 +50,6 @@ struct Inspection {
     host: Arc<Host>,
     key: AttemptKey,
     user: Credentials,
-    py_spy: Option<PathBuf>,
 }
 
 /// The stacks of this node's ranks.
@@ -62,96 +60,166 @@ pub(super) async fn collect(
     user: Credentials,
 ) -> NodeStacks {
     let state_dir = host.dirs.state_dir(&key.uid, key.attempt);
-    let found = spawn_blocking(move || (job_processes(&state_dir).0, program::trusted("py-spy")));
-    let (processes, py_spy) = found.await.unwrap_or_default();
-    let members = ranks::find(processes).await;
-    let host = Arc::clone(host);
+    let deadline = Instant::now() + STACKS_TIME;
+    let processes = spawn_blocking(move || job_processes(&state_dir).0).await;
+    let mut members = ranks::find(processes.unwrap_or_default()).await;
+    members.retain(|member| {
+        member.role == Role::Rank || member.role == Role::Child && member.is_python
+    });
+    members.sort_by_key(|member| member.role != Role::Rank);
+    let target = |member: &Member| Target {
+        pid: member.process.pid,
+        is_python: member.is_python,
+        busy_threads: (member.process.state == 'R')
+            .then_some(member.process.pid)
+            .into_iter()
+            .collect(),
+    };
+    let mut samples = sampler::run(&user, members.iter().map(target).collect()).await;
     let inspection = Arc::new(Inspection {
-        host,
+        host: Arc::clone(host),
         key,
         user,
-        py_spy,
     });
-    let mut python = vec![Err("it ran out of time".to_owned()); members.len()];
-    let mut waiting = members.iter().enumerate().filter(|(_, it)| it.is_python);
-    let (mut running, deadline) = (JoinSet::new(), Instant::now() + STACKS_TIME);
-    loop {
-        while running.len() < AT_ONCE
-            && let Some((index, member)) = waiting.next()
-        {
-            let (inspection, pid) = (Arc::clone(&inspection), member.process.pid);
-            running.spawn(async move { (index, inspection.python_stack(pid).await) });
-        }
-        match timeout_at(deadline, running.join_next()).await {
-            Ok(Some(Ok((index, frames)))) => python[index] = frames,
-            Ok(Some(Err(_))) => {}
-            Ok(None) | Err(_) => break,
-        }
+    let ranks = members
+        .iter()
+        .filter(|member| member.role == Role::Rank && member.is_python);
+    let unread = ranks
+        .map(|rank| rank.process.pid)
+        .filter(|pid| python(&samples, *pid).is_none());
+    for (pid, frames) in py_spy::stacks(&inspection, unread.collect(), deadline).await {
+        samples.entry(pid).or_default().python = Some(Python {
+            frames,
+            ..Python::default()
+        });
     }
-    // Each stops its program when that program's time is over.
-    running.detach_all();
-    let mut warnings = BTreeSet::new();
-    let stacks = members.iter().zip(python);
-    let stacks = stacks.map(|(member, python)| stack(member, python, &mut warnings));
-    let stacks = stacks.collect();
-    if let Some(prefix) = members.iter().find_map(|it| it.pipe.as_deref()) {
+    let found = group(&members, &samples);
+    if let Some(prefix) = members.iter().find_map(|member| member.pipe.as_deref()) {
         monitors.expect_dump(&inspection.key);
         inspection.script(TRIGGER_DUMP, prefix).await;
     }
+    found
+}
+
+fn python(samples: &BTreeMap<i32, Sample>, pid: i32) -> Option<&Python> {
+    samples.get(&pid)?.python.as_ref()
+}
+
+/// The stack of each rank, with those of its workers.
+fn group(members: &[Member], samples: &BTreeMap<i32, Sample>) -> NodeStacks {
+    let frames = |member: &Member| {
+        python(samples, member.process.pid).map_or(&[][..], |python| &python.frames)
+    };
+    // multiprocessing starts helpers that run none of the user's code.
+    let runs_script =
+        |member: &&Member| library_frames(frames(member)).len() < frames(member).len();
+    let children = |parent: i32| {
+        members
+            .iter()
+            .filter(move |member| member.process.parent == parent)
+            .filter(runs_script)
+    };
+    let mut ranks = Vec::new();
+    for member in members.iter().filter(|member| member.role == Role::Rank) {
+        let named =
+            |member: &Member| python(samples, member.process.pid).and_then(|python| python.rank);
+        let started: Vec<_> = children(member.process.pid)
+            .map(|child| (child, named(child)))
+            .collect();
+        // A script that starts its ranks itself sets their numbers where /proc does not show them.
+        let numbers: BTreeSet<_> = started.iter().filter_map(|(_, rank)| *rank).collect();
+        let has_spawned = frames(member)
+            .iter()
+            .any(|frame| frame.contains(SPAWN_FRAME));
+        if numbers.len() > 1 || has_spawned && !started.is_empty() {
+            ranks.extend(started);
+        } else {
+            ranks.push((member, member.rank.or(named(member))));
+        }
+    }
+    let of_rank = |(member, rank): &(&Member, Option<u32>)| {
+        let mut workers: Vec<StackGroup> = Vec::new();
+        for worker in children(member.process.pid).map(|child| stack(child, None, samples)) {
+            match workers
+                .iter_mut()
+                .find(|known| known.frames == worker.frames)
+            {
+                Some(known) => known.ranks.extend(worker.ranks),
+                None => workers.push(worker),
+            }
+        }
+        workers.sort_by_key(|workers| workers.ranks.len());
+        workers.truncate(WORKERS_MAX);
+        StackGroup {
+            workers,
+            ..stack(member, *rank, samples)
+        }
+    };
+    let unread = ranks
+        .iter()
+        .filter_map(|(member, _)| samples.get(&member.process.pid));
+    let unread = unread.filter(|sample| sample.python.is_none() && !sample.error.is_empty());
+    let warnings: BTreeSet<String> = unread
+        .map(|sample| format!("no Python stack: {}", sample.error))
+        .collect();
     NodeStacks {
-        stacks,
-        warnings: warnings.into_iter().take(AT_ONCE).collect(),
+        stacks: ranks.iter().map(of_rank).collect(),
+        warnings: warnings.into_iter().take(WARNINGS_MAX).collect(),
     }
 }
 
-fn stack(
-    member: &Member,
-    python: Result<Vec<String>, String>,
-    warnings: &mut BTreeSet<String>,
-) -> StackGroup {
-    let frames = python.unwrap_or_else(|why| {
-        if member.is_python {
-            warnings.insert(format!(
-                "py-spy gave no Python stack ({why}); install it on the host, for example in /usr/local/bin, to see Python frames"
-            ));
-        }
-        vec![ranks::kernel_frame(&member.process)]
-    });
-    let frames = ranks::blocked(&member.process).into_iter().chain(frames);
-    let frames = frames.map(|frame| escape::bounded(&frame, FRAME_BYTES));
+fn stack(member: &Member, rank: Option<u32>, samples: &BTreeMap<i32, Sample>) -> StackGroup {
+    let pid = member.process.pid;
+    let spinning = samples
+        .get(&pid)
+        .and_then(|sample| sample.spinning.get(&pid));
+    let first =
+        blocked(&member.process).or(spinning.map(|place| format!("{SPINNING_FRAME}{place}")));
+    let python = python(samples, pid)
+        .map(|python| python.frames.clone())
+        .filter(|frames| !frames.is_empty());
+    let frames = first
+        .into_iter()
+        .chain(python.unwrap_or_else(|| vec![kernel_frame(&member.process)]));
     StackGroup {
         ranks: vec![RankProcess {
-            rank: member.rank,
+            rank,
             node: String::new(),
-            pid: member.process.pid,
+            pid,
         }],
-        frames: frames.take(FRAMES_MAX).collect(),
-        odd: false,
+        frames: frames
+            .take(FRAMES_MAX)
+            .map(|frame| escape::bounded(&frame, FRAME_BYTES))
+            .collect(),
+        ..StackGroup::default()
     }
+}
+
+/// The first frame of a process that cannot run.
+fn blocked(before: &Process) -> Option<String> {
+    let now = crate::os::processes::get(before.pid)?;
+    let why = match (before.state, now.state) {
+        (_, 'T') => "stopped by a signal",
+        ('D', 'D') if now.ticks == before.ticks => "uninterruptible wait for storage or a driver",
+        _ => return None,
+    };
+    Some(format!("{BLOCKED_FRAME}{why}"))
+}
+
+/// Where the main thread waits in the kernel.
+fn kernel_frame(process: &Process) -> String {
+    let channel = std::fs::read_to_string(format!("/proc/{}/wchan", process.pid));
+    let place = match (process.state, channel.as_deref()) {
+        ('R', _) => "running",
+        (_, Ok("" | "0") | Err(_)) => "an unknown function",
+        (_, Ok(function)) => function,
+    };
+    format!("{KERNEL_FRAME}{place} ({})", process.name.as_str())
 }
 
 impl Inspection {
-    /// py-spy does not pause the process, so that killing it leaves no rank stopped. A read of a running process may then fail.
-    async fn python_stack(&self, pid: i32) -> Result<Vec<String>, String> {
-        let Some(py_spy) = &self.py_spy else {
-            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-            let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
-            let inside = pids.and_then(|pids| pids.split_whitespace().next_back());
-            let inside = inside.map_or_else(|| pid.to_string(), str::to_owned);
-            return frames(&self.script(OWN_PY_SPY, &inside).await);
-        };
-        let dump = || async {
-            let mut command = program::as_tracer(py_spy, &self.user);
-            command.args(["dump", "--nonblocking", "--json", "--pid", &pid.to_string()]);
-            frames(&program::output_of(command, PROGRAM_TIME).await)
-        };
-        match dump().await {
-            Err(_) => dump().await,
-            found => found,
-        }
-    }
-
-    async fn script(&self, script: &str, argument: &str) -> Printed {
+    /// Runs a script in the job.
+    async fn script(&self, script: &str, argument: &str) -> Option<String> {
         let command = ["bash", "-c", script, "trainyard", argument].map(str::to_owned);
         program::output_in_job(
             &self.host,
@@ -162,40 +230,6 @@ impl Inspection {
         )
         .await
     }
-}
-
-/// A thread in the output of `py-spy dump --json`.
-#[derive(Deserialize)]
-struct Thread {
-    thread_name: Option<String>,
-    frames: Vec<Frame>,
-}
-
-#[derive(Deserialize)]
-struct Frame {
-    name: String,
-    filename: String,
-    line: i64,
-}
-
-/// The frames of the main thread, which is the oldest and comes last, or why there are none.
-fn frames(printed: &Printed) -> Result<Vec<String>, String> {
-    let threads: Vec<Thread> = serde_json::from_str(&printed.stdout).unwrap_or_default();
-    let is_main = |it: &&Thread| it.thread_name.as_deref() == Some("MainThread");
-    let main = threads.iter().find(is_main).or(threads.last());
-    let Some(main) = main.filter(|main| !main.frames.is_empty()) else {
-        let why = printed.stderr.lines().next().unwrap_or("no output");
-        return Err(escape::bounded(why, FRAME_BYTES));
-    };
-    let frame = |it: &Frame| {
-        // Directories differ between nodes, but paths inside packages do not.
-        let file = match it.filename.rsplit_once("-packages/") {
-            Some((_, inside)) => inside,
-            None => it.filename.rsplit('/').next().unwrap_or_default(),
-        };
-        format!("{} ({file}:{})", it.name, it.line)
-    };
-    Ok(main.frames.iter().take(FRAMES_MAX).map(frame).collect())
 }
 
 /// Adds the report to the attempt's spool, and copies it to the job's storage if that responds.
@@ -220,32 +254,4 @@ pub(super) async fn save(host: &Host, key: &AttemptKey, text: &str) -> std::io::
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_main_thread_is_taken_from_a_dump() {
-        let stdout = r#"[{"thread_name": "MainThread", "frames": [
-            {"name": "all_reduce", "filename": "/v/lib/site-packages/torch/distributed/c.py", "line": 7},
-            {"name": "<module>", "filename": "/node-1/train.py", "line": 3}]},
-            {"thread_name": null, "frames": []}]"#;
-        let printed = |stdout: &str| Printed {
-            stdout: stdout.to_owned(),
-            stderr: "Error: permission denied\nmore".to_owned(),
-        };
-        assert_eq!(
-            frames(&printed(stdout)).unwrap(),
-            [
-                "all_reduce (torch/distributed/c.py:7)",
-                "<module> (train.py:3)"
-            ]
-        );
-        assert_eq!(
-            frames(&printed("[{")).unwrap_err(),
-            "Error: permission denied"
-        );
-    }
 }

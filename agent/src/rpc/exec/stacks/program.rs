@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -23,73 +23,25 @@ const OUTPUT_MAX: u64 = 1 << 20;
 /// Where the agent looks for programs in addition to its PATH.
 const DIRECTORIES: &str = "/usr/local/bin:/usr/bin:/bin";
 
-/// What a program printed before it exited or was stopped.
-#[derive(Debug, Default)]
-pub(super) struct Printed {
-    pub(super) stdout: String,
-    pub(super) stderr: String,
-}
-
-impl Printed {
-    fn failure(error: &impl ToString) -> Self {
-        Self {
-            stdout: String::new(),
-            stderr: error.to_string(),
-        }
-    }
-
-    async fn read(
-        stdout: impl AsyncRead + Unpin,
-        stderr: impl AsyncRead + Unpin,
-        time: Duration,
-    ) -> Self {
-        let (mut out, mut err) = (Vec::new(), Vec::new());
-        let (mut stdout, mut stderr) = (stdout.take(OUTPUT_MAX), stderr.take(OUTPUT_MAX));
-        let both =
-            async { tokio::join!(stdout.read_to_end(&mut out), stderr.read_to_end(&mut err)) };
-        if timeout(time, both).await.is_err() {
-            err = late(time).into_bytes();
-        }
-        Self {
-            stdout: String::from_utf8_lossy(&out).into_owned(),
-            stderr: String::from_utf8_lossy(&err).into_owned(),
-        }
-    }
-}
-
-/// Runs a program of the host, and kills it after `time`.
-pub(super) async fn output_of(mut command: Command, time: Duration) -> Printed {
+/// What a program of the host printed, until it exited or was killed after `time`.
+pub(super) async fn output_of(mut command: Command, time: Duration) -> String {
     command
         .env_clear()
         .env("PATH", DIRECTORIES)
         .current_dir("/");
-    match program::run(&mut command, time, Keep::First(OUTPUT_MAX as usize)).await {
-        Ok(finished) => Printed {
-            stdout: finished.stdout,
-            stderr: finished
-                .status
-                .map_or_else(|| late(time), |_| finished.stderr),
-        },
-        Err(error) => Printed::failure(&error),
-    }
+    let finished = program::run(&mut command, time, Keep::First(OUTPUT_MAX as usize)).await;
+    finished.map(|finished| finished.stdout).unwrap_or_default()
 }
 
-fn late(time: Duration) -> String {
-    format!("no result within {} seconds", time.as_secs())
-}
-
-/// Runs a command in the job as `job exec` does: with its user, limits and container.
+/// Runs a command in the job as `job exec` does: with its user, limits and container. Returns what it printed, if it started.
 pub(super) async fn output_in_job(
     host: &Host,
     key: &AttemptKey,
     user: &Credentials,
     command: Vec<String>,
     time: Duration,
-) -> Printed {
-    let (ours, streams, held) = match streams::open(&ExecStart::default(), user) {
-        Ok(opened) => opened,
-        Err(error) => return Printed::failure(&error),
-    };
+) -> Option<String> {
+    let (ours, streams, held) = streams::open(&ExecStart::default(), user).ok()?;
     let entry = Box::new(ExecCommand {
         name: format!("stacks-{:012x}", fastrand::u64(..1 << 48)),
         user: "the stack collector".to_owned(),
@@ -103,18 +55,21 @@ pub(super) async fn output_in_job(
         host.remote.orders(key)?.send(order).await.ok()?;
         response.await.ok()
     };
-    let running = match timeout(time, started).await {
-        Ok(Some(Ok(running))) => running,
-        Ok(Some(Err(message))) => return Printed::failure(&message),
-        Ok(None) | Err(_) => return Printed::failure(&"the job is stopping"),
-    };
+    let running = timeout(time, started).await.ok()??.ok()?;
     drop(held);
-    let printed = match ours {
-        AgentEnds::Pipes(stdout, stderr) => Printed::read(stdout, stderr, time).await,
-        AgentEnds::Terminal(_) => Printed::default(),
-    };
+    let (mut printed, mut errors) = (Vec::new(), Vec::new());
+    if let AgentEnds::Pipes(stdout, stderr) = ours {
+        let (mut stdout, mut stderr) = (stdout.take(OUTPUT_MAX), stderr.take(OUTPUT_MAX));
+        let both = async {
+            tokio::join!(
+                stdout.read_to_end(&mut printed),
+                stderr.read_to_end(&mut errors)
+            )
+        };
+        let _ = timeout(time, both).await;
+    }
     running.control.stop();
-    printed
+    Some(String::from_utf8_lossy(&printed).into_owned())
 }
 
 /// A program on the agent's PATH that only root or the agent's own user can have put there. Blocks.
@@ -180,11 +135,6 @@ mod tests {
     #[tokio::test]
     async fn output_is_bounded_in_size_and_time() {
         let printed = output_of(Command::new("yes"), Duration::from_millis(300)).await;
-        assert!(printed.stdout.len() as u64 <= OUTPUT_MAX);
-        assert!(
-            printed.stderr.starts_with("no result"),
-            "{}",
-            printed.stderr
-        );
+        assert_eq!(printed.len() as u64, OUTPUT_MAX);
     }
 }

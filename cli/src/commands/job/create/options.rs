@@ -54,10 +54,16 @@ pub(crate) struct OptionArgs {
     /// Signal to send at --warning-time instead of SIGUSR1
     #[arg(long, value_name = "SIGNAL", requires = "warning_time")]
     warning_signal: Option<String>,
-    /// Stop an attempt that hangs: no new output, step or other work for this long, such as 20m. With --max-retries the job then runs
-    /// again [default: the cluster's setting, or none]
+    /// Stop an attempt whose ranks have all stood still for this long, such as 5m. With --max-retries the job then runs again
+    /// [default: the cluster's setting, or none]
     #[arg(long, value_name = "DURATION|none", value_parser = time_or_zero)]
     stall_timeout: Option<Duration>,
+    /// File that the job touches whenever it makes progress. From then on, nothing else counts for --stall-timeout
+    #[arg(long, value_name = "PATH")]
+    progress_file: Option<String>,
+    /// The same for lines of output that match this regular expression. With `.`, --stall-timeout is a plain time limit on silence
+    #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
+    progress_pattern: Option<String>,
     /// Stop an attempt when a loss that it prints stays NaN or infinite
     #[arg(long)]
     fail_on_nan: bool,
@@ -217,6 +223,20 @@ impl OptionArgs {
             given.push((
                 "constraints.stallTimeout".into(),
                 format!("--stall-timeout {}", duration::format(&time)),
+            ));
+        }
+        if let Some(path) = &self.progress_file {
+            constraints(spec, &|it| it.progress_file.clone_from(path));
+            given.push((
+                "constraints.progressFile".into(),
+                format!("--progress-file {path}"),
+            ));
+        }
+        if let Some(pattern) = &self.progress_pattern {
+            constraints(spec, &|it| it.progress_pattern.clone_from(pattern));
+            given.push((
+                "constraints.progressPattern".into(),
+                format!("--progress-pattern {pattern}"),
             ));
         }
         if self.fail_on_nan {

@@ -28,7 +28,7 @@ impl State {
         let Some(attempt) = job.and_then(|job| job.attempts.last_mut()) else {
             return Ok(Reply::None);
         };
-        attempt.stall = command.stall;
+        attempt.stall.clone_from(&command.stall);
         if let Some(error) = &command.error {
             attempt::fail(attempt, error.clone(), &context.now);
         }

@@ -328,7 +328,7 @@ fn message(job: &Job, event: Event) -> Notification {
         } else {
             0
         },
-        stall: stall::of(job).filter(|_| event == Event::Stalled).copied(),
+        stall: stall::of(job).filter(|_| event == Event::Stalled).cloned(),
         idle_gpus: idle_gpus::of(job).filter(|_| event == Event::Idle).copied(),
         ..Notification::default()
     }

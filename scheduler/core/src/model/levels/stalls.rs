@@ -2,6 +2,7 @@
 
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::v1::{Job, RetryCause};
+use trainyard_shared::job::progress_signal;
 
 pub(super) fn has_settings(kind: &Kind) -> bool {
     match kind {
@@ -15,6 +16,20 @@ pub(super) fn has_settings(kind: &Kind) -> bool {
         }
         _ => false,
     }
+}
+
+pub(super) fn has_evidence_or_signal(kind: &Kind) -> bool {
+    let job = match kind {
+        Kind::ReportProgress(report) => {
+            return report.stall.iter().any(|stall| stall.evidence.is_some());
+        }
+        Kind::CreateJob(create) => create.job.as_ref(),
+        Kind::CreateJobArray(create) => create.job.as_ref(),
+        Kind::UpdateJob(update) => update.job.as_ref(),
+        _ => None,
+    };
+    let constraints = job.and_then(|job| job.spec.as_ref()?.constraints.as_deref());
+    constraints.is_some_and(progress_signal::is_set)
 }
 
 fn job_has_settings(job: Option<&Job>) -> bool {

@@ -18,7 +18,7 @@ pub(super) fn report(state: &State, s: &Step) -> Option<ReportProgress> {
         error: None,
     };
     Some(match s.c % 3 {
-        2 => timed_out(mark, &JobStacks::default(), false),
+        2 => timed_out(mark, &JobStacks::default(), false, None),
         _ => mark,
     })
 }

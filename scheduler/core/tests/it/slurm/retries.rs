@@ -126,6 +126,7 @@ fn a_stalled_job_is_queued_again_three_times_unless_it_forbids_requeues() {
                 mark,
                 &JobStacks::default(),
                 false,
+                None,
             )));
             w.report("n1", "j", AttemptNodePhase::Cleaned);
         }

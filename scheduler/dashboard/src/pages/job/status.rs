@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use prost_types::Timestamp;
 use trainyard_http::Calls;
 use trainyard_proto::v1::start_option::Change;
-use trainyard_proto::v1::{EstimateBasis, ExecutionState, Job, JobExplanation, Stall, StartOption};
+use trainyard_proto::v1::{EstimateBasis, ExecutionState, Job, JobExplanation, StartOption};
 use trainyard_shared::health::Severity;
 use trainyard_shared::job::accessors::{JOB_TERMINATED, has_ended, is_cancelled};
 use trainyard_shared::job::log_metrics::{diverged_loss, last_value, metrics, short};
@@ -39,8 +39,7 @@ pub(super) async fn draw(calls: &Calls, job: &Job, now: &Timestamp) -> Markup {
     html! {
         (why)
         @if let Some(stall) = stall::of(job) {
-            @let since = stall.since.map(|it| Timestamp { nanos: 0, ..it });
-            p.problem { strong { "Stalled: " } (stall::describe(&Stall { since, ..*stall })) "." }
+            p.problem { strong { "Stalled: " } (stall::describe(stall)) ". " code { "trainyard job stacks" } " shows where each rank is." }
         }
         @if let Some(idle) = idle_gpus::of(job) { p.remark { (idle_gpus::describe(idle)) } }
         @if let Some(loss) = diverged_loss(&metrics(job)) { p.problem { "The job has diverged: " (loss.name) " is " (short(last_value(loss))) "." } }
@@ -79,16 +78,24 @@ async fn last_output(calls: &Calls, job: &Job) -> Markup {
         .map_or(&[][..], |info| &info.errors);
     let found = read::in_time(async {
         let files = read::list(calls, job, &logs).await?;
-        let Some(file) =
-            streams::choose(&files, errors, ["stderr", "stdout"]).filter(|it| it.size_bytes > 0)
-        else {
+        // What a stalled job printed when it was stopped says nothing about the stall.
+        let stopped = errors.iter().find_map(stall::log_before_stop);
+        let stopped = stopped
+            .and_then(|(name, end)| Some((files.iter().find(|file| file.name == name)?, end)));
+        let chosen = || {
+            streams::choose(&files, errors, ["stderr", "stdout"])
+                .map(|file| (file, file.size_bytes))
+        };
+        let Some((file, end)) = stopped.or_else(chosen).filter(|(_, end)| *end > 0) else {
             return Ok(html! {});
         };
-        let (wanted, from) = (
-            logs.of_file(&file.name),
-            file.size_bytes.saturating_sub(EXCERPT),
-        );
-        let mut data = read::bytes(calls, &job.name, &wanted, from, EXCERPT).await?;
+        let (wanted, from) = (logs.of_file(&file.name), end.saturating_sub(EXCERPT));
+        let mut data = read::bytes(calls, &job.name, &wanted, from, end - from).await?;
+        let moment = if stopped.is_some() {
+            " before the stop"
+        } else {
+            ""
+        };
         if from > 0 {
             data.drain(..read::partial_line(&data));
         }
@@ -96,7 +103,7 @@ async fn last_output(calls: &Calls, job: &Job) -> Markup {
         lines.drain(..lines.len().saturating_sub(LINES));
         Ok(excerpt(
             job,
-            &format!("Last lines of {}", file.name),
+            &format!("Last lines of {}{moment}", file.name),
             &wanted,
             &lines,
             true,

@@ -340,14 +340,12 @@ async fn last_output(context: &Arc<Context>, message: &Notification) -> String {
     let Some(cause) = message.cause.as_ref().filter(|_| is_wanted) else {
         return String::new();
     };
-    let file = cause.details.iter().find(|it| it.name == "file");
-    let file = file.map(|it| it.value.as_str());
     let tail = logs::tail(
         context,
         &message.resource,
         &message.uid,
         message.attempt,
-        file,
+        cause,
     );
     let tail = tokio::time::timeout(OUTPUT_DEADLINE, tail).await;
     tail.ok().flatten().unwrap_or_default()

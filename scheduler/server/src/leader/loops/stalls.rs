@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use trainyard_core::stalls::{Stalls, Verdict, Watched, timed_out};
+use trainyard_core::stalls::{Verdict, Watched, timed_out, with_stacks};
 use trainyard_proto::store::v1::{ReportProgress, command::Kind};
 use trainyard_proto::v1::node_inside_service_client::NodeInsideServiceClient;
 use trainyard_proto::v1::{AttemptProgress, GetProgressHereRequest};
@@ -16,10 +16,13 @@ use crate::context::Context;
 use crate::leader::term::Leadership;
 use crate::rpc::agent_fanout::ask_all;
 use crate::rpc::stacks;
+use crate::services::logs;
 
 /// Changes of jobs within this time are handled together, because finding the next poll visits all running jobs.
 const GATHER: Duration = Duration::from_millis(500);
 
+/// How long a stop waits for the sizes of the logs.
+const LIST_WAIT: Duration = Duration::from_secs(5);
 /// Nodes asked at the same time.
 const AT_ONCE: usize = 64;
 
@@ -27,11 +30,13 @@ type Polled = Vec<(Watched, Vec<AttemptProgress>)>;
 
 /// Runs until the leadership is lost.
 pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
-    let mut stalls = Stalls::default();
     let (mut polls, mut verdicts) = (JoinSet::new(), JoinSet::new());
     let mut level = context.changes.level.subscribe();
     loop {
-        let (due, next) = stalls.due(&context.state(), leadership.now_ms());
+        let (due, next) = {
+            let (state, now_ms) = (context.state(), leadership.now_ms());
+            leadership.stalls().due(&state, now_ms)
+        };
         if !due.is_empty() {
             polls.spawn(poll(Arc::clone(&context), Arc::clone(&leadership), due));
         }
@@ -49,9 +54,10 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
             () = next => {}
             () = changed => {}
             Ok(()) = level.changed() => {}
-            Some(Ok(watched)) = verdicts.join_next() => stalls.finish(&watched),
+            Some(Ok(watched)) = verdicts.join_next() => leadership.stalls().finish(&watched),
             Some(Ok(polled)) = polls.join_next() => {
                 let (now, now_ms) = (context.clock.now(), leadership.now_ms());
+                let mut stalls = leadership.stalls();
                 for (watched, reports) in polled {
                     match stalls.judge(&watched, &reports, &now, now_ms) {
                         Verdict::Unchanged => stalls.finish(&watched),
@@ -73,6 +79,7 @@ async fn poll(context: Arc<Context>, leadership: Arc<Leadership>, due: Vec<Watch
         for node in nodes.filter(|(name, _)| !silent.contains(name)) {
             let request = requests.entry(node.clone()).or_default();
             request.attempts.push(running.target.clone());
+            request.watches.push(watched.watch.clone());
             if watched.is_suspended {
                 request.suspended.push(running.target.uid.clone());
             }
@@ -131,11 +138,26 @@ async fn carry_out(context: Arc<Context>, watched: Watched, verdict: Verdict) ->
     match verdict {
         Verdict::Unchanged => {}
         Verdict::Write(command) => write(&context, command).await.unwrap_or_default(),
+        Verdict::Stalled(mark) => {
+            let found = stacks::collect(&context, &watched.running).await;
+            write(&context, with_stacks(mark, &found)).await;
+        }
         Verdict::TimedOut(mark) => {
+            let target = &watched.running.target;
+            let found = stacks::collect(&context, &watched.running).await;
+            let mark = with_stacks(mark, &found);
             if write(&context, mark.clone()).await.is_some() {
-                let found = stacks::collect(&context, &watched.running).await;
                 let is_saved = stacks::save(&context, &watched.running, &found).await;
-                write(&context, timed_out(mark, &found, is_saved)).await;
+                let log = tokio::time::timeout(
+                    LIST_WAIT,
+                    logs::newest(&context, &target.job, target.attempt),
+                )
+                .await;
+                write(
+                    &context,
+                    timed_out(mark, &found, is_saved, log.ok().flatten()),
+                )
+                .await;
             }
         }
     }
@@ -143,7 +165,7 @@ async fn carry_out(context: Arc<Context>, watched: Watched, verdict: Verdict) ->
 }
 
 async fn write(context: &Context, command: ReportProgress) -> Option<()> {
-    let news = match (&command.error, command.stall) {
+    let news = match (&command.error, &command.stall) {
         (Some(error), _) => error.message.as_str(),
         (None, Some(_)) => "the job has stalled",
         (None, None) => "the job makes progress again",
@@ -166,7 +188,7 @@ mod tests {
                 uid: "own".to_owned(),
                 ..InsideTarget::default()
             }],
-            suspended: Vec::new(),
+            ..GetProgressHereRequest::default()
         };
         let reports = ["other", "own", "own"].map(|uid| AttemptProgress {
             uid: uid.to_owned(),

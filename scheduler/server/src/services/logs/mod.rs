@@ -14,4 +14,4 @@ mod workdir;
 pub use list::list;
 pub use relay::{LogStream, stream};
 pub use request::RequestedFile;
-pub use tail::tail;
+pub use tail::{newest, tail};

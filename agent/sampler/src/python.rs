@@ -1,0 +1,124 @@
+//! Reads the frames of a Python process with py-spy, and hashes them with their variables.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use py_spy::config::LockingStrategy;
+use py_spy::{Config, Frame, PythonSpy, StackTrace};
+use trainyard_shared::job::samples::{Python, frame};
+use trainyard_shared::job::stall::is_user_frame;
+
+use crate::memory::Memory;
+use crate::objects::Objects;
+
+/// The process is not paused, so a read can fail while it runs.
+const TRIES: usize = 5;
+/// Most frames of a thread, and most threads.
+const FRAMES_MAX: usize = 256;
+const THREADS_MAX: usize = 64;
+/// Levels of containers whose items are hashed.
+const DEPTH: u8 = 1;
+/// The files of the standard library that implement waiting. Their variables are deadlines, which change while nothing happens.
+const WAITING: [&str; 7] = [
+    "(python/threading.py",
+    "(python/queue.py",
+    "(python/selectors.py",
+    "(python/subprocess.py",
+    "(python/multiprocessing/connection.py",
+    "(python/multiprocessing/queues.py",
+    "(python/multiprocessing/synchronize.py",
+];
+
+/// # Errors
+/// Why the process cannot be read.
+pub(crate) fn read(pid: i32) -> Result<Python, String> {
+    let config = Config {
+        blocking: LockingStrategy::NonBlocking,
+        dump_locals: 1,
+        ..Config::default()
+    };
+    let mut spy = PythonSpy::new(pid, &config).map_err(|error| format!("{error:#}"))?;
+    let mut threads = spy.get_stack_traces();
+    for _ in 1..TRIES {
+        threads = threads.or_else(|_| spy.get_stack_traces());
+    }
+    let mut threads = threads.map_err(|error| format!("{error:#}"))?;
+    // The main thread is the oldest, which comes last.
+    let main = threads.pop().ok_or("it runs no Python code")?;
+    let objects = Objects {
+        memory: Memory(pid),
+        minor: spy.version.minor,
+    };
+    let is_known = spy.version.major == 3 && spy.version.minor >= 6;
+    let modules = spy.addresses.imports_modules_address as u64;
+    let script = is_known
+        .then(|| objects.script_variables(modules))
+        .flatten();
+    let main_state = script.as_ref().map(|variables| {
+        let mut hasher = DefaultHasher::new();
+        hash_thread(objects, &main, &mut hasher);
+        for (_, value) in variables {
+            objects.hash(*value, DEPTH, &mut hasher);
+        }
+        hasher.finish()
+    });
+    let mut others = DefaultHasher::new();
+    for thread in threads.iter().take(THREADS_MAX) {
+        hash_thread(objects, thread, &mut others);
+    }
+    Ok(Python {
+        frames: main.frames.iter().take(FRAMES_MAX).map(shown).collect(),
+        main_state,
+        other_state: others.finish(),
+        rank: rank(objects, &main, &script.unwrap_or_default()),
+    })
+}
+
+fn shown(of: &Frame) -> String {
+    frame(&of.name, &of.filename, of.line.into())
+}
+
+fn hash_thread(objects: Objects, thread: &StackTrace, hasher: &mut DefaultHasher) {
+    for frame in thread.frames.iter().take(FRAMES_MAX) {
+        let text = shown(frame);
+        if WAITING.iter().any(|file| text.contains(file)) {
+            continue;
+        }
+        text.hash(hasher);
+        for variable in frame.locals.iter().flatten() {
+            let value = variable.addr as u64;
+            objects.hash(value, DEPTH, hasher);
+            // The objects of libraries are shared with their monitoring threads.
+            if variable.name == "self" && is_user_frame(&text) {
+                for attribute in objects.attributes(value).unwrap_or_default() {
+                    objects.hash(attribute, DEPTH, hasher);
+                }
+            }
+        }
+    }
+}
+
+/// The variable `rank` of the user's code, or else the number that `torch.multiprocessing.spawn` gave the process.
+fn rank(objects: Objects, main: &StackTrace, script: &[(u64, u64)]) -> Option<u32> {
+    let local = |name: &str, is_meant: fn(&str) -> bool| {
+        let frames = main
+            .frames
+            .iter()
+            .rev()
+            .filter(|frame| is_meant(&shown(frame)));
+        let mut variables = frames.flat_map(|frame| frame.locals.iter().flatten());
+        objects.small_integer(variables.find(|variable| variable.name == name)?.addr as u64)
+    };
+    let global = || {
+        let (_, value) = script
+            .iter()
+            .find(|(name, _)| objects.is_text(*name, "rank"))?;
+        objects.small_integer(*value)
+    };
+    local("rank", is_user_frame)
+        .or_else(|| {
+            local("i", |frame| {
+                frame.starts_with("_wrap (torch/multiprocessing/spawn.py")
+            })
+        })
+        .or_else(global)
+}

@@ -1,0 +1,160 @@
+//! Finds out how threads wait: whether a busy thread only spins for other ranks or a GPU, and how long a sleep is.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use nix::sys::ptrace;
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
+use nix::time::{ClockId, clock_gettime};
+use nix::unistd::Pid;
+use trainyard_shared::job::samples::Sleep;
+
+use crate::memory::Memory;
+
+/// How often each busy thread is interrupted, for some microseconds, and the time between two interruptions.
+const LOOKS: usize = 12;
+const LOOK_INTERVAL: Duration = Duration::from_millis(3);
+/// Most threads of a process that are examined.
+const THREADS_MAX: usize = 8;
+/// Starts of the names of the libraries that spin while they wait. A thread in any other library counts as computing.
+const SPINNING: [&str; 13] = [
+    "libcuda.",
+    "libnccl",
+    "libhsa-runtime",
+    "libamdhip",
+    "librccl",
+    "libmpi",
+    "libopen-pal",
+    "mca_",
+    "libuc",
+    "libfabric",
+    "libpsm",
+    "libevent",
+    "libmlx",
+];
+/// Code that both spinning and computing threads call.
+const SHARED: [&str; 5] = ["libc.so", "libc-", "libpthread", "ld-", "[vdso]"];
+/// System calls by which a thread polls.
+const POLLS: &[libc::c_long] = &[
+    libc::SYS_sched_yield,
+    libc::SYS_ppoll,
+    libc::SYS_epoll_pwait,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_poll,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_epoll_wait,
+];
+
+/// What the kernel shows of a thread that does not run.
+struct Call {
+    /// -1: it is not in a system call.
+    number: libc::c_long,
+    /// The arguments, the stack pointer and the instruction pointer.
+    registers: Vec<u64>,
+}
+
+fn call(pid: i32, thread: i32) -> Option<Call> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/syscall")).ok()?;
+    let mut words = text.split_whitespace();
+    let number = words.next()?.parse().ok()?;
+    let registers = words.map(|word| u64::from_str_radix(word.strip_prefix("0x")?, 16).ok());
+    Some(Call {
+        number,
+        registers: registers.collect::<Option<_>>()?,
+    })
+}
+
+/// The sleep of the main thread, as in `sleep` or `time.sleep`.
+pub(crate) fn sleep(pid: i32) -> Option<Sleep> {
+    let call = call(pid, pid)?;
+    let ms = |address: u64, fractions_per_ms: u64| {
+        let (seconds, fraction) = (Memory(pid).word(address, 0)?, Memory(pid).word(address, 8)?);
+        Some(
+            seconds
+                .saturating_mul(1_000)
+                .saturating_add(fraction / fractions_per_ms),
+        )
+    };
+    let length = match (call.number, call.registers.as_slice()) {
+        (libc::SYS_clock_nanosleep, &[clock, flags, time, ..]) if flags & 1 == 1 => {
+            let now =
+                Duration::from(clock_gettime(ClockId::from_raw(clock.try_into().ok()?)).ok()?);
+            let now_ms = u64::try_from(now.as_millis()).ok()?;
+            return Some(Sleep::Remaining(
+                ms(time, 1_000_000)?.saturating_sub(now_ms),
+            ));
+        }
+        (libc::SYS_clock_nanosleep, &[_, _, time, ..])
+        | (libc::SYS_nanosleep, &[time, ..])
+        | (libc::SYS_pselect6, &[0, _, _, _, time, ..]) => ms(time, 1_000_000),
+        #[cfg(target_arch = "x86_64")]
+        (libc::SYS_select, &[0, _, _, _, time, ..]) => ms(time, 1_000),
+        _ => None,
+    };
+    length.map(Sleep::Length)
+}
+
+/// Those of the threads that spin, and where.
+pub(crate) fn spinning(pid: i32, threads: &[i32]) -> BTreeMap<i32, String> {
+    // More busy threads than that compute.
+    if threads.is_empty() || threads.len() > THREADS_MAX {
+        return BTreeMap::new();
+    }
+    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
+    let libraries: Vec<_> = maps.lines().filter_map(library).collect();
+    let spins_in = |thread: i32| {
+        let mut waits = Vec::new();
+        for _ in 0..LOOKS {
+            let call = interrupt(pid, thread)?;
+            let address = call.registers.last()?;
+            let (_, name) = libraries
+                .iter()
+                .find(|(range, _)| range.contains(address))?;
+            let is_among = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
+            if is_among(&SPINNING) {
+                waits.insert(0, *name);
+            } else if POLLS.contains(&call.number) {
+                waits.push("a polling system call");
+            } else if !is_among(&SHARED) {
+                return None;
+            }
+            std::thread::sleep(LOOK_INTERVAL);
+        }
+        let place = waits.first().filter(|_| waits.len() * 3 >= LOOKS)?;
+        Some((thread, place.split(".so").next()?.to_owned()))
+    };
+    threads.iter().copied().filter_map(spins_in).collect()
+}
+
+/// The addresses and the file name in a line of `/proc/PID/maps`.
+fn library(line: &str) -> Option<(Range<u64>, &str)> {
+    let (start, end) = line.split(' ').next()?.split_once('-')?;
+    let address = |text| u64::from_str_radix(text, 16).ok();
+    let name = line
+        .trim_end_matches(" (deleted)")
+        .rsplit(['/', ' '])
+        .next()?;
+    Some((address(start)?..address(end)?, name))
+}
+
+/// Where a running thread is. `None` if it sleeps, as a spinning thread never does.
+fn interrupt(pid: i32, thread: i32) -> Option<Call> {
+    if call(pid, thread).is_some() {
+        return None;
+    }
+    let id = Pid::from_raw(thread);
+    ptrace::seize(id, ptrace::Options::empty()).ok()?;
+    // The stop is not consumed, so that the kernel resumes the thread, with any signal that came first, even if this program is killed.
+    let flags =
+        WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::__WALL;
+    let stop = ptrace::interrupt(id).and_then(|()| waitid(Id::Pid(id), flags));
+    let found = call(pid, thread);
+    match stop {
+        Ok(WaitStatus::PtraceEvent(_, signal, 0)) => ptrace::detach(id, signal).ok()?,
+        Ok(_) => ptrace::detach(id, None).ok()?,
+        // nix cannot name a real-time signal, so it could not pass it on.
+        Err(_) => std::process::exit(1),
+    }
+    found
+}

@@ -1,0 +1,426 @@
+//! Decides whether the ranks of a quiet attempt move, may be working, or stand still. Pure.
+//!
+//! A hang is in the main thread of each rank, and monitors are in other threads and processes. A main thread stands still if it has not
+//! run, or if it shows frames and variables that it has shown before and does not compute. Any other thread may work for it, unless that
+//! thread uses little CPU time and already ran beside the job's earlier work.
+//!
+//! Nothing here reads what a job prints. The names of frames can only speak against a hang.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use trainyard_shared::job::samples::{Sample, Sleep, Target};
+use trainyard_shared::job::stall::{DATA_LOADER_FRAME, library_frames};
+
+use super::threads::{Thread, Threads};
+use crate::node::ranks::{Member, Role};
+
+/// States of a thread that are remembered. A retry loop cycles through a few.
+const STATES_MAX: usize = 64;
+/// A single sleep is waited for if it lasts at most this many stall timeouts. A longer one is the hang.
+const SLEEP_TIMEOUTS: u64 = 10;
+/// Parts of the frames in which a process waits for its own threads or processes.
+const DELEGATING: [&str; 9] = [
+    "join (",
+    "_shutdown (python/threading.py",
+    "(python/queue.py",
+    "(python/concurrent/",
+    "(python/multiprocessing/pool.py",
+    "(python/multiprocessing/queues.py",
+    "recv (python/multiprocessing/",
+    "(python/subprocess.py",
+    "(joblib/",
+];
+/// Parts of the frames in which a server waits for requests.
+const SERVING: [&str; 7] = [
+    "serve_forever (",
+    "wait_for_termination (",
+    "run_app (",
+    "block_thread (",
+    "(uvicorn/",
+    "(tornado/platform/",
+    "(gunicorn/",
+];
+
+/// What a sample shows, in ascending order, with words for the user.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Evidence {
+    /// Nothing moves.
+    #[default]
+    Still,
+    /// Something that hung jobs also do, but that prevents a proof.
+    Doubt(String),
+    /// Something that is usually work, so that the job is reported later.
+    Work(String),
+    /// The job has advanced.
+    Progress(&'static str),
+}
+
+/// Who has written since the last sample, in ascending order of weight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Writer {
+    /// Only threads that ran beside the job's earlier work.
+    Established,
+    /// Another thread, or a process that has exited.
+    Other,
+    /// The main thread of a rank.
+    Rank,
+}
+
+/// What is known about the job apart from its threads.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Circumstances {
+    pub(super) has_steps: bool,
+    /// The ranks print, but say nothing new.
+    pub(super) repeats: bool,
+    pub(super) timeout_ms: u64,
+}
+
+/// The processes of one attempt.
+#[derive(Debug, Default)]
+pub(super) struct Ranks {
+    /// The oldest first.
+    pub(super) members: Vec<Member>,
+    pub(super) threads: Threads,
+    /// By process ID and start time, since the job fell quiet.
+    sampled: BTreeMap<(i32, u64), Sampled>,
+}
+
+#[derive(Debug, Default)]
+struct Sampled {
+    last: Sample,
+    main: States,
+    others: States,
+}
+
+/// The states that a thread has shown.
+#[derive(Debug, Default)]
+struct States {
+    seen: VecDeque<u64>,
+    /// Whether the last one was new. `None`: it was the first, or could not be read.
+    has_moved: Option<bool>,
+}
+
+impl States {
+    fn add(&mut self, state: Option<u64>) {
+        let is_new = state.map(|state| !self.seen.contains(&state));
+        self.has_moved = is_new.filter(|_| !self.seen.is_empty());
+        self.seen.extend(state.filter(|_| is_new == Some(true)));
+        if self.seen.len() > STATES_MAX {
+            self.seen.pop_front();
+        }
+    }
+}
+
+/// One process as the last sample shows it.
+struct View<'a> {
+    member: &'a Member,
+    sampled: Option<&'a Sampled>,
+}
+
+impl View<'_> {
+    fn frames(&self) -> Option<&[String]> {
+        Some(library_frames(&self.sampled?.last.python.as_ref()?.frames))
+    }
+
+    fn is_in(&self, parts: &[&str]) -> bool {
+        let mut frames = self.frames().into_iter().flatten();
+        frames.any(|frame| parts.iter().any(|part| frame.contains(part)))
+    }
+
+    /// Whether it waits for its own threads or processes. A DataLoader waits for one batch, and the rank moves when that arrives.
+    fn delegates(&self) -> bool {
+        self.is_in(&DELEGATING) && !self.is_in(&[DATA_LOADER_FRAME])
+    }
+
+    fn spins(&self, thread: &Thread) -> bool {
+        self.sampled
+            .is_some_and(|sampled| sampled.last.spinning.contains_key(&thread.id()))
+    }
+
+    fn has_moved(&self, thread: &Thread) -> Option<bool> {
+        let sampled = self.sampled?;
+        let states = if thread.is_main() {
+            &sampled.main
+        } else {
+            &sampled.others
+        };
+        states.has_moved
+    }
+
+    /// A sentence about the process.
+    fn say(&self, predicate: &str) -> String {
+        match self.member.rank.filter(|_| self.member.role == Role::Rank) {
+            Some(rank) => format!("rank {rank} {predicate}"),
+            None => format!("process {} {predicate}", self.member.process.pid),
+        }
+    }
+}
+
+impl Ranks {
+    fn view<'a>(&'a self, member: &'a Member) -> View<'a> {
+        let sampled = self
+            .sampled
+            .get(&(member.process.pid, member.process.start));
+        View { member, sampled }
+    }
+
+    pub(super) fn ranks(&self) -> impl Iterator<Item = &Member> {
+        self.members
+            .iter()
+            .filter(|member| member.role == Role::Rank)
+    }
+
+    pub(super) fn writer(&self) -> Writer {
+        // In a shell script, short processes do the work.
+        if !self.ranks().any(|rank| rank.is_python) {
+            return Writer::Rank;
+        }
+        let of_member = |member: &Member| {
+            let threads = self
+                .threads
+                .of(member.process.pid)
+                .filter(|thread| thread.has_written());
+            let writers = threads.map(|thread| match member.role {
+                Role::Forwarder => Writer::Rank,
+                Role::Rank | Role::Shell if thread.is_main() => Writer::Rank,
+                _ if member.role == Role::Launcher || thread.is_established() => {
+                    Writer::Established
+                }
+                _ => Writer::Other,
+            });
+            writers.max()
+        };
+        self.members
+            .iter()
+            .filter_map(of_member)
+            .max()
+            .unwrap_or(Writer::Other)
+    }
+
+    /// The job has made progress. If a main thread took part, the other threads have run beside its work.
+    pub(super) fn note_progress(&mut self) {
+        let is_working = |member: &Member| {
+            let is_rank = member.role == Role::Rank;
+            let main = self.threads.main(member.process.pid);
+            main.is_some_and(|main| {
+                is_rank && main.has_written() || (is_rank || member.is_python) && main.is_busy
+            })
+        };
+        if self.members.iter().any(is_working) {
+            self.threads.age();
+        }
+    }
+
+    /// Earlier samples are no longer a basis for comparison.
+    pub(super) fn forget_samples(&mut self) {
+        self.sampled.clear();
+    }
+
+    /// The processes to sample, the ranks first. One that has not run since its last sample is unchanged.
+    pub(super) fn targets(&self) -> Vec<Target> {
+        let target = |member: &Member| {
+            let threads = || self.threads.of(member.process.pid);
+            let busy = threads().filter(|thread| thread.is_busy).map(Thread::id);
+            let target = Target {
+                pid: member.process.pid,
+                is_python: member.is_python && member.role != Role::Launcher,
+                busy_threads: busy.collect(),
+            };
+            let is_wanted = target.is_python
+                || !target.busy_threads.is_empty()
+                || matches!(member.role, Role::Rank | Role::Child);
+            let may_differ =
+                self.view(member).sampled.is_none() || threads().any(|thread| thread.has_run);
+            (is_wanted && may_differ).then_some(target)
+        };
+        let others = self
+            .members
+            .iter()
+            .filter(|member| member.role != Role::Rank);
+        self.ranks().chain(others).filter_map(target).collect()
+    }
+
+    pub(super) fn add_samples(&mut self, mut samples: BTreeMap<i32, Sample>) {
+        let mut known = std::mem::take(&mut self.sampled);
+        for member in &self.members {
+            let key = (member.process.pid, member.process.start);
+            let (earlier, new) = (known.remove(&key), samples.remove(&key.0));
+            if earlier.is_none() && new.is_none() {
+                continue;
+            }
+            let mut sampled = earlier.unwrap_or_default();
+            if let Some(mut sample) = new {
+                // The first sample of a sleep shows all that remained of it.
+                let is_asleep = self.threads.main(key.0).is_some_and(|main| !main.has_run);
+                sample.sleep = sampled
+                    .last
+                    .sleep
+                    .filter(|_| is_asleep)
+                    .or(sample.sleep.map(|sleep| self.length(key.0, sleep)));
+                sampled.last = sample;
+            }
+            let python = sampled.last.python.as_ref();
+            sampled
+                .main
+                .add(python.and_then(|python| python.main_state));
+            sampled.others.add(python.map(|python| python.other_state));
+            self.sampled.insert(key, sampled);
+        }
+    }
+
+    fn length(&self, pid: i32, sleep: Sleep) -> Sleep {
+        match (sleep, self.threads.main(pid)) {
+            (Sleep::Remaining(ms), Some(main)) => Sleep::Length(ms.saturating_add(main.asleep_ms)),
+            _ => sleep,
+        }
+    }
+
+    /// A sentence about a rank that is in another language.
+    pub(super) fn foreign(&self) -> Option<String> {
+        let rank = self.ranks().find(|rank| !rank.is_python)?;
+        Some(self.view(rank).say("is not a Python program"))
+    }
+
+    /// A sentence about a Python rank whose samples have all failed.
+    pub(super) fn unreadable(&self) -> Option<String> {
+        self.ranks().filter(|rank| rank.is_python).find_map(|rank| {
+            let view = self.view(rank);
+            let sampled = view
+                .sampled
+                .filter(|sampled| sampled.main.seen.is_empty())?;
+            Some(view.say(&match sampled.last.error.as_str() {
+                "" => "has variables that cannot be read".to_owned(),
+                error => format!("cannot be read: {error}"),
+            }))
+        })
+    }
+
+    /// The strongest evidence of any thread.
+    pub(super) fn judge(&self, job: Circumstances) -> Evidence {
+        let views: Vec<View<'_>> = self
+            .members
+            .iter()
+            .map(|member| self.view(member))
+            .collect();
+        // The children of a process that only waits for them do its work. Parents come before their children.
+        let (mut leading, mut delegating, mut may_await) =
+            (BTreeSet::new(), BTreeSet::new(), false);
+        for view in &views {
+            let process = &view.member.process;
+            if matches!(view.member.role, Role::Rank | Role::Shell)
+                || delegating.contains(&process.parent)
+            {
+                leading.insert(process.pid);
+                // Without frames, nothing says what a process waits for.
+                let is_unknown = view.member.role != Role::Shell && view.frames().is_none();
+                if view.delegates() || is_unknown {
+                    delegating.insert(process.pid);
+                }
+                let polls = |main: &Thread| {
+                    main.has_run && !view.spins(main) && !view.is_in(&[DATA_LOADER_FRAME])
+                };
+                may_await |= is_unknown
+                    || view.delegates()
+                    || self.threads.main(process.pid).is_some_and(polls);
+            }
+        }
+        let of_thread = |view: &View<'_>, thread: &Thread| {
+            let is_leading = leading.contains(&view.member.process.pid);
+            if is_leading && thread.is_main() {
+                main_thread(view, thread, job)
+            } else {
+                other_thread(view, thread, job, (is_leading, may_await))
+            }
+        };
+        let all = views.iter().flat_map(|view| {
+            self.threads
+                .of(view.member.process.pid)
+                .map(|thread| of_thread(view, thread))
+        });
+        all.max().unwrap_or_default()
+    }
+}
+
+fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
+    if view.is_in(&SERVING) {
+        return if job.has_steps {
+            Evidence::Work(view.say("waits for requests"))
+        } else {
+            Evidence::Progress("a server that waits for requests")
+        };
+    }
+    let sleep = view.sampled.and_then(|sampled| sampled.last.sleep);
+    let is_pause = |ms: u64| {
+        (job.timeout_ms / 2..=job.timeout_ms.saturating_mul(SLEEP_TIMEOUTS)).contains(&ms)
+    };
+    let waiting = match sleep {
+        Some(Sleep::Length(ms)) if is_pause(ms) => {
+            Evidence::Work(view.say("is in a sleep that will end"))
+        }
+        _ => Evidence::Still,
+    };
+    let running = match view.has_moved(main) {
+        _ if !main.has_run => Evidence::Still,
+        Some(true) if main.is_busy => Evidence::Progress("a change in the variables of a rank"),
+        Some(true) => slow_movement(view, job),
+        _ if main.is_busy && !view.spins(main) => Evidence::Work(view.say("uses the CPU")),
+        Some(false) if main.has_read => Evidence::Doubt(view.say("still reads")),
+        Some(false) => Evidence::Still,
+        None if main.is_busy || job.repeats || view.frames().is_some() => {
+            Evidence::Doubt(view.say("runs, and is not watched closely"))
+        }
+        None => Evidence::Work(view.say("runs, and is not watched closely")),
+    };
+    waiting.max(running)
+}
+
+/// A thread changes its variables, but mostly sleeps. That is slow work, or a loop that counts its retries.
+fn slow_movement(view: &View<'_>, job: Circumstances) -> Evidence {
+    if job.repeats {
+        Evidence::Doubt(view.say("repeats its output, but its variables change"))
+    } else if job.has_steps {
+        Evidence::Work(view.say("mostly sleeps, but its variables change"))
+    } else {
+        Evidence::Progress("a change in the variables of a rank")
+    }
+}
+
+/// `is_leading`: its process does the job's work. `may_await`: a main thread may be waiting for other threads or processes.
+fn other_thread(
+    view: &View<'_>,
+    thread: &Thread,
+    job: Circumstances,
+    (is_leading, may_await): (bool, bool),
+) -> Evidence {
+    let has_moved = view.has_moved(thread);
+    let is_awaited = is_leading && view.delegates();
+    if thread.stays_busy && !view.spins(thread) {
+        return if has_moved == Some(true) && (thread.is_main() || is_awaited) {
+            Evidence::Progress("a change in the variables of a worker")
+        } else {
+            Evidence::Work(view.say("has a thread that uses the CPU"))
+        };
+    }
+    let role = view.member.role;
+    let is_starter = matches!(role, Role::Launcher | Role::Forwarder | Role::Shell);
+    // A monitor may start a short program for each measurement.
+    let is_short = thread.is_new && !is_leading;
+    if !thread.has_run || has_moved == Some(false) || is_starter || is_short {
+        return Evidence::Still;
+    }
+    let moves = || view.say("has a thread that still runs");
+    if !thread.is_established() {
+        return match has_moved {
+            Some(_) if is_awaited => slow_movement(view, job),
+            // It has been sampled only once.
+            None if view.frames().is_some() => Evidence::Doubt(moves()),
+            _ => Evidence::Work(moves()),
+        };
+    }
+    let is_script = view.member.is_python && role == Role::Other && thread.is_main();
+    if is_script || may_await && (view.member.is_python || is_leading) {
+        Evidence::Doubt(moves())
+    } else {
+        Evidence::Still
+    }
+}

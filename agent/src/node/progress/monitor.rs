@@ -1,0 +1,255 @@
+//! Combines the output, the files, the counters and the samples of one attempt into the times that the leader judges. Pure.
+//!
+//! Progress is dated to the sample that shows it, and all times end at the last sample: a late poll, a slow sample or a restart of the
+//! agent can delay a stall, but never cause one.
+
+use trainyard_proto::v1::{AttemptProgress, ProgressWatch, RankActivity};
+
+use super::evidence::{Circumstances, Evidence, Ranks, Writer};
+use super::lines::Shown;
+use crate::node::inventory::gpus::GpuLoad;
+
+/// How long a dump of the flight recorder may write and print.
+const DUMP_MS: u64 = 5_000;
+/// Polls come at least every 30 s. A longer time without one was an outage of the schedulers.
+const UNWATCHED_MS: u64 = 120_000;
+/// Samples in a row in which the ranks must stand still.
+const STILL_SAMPLES: u32 = 3;
+/// A GPU or its memory is busy from this utilisation.
+const GPU_PERCENT: u32 = 5;
+
+/// What is kept across restarts of the agent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(super) struct Pace {
+    pub(super) longest_pause_ms: u64,
+    pub(super) has_steps: bool,
+}
+
+/// What has happened since the last sample.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Observation {
+    /// What the logs show. `None`: they have not grown.
+    pub(super) logs: Option<Shown>,
+    pub(super) files: Shown,
+    /// See [`super::work`].
+    pub(super) has_worked: bool,
+    pub(super) has_signalled: bool,
+    /// The job waits for a user.
+    pub(super) is_interactive: bool,
+}
+
+/// One attempt. Times are milliseconds since the first sample.
+#[derive(Debug, Default)]
+pub(super) struct Monitor {
+    pub(super) ranks: Ranks,
+    pub(super) pace: Pace,
+    pub(super) sampled_ms: u64,
+    progress: Option<(u64, &'static str)>,
+    signal_ms: Option<u64>,
+    output_ms: Option<u64>,
+    excused_ms: Option<u64>,
+    dump_until_ms: Option<u64>,
+    is_interactive: bool,
+    /// Why a Python rank cannot be sampled.
+    unreadable: Option<String>,
+    /// The rest is about the time since the last progress.
+    repeats: bool,
+    work_ms: Option<u64>,
+    doubt: Option<(u64, String)>,
+    still_samples: u32,
+}
+
+impl Monitor {
+    /// The time until now is no pause of the job's own, so its pace must not be learned from it.
+    pub(super) fn excuse(&mut self, now_ms: u64) {
+        self.excused_ms = Some(now_ms);
+    }
+
+    /// The tasks are about to write and print on request, which is no progress.
+    pub(super) fn expect_dump(&mut self, now_ms: u64) {
+        self.dump_until_ms = Some(now_ms + DUMP_MS);
+    }
+
+    /// What the output, the files and the counters of whole processes show.
+    pub(super) fn weigh(&self, seen: &Observation) -> Evidence {
+        let logs = seen.logs.unwrap_or_default();
+        if logs == Shown::Step {
+            return Evidence::Progress("a new step in its output");
+        }
+        if seen.is_interactive {
+            return Evidence::Progress("a session or a notebook");
+        }
+        if self.dump_until_ms.is_some() {
+            return Evidence::Still;
+        }
+        let writer = self.ranks.writer();
+        let weight = |shown: Shown, progress: &'static str| match (writer, shown) {
+            (_, Shown::Nothing | Shown::Repeat) | (Writer::Established, Shown::News) => {
+                Evidence::Still
+            }
+            (Writer::Established, _) => {
+                Evidence::Doubt("a background thread or process still counts".to_owned())
+            }
+            (Writer::Other, Shown::News) => {
+                Evidence::Work("a new thread or process still writes".to_owned())
+            }
+            (Writer::Other | Writer::Rank, _) => Evidence::Progress(progress),
+        };
+        // A monitor numbers the rows of its file, and its sizes may rise for ever.
+        let files = if writer == Writer::Established {
+            seen.files.min(Shown::News)
+        } else {
+            seen.files
+        };
+        let written = weight(logs, "new output").max(weight(files, "a change in its files"));
+        match written {
+            Evidence::Progress(_) => written,
+            _ if seen.has_worked => Evidence::Progress("reading, writing or allocating"),
+            _ => written,
+        }
+    }
+
+    /// Whether the job has been quiet for long enough to sample its ranks.
+    pub(super) fn is_quiet(&self, watch: &ProgressWatch, now_ms: u64) -> bool {
+        watch.sample_after_ms > 0 && now_ms - self.progress_ms() >= watch.sample_after_ms
+    }
+
+    /// Whether the job has given its progress signal on this node.
+    pub(super) fn has_signal(&self) -> bool {
+        self.signal_ms.is_some()
+    }
+
+    fn progress_ms(&self) -> u64 {
+        self.progress.map_or(0, |(at_ms, _)| at_ms)
+    }
+
+    /// Takes a sample. The threads of [`Monitor::ranks`] are up to date, and so are its samples if the job is quiet.
+    pub(super) fn note(
+        &mut self,
+        seen: &Observation,
+        gpus: &[GpuLoad],
+        watch: &ProgressWatch,
+        now_ms: u64,
+    ) {
+        if now_ms - self.sampled_ms > UNWATCHED_MS {
+            self.excuse(now_ms);
+        }
+        let (is_quiet, is_own) = (
+            self.is_quiet(watch, now_ms),
+            self.ranks.writer() == Writer::Rank,
+        );
+        let logs = seen.logs.filter(|_| self.dump_until_ms.is_none());
+        // Without a step to compare with, a repeated line may be all that a healthy job prints.
+        self.repeats |= is_own
+            && (logs == Some(Shown::Nothing) || logs == Some(Shown::Repeat) && self.pace.has_steps);
+        let mut evidence = self.weigh(seen);
+        if matches!(evidence, Evidence::Progress(_)) {
+            self.ranks.forget_samples();
+        } else {
+            let job = Circumstances {
+                has_steps: self.pace.has_steps,
+                repeats: self.repeats,
+                timeout_ms: watch.timeout_ms,
+            };
+            evidence = evidence
+                .max(self.ranks.judge(job))
+                .max(self.weigh_gpus(gpus, watch));
+        }
+        // What a sample has found out stays known while the job is not sampled.
+        self.unreadable = self
+            .ranks
+            .unreadable()
+            .or(self.unreadable.take().filter(|_| !is_quiet));
+        match evidence {
+            Evidence::Progress(cause) => self.note_progress(cause, now_ms),
+            Evidence::Still => self.still_samples += u32::from(is_quiet),
+            Evidence::Work(why) if is_quiet => {
+                (self.work_ms, self.doubt, self.still_samples) =
+                    (Some(now_ms), Some((now_ms, why)), 0);
+            }
+            Evidence::Work(why) | Evidence::Doubt(why) => {
+                (self.doubt, self.still_samples) = (Some((now_ms, why)), 0)
+            }
+        }
+        let has_step = seen.logs == Some(Shown::Step) || is_own && seen.files == Shown::Step;
+        if has_step && !self.pace.has_steps {
+            // Starting takes longer than any later pause should.
+            self.pace = Pace {
+                longest_pause_ms: 0,
+                has_steps: true,
+            };
+        }
+        self.signal_ms = seen.has_signalled.then_some(now_ms).or(self.signal_ms);
+        self.output_ms = (logs >= Some(Shown::Repeat))
+            .then_some(now_ms)
+            .or(self.output_ms);
+        self.dump_until_ms = self.dump_until_ms.filter(|until_ms| *until_ms > now_ms);
+        (self.is_interactive, self.sampled_ms) = (seen.is_interactive, now_ms);
+    }
+
+    /// A GPU that waits for other ranks is busy, so its load counts only if there are none, or if it also uses its memory.
+    fn weigh_gpus(&self, gpus: &[GpuLoad], watch: &ProgressWatch) -> Evidence {
+        let is_alone = watch.is_single_node && self.ranks.ranks().count() <= 1;
+        match gpus {
+            [only] if is_alone && only.busy_percent >= GPU_PERCENT && !self.pace.has_steps => {
+                Evidence::Progress("work on its GPU")
+            }
+            [only] if is_alone && only.busy_percent >= GPU_PERCENT => {
+                Evidence::Work("its only GPU is busy".to_owned())
+            }
+            _ if gpus
+                .iter()
+                .any(|gpu| gpu.memory_busy_percent >= GPU_PERCENT) =>
+            {
+                Evidence::Work("a GPU uses its memory".to_owned())
+            }
+            _ => Evidence::Still,
+        }
+    }
+
+    fn note_progress(&mut self, cause: &'static str, now_ms: u64) {
+        // Up to the previous sample: the progress may have come directly after it.
+        let pause_ms = self
+            .sampled_ms
+            .saturating_sub(self.progress_ms().max(self.excused_ms.unwrap_or(0)));
+        self.pace.longest_pause_ms = self.pace.longest_pause_ms.max(pause_ms);
+        self.progress = Some((now_ms, cause));
+        (self.repeats, self.work_ms, self.doubt, self.still_samples) = (false, None, None, 0);
+        self.ranks.note_progress();
+    }
+
+    pub(super) fn report(&self, watch: &ProgressWatch) -> AttemptProgress {
+        let age = |at_ms: u64| self.sampled_ms - at_ms;
+        let (doubt_ms, doubt) = self.doubt.clone().unwrap_or_default();
+        let is_proven = self.still_samples >= STILL_SAMPLES;
+        AttemptProgress {
+            uid: watch.uid.clone(),
+            watched_ms: self.sampled_ms,
+            progress_age_ms: self.progress.map(|(at_ms, _)| age(at_ms)),
+            output_age_ms: self.output_ms.map(age),
+            signal_age_ms: self.signal_ms.map(age),
+            longest_pause_ms: self.pace.longest_pause_ms,
+            has_steps: self.pace.has_steps,
+            is_computing: self
+                .work_ms
+                .is_some_and(|at_ms| age(at_ms) < watch.timeout_ms),
+            is_interactive: self.is_interactive,
+            ranks: Some(RankActivity {
+                last_progress: self.progress.map_or("", |(_, cause)| cause).to_owned(),
+                still_ms: if is_proven {
+                    age(doubt_ms.max(self.progress_ms()))
+                } else {
+                    0
+                },
+                doubt,
+                has_ranks: self.ranks.ranks().next().is_some(),
+                limitation: self
+                    .ranks
+                    .foreign()
+                    .or(self.unreadable.clone())
+                    .unwrap_or_default(),
+            }),
+            ..AttemptProgress::default()
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Follows what the kernel counts for each thread of an attempt: CPU time, wake-ups, reads and writes.
+
+use std::collections::BTreeMap;
+
+/// Most threads of one process.
+const THREADS_MAX: usize = 512;
+/// A thread is busy from this part of a CPU. A clock tick is 10 ms.
+const BUSY_PERCENT: u64 = 8;
+const TICK_MS: u64 = 10;
+/// A thread is established once the ranks have worked beside it in this many samples.
+const ESTABLISHED: u8 = 3;
+
+/// The counters of one thread.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Counters {
+    pub(super) pid: i32,
+    pub(super) id: i32,
+    pub(super) start: u64,
+    pub(super) is_runnable: bool,
+    pub(super) ticks: u64,
+    pub(super) switches: u64,
+    pub(super) read: u64,
+    pub(super) written: u64,
+}
+
+/// The threads of a process. Blocks.
+pub(super) fn read(pid: i32) -> Vec<Counters> {
+    let counters = |id: i32| {
+        let file = |name| std::fs::read_to_string(format!("/proc/{pid}/task/{id}/{name}")).ok();
+        let (stat, named) = (
+            file("stat")?,
+            file("status")? + &file("io").unwrap_or_default(),
+        );
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        // Numbered as in proc(5).
+        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+        let count = |name: &str| {
+            let value = named.lines().find_map(|line| line.strip_prefix(name));
+            value
+                .and_then(|value| value.trim().parse::<u64>().ok())
+                .unwrap_or(0)
+        };
+        Some(Counters {
+            pid,
+            id,
+            start: field(22)?,
+            is_runnable: fields.first() == Some(&"R"),
+            ticks: field(14)? + field(15)?,
+            switches: count("voluntary_ctxt_switches:") + count("nonvoluntary_ctxt_switches:"),
+            read: count("rchar:"),
+            written: count("wchar:"),
+        })
+    };
+    let entries = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    ids.take(THREADS_MAX).filter_map(counters).collect()
+}
+
+/// What one thread did between the last two samples.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Thread {
+    counters: Counters,
+    /// In how many samples the ranks have worked beside it.
+    age: u8,
+    pub(super) is_new: bool,
+    pub(super) has_run: bool,
+    pub(super) has_read: bool,
+    pub(super) is_busy: bool,
+    /// It was busy in the sample before, too. A monitor is busy only for a moment.
+    pub(super) stays_busy: bool,
+    /// For how many more samples its last write counts. Output may reach the log later, as through `tee`.
+    writes: u8,
+    /// For how long it has not run.
+    pub(super) asleep_ms: u64,
+}
+
+impl Thread {
+    pub(super) fn id(&self) -> i32 {
+        self.counters.id
+    }
+
+    pub(super) fn is_main(&self) -> bool {
+        self.counters.id == self.counters.pid
+    }
+
+    pub(super) fn has_written(&self) -> bool {
+        self.writes > 0
+    }
+
+    /// Whether it ran beside the job's work for a while, as a monitor does.
+    pub(super) fn is_established(&self) -> bool {
+        self.age >= ESTABLISHED
+    }
+}
+
+/// The threads of one attempt, by process and thread ID. Pure.
+#[derive(Debug, Default)]
+pub(super) struct Threads(BTreeMap<(i32, i32), Thread>);
+
+impl Threads {
+    pub(super) fn advance(&mut self, all: Vec<Counters>, elapsed_ms: u64) {
+        let next = |now: Counters| {
+            let known = self
+                .0
+                .get(&(now.pid, now.id))
+                .filter(|known| known.counters.start == now.start);
+            let before = known.copied().unwrap_or_default();
+            let old = before.counters;
+            let used_ms = now.ticks.saturating_sub(old.ticks) * TICK_MS;
+            // A thread that waits for a CPU is busy, however little it gets.
+            let is_busy = used_ms * 100 >= elapsed_ms.max(250) * BUSY_PERCENT
+                || now.is_runnable && old.is_runnable;
+            let has_run = now != old || now.is_runnable;
+            let thread = Thread {
+                counters: now,
+                age: before.age,
+                is_new: known.is_none(),
+                has_run,
+                has_read: now.read > old.read,
+                is_busy,
+                stays_busy: is_busy && before.is_busy,
+                writes: if now.written > old.written {
+                    2
+                } else {
+                    before.writes.saturating_sub(1)
+                },
+                asleep_ms: if has_run {
+                    0
+                } else {
+                    before.asleep_ms + elapsed_ms
+                },
+            };
+            ((now.pid, now.id), thread)
+        };
+        self.0 = all.into_iter().map(next).collect();
+    }
+
+    /// The ranks have worked beside all present threads.
+    pub(super) fn age(&mut self) {
+        for thread in self.0.values_mut() {
+            thread.age = thread.age.saturating_add(1);
+        }
+    }
+
+    pub(super) fn of(&self, pid: i32) -> impl Iterator<Item = &Thread> {
+        self.0
+            .range((pid, i32::MIN)..=(pid, i32::MAX))
+            .map(|(_, thread)| thread)
+    }
+
+    pub(super) fn main(&self, pid: i32) -> Option<&Thread> {
+        self.0.get(&(pid, pid))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_real_thread_that_waits_does_not_run_and_one_that_computes_is_busy() {
+        let pid = i32::try_from(std::process::id()).unwrap();
+        let mut sleeper = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
+        let asleep = i32::try_from(sleeper.id()).unwrap();
+        let (own, mut threads) = (nix::unistd::gettid().as_raw(), Threads::default());
+        let has_settled = (0..500).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(20));
+            threads.advance([read(pid), read(asleep)].concat(), 20);
+            !threads.main(asleep).unwrap().has_run
+        });
+        sleeper.kill().unwrap();
+        sleeper.wait().unwrap();
+        assert!(has_settled);
+        let reader = threads.of(pid).find(|thread| thread.id() == own).unwrap();
+        assert!(reader.is_busy && reader.has_read && !reader.is_new);
+    }
+}

@@ -1,0 +1,144 @@
+//! Combines what the nodes report of an attempt: for how long the whole job has been quiet, and whether its hang is proven.
+
+use trainyard_proto::v1::{AttemptProgress, RankActivity};
+
+/// A stall is reported after this multiple of the longest earlier pause.
+const WARNING_PACE: u64 = 3;
+/// The timeout is at least this multiple of the longest earlier pause, up to [`LONGEST_TIMEOUT`] times its setting.
+const TIMEOUT_PACE: u64 = 2;
+const LONGEST_TIMEOUT: u64 = 3;
+/// A job that is probably working, as in one long computation, is reported after this multiple of the time.
+const PATIENCE: u64 = 4;
+const OLDER_AGENT: &str = "an agent of an older release cannot sample its ranks";
+
+/// The progress of all nodes together.
+#[derive(Debug)]
+pub(super) struct Progress<'a> {
+    /// Time since any node saw progress, and what that was.
+    pub(super) last: Option<(u64, &'a str)>,
+    /// Time for which all nodes have been watching without seeing progress.
+    pub(super) quiet_ms: u64,
+    /// Time for which the job has certainly not advanced.
+    pub(super) proven_ms: u64,
+    pub(super) longest_pause_ms: u64,
+    /// Whether the job's own signal has replaced all other evidence.
+    pub(super) has_signal: bool,
+    reports: &'a [AttemptProgress],
+}
+
+/// The times without progress at which something happens to an attempt.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limits {
+    /// Progress that is more recent than this ends a stall.
+    pub(super) recent_ms: u64,
+    pub(super) warning_ms: u64,
+    pub(super) timeout_ms: Option<u64>,
+}
+
+impl<'a> Progress<'a> {
+    pub(super) fn of(reports: &'a [AttemptProgress]) -> Self {
+        let has_signal = reports.iter().any(|report| report.signal_age_ms.is_some());
+        let has_steps = reports.iter().any(|report| report.has_steps);
+        let last = |report: &'a AttemptProgress| match &report.ranks {
+            _ if has_signal => Some((report.signal_age_ms?, "its progress signal")),
+            Some(ranks) => Some((report.progress_age_ms?, ranks.last_progress.as_str())),
+            // Without a step to compare with, a repeated line may be all that a healthy job prints.
+            None => {
+                let output = report.output_age_ms.filter(|_| !has_steps);
+                Some((
+                    report.progress_age_ms.into_iter().chain(output).min()?,
+                    "output or work",
+                ))
+            }
+        };
+        let quiet = |report| last(report).map_or(report.watched_ms, |(age_ms, _)| age_ms);
+        let quiet_ms = reports.iter().map(quiet).min().unwrap_or(0);
+        // The whole job has paused no longer than any one node. A node that fell silent before the others was in a pause, too.
+        let pause =
+            |report: &'a AttemptProgress| report.longest_pause_ms.max(quiet(report) - quiet_ms);
+        let stepping = reports
+            .iter()
+            .filter(|report| report.has_steps == has_steps);
+        let still =
+            |report: &AttemptProgress| report.ranks.as_ref().map_or(0, |ranks| ranks.still_ms);
+        let has_ranks = activities(reports).any(|ranks| ranks.has_ranks);
+        let still_ms = reports
+            .iter()
+            .map(still)
+            .min()
+            .filter(|_| has_ranks)
+            .unwrap_or(0);
+        Self {
+            last: reports.iter().filter_map(last).min(),
+            quiet_ms,
+            proven_ms: if has_signal { quiet_ms } else { still_ms },
+            longest_pause_ms: stepping
+                .map(pause)
+                .min()
+                .filter(|_| !has_signal)
+                .unwrap_or(0),
+            has_signal,
+            reports,
+        }
+    }
+
+    /// The settings of a job, adjusted to its pace.
+    pub(super) fn limits(&self, warning_ms: u64, timeout_ms: Option<u64>) -> Limits {
+        let paced = |times: u64| self.longest_pause_ms.saturating_mul(times);
+        let paced_timeout = timeout_ms.map(|set| {
+            paced(TIMEOUT_PACE)
+                .min(set.saturating_mul(LONGEST_TIMEOUT))
+                .max(set)
+        });
+        let recent_ms = paced(WARNING_PACE)
+            .max(warning_ms)
+            .min(paced_timeout.unwrap_or(u64::MAX));
+        let is_working = !self.has_signal && self.reports.iter().any(|report| report.is_computing);
+        let patient_ms = warning_ms
+            .min(timeout_ms.unwrap_or(u64::MAX))
+            .saturating_mul(PATIENCE);
+        Limits {
+            recent_ms,
+            warning_ms: if is_working {
+                recent_ms.max(patient_ms)
+            } else {
+                recent_ms
+            },
+            timeout_ms: paced_timeout,
+        }
+    }
+
+    /// Why the hang is only suspected. A doubt from the first half of the quiet time is no longer mentioned.
+    pub(super) fn doubt(&self) -> &'a str {
+        let of_node = |report: &'a AttemptProgress| match &report.ranks {
+            Some(ranks) => Some(ranks.doubt.as_str())
+                .filter(|doubt| !doubt.is_empty() && ranks.still_ms < self.quiet_ms / 2),
+            None => Some(OLDER_AGENT),
+        };
+        let has_ranks = activities(self.reports).any(|ranks| ranks.has_ranks);
+        let found = self
+            .reports
+            .iter()
+            .find_map(of_node)
+            .or((!has_ranks).then_some("no rank was found"));
+        found.filter(|_| !self.has_signal).unwrap_or_default()
+    }
+
+    /// Why the job is not watched closely.
+    pub(super) fn limitation(&self) -> Option<&'a str> {
+        let of_node = |report: &'a AttemptProgress| {
+            report
+                .ranks
+                .as_ref()
+                .map_or(OLDER_AGENT, |ranks| &ranks.limitation)
+        };
+        self.reports
+            .iter()
+            .map(of_node)
+            .find(|limitation| !limitation.is_empty() && !self.has_signal)
+    }
+}
+
+fn activities(reports: &[AttemptProgress]) -> impl Iterator<Item = &RankActivity> {
+    reports.iter().filter_map(|report| report.ranks.as_ref())
+}

@@ -209,6 +209,15 @@ pub(crate) async fn create_job(
         .await
 }
 
+/// The current state of a job.
+pub(crate) async fn job(client: &Client, id: &str) -> Result<Job> {
+    call(client, "get a job", |channel| async move {
+        let request = GetJobRequest { name: job_name(id) };
+        JobServiceClient::new(channel).get_job(request).await
+    })
+    .await
+}
+
 /// Follows a job until it has ended.
 pub(crate) async fn wait_for_job(client: &Client, id: &str) -> Result<Job> {
     let mut states = client.watch_job(job_name(id));

@@ -15,6 +15,7 @@ mod failover;
 mod fill;
 mod goodput;
 mod growth;
+mod hangs;
 mod http;
 mod idle;
 mod latency;
@@ -73,6 +74,8 @@ enum Benchmark {
     Throughput(throughput::ThroughputArgs),
     /// Share of the healthy GPUs' time that becomes training steps, with hangs, idle jobs and faults; needs root
     Goodput(goodput::GoodputArgs),
+    /// Hangs that are noticed and healthy quiet jobs that are disturbed, with real libraries; needs root
+    Hangs(hangs::HangsArgs),
     /// The same scripts with Trainyard's Slurm commands and with Slurm from the PATH; needs root
     Slurm(scripts::ScriptsArgs),
     /// Tasks that an agent starts per second, compared with starting the processes directly
@@ -130,6 +133,7 @@ impl Benchmark {
             Self::Failover(args) => ("failover", failover::run(rig, args).await?),
             Self::Throughput(args) => ("throughput", throughput::run(rig, args).await?),
             Self::Goodput(args) => ("goodput", goodput::run(rig, args).await?),
+            Self::Hangs(args) => ("hangs", hangs::run(rig, args).await?),
             Self::Slurm(args) => ("slurm", scripts::run(rig, args).await?),
             Self::Spawn(args) => ("spawn", spawn::run(rig, args).await?),
             Self::Logs(args) => ("logs", logs::run(rig, args).await?),

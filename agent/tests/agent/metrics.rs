@@ -45,3 +45,24 @@ async fn a_failed_job_reports_its_metrics_and_its_exception_without_secrets() {
         "{message}"
     );
 }
+
+#[tokio::test]
+async fn the_file_of_metrics_takes_precedence_and_the_log_names_what_is_missing() {
+    let place = Place::new();
+    let mut agent = Agent::start(&place);
+    let long = "x".repeat(200);
+    let mut job = place.job(&format!(
+        "echo acc=1.0; echo '{{\"acc\": 0.5, \"{long}\": 1}}' >$AZ_BATCHAI_JOB_TEMP/metrics.jsonl"
+    ));
+    let spec = job.spec.as_mut().unwrap();
+    spec.constraints.get_or_insert_default().fail_on_nan = true;
+    agent.desire(&[&job]).await;
+    agent.until(&job, Phase::Exited).await;
+    let status = agent.finish(&job).await;
+    let metrics = status.metrics.iter();
+    let found: Vec<_> = metrics.map(|it| (it.name.as_str(), it.highest)).collect();
+    assert_eq!(found, [("acc", 0.5)]);
+    let log = place.read("execution.log");
+    assert!(log.contains(&format!("left out: {long}")), "{log}");
+    assert!(log.contains("--fail-on-nan found no loss"), "{log}");
+}

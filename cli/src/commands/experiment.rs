@@ -7,7 +7,7 @@ use trainyard_proto::v1::{
     GetExperimentRequest, Job, TerminateJobsRequest,
 };
 use trainyard_shared::client::new_request_id;
-use trainyard_shared::job::accessors::is_cancelled;
+use trainyard_shared::job::accessors::{array_name, is_cancelled};
 use trainyard_shared::names::ExperimentName;
 
 use crate::api::{Api, Query};
@@ -19,9 +19,9 @@ use crate::commands::job::selection::unfinished;
 use crate::commands::job::wait::many::until_ended;
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::console::{Console, confirm_delete, warn};
+use crate::output::console::{Console, confirm_delete, note, warn};
 use crate::output::table::{Details, Table};
-use crate::output::text::{age, count, last_segment, now, time};
+use crate::output::text::{age, count, ids, last_segment, now, time};
 use crate::output::write;
 use crate::wait::deletion;
 use crate::wait::interruptible;
@@ -63,10 +63,13 @@ pub(crate) struct NameArg {
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     name: NameArg,
-    /// List the jobs by a metric that they printed, best first and diverged jobs last. Lower is better for losses and errors,
-    /// and higher for other metrics; add `:min` or `:max` to choose
+    /// List the jobs by a metric that they printed, best first and diverged jobs last. Words such as `loss` or `accuracy` in the name
+    /// decide whether lower or higher is better; for other names, add `:min` or `:max`
     #[arg(long, value_name = "METRIC[:min|:max]", value_parser = Objective::parse)]
     best: Option<Objective>,
+    /// Rank only the jobs of this array, given by its name or UUID [default: all jobs of the experiment]
+    #[arg(long, value_name = "ARRAY", requires = "best")]
+    array: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -110,11 +113,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Show(ShowArgs {
             name: args,
             best: Some(goal),
+            array,
         }) => {
             let parent = named(context, &args.workspace, &args.name)
                 .await?
                 .to_string();
-            show_best(context, parent, &goal).await?;
+            show_best(context, parent, array.as_deref(), &goal).await?;
         }
         Command::Show(ShowArgs { name: args, .. }) => {
             let name = named(context, &args.workspace, &args.name)
@@ -187,25 +191,53 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
 /// Jobs that `--best` shows to people.
 const BEST: usize = 10;
 
-async fn show_best(context: &Context, parent: String, goal: &Objective) -> Result<(), Error> {
+async fn show_best(
+    context: &Context,
+    parent: String,
+    array: Option<&str>,
+    goal: &Objective,
+) -> Result<(), Error> {
     let query = Query {
         parent: parent.clone(),
         ..Query::default()
     };
-    let jobs = context.api()?.query_jobs_checked(&query).await?.jobs;
+    let mut jobs = context.api()?.query_jobs_checked(&query).await?.jobs;
+    let mut place = ids(&parent);
+    if let Some(array) = array {
+        jobs.retain(|job| is_member(job, array));
+        if jobs.is_empty() {
+            return Err(Error::failure(format!(
+                "{place} has no array {array}; pass the name of its jobs without the index, such as `lr` for `lr-0`"
+            )));
+        }
+        place = format!("the array {array}");
+    }
     let goal = goal.among(&jobs);
-    let missing = goal.missing(&parent, &jobs);
+    let (missing, total) = (goal.missing(&place, &jobs), jobs.len());
     let best = goal.order(jobs);
     if best.is_empty() {
         return Err(Error::failure(missing));
     }
-    if let Some(warning) = goal.diverged(&best) {
-        warn(&[warning]);
+    match goal.question() {
+        // A user at a terminal can answer. A script gets the likelier order, and a warning.
+        Some(question) if context.width().is_some() => return Err(Error::usage(question)),
+        Some(question) => warn(&[format!("ranked by {}, but {question}", goal.describe())]),
+        None if context.output().format() == Format::Table => {}
+        None => note(&format!("trainyard: ranked by {}", goal.describe())),
     }
+    warn(&goal.warnings(&best, total));
     let width = context.width().unwrap_or(usize::MAX);
     context.output().list(&best, |best| {
         goal.table(&best[..best.len().min(BEST)], width)
     })
+}
+
+/// Whether the job belongs to the array with this name or UUID.
+fn is_member(job: &Job, array: &str) -> bool {
+    let name = array_name(last_segment(&job.name));
+    job.array
+        .as_ref()
+        .is_some_and(|member| member.uid == array || name == Some(array))
 }
 
 /// Jobs that `wait` names because they did not succeed.
@@ -355,6 +387,18 @@ mod tests {
         scheduler.is_watched().await;
         scheduler.delete_all();
         assert!(waiting.await.unwrap().is_err(), "it was deleted meanwhile");
+    }
+
+    #[test]
+    fn an_array_is_selected_by_its_name_or_its_uuid() {
+        let mut job = Job {
+            name: format!("{EXPERIMENT}/jobs/lr-2-0"),
+            ..Job::default()
+        };
+        assert!(!is_member(&job, "lr-2"), "a single job");
+        job.array.get_or_insert_default().uid = "uuid".to_owned();
+        assert!(is_member(&job, "lr-2") && is_member(&job, "uuid"));
+        assert!(!is_member(&job, "lr"));
     }
 
     #[test]

@@ -60,6 +60,11 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--notify all true", "true", {"notify": "all"}),
     ("--depends-on a --depends-on w/e/b:end true", "true", {"depends_on": ["a", "w/e/b:end"]}),
     ("--env 'A=$5' --env LR=0.1 --env FROM_SHELL true", "true", {"environment": {"A": "$5", "LR": 0.1, "FROM_SHELL": None}}),
+    (
+        "--set lr=0.1 --set 'B=$5 x' -- t '$PARAM_lr' '-b=${PARAM_B}' 'a $PARAM_B' '$PARAM_C'",
+        ["t", "$PARAM_lr", "-b=${PARAM_B}", "a $PARAM_B", "$PARAM_C"],
+        {"set_params": {"lr": 0.1, "B": "$5 x"}},
+    ),
     ("--env-file .env --env A=2 true", "true", {"env_file": ".env", "environment": "A=2"}),
     ("--secret FROM_SHELL --secret B=.env true", "true", {"secrets": ["FROM_SHELL", "B=.env"]}),
     ("--venv venv --setup 'uv sync' true", "true", {"venv": "venv", "setup": "uv sync"}),

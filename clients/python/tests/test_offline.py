@@ -3,6 +3,7 @@
 import math
 import os
 import pickle
+import re
 import tempfile
 import time
 import unittest
@@ -11,7 +12,7 @@ from unittest import mock
 
 import grpc
 
-from trainyard import Client, Config, InvalidArgumentError, Job, JobArray, JobFailedError, QuotaExceededError
+from trainyard import Client, Config, InvalidArgumentError, Job, JobArray, JobFailedError, QuotaExceededError, _direction, best
 from trainyard._command import name_of
 from trainyard._errors import Refusal
 from trainyard._hardware import require, set_clusters
@@ -196,6 +197,34 @@ class Offline(unittest.TestCase):
         self.assertEqual((loss, loss.lowest, loss.highest), (0.5, 0.3, 0.9))
         self.assertTrue(math.isnan(jobs[0].metrics["loss"]))
         self.assertEqual([jobs.best(it).name for it in ("loss", "acc", "loss:max")], ["resumed", "plain", "plain"])
+
+    def test_directions_are_those_of_the_command(self) -> None:
+        root = Path(__file__).resolve().parents[3]
+        for line in (root / "tests/data/metric-directions.txt").read_text().splitlines()[1:]:
+            expected, *names = line.split()
+            for name in names:
+                is_least, is_guess = _direction.direction_of(name)
+                self.assertEqual(("lowest" if is_least else "highest") + "?" * is_guess, expected, name)
+        lists = re.findall(r'const (\w+): &str =\s*"([^"]*)"', (root / "shared/src/job/log_metrics/direction.rs").read_text())
+        ours = {name: words for name, words in vars(_direction).items() if name.isupper()}
+        self.assertEqual(ours, {name: words.replace("\\", " ").split() for name, words in lists})
+
+    def test_single_jobs_are_ranked_and_doubts_are_warnings(self) -> None:
+        def jobs(*messages: job_pb2.Job) -> list[Job]:
+            return [Job(Schedulers(OFFLINE, 0), message) for message in messages]
+
+        unfinished = printing("unfinished", {"val_acc": (1, math.inf, -math.inf), "own": (2, 2, 2)})
+        plain = printing("plain", {"val_acc": (0.6, 0.5, 0.6), "own": (1, 1, 1), "loss": (3, 3, 3)})
+        plain.spec.environment_variables.add(name="PARAM_lr", value="0.1")
+        winner = best(jobs(unfinished, plain), "acc")
+        self.assertEqual((winner.params, winner.metrics["train/loss"]), ({"lr": "0.1"}, 3))
+        self.assertEqual(best(jobs(unfinished, plain), "own:min").name, "plain")
+        with self.assertWarnsRegex(UserWarning, "highest first.*own:min"):
+            self.assertEqual(best(jobs(unfinished, plain), "own").name, "unfinished")
+        with self.assertWarnsRegex(UserWarning, "not finished a pass"):
+            best(jobs(unfinished), "acc")
+        with self.assertRaisesRegex(InvalidArgumentError, "available metrics are: val_acc, own"):
+            best(jobs(unfinished), "wer")
 
     def test_errors_can_be_pickled(self) -> None:
         failed = pickle.loads(pickle.dumps(JobFailedError(Job(Schedulers(OFFLINE, 0), job_pb2.Job(name="j")))))

@@ -31,7 +31,10 @@ const KNOWN_MAX: u64 = 64;
 #[derive(Debug, Default)]
 pub(super) struct Logs {
     cursors: BTreeMap<PathBuf, Cursor>,
-    pub(super) summary: Summary,
+    /// From stdout and stderr.
+    pub(super) printed: Summary,
+    /// From the script's file of metrics.
+    pub(super) written: Summary,
     /// Bytes for which the last pass had no time.
     pub(super) skipped_bytes: u64,
     /// The tasks failed or were stopped, so a last line without a line feed may be cut off.
@@ -71,7 +74,11 @@ impl Logs {
                 };
             }
             cursor.is_cut_off = self.is_cut_off;
-            self.skipped_bytes += cursor.advance(&file, &mut self.summary, deadline, is_last);
+            let summary = match source {
+                Source::Stdout | Source::Stderr => &mut self.printed,
+                Source::MetricsFile => &mut self.written,
+            };
+            self.skipped_bytes += cursor.advance(&file, summary, deadline, is_last);
             cursor.known = bytes_before(&file, cursor.offset);
         }
     }
@@ -209,7 +216,8 @@ mod tests {
 
     fn read(logs: &mut Logs, directory: &Path, time: Duration, is_last: bool) -> Vec<String> {
         logs.read(directory, directory, time, is_last);
-        let metrics = logs.summary.metrics(is_last).into_iter();
+        let metrics = [&logs.printed, &logs.written].map(|summary| summary.metrics(is_last));
+        let metrics = metrics.into_iter().flatten();
         let shown =
             metrics.map(|it| format!("{} {} {}..{}", it.name, it.last, it.lowest, it.highest));
         shown.collect()

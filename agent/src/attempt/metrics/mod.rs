@@ -16,7 +16,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use trainyard_proto::v1::{AttemptNodePhase, PrintedMetric};
 use trainyard_shared::daemon::spawn;
-use trainyard_shared::job::log_metrics::METRICS_MAX;
+use trainyard_shared::job::log_metrics::{
+    METRICS_MAX, NAME_MAX, Summary, fails_on_nan, is_loss, no_loss,
+};
 
 use super::runner::Runner;
 use crate::isolation::paths::UserPath;
@@ -56,8 +58,8 @@ pub(super) struct Collection {
 #[derive(Debug)]
 struct Finish {
     has_succeeded: bool,
-    /// For the metrics and the bytes of logs that were skipped.
-    respond: oneshot::Sender<(Vec<PrintedMetric>, u64)>,
+    /// For all that was read, and the bytes of logs that were skipped.
+    respond: oneshot::Sender<(Summary, u64)>,
 }
 
 impl Runner {
@@ -126,7 +128,7 @@ impl Runner {
             has_succeeded,
             respond,
         });
-        let Ok((mut metrics, skipped_bytes)) = response.await else {
+        let Ok((summary, skipped_bytes)) = response.await else {
             return;
         };
         if skipped_bytes > 0 {
@@ -134,12 +136,32 @@ impl Runner {
                 "metrics: {skipped_bytes} bytes of output were not searched, because the job printed faster than the node could read"
             ));
         }
+        let left_out = summary.left_out(true);
+        if !left_out.is_empty() {
+            self.log.line(&format!(
+                "metrics: a node keeps {METRICS_MAX} metrics with names of up to {NAME_MAX} characters; left out: {}",
+                left_out.join(", ")
+            ));
+        }
+        let mut metrics = summary.metrics(true);
         if self.resumed {
             // Their files may have been removed before the agent restarted.
             let mut stored = self.progress.status.metrics();
             stored.retain(|old| !metrics.iter().any(|new| new.name == old.name));
             metrics.append(&mut stored);
             metrics.truncate(METRICS_MAX);
+        }
+        // The other nodes of a job usually print no loss.
+        let is_first = self
+            .layout
+            .as_ref()
+            .is_some_and(|layout| layout.node_index == 0);
+        if is_first
+            && self.assignment.spec.as_ref().is_some_and(fails_on_nan)
+            && !metrics.iter().any(|metric| is_loss(&metric.name))
+        {
+            self.log
+                .line(&format!("metrics: on this node, {}", no_loss(true)));
         }
         self.progress.status.set_metrics(&metrics);
     }
@@ -203,11 +225,11 @@ impl Collector {
             }
             next_read = now + READ_EVERY;
             self.read_logs(READ_TIME, false).await;
-            let is_first = report.borrow().is_empty() && !self.metrics(false).is_empty();
+            let is_first = report.borrow().is_empty() && !self.summary().metrics(false).is_empty();
             if is_first || now >= next_report {
                 next_report = now + REPORT_EVERY - READ_EVERY / 2;
                 self.read_events().await;
-                let metrics = self.metrics(false);
+                let metrics = self.summary().metrics(false);
                 report.send_replace(metrics.clone());
                 self.host.observed.set_metrics(&self.key, metrics);
                 checkpoints::find_checkpoint(
@@ -226,13 +248,15 @@ impl Collector {
         while self.read_events().await && Instant::now() < deadline {}
         let _ = finish
             .respond
-            .send((self.metrics(true), self.logs.skipped_bytes));
+            .send((self.summary(), self.logs.skipped_bytes));
     }
 
-    fn metrics(&self, has_ended: bool) -> Vec<PrintedMetric> {
-        let mut all = self.logs.summary.clone();
+    /// The script's file of metrics takes precedence over event files, and those over printed lines.
+    fn summary(&self) -> Summary {
+        let mut all = self.logs.printed.clone();
         self.scalars.add_to(&mut all);
-        all.metrics(has_ended)
+        all.include(&self.logs.written, |_| String::new());
+        all
     }
 
     /// Notes the attempt's processes, by which its event files are recognised in a shared directory.

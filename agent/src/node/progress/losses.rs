@@ -5,13 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use trainyard_proto::v1::PrintedMetric;
-use trainyard_shared::job::log_metrics::diverged_loss;
+use trainyard_shared::job::log_metrics::{COUNTERS, Reading, is_loss};
 
 use super::lines::{Shown, is_after_first_step};
 
 /// A loss has diverged after this many values in a row that are not finite.
 const NAN_VALUES: u32 = 3;
+/// The same for a loss that has only ever been 0, beside a gradient norm that is not finite. Some objectives start at 0, and mixed
+/// precision may overflow in as many steps while it finds its scale.
+const ZERO_VALUES: u32 = 17;
 /// Fewer suffice if no finite loss follows for this long, and for this many of the job's intervals between two values.
 const NAN_MS: u64 = 10_000;
 const NAN_INTERVALS: u64 = 2;
@@ -29,6 +31,9 @@ pub(super) struct Losses(BTreeMap<String, Loss>);
 #[derive(Debug, Default)]
 struct Loss {
     was_finite: bool,
+    was_nonzero: bool,
+    /// The last value was printed as 0, and is NaN only by inference.
+    is_inferred: bool,
     /// When it was last printed.
     printed_ms: Option<u64>,
     /// How many of its last values were not finite.
@@ -38,37 +43,48 @@ struct Loss {
 }
 
 impl Losses {
-    /// Takes the named values of one line.
+    /// Takes the readings of one line.
     pub(super) fn note(
         &mut self,
         line: &str,
-        mut values: Vec<(String, f64)>,
+        mut readings: Vec<Reading>,
         shown: Shown,
         now_ms: u64,
     ) {
-        if let Some(value) = value_before_name(line) {
-            values = vec![("loss".to_owned(), value)];
-        }
-        values.retain(|(name, _)| is_loss(name));
-        let has_finite = values.iter().any(|(_, value)| value.is_finite());
-        for (name, value) in values {
+        let has_counted =
+            |reading: &Reading| reading.value > 0.0 && COUNTERS.contains(&reading.name.as_str());
+        let is_step = shown == Shown::Step || readings.iter().any(has_counted);
+        readings.retain(|reading| is_loss(&reading.name));
+        let has_finite = readings.iter().any(|reading| reading.value.is_finite());
+        for Reading {
+            name,
+            value,
+            is_inferred,
+            ..
+        } in readings
+        {
             if self.0.len() >= LOSSES_MAX && !self.0.contains_key(&name) {
                 continue;
             }
             let is_training = is_training(&name);
             let loss = self.0.entry(name).or_default();
             let interval_ms = loss.printed_ms.replace(now_ms).map(|at| now_ms - at);
+            loss.is_inferred = is_inferred;
             if value.is_finite() {
+                loss.was_nonzero |= value != 0.0;
                 (loss.was_finite, loss.count, loss.deadline_ms) = (true, 0, None);
                 continue;
             }
             // Each rank may print the same setting.
             let is_value = match is_training {
-                true => value.is_nan() || shown == Shown::Step || interval_ms != Some(0),
-                false => shown == Shown::Step,
+                true => value.is_nan() || is_step || interval_ms != Some(0),
+                false => is_step,
             };
             if loss.was_finite || is_value {
                 loss.count = loss.count.saturating_add(1);
+            }
+            if is_inferred {
+                continue;
             }
             if loss.was_finite || is_training && value.is_nan() && is_after_first_step(line) {
                 let wait_ms = NAN_MS.max(interval_ms.unwrap_or(0) * NAN_INTERVALS);
@@ -89,20 +105,17 @@ impl Losses {
 
     /// The name of a loss that has diverged.
     pub(super) fn diverged(&self, now_ms: u64) -> Option<&str> {
-        let has_diverged =
-            |it: &Loss| it.count >= NAN_VALUES || it.deadline_ms.is_some_and(|at| now_ms >= at);
+        let has_diverged = |loss: &Loss| {
+            let needed = if loss.is_inferred && !loss.was_nonzero {
+                ZERO_VALUES
+            } else {
+                NAN_VALUES
+            };
+            loss.count >= needed || loss.deadline_ms.is_some_and(|at| now_ms >= at)
+        };
         let (name, _) = self.0.iter().find(|(_, loss)| has_diverged(loss))?;
         Some(name)
     }
-}
-
-fn is_loss(name: &str) -> bool {
-    let metric = PrintedMetric {
-        name: name.to_owned(),
-        last: f64::INFINITY,
-        ..PrintedMetric::default()
-    };
-    diverged_loss(&[metric]).is_some()
 }
 
 fn is_training(name: &str) -> bool {
@@ -110,13 +123,41 @@ fn is_training(name: &str) -> bool {
     words.all(|word| TRAINING.iter().any(|it| it.eq_ignore_ascii_case(word)))
 }
 
-/// The loss in a line such as `12: 0.5, 0.6 avg loss, 0.001 rate`, which starts with its step.
-fn value_before_name(line: &str) -> Option<f64> {
-    let (step, rest) = line.split_once(':')?;
-    step.trim().parse::<u64>().ok()?;
-    rest.split(',').find_map(|part| {
-        let (value, name) = part.trim().split_once(' ')?;
-        let is_named = name.ends_with("loss") && is_training(name);
-        value.parse().ok().filter(|_| is_named)
-    })
+#[cfg(test)]
+mod tests {
+    use trainyard_shared::job::log_metrics::{Parser, Source};
+
+    use super::*;
+
+    /// The loss that has diverged long after these lines, of which one is printed each second.
+    fn diverged(lines: &[&str]) -> Option<String> {
+        let (mut parser, mut losses) = (Parser::new(Source::Stdout), Losses::default());
+        for (line, second) in lines.iter().zip(1..) {
+            losses.note(line, parser.line(line), Shown::default(), second * 1_000);
+        }
+        losses.diverged(600_000).map(str::to_owned)
+    }
+
+    #[test]
+    fn a_loss_of_zero_has_diverged_when_the_gradient_norm_stays_nan() {
+        let sound = "{'loss': 1.9, 'grad_norm': 2.1}";
+        let hidden = "{'loss': 0.0, 'grad_norm': nan}";
+        assert_eq!(diverged(&[sound, hidden, hidden, hidden]).unwrap(), "loss");
+        assert_eq!(diverged(&[sound, hidden, hidden]), None);
+        assert_eq!(diverged(&["{'loss': 1.9, 'grad_norm': nan}"; 30]), None);
+        assert_eq!(diverged(&[hidden; 16]), None);
+        assert_eq!(diverged(&[hidden; 17]).unwrap(), "loss");
+    }
+
+    #[test]
+    fn losses_in_tables_and_of_boosting_rounds_diverge() {
+        let header = "  Epoch  GPU_mem  box_loss  Size";
+        let row = "   1/40     4.1G       nan   640: 100%|##| 9/9 [00:01<00:00, 8.1it/s]";
+        assert_eq!(diverged(&[header, row, row, row]).unwrap(), "box_loss");
+        assert_eq!(diverged(&[header, row]), None);
+        let rounds = ["[0]\ttrain-logloss:0.5", "[1]\ttrain-logloss:nan"];
+        assert_eq!(diverged(&rounds).unwrap(), "train-logloss");
+        let rows = ["|    loss | 0.5 |", "|    loss | nan |"];
+        assert_eq!(diverged(&rows).unwrap(), "loss");
+    }
 }

@@ -30,6 +30,7 @@ struct Log {
     /// Start of the first line that has not been read completely.
     offset: u64,
     lines: Lines,
+    parser: Option<Parser>,
 }
 
 impl Output {
@@ -60,7 +61,7 @@ impl Output {
             let end = block.iter().rposition(is_line_end).map_or(0, |at| at + 1);
             let is_cut = start != log.offset;
             (log.length, log.offset) = (length, start + end as u64);
-            let mut parser = Parser::new(source);
+            let parser = log.parser.get_or_insert_with(|| Parser::new(source));
             for line in block[..end].split(is_line_end).skip(is_cut.into()) {
                 let line = without_terminal_codes(&String::from_utf8_lossy(line));
                 if line.trim().is_empty() {
@@ -68,10 +69,8 @@ impl Output {
                 }
                 let of_line = log.lines.read(&line);
                 shown = shown.max(of_line);
-                if line.to_ascii_lowercase().contains("loss") {
-                    let readings = parser.line(&line).into_iter();
-                    let readings = readings.map(|it| (it.name, it.value)).collect();
-                    self.losses.note(&line, readings, of_line, now_ms);
+                if parser.is_in_table() || line.to_ascii_lowercase().contains("loss") {
+                    self.losses.note(&line, parser.line(&line), of_line, now_ms);
                 }
             }
             let rest = without_terminal_codes(&String::from_utf8_lossy(&block[end..]));

@@ -21,7 +21,7 @@ use crate::isolation::paths::{AsUser, UserPath, beneath};
 pub(crate) const FILES_MAX: usize = 64;
 const TAGS_MAX: usize = 256;
 /// Longest tag.
-const TAG_MAX: usize = 128;
+const TAG_MAX: usize = 512;
 /// Levels of directories, entries of one directory, and directories of one root that are searched.
 const DEPTH_MAX: usize = 8;
 const ENTRIES_MAX: usize = 2_000;

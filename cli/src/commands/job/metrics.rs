@@ -1,14 +1,15 @@
 //! The metrics that jobs have printed: the last and the best value of each. Pure.
 
-use trainyard_proto::v1::Job;
+use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::log_metrics::{
-    Score, diverged_loss, is_less_better, last_value, metrics, range, relevance, resolve, short,
+    Direction, METRICS_MAX, Score, diverged_loss, last_value, metrics, range, relevance, resolve,
+    short,
 };
 
 use super::parameters::parameters;
 use super::state::shown_state;
 use crate::output::table::{Table, one_line};
-use crate::output::text::{abbreviated_list, ids, last_segment};
+use crate::output::text::{abbreviated_list, count, last_segment};
 
 /// Columns of metrics in a list on a terminal.
 const TERMINAL_COLUMNS: usize = 6;
@@ -71,25 +72,26 @@ pub(crate) fn lines(job: &Job) -> Vec<String> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Objective {
     name: String,
-    is_least: bool,
+    /// Whether lower is better. `None`: the name decides.
+    chosen: Option<bool>,
 }
 
 impl Objective {
     /// Reads `NAME`, `NAME:min` or `NAME:max`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let (name, is_least) = match text.rsplit_once(':') {
-            Some((name, "min")) => (name, true),
-            Some((name, "max")) => (name, false),
+        let (name, chosen) = match text.rsplit_once(':') {
+            Some((name, "min")) => (name, Some(true)),
+            Some((name, "max")) => (name, Some(false)),
             Some((_, other)) => {
                 return Err(format!(
                     "{other:?} is neither min nor max; use NAME, NAME:min or NAME:max"
                 ));
             }
-            None => (text, is_less_better(text)),
+            None => (text, None),
         };
         Ok(Self {
             name: name.to_owned(),
-            is_least,
+            chosen,
         })
     }
 
@@ -98,36 +100,80 @@ impl Objective {
         let names = names(&jobs.iter().collect::<Vec<_>>());
         Self {
             name: resolve(&self.name, &names).unwrap_or(&self.name).clone(),
-            is_least: self.is_least,
+            chosen: self.chosen,
         }
     }
 
+    fn direction(&self) -> Direction {
+        Direction::of(&self.name, self.chosen)
+    }
+
+    /// The order in words: `loss, lowest first`.
+    pub(crate) fn describe(&self) -> String {
+        format!("{}, {} first", self.name, self.direction().word())
+    }
+
+    /// Asks for the direction, if the name does not tell it.
+    pub(crate) fn question(&self) -> Option<String> {
+        self.direction().is_guess.then(|| {
+            format!(
+                "the name {0} does not tell whether lower or higher is better; pass --best {0}:min or --best {0}:max",
+                self.name
+            )
+        })
+    }
+
     fn score(&self, job: &Job) -> Option<Score> {
-        Score::of(job, &self.name, self.is_least)
+        Score::of(job, &self.name, self.direction().is_least)
     }
 
     /// The jobs that have printed it, the best first. Jobs that have diverged come last.
     pub(crate) fn order(&self, jobs: Vec<Job>) -> Vec<Job> {
+        let is_least = self.direction().is_least;
         let scored = jobs
             .into_iter()
-            .filter_map(|job| Some((self.score(&job)?, job)));
+            .filter_map(|job| Some((Score::of(&job, &self.name, is_least)?, job)));
         let mut scored: Vec<(Score, Job)> = scored.collect();
         scored.sort_by(|(a, _), (b, _)| a.rank(b));
         scored.into_iter().map(|(_, job)| job).collect()
     }
 
-    /// A warning that names the jobs that have diverged, if any has.
-    pub(crate) fn diverged(&self, jobs: &[Job]) -> Option<String> {
-        let diverged = jobs
-            .iter()
-            .filter(|job| self.score(job).is_some_and(|it| it.has_diverged));
-        let names: Vec<String> = diverged.map(|job| job.name.clone()).collect();
-        (!names.is_empty()).then(|| {
-            format!(
-                "ranked last because of NaN or infinity: {}",
-                abbreviated_list(&names, "job")
-            )
-        })
+    /// What the order of the `ranked` jobs does not show. `total` also counts the jobs without the metric.
+    pub(crate) fn warnings(&self, ranked: &[Job], total: usize) -> Vec<String> {
+        let scores: Vec<Option<Score>> = ranked.iter().map(|job| self.score(job)).collect();
+        let named = |text: &str, applies: fn(&Score) -> bool| {
+            let jobs = ranked.iter().zip(&scores);
+            let jobs = jobs.filter(|(_, score)| score.as_ref().is_some_and(applies));
+            let names: Vec<String> = jobs.map(|(job, _)| job.name.clone()).collect();
+            (!names.is_empty()).then(|| format!("{text}: {}", abbreviated_list(&names, "job")))
+        };
+        let failed = ranked
+            .first()
+            .filter(|job| job.execution_state() == ExecutionState::Failed);
+        let unranked = total.saturating_sub(ranked.len()) as u64;
+        let warnings = [
+            named("ranked last because of NaN or infinity", |score| {
+                score.has_diverged
+            }),
+            named(
+                "ranked after the others because their pass over the data is unfinished",
+                |score| score.is_unfinished && !score.has_diverged,
+            ),
+            failed.map(|job| {
+                format!(
+                    "the best job, {}, failed or was cancelled",
+                    last_segment(&job.name)
+                )
+            }),
+            (unranked > 0).then(|| {
+                format!(
+                    "not ranked: {} without {}",
+                    count(unranked, "job"),
+                    self.name
+                )
+            }),
+        ];
+        warnings.into_iter().flatten().collect()
     }
 
     /// A table of jobs in that order.
@@ -135,7 +181,7 @@ impl Objective {
         let column = self.name.to_uppercase();
         let columns = [
             "JOB",
-            &format!(">BEST {column}"),
+            &format!(">{} {column}", self.direction().word().to_uppercase()),
             ">LAST",
             "STATE",
             "PARAMETERS",
@@ -157,7 +203,7 @@ impl Objective {
     }
 
     /// Why there is no best job, and what can be asked for instead.
-    pub(crate) fn missing(&self, experiment: &str, jobs: &[Job]) -> String {
+    pub(crate) fn missing(&self, place: &str, jobs: &[Job]) -> String {
         let jobs: Vec<&Job> = jobs.iter().collect();
         let known = one_line(&names(&jobs).join(", "));
         let instead = if known.is_empty() {
@@ -165,14 +211,12 @@ impl Objective {
                 "scripts must print metrics as `{}=0.5` or as JSON lines",
                 self.name
             )
+        } else if jobs.iter().any(|job| metrics(job).len() >= METRICS_MAX) {
+            format!("a node keeps only {METRICS_MAX} metrics, and those are {known}")
         } else {
             format!("the available metrics are {known}")
         };
-        format!(
-            "no job of {} has printed {}; {instead}",
-            ids(experiment),
-            self.name
-        )
+        format!("no job of {place} has printed {}; {instead}", self.name)
     }
 }
 
@@ -220,7 +264,18 @@ pub(super) mod tests {
             goal.table(&ordered, 80)
                 .ends_with("0.1   NaN  unknown  -\n")
         );
-        assert!(goal.diverged(&ordered).unwrap().ends_with("e/a"));
+        assert!(goal.warnings(&ordered, 2)[0].ends_with("e/a"));
+    }
+
+    #[test]
+    fn an_unknown_direction_is_asked_for_and_a_failed_winner_is_named() {
+        let question = |text| Objective::parse(text).unwrap().question();
+        assert!(question("own").unwrap().contains("own:min"));
+        assert_eq!((question("own:min"), question("wer")), (None, None));
+        let mut failed = printing("a", 0.1, 0.1);
+        failed.set_execution_state(ExecutionState::Failed);
+        let warnings = Objective::parse("loss").unwrap().warnings(&[failed], 1);
+        assert_eq!(warnings, ["the best job, a, failed or was cancelled"]);
     }
 
     #[test]
@@ -244,16 +299,21 @@ pub(super) mod tests {
         let ordered = goal.order(jobs.clone());
         assert_eq!(
             goal.table(&ordered, 80),
-            "JOB  BEST LOSS  LAST  STATE    PARAMETERS\n\
-             b         0.25   0.3  unknown  -\n\
-             a          0.5  0.75  unknown  -\n"
+            "JOB  LOWEST LOSS  LAST  STATE    PARAMETERS\n\
+             b           0.25   0.3  unknown  -\n\
+             a            0.5  0.75  unknown  -\n"
         );
-        assert!(!Objective::parse("accuracy").unwrap().is_least);
-        assert!(!Objective::parse("loss:max").unwrap().is_least);
+        assert_eq!(
+            goal.warnings(&ordered, 3),
+            ["not ranked: 1 job without loss"]
+        );
+        let described = |text| Objective::parse(text).unwrap().describe();
+        assert_eq!(described("accuracy"), "accuracy, highest first");
+        assert_eq!(described("loss:max"), "loss, highest first");
         assert!(Objective::parse("loss:least").is_err());
         let other = Objective::parse("accuracy").unwrap();
         assert!(other.order(jobs.clone()).is_empty());
-        let missing = other.missing("workspaces/w/experiments/e", &jobs);
+        let missing = other.missing("w/e", &jobs);
         assert!(
             missing.ends_with("the available metrics are loss"),
             "{missing}"

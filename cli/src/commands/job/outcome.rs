@@ -4,7 +4,7 @@
 use prost_types::Timestamp;
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
 use trainyard_shared::job::accessors::{JOB_TERMINATED, is_cancelled};
-use trainyard_shared::job::oom_kills;
+use trainyard_shared::job::{log_metrics, oom_kills};
 use trainyard_shared::names::JobName;
 
 use crate::args::job_name::flags;
@@ -52,7 +52,7 @@ pub(crate) fn result(job: &Job) -> Vec<String> {
     lines
 }
 
-/// What the nodes of the last attempt report about full disks and killed processes, which is no part of the job's result.
+/// What the nodes of the last attempt report about full disks, killed processes and a missing loss, which is no part of the job's result.
 fn warnings(job: &Job) -> impl Iterator<Item = String> {
     let nodes = job.attempts.last().into_iter().flat_map(|it| &it.nodes);
     let errors = nodes
@@ -60,9 +60,12 @@ fn warnings(job: &Job) -> impl Iterator<Item = String> {
         .flat_map(|it| &it.errors);
     let warnings = errors.filter(|error| error.code == "DiskFull");
     let kills = oom_kills::warnings(job).into_iter();
+    let unchecked =
+        log_metrics::unchecked(job).filter(|_| job.execution_state() == ExecutionState::Succeeded);
     warnings
         .map(|warning| format!("  {}: {}", warning.code, warning.message))
         .chain(kills.map(|warning| format!("  OutOfMemory: {warning}")))
+        .chain(unchecked.map(|warning| format!("  {warning}")))
 }
 
 fn took(start: Option<&Timestamp>, end: Option<&Timestamp>) -> String {

@@ -1,4 +1,4 @@
-//! Renders a job's sweep parameters as a table cell.
+//! Renders a job's parameters as a table cell.
 
 use trainyard_proto::v1::Job;
 use trainyard_shared::job::sweep::PREFIX;
@@ -6,7 +6,7 @@ use trainyard_shared::job::sweep::PREFIX;
 /// Characters of a value that are shown.
 const MAX_CHARACTERS: usize = 40;
 
-/// Values that a sweep gave the job: `LR=0.1 SEED=3`.
+/// Values that a sweep or `--set` gave the job: `LR=0.1 SEED=3`.
 pub(crate) fn parameters(job: &Job) -> String {
     let variables = job.spec.iter().flat_map(|spec| &spec.environment_variables);
     let values: Vec<String> = variables

@@ -11,6 +11,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
 use trainyard_shared::job::idle_gpus;
+use trainyard_shared::job::log_metrics;
 use trainyard_shared::job::{file_pattern, oom_kills, stall};
 use trainyard_shared::text::escape;
 
@@ -355,7 +356,8 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add_all("Idle GPUs", idle_gpus::of(job).map(idle_gpus::describe))
         .add("GPU-hours", goodput::summary(job))
         .add_all("Usage", goodput::charts(job))
-        .add_all("Metrics", super::metrics::lines(job));
+        .add_all("Metrics", super::metrics::lines(job))
+        .add_all("Warning", log_metrics::warnings(job));
     for attempt in &job.attempts {
         details.add_all(
             &format!("Attempt {}", attempt.number),

@@ -27,18 +27,19 @@ pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, Applied
         std_out_err_path_prefix: logs.unwrap_or_else(|| LOGS.to_owned()),
         ..JobSpec::default()
     };
+    let command = args.job.with_parameters(&args.command);
     if args.torchrun {
-        spec.torchrun_settings = Some(Box::new(torchrun::settings(&args.command)?));
+        spec.torchrun_settings = Some(Box::new(torchrun::settings(&command)?));
     } else if let Some(process_count) = args.mpi {
         spec.custom_mpi_settings = Some(CustomMpiSettings {
-            command_line: line(&args.command),
+            command_line: line(&command),
             process_count,
         });
     } else {
         spec.custom_toolkit_settings = Some(CustomToolkitSettings {
             command_line: match args.is_interactive() {
-                true => interactive::task(&line(&args.command)),
-                false => line(&args.command),
+                true => interactive::task(&line(&command)),
+                false => line(&command),
             },
             each_node: false,
         });

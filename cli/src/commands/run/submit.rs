@@ -76,7 +76,8 @@ pub(super) async fn submit(
     }
     note(&format!("created {name}"));
     if args.is_interactive() {
-        return interactive::attach(api, name, &spec::line(&args.command), args.streams).await;
+        let line = spec::line(&args.job.with_parameters(&args.command));
+        return interactive::attach(api, name, &line, args.streams).await;
     }
     let options = Options::whole_job().asking();
     let status = Follow::new(api.clone(), name.clone(), Console::standard(), options)

@@ -27,6 +27,7 @@ from ._errors import (
 from ._jobs import Job, JobArray, Jobs
 from ._logs import File
 from ._metrics import Metric
+from ._ranking import best
 
 __all__ = [
     "AlreadyExistsError",
@@ -52,4 +53,5 @@ __all__ = [
     "TrainyardError",
     "UnauthenticatedError",
     "UnavailableError",
+    "best",
 ]

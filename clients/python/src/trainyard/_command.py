@@ -13,7 +13,7 @@ from ._config import Config
 from ._environment import literal, quote
 from ._errors import invalid
 from ._messages import is_list, word
-from ._options import Word, set_key
+from ._options import Word, fixed_parameters, set_key
 from .v1 import job_pb2
 
 Command = Union[str, "os.PathLike[str]", Sequence[Word]]
@@ -31,6 +31,8 @@ def command_job(config: Config, command: Command, options: Mapping[str, Any]) ->
     """Returns the name of the job, and the job without the arguments that `Jobs.create` takes too."""
     given: Any = command if is_list(command) else [command]
     words = [word(it, f"command[{index}]") for index, it in enumerate(given)]
+    if len(words) > 1:
+        words = [with_parameter(text, fixed_parameters(options)) for text in words]
     line = words[0] if isinstance(command, str) else " ".join(map(quote, words))
     spec = job_pb2.JobSpec(node_count=1, std_out_err_path_prefix=word(options.get("logs", config.logs), "logs"))
     if "directory" in options:
@@ -47,6 +49,12 @@ def command_job(config: Config, command: Command, options: Mapping[str, Any]) ->
     else:
         spec.custom_toolkit_settings.command_line = line
     return word(options.get("name") or name_of(line), "name"), spec
+
+
+def with_parameter(argument: str, variables: Mapping[str, str]) -> str:
+    """Fills in an argument that ends with `$PARAM_NAME`. One with spaces may be a line for a shell, which expands the variable itself."""
+    found = re.fullmatch(r"([^$\s]*)\$(?:(\w+)|\{(\w+)\})", argument)
+    return found[1] + variables[name] if found and (name := found[2] or found[3]) in variables else argument
 
 
 def split(line: str) -> list[str]:

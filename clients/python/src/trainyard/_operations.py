@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Any, Callable, Generic, TypeVar, overload
 
 from ._changes import Changes, change_request, changes_of
-from ._errors import JobFailedError, NotFoundError, PermissionDeniedError, invalid
-from ._metrics import rank
+from ._errors import JobFailedError, NotFoundError, PermissionDeniedError
+from ._ranking import best
 from ._status import JobStatus
 from ._steps import Emit, Next, Once, Pause, Steps
 from .v1 import job_pb2, services_pb2
@@ -125,14 +125,7 @@ class ArrayStatus(Sequence[J], Generic[J]):
 
     def best(self, metric: str) -> J:
         """Returns the job with the best value of `NAME`, `NAME:min` or `NAME:max`. Jobs that have diverged rank last."""
-        name, _, direction = metric.partition(":")
-        if direction not in ("", "min", "max"):
-            raise invalid("metric", f"{direction!r} is neither min nor max; use NAME, NAME:min or NAME:max")
-        candidates = [job for job in self._jobs if name in job.metrics]
-        if not candidates:
-            known = ", ".join(dict.fromkeys(name for job in self._jobs for name in job.metrics)) or "none"
-            raise invalid("metric", f"no job of {self.id} has printed {name}; the available metrics are: {known}")
-        return min(candidates, key=lambda job: rank(job.metrics, name, direction))
+        return best(self._jobs, metric)
 
     def _refresh(self) -> Steps[None]:
         by_name = {job.name: job for job in self._jobs}

@@ -61,6 +61,7 @@ class CommonOptions(TypedDict, total=False):
     each_node: bool | None
     setup: Names | None
     environment: Mapping[str, Word] | Names | None
+    set_params: Mapping[str, Word] | Names | None
     env_file: PathLike | Sequence[PathLike] | None
     secrets: Mapping[str, PathLike] | Names | None
     registry_password_file: PathLike | None
@@ -178,6 +179,8 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
     for file in several(options.get("env_file")):
         _environment.add_env_file(spec, Path(file))
     _environment.add_variables(spec, pairs(options.get("environment"), "=", "environment"))
+    for name, value in fixed_parameters(options).items():
+        _environment.set_variable(spec, name, _environment.literal(value))
     if options.get("venv"):
         _environment.use_venv(spec, options["venv"])
     add_secrets(spec, options)
@@ -217,6 +220,17 @@ def pairs(value: Any, separator: str, option: str) -> list[tuple[str, Any]]:
         return [(word(name, option), it) for name, it in value.items()]
     parts = (word(it, option).partition(separator) for it in several(value))
     return [(name, rest if found else None) for name, found, rest in parts]
+
+
+def fixed_parameters(options: Mapping[str, Any]) -> dict[str, str]:
+    """Converts `set_params` to environment variables. A dictionary may have the value None, as the parameters of Optuna do."""
+    given = options.get("set_params")
+    variables = {}
+    for name, value in pairs(given, "=", "set_params"):
+        if not re.fullmatch("[A-Za-z0-9_]+", name) or value is None and not isinstance(given, Mapping):
+            raise invalid("set_params", f"{name!r}: expected a value, and a name of letters, digits and underscores")
+        variables[f"PARAM_{name}"] = str(value) if value is None or isinstance(value, bool) else word(value, f"set_params[{name}]")
+    return variables
 
 
 def set_gpus(spec: job_pb2.JobSpec, text: str, *, has_model: bool) -> None:

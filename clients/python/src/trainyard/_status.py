@@ -72,8 +72,8 @@ class JobStatus:
 
     @property
     def params(self) -> dict[str, str]:
-        """The job's values of the parameters of its sweep."""
-        variables = self.message.spec.environment_variables if self.message.HasField("array") else ()
+        """The job's parameters: its values of a sweep, and those of `set_params`."""
+        variables = self.message.spec.environment_variables
         return {it.name.removeprefix("PARAM_"): it.value.replace("\\$", "$") for it in variables if it.name.startswith("PARAM_")}
 
     def _refresh(self) -> Steps[None]:

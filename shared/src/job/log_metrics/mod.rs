@@ -4,20 +4,26 @@
 //! NaN is never stored as a number, because a status that contains it would differ from itself and be reported forever. Read the last
 //! value of a stored metric with [`last_value`].
 
+mod direction;
 mod names;
 mod pairs;
 mod parser;
+mod passes;
+mod rounds;
+mod score;
 mod summary;
+mod tables;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Ordering;
+use trainyard_proto::v1::{AttemptNodePhase, AttemptNodeStatus, Job, JobSpec, PrintedMetric};
 
-use trainyard_proto::v1::{Job, PrintedMetric};
-
-pub use names::{COUNTERS, is_less_better, relevance, resolve};
+use super::accessors::has_ended;
+pub use direction::Direction;
+pub use names::{COUNTERS, is_loss, relevance, resolve};
 pub use parser::{Evidence, Parser, Reading, Source, may_have_readings};
-pub use summary::{METRICS_MAX, Summary};
+pub use score::Score;
+pub use summary::{METRICS_MAX, NAME_MAX, Summary};
 
 /// The metrics of a job: the extremes over all attempts, and the last value from the latest attempt that printed the metric. Within an
 /// attempt, the first node that printed a metric counts.
@@ -53,7 +59,7 @@ pub fn last_value(metric: &PrintedMetric) -> f64 {
     }
 }
 
-/// The lowest and the highest finite value. `None`: no value was finite.
+/// The lowest and the highest finite value. `None`: no value was finite, or all are from unfinished passes.
 #[must_use]
 pub fn range(metric: &PrintedMetric) -> Option<(f64, f64)> {
     (metric.lowest <= metric.highest).then_some((metric.lowest, metric.highest))
@@ -62,47 +68,54 @@ pub fn range(metric: &PrintedMetric) -> Option<(f64, f64)> {
 /// A loss whose last value is not finite. Other metrics do not show divergence: an infinite gradient norm is normal in mixed precision.
 #[must_use]
 pub fn diverged_loss(metrics: &[PrintedMetric]) -> Option<&PrintedMetric> {
-    let has_diverged = |it: &&PrintedMetric| !it.last.is_finite() && names::is_loss(&it.name);
+    let has_diverged = |it: &&PrintedMetric| !it.last.is_finite() && is_loss(&it.name);
     metrics.iter().find(has_diverged)
 }
 
-/// How a job did by one metric.
-#[derive(Debug, Clone, Copy)]
-pub struct Score {
-    /// The best finite value, or the last value if none was finite.
-    pub best: f64,
-    /// The last value.
-    pub last: f64,
-    /// The last value of this metric or of a loss is not finite.
-    pub has_diverged: bool,
-    is_least: bool,
+/// What the user of a job should know about its metrics: an option that has nothing to act on, and metrics that may be missing.
+#[must_use]
+pub fn warnings(job: &Job) -> Vec<String> {
+    let is_full = statuses(job).any(|status| status.metrics.len() >= METRICS_MAX);
+    let full = is_full.then(|| {
+        format!("A node keeps only {METRICS_MAX} metrics; when an attempt ends, its execution.log names any that were left out.")
+    });
+    unchecked(job).into_iter().chain(full).collect()
 }
 
-impl Score {
-    /// `is_least`: lower values are better. `None`: the job has not printed the metric.
-    #[must_use]
-    pub fn of(job: &Job, name: &str, is_least: bool) -> Option<Self> {
-        let metrics = metrics(job);
-        let metric = metrics.iter().find(|metric| metric.name == name)?;
-        let last = last_value(metric);
-        let (lowest, highest) = range(metric).unwrap_or((last, last));
-        Some(Self {
-            best: if is_least { lowest } else { highest },
-            last,
-            has_diverged: !last.is_finite() || diverged_loss(&metrics).is_some(),
-            is_least,
-        })
-    }
+/// A warning if the job has run with `--fail-on-nan`, and has no loss.
+#[must_use]
+pub fn unchecked(job: &Job) -> Option<String> {
+    let has_run = |status: &AttemptNodeStatus| {
+        status.phase() == AttemptNodePhase::Running || status.exit_code.is_some()
+    };
+    let mut metrics = statuses(job).flat_map(|status| &status.metrics);
+    let is_unchecked = job.spec.as_ref().is_some_and(fails_on_nan)
+        && statuses(job).any(has_run)
+        && !metrics.any(|metric| is_loss(&metric.name));
+    is_unchecked.then(|| no_loss(has_ended(job)))
+}
 
-    /// Orders the better score first. A job that has diverged comes after all others.
-    #[must_use]
-    pub fn rank(&self, other: &Self) -> Ordering {
-        let group = |score: &Self| (score.has_diverged, !score.best.is_finite());
-        group(self).cmp(&group(other)).then(match self.is_least {
-            true => self.best.total_cmp(&other.best),
-            false => other.best.total_cmp(&self.best),
-        })
-    }
+fn statuses(job: &Job) -> impl Iterator<Item = &AttemptNodeStatus> {
+    let nodes = job.attempts.iter().flat_map(|attempt| &attempt.nodes);
+    nodes.filter_map(|node| node.status.as_ref())
+}
+
+/// Whether the job has `--fail-on-nan`.
+#[must_use]
+pub fn fails_on_nan(spec: &JobSpec) -> bool {
+    let constraints = spec.constraints.as_ref();
+    constraints.is_some_and(|constraints| constraints.fail_on_nan)
+}
+
+/// Says that `--fail-on-nan` has nothing to check.
+#[must_use]
+pub fn no_loss(has_ended: bool) -> String {
+    let found = if has_ended {
+        "found no loss in the job's output, so it checked nothing"
+    } else {
+        "has found no loss in the job's output yet, so it cannot stop the job"
+    };
+    format!("--fail-on-nan {found}; print the loss as `loss=0.5`.")
 }
 
 /// The value with the digits that matter.

@@ -5,7 +5,8 @@ pub const COUNTERS: [&str; 5] = ["global_step", "step", "iteration", "iter", "ep
 
 /// Words in the names of results.
 const RESULTS: &str = "loss acc accuracy perplexity ppl mae mse rmse mape auc auroc bleu rouge rougel wer cer nll bpc bpb fid psnr ssim \
-                       miou dice recall reward ndcg mrr elbo crossentropy f1 r2 top1 top5";
+                       miou dice recall reward ndcg mrr elbo crossentropy f1 r2 top1 top5 logloss mlogloss merror aucpr auprc rmsle smape \
+                       lpips chrf rew";
 /// Words that name a result only if the value has a fraction: `precision=16` and `error: 404` are not results.
 const AMBIGUOUS_RESULTS: &str = "error err precision score map iou return objective metric";
 /// Words in the names of settings and identifiers.
@@ -15,10 +16,10 @@ const SETTINGS: &str = "alpha batch beta bs code coef coeff count cuda decay dep
                         status steps temperature threads threshold warmup wd weight width worker workers world";
 /// Words in the names of times and rates.
 const TIMINGS: &str = "duration elapsed eta fps ms remaining runtime sec second seconds secs speed throughput time timestamp took";
-/// Parts of the names of metrics for which a lower value is better.
-const LOWER_PARTS: &str = "loss err perplexity ppl mae mse time latency";
-/// The same for whole words.
-const LOWER_WORDS: &str = "wer cer nll bpc bpb fid mape crossentropy";
+/// Words that say which data a result is about.
+pub(super) const HELD_OUT: &str = "val valid validation dev test eval";
+/// What transformers puts before the names that it prints when it writes them to an event file.
+pub(super) const TRAINING_TAG: &str = "train/";
 
 /// What a name suggests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,11 +47,18 @@ pub(super) fn is_among(word: &str, list: &str) -> bool {
 pub(super) fn normalized(name: &str) -> String {
     let mut text = String::with_capacity(name.len());
     let mut lower_run = 0;
-    for c in name.chars() {
-        // One letter is not a word, as in `mAP`.
-        if c.is_ascii_uppercase() && lower_run > 1 {
+    let mut previous = ' ';
+    for (at, c) in name.char_indices() {
+        // One letter is not a word, as in `mAP` and `GPUs`.
+        let starts_word = || {
+            let next = name.as_bytes().get(at + 1..at + 3);
+            (previous.is_ascii_uppercase() || previous.is_ascii_digit())
+                && next.is_some_and(|next| next.iter().all(u8::is_ascii_lowercase))
+        };
+        if c.is_ascii_uppercase() && (lower_run > 1 || starts_word()) {
             text.push('_');
         }
+        previous = c;
         lower_run = (lower_run + 1) * usize::from(c.is_ascii_lowercase());
         text.push(match c.is_ascii_alphanumeric() {
             true => c.to_ascii_lowercase(),
@@ -60,11 +68,14 @@ pub(super) fn normalized(name: &str) -> String {
     text
 }
 
-fn has_word(normalized: &str, list: &str) -> bool {
-    normalized.split('_').any(|word| {
-        let stem = word.trim_end_matches(|c: char| c.is_ascii_digit());
-        is_among(word, list) || stem.len() < word.len() && stem.len() > 1 && is_among(stem, list)
-    })
+/// As [`is_among`], also for a word with a number at its end, such as `acc1`.
+pub(super) fn is_word_among(word: &str, list: &str) -> bool {
+    let stem = word.trim_end_matches(|c: char| c.is_ascii_digit());
+    is_among(word, list) || stem.len() < word.len() && stem.len() > 1 && is_among(stem, list)
+}
+
+pub(super) fn has_word(normalized: &str, list: &str) -> bool {
+    normalized.split('_').any(|word| is_word_among(word, list))
 }
 
 /// `has_fraction`: the value was not printed as an integer.
@@ -97,19 +108,19 @@ pub(super) fn classify(name: &str, has_fraction: bool) -> Class {
 }
 
 /// Whether the name is that of a current loss. The best loss so far starts as infinity.
-pub(super) fn is_loss(name: &str) -> bool {
+#[must_use]
+pub fn is_loss(name: &str) -> bool {
     let words = normalized(name);
-    has_word(&words, "loss")
+    has_word(&words, "loss logloss mlogloss")
         && !has_word(&words, "best min lowest prev previous")
         && classify(name, true) == Class::Result
 }
 
-/// Whether a lower value of a metric with this name is better.
-#[must_use]
-pub fn is_less_better(name: &str) -> bool {
-    let lower = name.to_ascii_lowercase();
-    LOWER_PARTS.split(' ').any(|part| lower.contains(part))
-        || has_word(&normalized(name), LOWER_WORDS)
+/// Whether the name is that of the gradients' norm.
+pub(super) fn is_gradient_norm(name: &str) -> bool {
+    let words = normalized(name);
+    has_word(&words, "gnorm gradnorm")
+        || has_word(&words, "grad gradient") && has_word(&words, "norm") && !has_word(&words, "max")
 }
 
 /// Sort key that puts first the metrics by which users compare jobs: losses, other results, the rest, learning rates, counters.
@@ -124,13 +135,22 @@ pub fn relevance(name: &str) -> u8 {
     }
 }
 
+/// The item whose name is `wanted`, or the same name in another spelling: `Val/Loss` for `val_loss`, or `loss` for `train/loss`.
+pub(super) fn find<'a, T>(wanted: &str, items: &'a [T], name: fn(&T) -> &str) -> Option<&'a T> {
+    let named = |wanted: &str| items.iter().find(|item| name(item) == wanted);
+    let same = named(wanted).or_else(|| named(wanted.strip_prefix(TRAINING_TAG)?));
+    same.or_else(|| {
+        let plain = normalized(wanted);
+        let is_same = |name: &str| name.eq_ignore_ascii_case(wanted) || normalized(name) == plain;
+        items.iter().find(|item| is_same(name(item)))
+    })
+}
+
 /// The name that a user means by `wanted`: the same name, the same in another spelling, or the only name that ends with it.
 #[must_use]
 pub fn resolve<'a>(wanted: &str, names: &'a [String]) -> Option<&'a String> {
-    let plain = normalized(wanted);
-    let suffix = format!("_{plain}");
+    let suffix = format!("_{}", normalized(wanted));
     let mut longer = names.iter().filter(|it| normalized(it).ends_with(&suffix));
-    let same = names.iter().find(|name| *name == wanted);
-    same.or_else(|| names.iter().find(|name| normalized(name) == plain))
+    find(wanted, names, String::as_str)
         .or_else(|| longer.next().filter(|_| longer.next().is_none()))
 }

@@ -1,10 +1,12 @@
 //! Finds the pairs of a name and a number in one line, by their syntax alone. Pure.
 
-use super::names::{COUNTERS, Class, classify, is_among};
+use super::names::{COUNTERS, Class, classify, is_among, is_gradient_norm};
 use crate::text::escape::without_terminal_codes;
 
-/// Longest name.
-pub(super) const NAME_MAX: usize = 48;
+/// Longest text that is taken for a name.
+const WORD_MAX: usize = 512;
+/// Most objects around a field in a file of metrics.
+const DEPTH_MAX: usize = 8;
 /// Calls that wrap a number when Python prints it.
 const WRAPPERS: &str =
     "tensor Tensor tf.Tensor array Array np.float16 np.float32 np.float64 np.int32 np.int64";
@@ -39,6 +41,23 @@ pub(super) struct Pair {
     pub(super) is_percentage: bool,
     /// `val`, `test` or `eval`, if an earlier word of the line says that the number is about that data.
     pub(super) split: Option<&'static str>,
+    /// The second number of `loss 0.3 (0.4)`, which is the mean of the pass so far.
+    pub(super) mean: Option<f64>,
+}
+
+impl Pair {
+    /// A pair that says nothing about its data.
+    pub(super) fn new(name: String, value: f64, form: Form, has_fraction: bool) -> Self {
+        Self {
+            name,
+            value,
+            form,
+            has_fraction,
+            is_percentage: false,
+            split: None,
+            mean: None,
+        }
+    }
 }
 
 /// The line in printable ASCII, so that every byte offset is a character boundary.
@@ -52,9 +71,13 @@ pub(super) fn plain(line: &str) -> String {
     without_terminal_codes(line).chars().map(replace).collect()
 }
 
-/// The pairs of a line that [`plain`] has returned. Arguments of calls such as `Namespace(lr=0.1)` and nested objects are left out.
-pub(super) fn pairs(line: &str) -> Vec<Pair> {
-    let mut scanner = Scanner::default();
+/// The pairs of a line that [`plain`] has returned. Arguments of calls such as `Namespace(lr=0.1)` are left out. So are nested objects,
+/// unless `is_file`: in a file of metrics, their fields are named `OBJECT/FIELD`.
+pub(super) fn pairs(line: &str, is_file: bool) -> Vec<Pair> {
+    let mut scanner = Scanner {
+        is_file,
+        ..Scanner::default()
+    };
     let mut rest = line;
     while let Some(first) = rest.bytes().next() {
         let before = &line[..line.len() - rest.len()];
@@ -109,6 +132,9 @@ struct Scanner<'a> {
     found: Vec<Pair>,
     /// Open braces.
     braces: usize,
+    is_file: bool,
+    /// The names of the nested objects that are open, each with its slash.
+    objects: Vec<String>,
     /// Open parentheses, counted from that of a call.
     call: usize,
     split: Option<&'static str>,
@@ -125,7 +151,10 @@ impl<'a> Scanner<'a> {
         match byte {
             b' ' => return,
             b'{' => self.braces += 1,
-            b'}' => self.braces = self.braces.saturating_sub(1),
+            b'}' => {
+                self.braces = self.braces.saturating_sub(1);
+                self.objects.truncate(self.braces.saturating_sub(1));
+            }
             b'(' if self.call > 0 || is_callee(before) => self.call += 1,
             b')' => self.call = self.call.saturating_sub(1),
             _ => {}
@@ -137,24 +166,34 @@ impl<'a> Scanner<'a> {
     /// Reads `"name": 1` or `'name': 1`, and returns the rest of the line.
     fn field(&mut self, text: &'a str) -> Option<&'a str> {
         let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''))?;
-        let length = text[1..].bytes().take(NAME_MAX + 1);
-        let length = length.take_while(|byte| is_name_byte(*byte) || *byte == b' ');
+        let length = text[1..].bytes().take(WORD_MAX + 1);
+        let is_part = |byte: &u8| {
+            is_name_byte(*byte) || *byte == b' ' || self.braces > 0 && !b"\"'".contains(byte)
+        };
+        let length = length.take_while(is_part);
         let (name, after) = text[1..].split_at(length.count());
         let after = after.strip_prefix(quote)?.trim_start().strip_prefix(':')?;
         let form = match (self.braces, quote) {
             (0, _) => Form::Loose,
             (1, '"') => Form::Explicit,
             (1, _) => Form::Dictionary,
+            (depth, _) if depth == self.objects.len() + 1 => Form::Explicit,
             _ => return Some(after),
         };
         let after = after.trim_start();
+        if self.is_file && self.braces > 0 && after.starts_with('{') {
+            let has_room = self.objects.len() < DEPTH_MAX;
+            self.objects.extend(has_room.then(|| format!("{name}/")));
+            return Some(after);
+        }
         let unquoted = after.strip_prefix(quote);
         self.note_field(name, unquoted.unwrap_or(after));
         let is_whole = |it: &Number<'_>| unquoted.is_none() || it.rest.starts_with(quote);
         let Some(number) = number(unquoted.unwrap_or(after), false).filter(is_whole) else {
             return Some(after);
         };
-        self.add(name.replace(' ', "_"), &number, form, None);
+        let name = self.objects.concat() + name;
+        self.add(name.replace([' ', ':'], "_"), &number, form, None);
         Some(number.rest)
     }
 
@@ -186,8 +225,9 @@ impl<'a> Scanner<'a> {
             if is_count && continues_as_prose(number.rest) {
                 return false;
             }
-            let is_prose =
-                form == Form::Bare && !is_counter && !(number.has_fraction && may_be_bare(word));
+            let is_prose = form == Form::Bare
+                && !is_counter
+                && !(number.has_fraction && self.may_be_bare(word));
             !is_bar && !is_formula && !is_prose
         });
         let Some(number) = number else {
@@ -203,6 +243,15 @@ impl<'a> Scanner<'a> {
         self.words.clear();
         self.in_cell = false;
         rest
+    }
+
+    /// Whether the word can be a name without `=` or `:`. Sentences have no identifiers such as `grad_norm`, and no cells.
+    fn may_be_bare(&self, word: &str) -> bool {
+        word.contains('_') && !word.contains(['/', '.'])
+            || self.in_cell && self.words.is_empty()
+            || word == "norm" && self.words.last() == Some(&"grad")
+            || matches!(classify(word, true), Class::Result | Class::LearningRate)
+            || is_gradient_norm(word)
     }
 
     fn note_field(&mut self, name: &str, value: &str) {
@@ -244,14 +293,13 @@ impl<'a> Scanner<'a> {
     }
 
     fn add(&mut self, name: String, number: &Number<'_>, form: Form, split: Option<&'static str>) {
-        if self.call == 0 && name.len() <= NAME_MAX && starts_like_name(&name) {
+        let is_name = starts_like_name(&name) || self.is_file && !name.is_empty();
+        if self.call == 0 && name.len() <= WORD_MAX && is_name {
             self.found.push(Pair {
-                name,
-                value: number.value,
-                form,
-                has_fraction: number.has_fraction,
                 is_percentage: number.rest.starts_with('%'),
                 split,
+                mean: mean(number.rest),
+                ..Pair::new(name, number.value, form, number.has_fraction)
             });
         }
         // The parenthesis of a wrapper is still open.
@@ -265,15 +313,22 @@ fn is_callee(before: &str) -> bool {
     name.last().is_some_and(|it| it.is_ascii_alphabetic())
 }
 
-fn may_be_bare(name: &str) -> bool {
-    matches!(classify(name, true), Class::Result | Class::LearningRate)
+/// Reads `(0.4)` or `( 84.4%)` after a number.
+fn mean(text: &str) -> Option<f64> {
+    let text = text
+        .trim_start_matches('%')
+        .trim_start()
+        .strip_prefix('(')?;
+    let mean = number(text.trim_start(), false)?;
+    let is_closed = mean.rest.trim_start_matches('%').starts_with(')');
+    (is_closed && mean.has_fraction).then_some(mean.value)
 }
 
-fn is_name_byte(byte: u8) -> bool {
+pub(super) fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'/' | b'@')
 }
 
-fn starts_like_name(word: &str) -> bool {
+pub(super) fn starts_like_name(word: &str) -> bool {
     word.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
 }
 

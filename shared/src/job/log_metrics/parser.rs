@@ -5,8 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::names::{COUNTERS, Class, classify, is_among, normalized};
-use super::pairs::{Form, NAME_MAX, Pair, pairs, plain, split_of};
+use super::names::{
+    COUNTERS, Class, HELD_OUT, classify, has_word, is_among, is_gradient_norm, is_loss, normalized,
+};
+use super::pairs::{Form, Pair, pairs, plain, split_of};
+use super::passes::Pass;
+use super::rounds;
+use super::tables::Tables;
 
 /// A line with this many settings, and with this many numbers in all, is a configuration even if it has a name such as `iou`.
 const CONFIGURATION: (usize, usize) = (6, 13);
@@ -48,12 +53,14 @@ pub struct Reading {
     pub value: f64,
     /// How sure it is that this is a metric.
     pub evidence: Evidence,
-    /// It is the mean over the first batches of an epoch, which must not count as a best value.
-    pub is_partial: bool,
+    /// The part of a pass over the data that this value covers. Below 1, it is a running mean or the value of one batch.
+    pub covered: f64,
+    /// The value is NaN because the job printed a loss of 0 beside a gradient norm that is not finite.
+    pub is_inferred: bool,
 }
 
 impl Reading {
-    /// A scalar of a TensorBoard event file. `None`: it is a time, a rate or a placeholder, or its tag is too long.
+    /// A scalar of a TensorBoard event file. `None`: it is a time, a rate or a placeholder.
     #[must_use]
     pub fn of_scalar(tag: &str, value: f64) -> Option<Self> {
         let evidence = match classify(tag, true) {
@@ -62,12 +69,19 @@ impl Reading {
             _ => Evidence::Context,
         };
         let printable = |c: char| if c.is_ascii_graphic() { c } else { '_' };
-        (1..=NAME_MAX).contains(&tag.len()).then(|| Self {
+        (!tag.is_empty()).then(|| Self {
             name: tag.chars().map(printable).collect(),
             value,
             evidence,
-            is_partial: false,
+            covered: 1.0,
+            is_inferred: false,
         })
+    }
+
+    /// Whether the value is from a pass that has not finished.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.covered < 1.0
     }
 }
 
@@ -77,6 +91,7 @@ pub struct Parser {
     source: Source,
     has_seen_result: bool,
     section: Option<Section>,
+    tables: Tables,
 }
 
 /// The lines after a heading such as `Validation:`.
@@ -109,12 +124,8 @@ impl Parser {
         if !may_have_readings(line.as_bytes()) {
             return Vec::new();
         }
-        let text = plain(line);
-        let mut found = pairs(&text);
-        self.follow_section(&text, &mut found);
-        let found = found.into_iter();
-        let found = found.map(|pair| (classify(&pair.name, pair.has_fraction), pair));
-        let found: Vec<(Class, Pair)> = found.collect();
+        let text = plain(&line.replace('\t', "  "));
+        let found = self.numbers(&text);
         let count = |wanted| found.iter().filter(|(class, _)| *class == wanted).count();
         let has_result = count(Class::Result) > 0;
         let is_bar = text.contains("it/s") || text.contains("s/it");
@@ -132,13 +143,30 @@ impl Parser {
         if is_configuration && self.source != Source::MetricsFile {
             return Vec::new();
         }
-        let is_partial = is_unfinished_epoch(&text);
+        let pass = Pass::of(&text).filter(|_| self.source != Source::MetricsFile);
+        let is_held_out = |name: &str| has_word(&normalized(name), HELD_OUT);
+        let shows_training = pass.is_some_and(|pass| {
+            let mut results = found.iter().filter(|(class, _)| *class == Class::Result);
+            !pass.is_evaluation
+                && (pass.is_training || results.any(|(_, pair)| !is_held_out(&pair.name)))
+        });
         let readings = found.into_iter().filter_map(|(class, pair)| {
+            let evidence = self.evidence(class, &pair, &line)?;
+            // One batch that is not finite spoils the mean for the rest of the pass.
+            let mean = pair.mean.filter(|mean| pass.is_some() && mean.is_finite());
+            let value = mean
+                .filter(|_| pair.value.is_finite())
+                .unwrap_or(pair.value);
+            let name = name_with_split(class, pair);
+            // A line about training repeats the results of the last complete validation.
+            let is_mean = matches!(class, Class::Result | Class::Unknown)
+                && !(shows_training && is_held_out(&name));
             Some(Reading {
-                evidence: self.evidence(class, &pair, &line)?,
-                value: pair.value,
-                name: name_with_split(class, pair),
-                is_partial,
+                name,
+                value,
+                evidence,
+                covered: pass.filter(|_| is_mean).map_or(1.0, |pass| pass.done),
+                is_inferred: false,
             })
         });
         let mut readings: Vec<Reading> = readings.collect();
@@ -151,8 +179,32 @@ impl Parser {
             }
         }
         readings.retain(|reading| !ambiguous.contains(&reading.name));
+        reveal_nan(&mut readings);
         self.has_seen_result |= has_result;
         readings
+    }
+
+    /// Whether a line can have a loss without the word: the rows of a table do.
+    #[must_use]
+    pub fn is_in_table(&self) -> bool {
+        self.tables.has_header()
+    }
+
+    /// The named numbers of a line, in whichever notation it uses.
+    fn numbers(&mut self, text: &str) -> Vec<(Class, Pair)> {
+        if let Some(results) = rounds::results(text) {
+            return results
+                .into_iter()
+                .map(|pair| (Class::Result, pair))
+                .collect();
+        }
+        let found = self.tables.line(text).unwrap_or_else(|| {
+            let mut found = pairs(text, self.source == Source::MetricsFile);
+            self.follow_section(text, &mut found);
+            found
+        });
+        let classified = |pair: Pair| (classify(&pair.name, pair.has_fraction), pair);
+        found.into_iter().map(classified).collect()
     }
 
     /// Gives the pairs below a heading its split. The section ends with its indentation, at a counter, or when a name repeats.
@@ -221,8 +273,30 @@ impl Parser {
 #[must_use]
 pub fn may_have_readings(text: &[u8]) -> bool {
     let has = |bytes: &[u8]| bytes.iter().any(|byte| text.contains(byte));
-    // The letters are for `loss nan` and `loss inf`.
-    has(b"=:.") || has(b"nN") && has(b" ")
+    // The letters are for `loss nan`, `loss inf` and the header of a table.
+    has(b"=:.|") || has(b"nNsScC") && has(b" \t,")
+}
+
+/// Whether a loss of 0 beside this number stands for NaN. transformers leaves the steps with a NaN loss out of the mean that it prints.
+pub(super) fn hides_nan(name: &str, value: f64) -> bool {
+    !value.is_finite() && is_gradient_norm(name)
+}
+
+/// Replaces the losses with NaN if all are 0 and the gradient norm is not finite. One part of a loss may well be 0.
+fn reveal_nan(readings: &mut [Reading]) {
+    if !readings
+        .iter()
+        .any(|reading| hides_nan(&reading.name, reading.value))
+    {
+        return;
+    }
+    let losses = readings.iter_mut().filter(|reading| is_loss(&reading.name));
+    let losses: Vec<&mut Reading> = losses.collect();
+    if losses.iter().all(|loss| loss.value == 0.0) {
+        for loss in losses {
+            (loss.value, loss.is_inferred) = (f64::NAN, true);
+        }
+    }
 }
 
 /// Keeps `loss` on a line about validation apart from the training loss.
@@ -243,12 +317,4 @@ fn is_environment(line: &str) -> bool {
     let name = line.trim_start_matches("export ").split_once('=');
     let is_upper = |it: u8| it.is_ascii_uppercase() || it.is_ascii_digit() || it == b'_';
     name.is_some_and(|(name, _)| name.bytes().all(is_upper))
-}
-
-/// Whether the line is a progress bar of Keras before the last batch: ` 7/13 ━━━ 0s 11ms/step - loss: 0.69`.
-fn is_unfinished_epoch(line: &str) -> bool {
-    let first = line.split_whitespace().next().unwrap_or_default();
-    let is_keras = line.contains("s/step - ") || line.contains(" - ETA: ");
-    let batches = first.split_once('/').filter(|_| is_keras);
-    batches.is_some_and(|(done, all)| done != all && all.parse::<u64>().is_ok())
 }

@@ -1,4 +1,4 @@
-//! Applies `--env`, `--env-file` and `--venv` to a job. It must never print the value of an environment variable.
+//! Applies `--env`, `--env-file`, `--set` and `--venv` to a job. It must never print the value of an environment variable.
 
 use std::path::{Path, PathBuf};
 
@@ -6,6 +6,7 @@ use clap::Args;
 use trainyard_proto::v1::{EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec};
 use trainyard_shared::job::secret_values::is_secret;
 use trainyard_shared::job::shell::quote;
+use trainyard_shared::job::sweep::PREFIX;
 
 use super::applied::Applied;
 use super::env_file;
@@ -21,12 +22,44 @@ pub(super) struct EnvironmentArgs {
     /// Read environment variables from a file of NAME=VALUE lines; names such as HF_TOKEN are passed as secrets. Can be repeated
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
+    /// Give the job a parameter, which lists and rankings show. The job gets it in the environment variable PARAM_NAME. Can be repeated
+    #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parameter)]
+    fixed_parameters: Vec<(String, String)>,
     /// Use this virtual or conda environment on the nodes that can see it [default for `run`: the active environment]
     #[arg(long, value_name = "DIR")]
     venv: Option<PathBuf>,
 }
 
+/// Parses one `--set` into the name of a variable and its value.
+fn parameter(text: &str) -> Result<(String, String), String> {
+    let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let parts = text.split_once('=');
+    let (name, value) = parts
+        .filter(|(name, _)| !name.is_empty() && name.chars().all(is_part))
+        .ok_or("expected NAME=VALUE, with a name of letters, digits and underscores")?;
+    Ok((format!("{PREFIX}{name}"), value.to_owned()))
+}
+
 impl EnvironmentArgs {
+    /// The words of a command, with the values of `--set` in arguments that end with `$PARAM_NAME`. A word with spaces may be a line for a
+    /// shell, which expands the variable itself.
+    pub(super) fn with_parameters(&self, words: &[String]) -> Vec<String> {
+        let filled = |word: &String| {
+            let (start, reference) = word.split_once('$')?;
+            let name = reference
+                .strip_prefix('{')
+                .and_then(|rest| rest.strip_suffix('}'));
+            let mut parameters = self.fixed_parameters.iter();
+            let (_, value) = parameters.rfind(|(own, _)| own == name.unwrap_or(reference))?;
+            (words.len() > 1 && !start.contains(char::is_whitespace))
+                .then(|| format!("{start}{value}"))
+        };
+        words
+            .iter()
+            .map(|word| filled(word).unwrap_or_else(|| word.clone()))
+            .collect()
+    }
+
     /// The env files that contain a secret. A pipe is not read a second time.
     pub(super) fn secret_files(&self) -> impl Iterator<Item = PathBuf> {
         let has_secret = |path: &&PathBuf| {
@@ -38,7 +71,7 @@ impl EnvironmentArgs {
         self.env_file.iter().filter(has_secret).cloned()
     }
 
-    /// Applies the files, then `--env`, then `--venv`. `shell` looks up the user's environment variables.
+    /// Applies the files, then `--env` and `--set`, then `--venv`. `shell` looks up the user's environment variables.
     pub(super) fn add_to(
         &self,
         spec: &mut JobSpec,
@@ -78,6 +111,9 @@ impl EnvironmentArgs {
                 ));
             }
             applied.flag(set(spec, name, literal(&value)), "--env");
+        }
+        for (name, value) in &self.fixed_parameters {
+            applied.flag(set(spec, name, literal(value)), "--set");
         }
         if let Some(directory) = &self.venv {
             let directory = std::path::absolute(directory)?;
@@ -163,6 +199,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "LR=1\nHF_TOKEN=hush\nCOST=$5\nUNSET\n").unwrap();
         let args = EnvironmentArgs {
+            fixed_parameters: Vec::new(),
             variables: vec!["LR=2".into(), "API_KEY=open".into()],
             env_file: vec![file.path().to_owned()],
             venv: None,

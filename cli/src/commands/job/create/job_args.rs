@@ -51,6 +51,11 @@ impl JobArgs {
             .collect()
     }
 
+    /// The words of a command, with the values of `--set` where they refer to them.
+    pub(crate) fn with_parameters(&self, words: &[String]) -> Vec<String> {
+        self.environment.with_parameters(words)
+    }
+
     /// Applies every flag except `--mount`, which needs the schedulers. The job must already have its toolkit and working directory.
     pub(crate) fn add_to(
         &self,

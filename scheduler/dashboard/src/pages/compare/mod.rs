@@ -104,6 +104,10 @@ fn verdict(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
                 @match ranking.best.first() {
                     None => p.verdict { "No job has printed " code { (ranking.metric) } "." },
                     Some((score, _)) if score.has_diverged => p.verdict { "All jobs that printed " code { (ranking.metric) } " have diverged." },
+                    Some(_) if ranking.direction.is_guess => p.verdict {
+                        "Is the lowest or the highest " code { (ranking.metric) } " the best? Choose below. Until then, the table starts with the "
+                        (ranking.direction.word()) "."
+                    },
                     Some((score, job)) => p.verdict {
                         "Best: " a href=(href(&job.name)) { (last(&job.name)) } " with " (ranking.metric) " " (short(score.best))
                         @if job.execution_state() != ExecutionState::Succeeded { " " (badge(job)) }
@@ -116,7 +120,7 @@ fn verdict(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
                     }
                     span.space {}
                     @for (word, text, is_least) in [("lowest", "Lowest is best", true), ("highest", "Highest is best", false)] {
-                        a href=(wanted.address(&ranking.metric, word)) aria-current=[(ranking.is_least == is_least).then_some("true")] { (text) }
+                        a href=(wanted.address(&ranking.metric, word)) aria-current=[(ranking.direction.is_least == is_least && !ranking.direction.is_guess).then_some("true")] { (text) }
                     }
                 }
             }

@@ -1,12 +1,10 @@
-//! Reads the jobs to compare, chooses a metric if the address names none, and ranks the jobs as `job list` does.
+//! Reads the jobs to compare, chooses a metric if the address names none, and ranks the jobs as `experiment show --best` does.
 
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 use trainyard_http::Calls;
 use trainyard_proto::v1::{Job, ListJobsRequest};
-use trainyard_shared::job::log_metrics::{
-    COUNTERS, Score, is_less_better, metrics, relevance, resolve,
-};
+use trainyard_shared::job::log_metrics::{COUNTERS, Direction, Score, metrics, relevance, resolve};
 
 use super::parameters::{self, Results};
 use super::query::{CompareQuery, ROWS};
@@ -23,7 +21,7 @@ pub(super) struct Ranking {
     /// The metrics of the jobs, the most relevant first.
     pub(super) names: Vec<String>,
     pub(super) metric: String,
-    pub(super) is_least: bool,
+    pub(super) direction: Direction,
     /// Jobs that were read, and how many of them have printed the metric.
     pub(super) jobs: u64,
     pub(super) printed: u64,
@@ -119,17 +117,17 @@ impl Ranking {
                 metric => resolve(metric, &self.names),
             };
             self.metric.clone_from(chosen.unwrap_or(&wanted.metric));
-            self.is_least = wanted.is_least.unwrap_or(is_less_better(&self.metric));
+            self.direction = Direction::of(&self.metric, wanted.is_least);
         }
         for job in jobs {
             self.jobs += 1;
-            let Some(score) = Score::of(&job, &self.metric, self.is_least) else {
+            let Some(score) = Score::of(&job, &self.metric, self.direction.is_least) else {
                 self.unranked
                     .extend((!wanted.jobs.is_empty()).then_some(job));
                 continue;
             };
             self.printed += 1;
-            if !score.has_diverged {
+            if !score.has_diverged && !score.is_unfinished {
                 self.results.add(&job, score.best);
             }
             self.best.push((score, job));

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use trainyard_proto::v1::Job;
-use trainyard_shared::job::log_metrics::{Score, is_less_better, short};
+use trainyard_shared::job::log_metrics::{Direction, Score, short};
 
 use super::parameters::{self, label};
 use super::query::CompareQuery;
@@ -27,13 +27,15 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
             names.push(name);
         }
     }
-    let others: Vec<&String> = ranking.others().take(OTHERS).collect();
-    let direction = |is_least: bool| if is_least { "lowest" } else { "highest" };
+    let others = ranking.others().take(OTHERS);
+    let others: Vec<(&String, Direction)> = others
+        .map(|name| (name, Direction::of(name, None)))
+        .collect();
     let now = now();
     html! {
         @if !rows.is_empty() { form.ranking action=(wanted.path()) {
             input type="hidden" name="metric" value=(ranking.metric);
-            input type="hidden" name="best" value=(direction(ranking.is_least));
+            @if !ranking.direction.is_guess { input type="hidden" name="best" value=(ranking.direction.word()); }
             @if !wanted.array.is_empty() { input type="hidden" name="array" value=(wanted.array); }
             div.title {
                 span.quiet {
@@ -46,9 +48,9 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
             div.scroll { table.list {
                 thead { tr {
                     th { span.hidden-label { "Select" } } th { "Job" }
-                    th.number { (ranking.metric) br; (direction(ranking.is_least)) } th.number { (ranking.metric) br; "last" }
+                    th.number { (ranking.metric) br; (ranking.direction.word()) } th.number { (ranking.metric) br; "last" }
                     @for name in &names { th.number { (cut(name, 30)) } }
-                    @for name in &others { th.number { a href=(wanted.address(name, "")) title="Rank by this metric" { (name) br; (direction(is_less_better(name))) } } }
+                    @for (name, direction) in &others { th.number { a href=(wanted.address(name, "")) title="Rank by this metric" { (name) br; (direction.word()) } } }
                     th.number { "Duration" } th { "State" }
                 } }
                 tbody { @for (place, (score, job)) in rows.iter().enumerate() { tr {
@@ -60,9 +62,10 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
                     @for name in &names {
                         td.number { @if let Some((_, value)) = parameters::of(job).find(|(own, _)| own == name) { (cut(value, 40)) } }
                     }
-                    @for name in &others { td.number { @if let Some(other) = Score::of(job, name, is_less_better(name)) { (short(other.best)) } } }
+                    @for (name, direction) in &others { td.number { @if let Some(other) = Score::of(job, name, direction.is_least) { (short(other.best)) } } }
                     td.number { (duration(job, &now)) }
-                    td.nowrap { (badge(job)) @if score.is_some_and(|it| it.has_diverged) { " " span.tag.bad { "diverged" } } }
+                    td.nowrap { (badge(job)) @if score.is_some_and(|it| it.has_diverged) { " " span.tag.bad { "diverged" } }
+                        @else if score.is_some_and(|score| score.is_unfinished) { " " span.tag { "unfinished pass" } } }
                 } } }
             } }
         } }

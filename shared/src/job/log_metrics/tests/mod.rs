@@ -1,3 +1,5 @@
+mod ranking;
+
 use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodeStatus};
 
 use super::*;
@@ -264,16 +266,16 @@ fn a_name_is_found_in_another_spelling_unless_it_is_ambiguous() {
 fn arbitrary_text_is_parsed_without_a_panic() {
     let parts = [
         "loss", "=", ":", " ", "'", "\"", "(", "[", "{", "}", "|", "1", ".", "é", "\u{1b}",
-        "tensor", "epoch", "%",
+        "tensor", "epoch", "%", "/", "  ", "]", "it/s", "\t",
     ];
-    let mut state = 1_usize;
+    let (mut state, mut parser) = (1_usize, Parser::new(Source::MetricsFile));
     for _ in 0..5_000 {
         let next = |_| {
             state = state.wrapping_mul(1_103_515_245).wrapping_add(12_345);
             parts[(state >> 16) % parts.len()]
         };
         let line: String = (0..12).map(next).collect();
-        for reading in Parser::default().line(&line) {
+        for reading in [Parser::default().line(&line), parser.line(&line)].concat() {
             assert!(reading.name.is_ascii(), "{line}");
         }
     }
@@ -292,4 +294,64 @@ fn numbers_keep_the_digits_that_matter() {
     ] {
         assert_eq!(short(value), text);
     }
+}
+
+#[test]
+fn boosting_rounds_and_tables_are_read() {
+    let logs = [
+        (
+            "[2]\ttrain-logloss:0.33\teval-logloss:0.44",
+            "train-logloss=0.33 eval-logloss=0.44",
+        ),
+        (
+            "[2]\ttrain-rmse:0.5+0.01\ttest-error:0",
+            "train-rmse=0.5 test-error=0",
+        ),
+        (
+            "[10]\ttraining's l2: 0.2\tvalid_1's l2: 0.3\n[20]\tcv_agg's valid auc: 0.9 + 0.01",
+            "training_l2=0.2 valid_1_l2=0.3 cv_agg_valid_auc=0.9",
+        ),
+        (
+            "100:\tlearn: 0.16\ttest: 0.15\tbest: 0.14 (90)\ttotal: 3.7s\tremaining: 33s",
+            "learn=0.16 test=0.15",
+        ),
+        ("12: 0.5, 0.6 avg loss, 0.001 rate", "loss=0.6"),
+        ("[0]  step: 3  loss: 0.5  seed: 1", "step=3 loss=0.5"),
+        (
+            "step 10 | loss 7.7 | lr 6e-06 | grad_norm 1.04 | mfu 0.4 | dt 1.5 ms\niter 2: loss 7.5, grad norm 2.5, took 3.5",
+            "step=10 loss=7.5 lr=0.000006 grad_norm=2.5 mfu=0.4 iter=2",
+        ),
+        (
+            "      Epoch    GPU_mem   box_loss   cls_loss  Instances       Size\n\
+             \x20     21/55      9.95G       1.25        nan         12        640: 100%|███| 787/787 [09:07<00:00,  1.44it/s]\n\
+             \x20    Class     Images  Instances      Box(P          R      mAP50  mAP50-95): 100%|███| 66/66 [00:34<00:00,  1.90it/s]\n\
+             \x20      all       1049       1186      0.929      0.872      0.933      0.543\n\
+             \x20      cat        100        100      0.999      0.999      0.999      0.999",
+            "epoch=21 box_loss=1.25 cls_loss=NaN val_mAP50=0.933 val_mAP50-95=0.543",
+        ),
+        (
+            "epoch     train_loss  valid_loss  error_rate  time    \n0         0.57        1.09        0.25        00:23\n\
+             Better model found at the end.\n1         0.37        0.99        0.20        00:22\n7 1 2 3 4\n0 0.1 0.1 0.1 0.1",
+            "epoch=1 train_loss=0.37 valid_loss=0.99 error_rate=0.2",
+        ),
+        (
+            "| Step | Training Loss |\n|---|---|\n| 10 | 0.5 |",
+            "step=10 training_loss=0.5",
+        ),
+        ("epoch,loss\n1,0.5", "epoch=1 loss=0.5"),
+        ("epoch loss is high\n1 0.5 0.5 0.5", ""),
+        (
+            "| rollout/        |       |\n|    ep_rew_mean  | 288   |\n| time/           |       |\n|    fps          | 1151  |\n\
+             | train/          |       |\n|    approx_kl    | 0.01  |\n|    value_loss   | 4.5   |\n-------\n| batch_size | 32 |",
+            "rollout/ep_rew_mean=288 train/approx_kl=0.01 train/value_loss=4.5",
+        ),
+    ];
+    check(Source::Stdout, &logs);
+}
+
+#[test]
+fn every_number_in_a_file_of_metrics_counts() {
+    let line = r#"{"mAP50(B)": 0.5, "val": {"loss": 2, "by class": {"a": 3}}, "5-shot": 0.25, "acc,none": 1, "note": "x: 1 y"}"#;
+    let expected = "mAP50(B)=0.5 val/loss=2 val/by_class/a=3 5-shot=0.25 acc,none=1";
+    check(Source::MetricsFile, &[(line, expected)]);
 }

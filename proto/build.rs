@@ -80,6 +80,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         config.boxed(format!(".trainyard.v1.JobSpec.{field}"));
     }
     config.boxed(".trainyard.v1.Attempt.idle_gpus");
+    config.boxed(".trainyard.v1.Attempt.partly_idle_gpus");
     config.boxed(".trainyard.v1.Node.reboot");
     config.boxed(".trainyard.v1.JobSummary.attempt");
     config.boxed(".trainyard.v1.JobSummary.details");

@@ -66,6 +66,7 @@ impl Runner {
         }
         self.note_oom_kills();
         self.finish_metrics().await;
+        self.remove_recorder_pipes().await;
         self.run_epilog().await;
         self.log.line("unmounting and cleaning up");
         if self.host.boot_id == self.progress.boot_id
@@ -106,6 +107,15 @@ impl Runner {
         });
         self.credit_subtasks();
         self.set_phase(AttemptNodePhase::Cleaned);
+    }
+
+    /// The host's `/dev/shm` has them if the attempt had none of its own.
+    async fn remove_recorder_pipes(&self) {
+        let key = self.key.clone();
+        let directory = std::path::Path::new(launch::flight_recorder::PIPE_DIRECTORY);
+        let remove =
+            move || launch::flight_recorder::remove_pipes(directory, &key.uid, key.attempt);
+        let _ = tokio::task::spawn_blocking(remove).await;
     }
 
     /// Repeats the removal until it succeeds.

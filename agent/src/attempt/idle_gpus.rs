@@ -1,4 +1,4 @@
-//! The node's part in a cluster's idle-GPU policy: reports when an attempt's GPUs have been idle for the warning time, and writes the
+//! The node's part in a cluster's idle-GPU policy: reports when all or some of an attempt's GPUs have been idle for the warning time, and writes the
 //! schedulers' notices to the execution log.
 //!
 //! The report changes only when that time is reached and when the GPUs are used again, so samples cause no entries in the Raft log.
@@ -26,7 +26,7 @@ pub(super) async fn watch(
     mut goal: watch::Receiver<Goal>,
 ) -> Infallible {
     let mut samples = host.metrics.samples();
-    let (mut paced, mut is_idle) = (0, false);
+    let (mut paced, mut is_idle, mut count) = (0, false, 0);
     let (mut was_suspended, mut disconnected) = (false, None);
     loop {
         let (seconds, is_suspended) = {
@@ -51,12 +51,20 @@ pub(super) async fn watch(
         is_idle = seconds > 0
             && idle_for.is_some_and(|it| it.as_secs() >= seconds.into())
             && (is_idle || !host.hung_storage.checks.is_slow());
+        let idle_count = host.metrics.idle_gpu_count(&key, seconds);
+        count = if seconds == 0 || is_idle {
+            0
+        } else if host.hung_storage.checks.is_slow() {
+            idle_count.min(count)
+        } else {
+            idle_count
+        };
         host.observed
-            .set_gpus_idle(&key, if is_idle { seconds } else { 0 });
+            .set_gpus_idle(&key, if is_idle { seconds } else { 0 }, count);
         tokio::select! {
             Ok(()) = goal.changed() => {}
             Ok(()) = samples.changed(), if seconds > 0 => {}
-            () = tokio::time::sleep(STALE_CHECK), if is_idle => {}
+            () = tokio::time::sleep(STALE_CHECK), if is_idle || count > 0 => {}
             else => std::future::pending().await,
         }
     }

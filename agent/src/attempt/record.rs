@@ -291,6 +291,7 @@ impl Status {
                 .map(|(seconds, nanos)| Timestamp { seconds, nanos }),
             peak_memory_bytes: self.peak_memory_bytes,
             oom_kills: self.oom_kills,
+            idle_gpu_count: 0,
             metrics: self.metrics(),
             run_time: self.run_time.and_then(|time| time.try_into().ok()),
             usage: hex::decode(&self.usage)

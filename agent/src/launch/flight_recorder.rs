@@ -1,5 +1,13 @@
 //! Sets the environment variables of PyTorch's flight recorder, so that its dumps stay with the job's logs and the agent can request one.
+//!
+//! These defaults must never break a job. PyTorch aborts a rank that cannot create the recorder's pipe, and a container that the job
+//! starts inherits the variables but not the agent's directories. The pipes therefore lie directly in `/dev/shm`, which NCCL needs
+//! anyway and in which every user may write. A dump that cannot be written is only logged.
 
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::Path;
+
+use nix::sys::statvfs::{FsFlags, statvfs};
 use trainyard_proto::v1::JobSpec;
 
 use crate::layout::Layout;
@@ -7,6 +15,8 @@ use crate::layout::environment::Environment;
 
 /// Collectives that each rank remembers.
 const ENTRIES: &str = "2000";
+/// Where the pipes are.
+pub(crate) const PIPE_DIRECTORY: &str = "/dev/shm";
 
 /// Adds the variables that a job with GPUs or a PyTorch launcher does not set itself, under either of their names.
 pub(crate) fn add(spec: Option<&JobSpec>, layout: &Layout, environment: &mut Environment) {
@@ -19,26 +29,107 @@ pub(crate) fn add(spec: Option<&JobSpec>, layout: &Layout, environment: &mut Env
     // PyTorch appends the rank to both paths.
     let name = format!("flight-recorder-{}-rank-", layout.attempt);
     let dump = layout.stdouterr_dir.join(&name).to_string();
-    let pipe = layout.job_root.join(".flight-recorder-");
-    let defaults: [(&[&str], String); 4] = [
+    let pipe = format!(
+        "{PIPE_DIRECTORY}/{}",
+        pipe_prefix(&layout.uid, layout.attempt)
+    );
+    let pipe = is_open_to_all(Path::new(PIPE_DIRECTORY)).then_some(pipe);
+    add_defaults(dump, pipe, environment);
+}
+
+fn add_defaults(dump: String, pipe: Option<String>, environment: &mut Environment) {
+    // The first name is set. Current releases warn on every rank about the older name of the size, but about that of the dump only
+    // when they write one.
+    let defaults: [(&[&str], Option<String>); 3] = [
         (
-            &["TORCH_NCCL_TRACE_BUFFER_SIZE", "TORCH_FR_BUFFER_SIZE"],
-            ENTRIES.to_owned(),
+            &["TORCH_FR_BUFFER_SIZE", "TORCH_NCCL_TRACE_BUFFER_SIZE"],
+            Some(ENTRIES.to_owned()),
         ),
         (
             &["TORCH_NCCL_DEBUG_INFO_TEMP_FILE", "TORCH_FR_DUMP_TEMP_FILE"],
-            dump,
+            Some(dump),
         ),
-        (
-            &["TORCH_NCCL_DEBUG_INFO_PIPE_FILE"],
-            pipe.display().to_string(),
-        ),
-        (&["TORCH_NCCL_DUMP_ON_TIMEOUT"], "1".to_owned()),
+        (&["TORCH_NCCL_DEBUG_INFO_PIPE_FILE"], pipe),
     ];
     for (names, value) in defaults {
         if !names.iter().any(|name| environment.contains_key(*name)) {
-            // Only the older name: every release reads it, and a script can still set either name.
-            environment.insert(names[0].to_owned(), value);
+            environment.extend(value.map(|value| (names[0].to_owned(), value)));
         }
+    }
+}
+
+fn pipe_prefix(uid: &str, attempt: u32) -> String {
+    format!(".trainyard-{uid}-{attempt}-rank-")
+}
+
+fn is_open_to_all(directory: &Path) -> bool {
+    let mode = directory
+        .metadata()
+        .map_or(0, |found| found.permissions().mode());
+    mode & 0o003 == 0o003
+        && statvfs(directory).is_ok_and(|found| !found.flags().contains(FsFlags::ST_RDONLY))
+}
+
+/// Removes the pipes of an attempt, which PyTorch leaves behind, from a directory that outlives the attempt. Follows no link.
+pub(crate) fn remove_pipes(directory: &Path, uid: &str, attempt: u32) {
+    let prefix = pipe_prefix(uid, attempt);
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(&prefix)
+            && entry.file_type().is_ok_and(|kind| kind.is_fifo())
+        {
+            // A pipe that stays holds no data.
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::sys::stat::Mode;
+
+    use super::*;
+
+    #[test]
+    fn a_variable_that_the_job_sets_under_either_name_is_left_alone() {
+        let mut environment = Environment::new();
+        environment.insert("TORCH_NCCL_TRACE_BUFFER_SIZE".to_owned(), "0".to_owned());
+        add_defaults("dump".to_owned(), None, &mut environment);
+        let names: Vec<&String> = environment.keys().collect();
+        assert_eq!(
+            names,
+            [
+                "TORCH_NCCL_DEBUG_INFO_TEMP_FILE",
+                "TORCH_NCCL_TRACE_BUFFER_SIZE"
+            ]
+        );
+    }
+
+    #[test]
+    fn pipes_are_named_only_where_every_user_can_create_them() {
+        let directory = tempfile::tempdir().unwrap();
+        for (mode, expected) in [(0o755, false), (0o1777, true)] {
+            std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(mode)).unwrap();
+            assert_eq!(is_open_to_all(directory.path()), expected);
+        }
+        assert!(!is_open_to_all(&directory.path().join("missing")));
+    }
+
+    #[test]
+    fn only_the_pipes_of_the_attempt_are_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |attempt, rank: u32| {
+            directory
+                .path()
+                .join(format!("{}{rank}.pipe", pipe_prefix("u", attempt)))
+        };
+        for attempt in [1, 10] {
+            nix::unistd::mkfifo(&path(attempt, 0), Mode::S_IRWXU).unwrap();
+        }
+        std::os::unix::fs::symlink(path(10, 0), path(1, 1)).unwrap();
+        remove_pipes(directory.path(), "u", 1);
+        assert_eq!(
+            [path(1, 0), path(1, 1), path(10, 0)].map(|path| path.exists()),
+            [false, true, true]
+        );
     }
 }

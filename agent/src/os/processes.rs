@@ -83,7 +83,12 @@ pub fn reads_pipe(process: &Process) -> bool {
 /// Bytes that this process and the children it has collected wrote; 0 if the kernel does not count them.
 #[must_use]
 pub fn written_bytes() -> u64 {
-    let counters = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
+    written_bytes_of("self")
+}
+
+/// The same for the process with this name in `/proc`.
+pub(crate) fn written_bytes_of(process: impl std::fmt::Display) -> u64 {
+    let counters = std::fs::read_to_string(format!("/proc/{process}/io")).unwrap_or_default();
     // The first misses mapped files, the second file systems in memory.
     let counts = counters
         .lines()

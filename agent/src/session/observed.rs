@@ -184,6 +184,7 @@ impl ObservedState {
         let before = entry.observed.status.as_ref();
         let mut status = status.clone();
         status.gpus_idle_seconds = before.map_or(0, |it| it.gpus_idle_seconds);
+        status.idle_gpu_count = before.map_or(0, |before| before.idle_gpu_count);
         // Only the last status of an attempt has its steps.
         if let Some(before) = before.filter(|_| status.steps.is_empty()) {
             status.steps.clone_from(&before.steps);
@@ -197,14 +198,16 @@ impl ObservedState {
         self.note(can_wait);
     }
 
-    /// Sets for how long the GPUs of an attempt have been idle. Without effect if nothing changed.
-    pub fn set_gpus_idle(&self, key: &AttemptKey, seconds: u32) {
+    /// Sets for how long all GPUs of an attempt have been idle, or else how many are. Without effect if nothing changed.
+    pub fn set_gpus_idle(&self, key: &AttemptKey, seconds: u32, count: u32) {
         let mut entries = self.entries();
         let status = entries
             .get_mut(key)
             .and_then(|it| it.observed.status.as_mut());
-        if status.is_some_and(|it| std::mem::replace(&mut it.gpus_idle_seconds, seconds) != seconds)
+        if let Some(status) = status
+            && (status.gpus_idle_seconds, status.idle_gpu_count) != (seconds, count)
         {
+            (status.gpus_idle_seconds, status.idle_gpu_count) = (seconds, count);
             drop(entries);
             self.note(false);
         }

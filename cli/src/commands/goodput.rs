@@ -6,19 +6,20 @@ use crate::output::table::Table;
 use crate::output::text::{bytes, length, time_of_seconds};
 
 /// The names of the parts of goodput, in the order of [`parts`].
-pub(super) const PARTS: [&str; 6] = [
+pub(super) const PARTS: [&str; 7] = [
     "productive",
     "idle",
     "startup",
     "lost",
     "stalled",
     "unmeasured",
+    "unknown",
 ];
 /// From the lowest value to the highest.
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// The parts in GPU-hours.
-pub(super) fn parts(goodput: &Goodput) -> [f64; 6] {
+pub(super) fn parts(goodput: &Goodput) -> [f64; 7] {
     [
         goodput.productive_gpu_hours,
         goodput.idle_gpu_hours,
@@ -26,6 +27,7 @@ pub(super) fn parts(goodput: &Goodput) -> [f64; 6] {
         goodput.lost_gpu_hours,
         goodput.stalled_gpu_hours,
         goodput.unmeasured_gpu_hours,
+        goodput.unknown_gpu_hours,
     ]
 }
 
@@ -36,12 +38,12 @@ pub(super) fn number(value: f64) -> String {
 }
 
 /// The parts with three decimals, rounded so that they add up to the rounded `total`.
-pub(super) fn rounded(parts: [f64; 6], total: f64) -> [String; 6] {
+pub(super) fn rounded(parts: [f64; 7], total: f64) -> [String; 7] {
     let exact = parts.map(|hours| hours * 1_000.0);
     let mut whole = exact.map(f64::floor);
     let total = number(total).parse::<f64>().unwrap_or(total);
     let missing = (total * 1_000.0 - whole.iter().sum::<f64>()).round() as usize;
-    let mut order = [0, 1, 2, 3, 4, 5];
+    let mut order = [0, 1, 2, 3, 4, 5, 6];
     order.sort_by(|a: &usize, b| exact[*b].fract().total_cmp(&exact[*a].fract()));
     for place in order.into_iter().take(missing) {
         whole[place] += 1.0;
@@ -51,7 +53,7 @@ pub(super) fn rounded(parts: [f64; 6], total: f64) -> [String; 6] {
 
 /// `12: 9 productive (75 %), 3 lost (25 %)`. Empty for a job that has held no GPU.
 pub(super) fn summary(job: &Job) -> String {
-    let mut sums = [0.0; 6];
+    let mut sums = [0.0; 7];
     for goodput in job
         .attempts
         .iter()
@@ -177,7 +179,7 @@ mod tests {
             lost_gpu_hours: 0.3333,
             ..Goodput::default()
         };
-        let expected = ["0.334", "0.333", "0", "0.333", "0", "0"];
+        let expected = ["0.334", "0.333", "0", "0.333", "0", "0", "0"];
         assert_eq!(rounded(parts(&goodput), 1.0), expected);
     }
 

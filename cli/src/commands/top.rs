@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use trainyard_proto::v1::{
-    AttemptMetrics, GetJobRequest, GetJobUsageRequest, GpuMetrics, ListNodeMetricsRequest,
-    NodeMetrics,
+    AttemptMetrics, ExecutionState, GetJobRequest, GetJobUsageRequest, GpuMetrics, Job,
+    ListNodeMetricsRequest, NodeMetrics,
 };
 use trainyard_shared::job::accessors::has_ended;
 
@@ -63,20 +63,39 @@ pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Err
     };
     let api = context.api()?;
     let nodes = api.list_node_metrics(request).await?.nodes;
-    if is_one
-        && matches!(context.output().format(), Format::Table)
+    if matches!(context.output().format(), Format::Table)
         && nodes.iter().all(|node| node.attempts.is_empty())
-        && has_ended(&api.get_job(GetJobRequest { name: job.clone() }).await?)
     {
-        note(&format!(
-            "{job} has finished, so it uses no resources now; `trainyard job show` shows what it used, and --history its usage over time"
-        ));
-        return Ok(());
+        let has_error = nodes.iter().any(|node| !node.error.is_empty());
+        let reason = if is_one {
+            let request = GetJobRequest { name: job };
+            why_no_usage(&api.get_job(request).await?, has_error)
+        } else {
+            Some("no node reports a running job; `trainyard job list` shows queued and finished jobs".to_owned())
+        };
+        if let Some(reason) = reason {
+            note(&reason);
+            return Ok(());
+        }
     }
     context.output().list(&nodes, |nodes| match is_one {
         true => part_table(nodes),
         false => job_table(nodes),
     })
+}
+
+/// Why no node reports anything about a job. `None` if the errors of its nodes say it.
+fn why_no_usage(job: &Job, has_node_error: bool) -> Option<String> {
+    let reason = if has_ended(job) {
+        "has finished, so it uses no resources now; `trainyard job show` shows what it used, and --history its usage over time"
+    } else if job.execution_state() == ExecutionState::Queued {
+        "is queued, so it uses no resources now; `trainyard job explain` says what it is waiting for"
+    } else if has_node_error {
+        return None;
+    } else {
+        "has not been sampled yet; try again in a few seconds"
+    };
+    Some(format!("{} {reason}", job.name))
 }
 
 /// Shows the curves of a job's attempts.
@@ -296,6 +315,21 @@ mod tests {
             parts.contains("\na      2.0  4.0 GiB  6.0 GiB  2: 45 %"),
             "{parts}"
         );
+    }
+
+    #[test]
+    fn a_job_without_usage_gets_a_reason_instead_of_an_empty_table() {
+        let reason = |state: ExecutionState, has_node_error| {
+            let job = Job {
+                execution_state: state.into(),
+                ..Job::default()
+            };
+            why_no_usage(&job, has_node_error).unwrap_or_default()
+        };
+        assert!(reason(ExecutionState::Queued, true).contains("is queued"));
+        assert!(reason(ExecutionState::Failed, true).contains("has finished"));
+        assert!(reason(ExecutionState::Running, false).contains("not been sampled"));
+        assert_eq!(reason(ExecutionState::Running, true), "");
     }
 
     #[test]

@@ -336,7 +336,7 @@ fn month(text: &str) -> Result<std::ops::Range<i64>, &'static str> {
 }
 
 /// The parts of a row's GPU-hours. They are empty if the scheduler is too old to know them.
-fn parts(row: &UsageRow) -> [String; 6] {
+fn parts(row: &UsageRow) -> [String; 7] {
     let parts = row
         .goodput
         .map(|it| goodput::rounded(goodput::parts(&it), row.gpu_hours));
@@ -532,7 +532,7 @@ mod tests {
         assert_eq!(
             csv(&report),
             "name,gpu_hours,node_hours,attempts,productive_gpu_hours,idle_gpu_hours,startup_gpu_hours,lost_gpu_hours,\
-             stalled_gpu_hours,unmeasured_gpu_hours\nworkspaces/w,1.5,0.25,2,1,0,0,0.5,0,0\n"
+             stalled_gpu_hours,unmeasured_gpu_hours,unknown_gpu_hours\nworkspaces/w,1.5,0.25,2,1,0,0,0.5,0,0,0\n"
         );
         assert!(report_table(&report).contains("1.5"));
     }

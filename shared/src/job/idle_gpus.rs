@@ -1,7 +1,7 @@
 //! The times of a cluster's idle-GPU policy, and the wording of its warning.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{IdleGpuPolicy, IdleGpus, Job};
+use trainyard_proto::v1::{Attempt, IdleGpuPolicy, IdleGpus, Job};
 
 use crate::text::time;
 
@@ -19,13 +19,28 @@ pub fn warning_seconds(policy: &IdleGpuPolicy) -> Option<u32> {
 /// The current warning of a job.
 #[must_use]
 pub fn of(job: &Job) -> Option<&IdleGpus> {
-    job.attempts.last()?.idle_gpus.as_deref()
+    of_attempt(job.attempts.last()?)
+}
+
+/// The warning of an attempt, whether all or only some of its GPUs are idle.
+#[must_use]
+pub fn of_attempt(attempt: &Attempt) -> Option<&IdleGpus> {
+    let partly = attempt.partly_idle_gpus.as_deref();
+    attempt.idle_gpus.as_deref().or(partly)
 }
 
 /// The warning, for the job's owner.
 #[must_use]
 pub fn describe(idle: &IdleGpus) -> String {
     let since = whole_seconds(idle.start_time.unwrap_or_default());
+    if idle.idle_count > 0 {
+        let (count, held) = (idle.idle_count, idle.held_count);
+        let verb = if count == 1 { "has" } else { "have" };
+        return format!(
+            "{count} of the job's {held} GPUs {verb} been idle since {since}. The job is not stopped for this; check that it starts a \
+             process for each GPU, or request fewer GPUs."
+        );
+    }
     let consequence = match idle.stop_time.map(whole_seconds) {
         None => "Cancel the job if you no longer need them.".to_owned(),
         Some(_) if idle.would_be_stopped => {

@@ -4,6 +4,7 @@ pub mod accessors;
 pub mod array_indexes;
 pub mod bindings;
 pub mod curve;
+pub mod curve_file;
 pub mod default_cluster;
 pub mod file_pattern;
 pub mod files;

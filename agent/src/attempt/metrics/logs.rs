@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use trainyard_shared::job::log_metrics::{Parser, Source, Summary, may_have_readings};
 
+use super::curves::Curves;
 use crate::isolation::paths::beneath::open_root;
 use crate::process::log_gaps::first_byte;
 
@@ -49,6 +50,8 @@ struct Cursor {
     is_inside_line: bool,
     /// See [`Logs::is_cut_off`].
     is_cut_off: bool,
+    /// Only for the script's file of metrics.
+    curves: Option<Curves>,
 }
 
 impl Logs {
@@ -67,6 +70,8 @@ impl Logs {
             if cursor.offset == 0 || is_rewritten {
                 *cursor = Cursor {
                     parser: Parser::new(source),
+                    curves: (source == Source::MetricsFile)
+                        .then(|| cursor.curves.take().unwrap_or_default()),
                     ..Cursor::default()
                 };
             }
@@ -74,6 +79,13 @@ impl Logs {
             self.skipped_bytes += cursor.advance(&file, &mut self.summary, deadline, is_last);
             cursor.known = bytes_before(&file, cursor.offset);
         }
+    }
+
+    /// The curves of the script's file of metrics, if it has one.
+    pub(super) fn curves(&mut self) -> Option<&mut Curves> {
+        self.cursors
+            .values_mut()
+            .find_map(|cursor| cursor.curves.as_mut())
     }
 }
 
@@ -135,8 +147,13 @@ impl Cursor {
         if may_have_readings(&block[..used]) {
             let text = String::from_utf8_lossy(&block[..used]);
             let lines = text.split('\n').flat_map(|line| line.split('\r'));
-            for reading in lines.skip(ignored).flat_map(|line| self.parser.line(line)) {
-                summary.add(reading);
+            for readings in lines.skip(ignored).map(|line| self.parser.line(line)) {
+                if let Some(curves) = &mut self.curves {
+                    curves.add_line(&readings);
+                }
+                for reading in readings {
+                    summary.add(reading);
+                }
             }
         }
         used

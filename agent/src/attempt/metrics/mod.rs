@@ -4,6 +4,7 @@
 //! reported once a minute, because each change is an entry in the schedulers' log. A last pass follows when the tasks have exited.
 
 mod checkpoints;
+mod curves;
 mod logs;
 mod scalars;
 
@@ -26,6 +27,8 @@ use crate::node::metrics::process_ids;
 use crate::os::clock;
 use crate::process::job_files::events::{FILES_MAX, Search};
 use crate::supervisor::reconcile::AttemptKey;
+use checkpoints::Checkpoints;
+use curves::{CurveFile, Curves};
 use logs::Logs;
 pub(crate) use logs::open_logs;
 use scalars::Scalars;
@@ -69,10 +72,14 @@ impl Runner {
         self.record_usage();
         let begun_ns = self.progress.begun_ns.unwrap_or_default();
         let age = Duration::from_nanos(clock::boottime_ns().saturating_sub(begun_ns));
+        let since = SystemTime::now() - age - CLOCK_TICK;
         let collector = Box::new(Collector {
             host: Arc::clone(&self.host),
             key: self.key.clone(),
-            search: search(&layout, SystemTime::now() - age - CLOCK_TICK),
+            search: search(&layout, since),
+            checkpoints: Checkpoints::new(since),
+            event_curves: Curves::default(),
+            curve_file: CurveFile::default(),
             layout,
             logs: Logs::default(),
             scalars: Scalars::default(),
@@ -175,6 +182,9 @@ struct Collector {
     host: Arc<Host>,
     key: AttemptKey,
     layout: Arc<Layout>,
+    checkpoints: Checkpoints,
+    event_curves: Curves,
+    curve_file: CurveFile,
     logs: Logs,
     search: Search,
     scalars: Scalars,
@@ -189,6 +199,7 @@ impl Collector {
         let started = Instant::now();
         let mut next_read = started + READ_EVERY;
         let mut next_report = next_read;
+        self.checkpoints.start(&self.layout).await;
         let finish = loop {
             let is_new = started.elapsed() < 2 * READ_EVERY && !self.search.shared.is_empty();
             let pause = if is_new { LIST_EVERY } else { READ_EVERY };
@@ -210,20 +221,16 @@ impl Collector {
                 let metrics = self.metrics(false);
                 report.send_replace(metrics.clone());
                 self.host.observed.set_metrics(&self.key, metrics);
-                checkpoints::find_checkpoint(
-                    &self.host,
-                    &self.key,
-                    &self.layout,
-                    self.search.since,
-                )
-                .await;
+                self.record_curves(false).await;
+                self.find_checkpoints().await;
             }
         };
-        checkpoints::find_checkpoint(&self.host, &self.key, &self.layout, self.search.since).await;
+        self.find_checkpoints().await;
         self.logs.is_cut_off = !finish.has_succeeded;
         self.read_logs(LAST_READ_TIME, true).await;
         let deadline = Instant::now() + LAST_READ_TIME;
         while self.read_events().await && Instant::now() < deadline {}
+        self.record_curves(true).await;
         let _ = finish
             .respond
             .send((self.metrics(true), self.logs.skipped_bytes));
@@ -233,6 +240,18 @@ impl Collector {
         let mut all = self.logs.summary.clone();
         self.scalars.add_to(&mut all);
         all.metrics(has_ended)
+    }
+
+    async fn find_checkpoints(&mut self) {
+        Box::pin(self.checkpoints.search(&self.host, &self.key, &self.layout)).await;
+    }
+
+    async fn record_curves(&mut self, is_last: bool) {
+        let mut lines = self.event_curves.take_lines(is_last);
+        lines.extend(self.logs.curves().map(|curves| curves.take_lines(is_last)));
+        self.curve_file
+            .append(&self.host, &self.layout, lines)
+            .await;
     }
 
     /// Notes the attempt's processes, by which its event files are recognised in a shared directory.
@@ -271,6 +290,7 @@ impl Collector {
             let offsets = &mut self.search.offsets;
             if offsets.len() < FILES_MAX || offsets.contains_key(&new.file) {
                 self.scalars.add(&new);
+                self.event_curves.add_events(&new);
                 has_more |= new.has_more;
                 offsets.insert(new.file, new.offset);
             }

@@ -67,6 +67,7 @@ mod tests {
                 offset: 0,
                 has_more: false,
                 tags: vec![(tag.to_owned(), [1_f64.to_bits(); 3])],
+                points: std::collections::BTreeMap::new(),
             });
         }
         let mut all = Summary::default();

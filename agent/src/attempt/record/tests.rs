@@ -51,6 +51,7 @@ fn an_attempt_is_found_again_without_its_secrets() {
             ..Default::default()
         }],
         gpus_idle_seconds: 0,
+        idle_gpu_count: 0,
         standby: false,
         subtasks: Some(Box::new(Subtasks {
             last_run_step: Some(4),

@@ -22,6 +22,7 @@ use crate::os::clock;
 use crate::supervisor::reconcile::AttemptKey;
 pub(crate) use measure::process_ids;
 use recorder::Recorder;
+pub(crate) use recorder::Saves;
 use tally::Tally;
 
 /// The file of an attempt's [`Recorder`], in its state directory.
@@ -106,10 +107,10 @@ impl Metrics {
         recorder.is_some_and(|it| !it.gpus.is_empty() && it.usage().is_some())
     }
 
-    /// Notes that an attempt saved a checkpoint this long after its start.
-    pub(crate) fn set_checkpoint(&self, key: &AttemptKey, after: Duration) {
+    /// Notes the result of a search for an attempt's checkpoints.
+    pub(crate) fn set_saves(&self, key: &AttemptKey, saves: Saves) {
         if let Some(recorder) = self.attempts().recorders.get_mut(key) {
-            recorder.set_checkpoint(after.as_secs_f64().min(age(recorder.begun_ns)));
+            recorder.set_saves(saves, age(recorder.begun_ns));
         }
     }
 
@@ -119,6 +120,15 @@ impl Metrics {
         let attempts = self.attempts();
         let recorder = attempts.recorders.get(key)?;
         Duration::try_from_secs_f64(recorder.idle_for(age(recorder.begun_ns))?).ok()
+    }
+
+    /// How many GPUs of a running attempt were seen idle for this many seconds.
+    pub(crate) fn idle_gpu_count(&self, key: &AttemptKey, seconds: u32) -> u32 {
+        let attempts = self.attempts();
+        let recorder = attempts.recorders.get(key);
+        recorder.map_or(0, |recorder| {
+            recorder.idle_count(age(recorder.begun_ns), seconds.into())
+        })
     }
 
     /// Forgets for how long the GPUs of an attempt have been idle.

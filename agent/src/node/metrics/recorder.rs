@@ -34,6 +34,17 @@ pub(super) struct Reading {
     pub(super) gpus: Vec<GpuMetrics>,
 }
 
+/// What a search says about an attempt's checkpoints. A time is 0 if nothing was found.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Saves {
+    /// When it last saved one.
+    pub(crate) saved: f64,
+    /// When it last did something that may have been one.
+    pub(crate) possible: f64,
+    /// It may have saved at any time, because the search could not see its files.
+    pub(crate) is_unseen: bool,
+}
+
 /// See the module. The fields that are not skipped survive a restart of the agent.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Recorder {
@@ -47,6 +58,9 @@ pub(super) struct Recorder {
     sampled: f64,
     was_busy: bool,
     idle_since: BTreeMap<u32, f64>,
+    /// The latest [`Saves::possible`].
+    #[serde(default)]
+    possible_seconds: u32,
     #[serde(with = "encoded")]
     usage: AttemptNodeUsage,
     /// `None`: unknown since a restart.
@@ -184,6 +198,14 @@ impl Recorder {
         is_known.then(|| (self.sampled - since).max(0.0))
     }
 
+    /// How many GPUs were seen idle for this long. 0 if the last sample is too old.
+    pub(super) fn idle_count(&self, now: f64, seconds: f64) -> u32 {
+        let since = self.idle_since.values();
+        let idle = since
+            .filter(|since| self.sampled - **since >= seconds && now - self.sampled <= IDLE_GAP_S);
+        u32::try_from(idle.count()).unwrap_or(u32::MAX)
+    }
+
     /// The GPUs that are idle count as idle since the last sample.
     pub(super) fn restart_idle_time(&mut self) {
         for since in self.idle_since.values_mut() {
@@ -191,11 +213,23 @@ impl Recorder {
         }
     }
 
-    /// Notes a checkpoint, which is reported with the next sample. Files from before the launch are none.
-    pub(super) fn set_checkpoint(&mut self, at: f64) {
-        let seconds = at.round() as u32;
-        if at > self.launched && seconds > self.usage.checkpoint_seconds {
-            self.usage.checkpoint_seconds = seconds;
+    /// Notes the result of a search. A change is reported with the next sample. Files from before the launch are no checkpoints.
+    pub(super) fn set_saves(&mut self, saves: Saves, now: f64) {
+        let seconds = |at: f64| {
+            Some(at.min(now))
+                .filter(|at| *at > self.launched)
+                .map_or(0, |at| at.round() as u32)
+        };
+        let saved = seconds(saves.saved).max(self.usage.checkpoint_seconds);
+        self.possible_seconds = seconds(saves.possible).max(self.possible_seconds);
+        let possible = if saves.is_unseen {
+            u32::MAX
+        } else {
+            self.possible_seconds
+        };
+        let usage = &mut self.usage;
+        if (saved, possible) != (usage.checkpoint_seconds, usage.possible_checkpoint_seconds) {
+            (usage.checkpoint_seconds, usage.possible_checkpoint_seconds) = (saved, possible);
             self.next_report = 0.0;
         }
     }
@@ -315,7 +349,40 @@ mod tests {
             it.report((*now).into()).is_some()
         });
         assert_eq!(reports.count(), 15);
-        it.set_checkpoint(3_590.0);
+        let saves = Saves {
+            saved: 3_590.0,
+            ..Saves::default()
+        };
+        it.set_saves(saves, 3_600.0);
         assert_eq!(it.report(3_601.0).unwrap().checkpoint_seconds, 3_590);
+    }
+
+    #[test]
+    fn doubt_from_a_failed_search_ends_with_the_next_good_one() {
+        let mut recorder = recorder();
+        for (possible, is_unseen, expected) in
+            [(20.0, false, 20), (0.0, true, u32::MAX), (0.0, false, 20)]
+        {
+            let saves = Saves {
+                saved: 0.0,
+                possible,
+                is_unseen,
+            };
+            recorder.set_saves(saves, 100.0);
+            assert_eq!(recorder.usage.possible_checkpoint_seconds, expected);
+        }
+    }
+
+    #[test]
+    fn each_gpu_counts_as_idle_by_its_own_time() {
+        let mut recorder = recorder();
+        for (now, percents) in [(10, [0, 90]), (20, [0, 0]), (30, [0, 90])] {
+            sample(&mut recorder, now, &percents);
+        }
+        let counts = [(30.0, 20.0), (30.0, 21.0), (500.0, 20.0)];
+        assert_eq!(
+            counts.map(|(now, seconds)| recorder.idle_count(now, seconds)),
+            [1, 0, 0]
+        );
     }
 }

@@ -12,8 +12,13 @@ const FRAME: u64 = 16;
 const FLOAT: i32 = 1;
 const DOUBLE: i32 = 2;
 
+/// Tags and their values.
+type Scalars = Vec<(String, f64)>;
+
 #[derive(Clone, PartialEq, Message)]
 struct Event {
+    #[prost(int64, tag = "2")]
+    step: i64,
     #[prost(message, optional, tag = "5")]
     summary: Option<Summary>,
 }
@@ -82,14 +87,14 @@ impl Value {
     }
 }
 
-/// Reads one record of a file that has `remaining` more bytes, and returns the record's size and its scalars.
+/// Reads one record of a file that has `remaining` more bytes, and returns the record's size, its step and its scalars.
 ///
 /// # Errors
 /// The record is incomplete or damaged. It may still be being written.
 pub(super) fn read_record(
     file: &mut BufReader<impl Read + Seek>,
     remaining: u64,
-) -> io::Result<(u64, Vec<(String, f64)>)> {
+) -> io::Result<(u64, i64, Scalars)> {
     let mut length = [0; 8];
     read_checked(file, &mut length)?;
     let length = u64::from_le_bytes(length);
@@ -99,14 +104,14 @@ pub(super) fn read_record(
     }
     if length > RECORD_MAX {
         file.seek_relative((length + 4).cast_signed())?;
-        return Ok((size, Vec::new()));
+        return Ok((size, 0, Vec::new()));
     }
     let mut data = vec![0; usize::try_from(length).unwrap_or_default()];
     read_checked(file, &mut data)?;
-    let summary = Event::decode(data.as_slice()).unwrap_or_default().summary;
+    let Event { step, summary } = Event::decode(data.as_slice()).unwrap_or_default();
     let values = summary.into_iter().flat_map(|summary| summary.values);
     let scalars = values.filter_map(|it| it.scalar().map(|value| (it.tag, value)));
-    Ok((size, scalars.collect()))
+    Ok((size, step, scalars.collect()))
 }
 
 /// Fills the buffer and verifies the checksum that follows.

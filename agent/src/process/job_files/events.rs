@@ -15,11 +15,14 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use serde::{Deserialize, Serialize};
 
 use super::event_format::read_record;
+use super::thinning::Thinning;
 use crate::isolation::paths::{AsUser, UserPath, beneath};
 
 /// Most event files of an attempt, and most tags of a file in one request.
 pub(crate) const FILES_MAX: usize = 64;
 const TAGS_MAX: usize = 256;
+/// Most tags of a file that get points in one request.
+const CURVES_MAX: usize = 128;
 /// Longest tag.
 const TAG_MAX: usize = 128;
 /// Levels of directories, entries of one directory, and directories of one root that are searched.
@@ -62,6 +65,38 @@ pub struct NewScalars {
     pub has_more: bool,
     /// For each tag the lowest, the highest and the last value. They are bits, because JSON has no NaN.
     pub tags: Vec<(String, [u64; 3])>,
+    /// Points for the curves of the first tags.
+    pub points: NewPoints,
+}
+
+/// For each tag some of its new values, the last among them: their numbers from 0, their steps and their bits.
+pub type NewPoints = BTreeMap<String, Vec<(u64, i64, u64)>>;
+
+/// Collects [`NewPoints`].
+#[derive(Default)]
+struct PointCollector {
+    points: NewPoints,
+    /// With whether the last point is there only because it is the last.
+    thinnings: BTreeMap<String, (Thinning, bool)>,
+}
+
+impl PointCollector {
+    fn add(&mut self, tag: &str, step: i64, value: f64) {
+        if !self.points.contains_key(tag) && self.points.len() < CURVES_MAX && tag.len() <= TAG_MAX
+        {
+            self.points.insert(tag.to_owned(), Vec::new());
+            self.thinnings.insert(tag.to_owned(), Default::default());
+        }
+        if let Some(points) = self.points.get_mut(tag)
+            && let Some((thinning, is_spare)) = self.thinnings.get_mut(tag)
+        {
+            let number = points.last().map_or(0, |(number, ..)| number + 1);
+            if std::mem::replace(is_spare, !thinning.keeps(number, value)) {
+                points.pop();
+            }
+            points.push((number, step, value.to_bits()));
+        }
+    }
 }
 
 /// Reads what is new, the oldest file first. Files and directories that cannot be read are left out.
@@ -158,15 +193,17 @@ fn read_file(
     opened.seek(SeekFrom::Start(offset))?;
     let mut reader = BufReader::new(opened);
     let mut tags: Vec<(String, [f64; 3])> = Vec::new();
+    let mut curves = PointCollector::default();
     let has_more = loop {
         if Instant::now() >= deadline {
             break true;
         }
-        let Ok((size, scalars)) = read_record(&mut reader, metadata.size() - offset) else {
+        let Ok((size, step, scalars)) = read_record(&mut reader, metadata.size() - offset) else {
             break false;
         };
         offset += size;
         for (tag, value) in scalars {
+            curves.add(&tag, step, value);
             // `min` and `max` ignore NaN.
             let finite = if value.is_finite() { value } else { f64::NAN };
             if let Some((_, values)) = tags.iter_mut().find(|(known, _)| *known == tag) {
@@ -186,6 +223,7 @@ fn read_file(
         offset,
         has_more,
         tags: tags.collect(),
+        points: curves.points,
     }))
 }
 
@@ -231,6 +269,11 @@ mod tests {
             shown(&new),
             "acc[0.25, 0.5, 0.5]exact[0.3, 0.3, 0.3]loss[0.1, 0.9, 0.1]"
         );
+        let loss = new.points["loss"].iter();
+        let loss: Vec<_> = loss
+            .map(|(number, step, bits)| (*number, *step, f64::from_bits(*bits)))
+            .collect();
+        assert_eq!(loss, [(0, 0, 0.9), (1, 1, 0.1)]);
         search.offsets.insert(new.file, new.offset);
         let mut damaged = EVENTS.to_vec();
         damaged[EVENTS.len() - 5] ^= 1;

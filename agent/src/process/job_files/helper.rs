@@ -115,7 +115,7 @@ pub enum Answer {
     /// The response to `Events`.
     Scalars(Vec<NewScalars>),
     /// The response to `Checkpoint`.
-    Checkpoint(Option<std::time::SystemTime>),
+    Checkpoint(checkpoints::Found),
     /// The response to `Tails`.
     Tails(Vec<tails::Tail>),
     /// The file or directory is not there.

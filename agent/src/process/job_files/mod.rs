@@ -5,6 +5,7 @@
 //!
 //! The agent itself must never touch a job's paths. [`helper`] is the other side.
 
+mod checkpoint_kinds;
 pub mod checkpoints;
 mod event_format;
 pub mod events;
@@ -13,6 +14,7 @@ pub mod helper;
 pub mod listing;
 mod served;
 pub mod tails;
+pub mod thinning;
 
 use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
@@ -240,13 +242,13 @@ impl JobFilesHelper {
         &self,
         credentials: &Credentials,
         search: checkpoints::Search,
-    ) -> Result<Option<std::time::SystemTime>, JobFilesError> {
+    ) -> Result<checkpoints::Found, JobFilesError> {
         let (operation, what) = (Operation::Checkpoint(search), "searching for checkpoints");
         let (conversation, answer) = self.ask(credentials, operation, what.to_owned()).await?;
         self.keep(conversation);
         match answer {
-            Answer::Checkpoint(time) => Ok(time),
-            other => done(other).map(|_| None),
+            Answer::Checkpoint(found) => Ok(found),
+            other => done(other).map(|_| checkpoints::Found::default()),
         }
     }
 

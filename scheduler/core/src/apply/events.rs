@@ -238,9 +238,15 @@ fn of_job(job: &Job) -> String {
             with_error("failed".to_owned(), errors)
         }
     };
-    let text = match attempt.and_then(|it| it.idle_gpus.as_deref()) {
+    let text = match attempt.and_then(trainyard_shared::job::idle_gpus::of_attempt) {
         Some(idle) if idle.would_be_stopped => {
             format!("{text}, GPUs idle, would be stopped (dry run)")
+        }
+        Some(idle) if idle.idle_count > 0 => {
+            format!(
+                "{text}, {} of {} GPUs idle",
+                idle.idle_count, idle.held_count
+            )
         }
         Some(_) => format!("{text}, GPUs idle"),
         None => text,

@@ -1,4 +1,4 @@
-//! Splits the GPU time of an attempt into productive, idle, start-up, lost, stalled and unmeasured time.
+//! Splits the GPU time of an attempt into productive, idle, start-up, lost, stalled, unmeasured and unknown time.
 //!
 //! The parts always add up to GPUs × allocated time. Time counts as productive or idle only if a node measured it. The manual's page on
 //! goodput describes the method.
@@ -64,7 +64,7 @@ pub fn is_valid(usage: &AttemptNodeUsage) -> bool {
 }
 
 /// The parts, in the order of the message's fields.
-pub fn parts(goodput: &Goodput) -> [f64; 6] {
+pub fn parts(goodput: &Goodput) -> [f64; 7] {
     [
         goodput.productive_gpu_hours,
         goodput.idle_gpu_hours,
@@ -72,7 +72,17 @@ pub fn parts(goodput: &Goodput) -> [f64; 6] {
         goodput.lost_gpu_hours,
         goodput.stalled_gpu_hours,
         goodput.unmeasured_gpu_hours,
+        goodput.unknown_gpu_hours,
     ]
+}
+
+/// The sum of all parts except the unmeasured time.
+pub(crate) fn accounted_hours(goodput: &Goodput) -> f64 {
+    let accounted = Goodput {
+        unmeasured_gpu_hours: 0.0,
+        ..*goodput
+    };
+    parts(&accounted).iter().sum()
 }
 
 /// Adds a share of `more` to `sum`.
@@ -83,6 +93,7 @@ pub(crate) fn add(sum: &mut Goodput, more: &Goodput, share: f64) {
     sum.lost_gpu_hours += more.lost_gpu_hours * share;
     sum.stalled_gpu_hours += more.stalled_gpu_hours * share;
     sum.unmeasured_gpu_hours += more.unmeasured_gpu_hours * share;
+    sum.unknown_gpu_hours += more.unknown_gpu_hours * share;
 }
 
 /// The part of an attempt's goodput between two times. Start-up is at the start of the attempt, lost time at its end, and the rest is
@@ -166,7 +177,7 @@ fn measure<'a>(
     let start = attempt.start_time.as_ref();
     let length = seconds(start, attempt.end_time.as_ref().unwrap_or(now));
     let mut usage = attempt.usage.as_deref().cloned().unwrap_or_default();
-    let (mut curves, mut warm_up) = (Vec::new(), 0.0);
+    let (mut curves, mut warm_up, mut possible) = (Vec::new(), 0.0, 0);
     for part in &attempt.nodes {
         let stored = part.status.as_ref().and_then(|it| it.usage.as_deref());
         let end = |it: &AttemptNodeUsage| it.curve.as_ref().map_or(0.0, |it| it.end_seconds);
@@ -180,6 +191,11 @@ fn measure<'a>(
         curves.extend(own.curve.as_ref().map(|curve| (curve, late)));
         warm_up += f64::from(own.startup_gpu_seconds);
         usage.checkpoint_seconds = usage.checkpoint_seconds.max(own.checkpoint_seconds);
+        possible = possible.max(own.possible_checkpoint_seconds);
+    }
+    possible = possible.min(length.ceil() as u32);
+    if possible > usage.checkpoint_seconds {
+        usage.possible_checkpoint_seconds = possible;
     }
     usage.curve = curve::total(&curves);
     let gpus = gpus(attempt) as f64;
@@ -278,14 +294,17 @@ impl Timeline {
             false => self.end,
         };
         let (mut productive, _) = self.within(0.0, saved);
-        let (_, mut lost) = self.within(saved, self.end);
+        let maybe_saved = saved.max(usage.possible_checkpoint_seconds.into());
+        let (_, mut unknown) = self.within(saved, maybe_saved);
+        let (_, mut lost) = self.within(maybe_saved, self.end);
         let mut stalled = 0.0;
         for stall in &usage.stalls {
             let from = f64::from(stall.start_seconds);
             let to = stall.end_seconds.map_or(self.end, f64::from);
             stalled += self.within(from, to).1;
             productive -= self.within(from, to.min(saved)).0;
-            lost -= self.within(from.max(saved), to).1;
+            unknown -= self.within(from.max(saved), to.min(maybe_saved)).1;
+            lost -= self.within(from.max(maybe_saved), to).1;
         }
         // The nodes' clocks and the leader's differ slightly, and the total is the leader's.
         let mut left = self.end * self.gpus;
@@ -299,6 +318,7 @@ impl Timeline {
             idle_gpu_hours: take(self.steps.iter().fold(0.0, |sum, step| sum + step.idle)),
             stalled_gpu_hours: take(stalled),
             lost_gpu_hours: take(lost),
+            unknown_gpu_hours: take(unknown),
             productive_gpu_hours: take(productive),
             unmeasured_gpu_hours: take(f64::INFINITY),
         }

@@ -12,6 +12,7 @@ mod credentials;
 mod members;
 mod slurm;
 mod stalls;
+mod usage;
 mod user_limits;
 
 use std::fmt;
@@ -177,6 +178,10 @@ impl Level {
     pub const CREDENTIALS: Self = Self(14);
     /// A cluster can warn about jobs whose GPUs are idle, and stop them.
     pub const IDLE_GPUS: Self = Self(13);
+    /// A job gets a warning if only some of its GPUs are idle.
+    pub const PARTLY_IDLE_GPUS: Self = Self(14);
+    /// Goodput has a part for work that a checkpoint may or may not have saved.
+    pub const UNKNOWN_GOODPUT: Self = Self(14);
     /// The state knows which GPUs a node withholds, single GPUs can be drained, and a node's hardware can be accepted.
     pub const NODE_HARDWARE: Self = Self(13);
     /// Nodes can be rebooted in turn.
@@ -250,6 +255,8 @@ pub fn level_of(kind: &Kind) -> Level {
         _ if credentials::has_fields(kind) => Level::CREDENTIALS,
         Kind::ReportAttempts(it) if it.attempts.iter().any(has_subtasks) => Level::SUBTASKS,
         Kind::RegisterNode(it) if reports_subtasks(it.hello.as_ref()) => Level::SUBTASKS,
+        _ if usage::reports(kind, usage::is_partly_idle) => Level::PARTLY_IDLE_GPUS,
+        _ if usage::reports(kind, usage::may_have_saved) => Level::UNKNOWN_GOODPUT,
         Kind::CreateSubscription(_)
         | Kind::DeleteSubscription(_)
         | Kind::SettleNotification(_)

@@ -217,7 +217,7 @@ fn sorted(rows: BTreeMap<Group<'_>, Totals>) -> Vec<UsageRow> {
         text.chars().take(length).collect()
     };
     let row = |(group, Totals { sum, mut goodput }): (Group<'_>, Totals)| {
-        let known: f64 = goodput::parts(&goodput)[..5].iter().sum();
+        let known = goodput::accounted_hours(&goodput);
         goodput.unmeasured_gpu_hours = (hours(sum.gpu_ns) - known).max(0.0);
         UsageRow {
             name: match group {

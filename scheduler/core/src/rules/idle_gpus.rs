@@ -1,16 +1,18 @@
 //! A cluster's idle-GPU policy: which jobs it covers, and which warning an attempt has.
 //!
 //! Agents measure the idle time and report only that it has reached the policy's warning time. A job is never stopped sooner after its
-//! warning than the policy promises, whatever the policy was before.
+//! warning than the policy promises, whatever the policy was before. A job that uses any of its GPUs is only warned.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    Attempt, AttemptNodePhase, AttemptPhase, IdleExemption, IdleGpuPolicy, IdleGpus, Job,
+    Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, IdleExemption, IdleGpuPolicy, IdleGpus,
+    Job,
 };
 use trainyard_shared::job::idle_gpus::{self, GPUS_IDLE, warning_seconds};
 
 use crate::model::attempt::phase_of;
 use crate::model::job::{cluster_of, workspace_of};
+use crate::model::levels::Level;
 use crate::model::time;
 use crate::state::State;
 
@@ -42,7 +44,7 @@ pub(crate) fn is_overdue(job: &Job, now: &Timestamp) -> bool {
 /// What the execution logs of an attempt say: its warning, or why the policy stopped it.
 pub(crate) fn notice(attempt: &Attempt) -> String {
     let stop = attempt.errors.first().filter(|it| it.code == GPUS_IDLE);
-    let warning = || attempt.idle_gpus.as_deref().map(idle_gpus::describe);
+    let warning = || idle_gpus::of_attempt(attempt).map(idle_gpus::describe);
     (stop.map(|it| it.message.clone()).or_else(warning)).unwrap_or_default()
 }
 
@@ -51,6 +53,43 @@ fn covers(exemption: &IdleExemption, job: &Job) -> bool {
     name == workspace_of(&job.name)
         || name.strip_prefix("users/") == Some(&job.user)
         || name == job.name && exemption.uid == job.uid
+}
+
+/// For how long a node has reported all of its part's GPUs as idle.
+fn idle_seconds(part: &AttemptNode) -> u32 {
+    part.status
+        .as_ref()
+        .map_or(0, |status| status.gpus_idle_seconds)
+}
+
+/// The warning of an attempt that is not wholly idle. It keeps the time of the `current` warning, so the owner is notified only once.
+fn partial_warning<'a>(
+    held: impl Iterator<Item = &'a AttemptNode>,
+    current: Option<&IdleGpus>,
+    warning_s: u32,
+    now: &Timestamp,
+) -> Option<IdleGpus> {
+    let (mut idle_count, mut held_count) = (0_u32, 0_u32);
+    for part in held {
+        let gpus = u32::try_from(part.gpus.len()).unwrap_or(u32::MAX);
+        let reported = part
+            .status
+            .as_ref()
+            .map_or(0, |status| status.idle_gpu_count);
+        let is_idle = idle_seconds(part) >= warning_s;
+        idle_count = idle_count.saturating_add(if is_idle { gpus } else { reported.min(gpus) });
+        held_count = held_count.saturating_add(gpus);
+    }
+    // GPUs that have become idle since the current warning have not been idle for as long.
+    let earlier = current.filter(|idle| idle.idle_count == 0 || idle.idle_count >= idle_count);
+    let start_time = time::before_ms(now, u64::from(warning_s) * 1_000);
+    (idle_count > 0).then(|| IdleGpus {
+        start_time: earlier.map_or(Some(start_time), |idle| idle.start_time),
+        warning_time: current.map_or(Some(*now), |idle| idle.warning_time),
+        idle_count,
+        held_count,
+        ..IdleGpus::default()
+    })
 }
 
 impl State {
@@ -80,14 +119,19 @@ impl State {
         let nodes = job.attempts.last()?.nodes.iter();
         // An elastic attempt holds nothing on the nodes that it has lost.
         let held = nodes.filter(|it| !it.gpus.is_empty() && phase_of(it) != AttemptNodePhase::Lost);
-        let idle_s = held.map(|it| it.status.as_ref().map_or(0, |it| it.gpus_idle_seconds));
-        let idle_s = idle_s.min().filter(|seconds| *seconds >= warning_s)?;
+        let idle_s = held.clone().map(idle_seconds).min()?;
+        if idle_s < warning_s {
+            let warning = partial_warning(held, idle_gpus::of(job), warning_s, now);
+            return warning.filter(|_| self.level >= Level::PARTLY_IDLE_GPUS);
+        }
         let notice_ms = policy.timeout.map(|timeout| {
             let seconds = timeout.seconds.saturating_sub(warning_s.into());
             u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)
         });
         let stop_time = |warned: &Timestamp| notice_ms.map(|ms| time::after_ms(warned, ms));
-        let current = idle_gpus::of(job).copied();
+        let current = idle_gpus::of(job)
+            .filter(|idle| idle.idle_count == 0)
+            .copied();
         let kept = current.filter(|it| {
             it.dry_run == policy.dry_run
                 && it.stop_time == stop_time(&it.warning_time.unwrap_or_default())
@@ -98,7 +142,7 @@ impl State {
             warning_time: Some(*now),
             stop_time: stop_time(now),
             dry_run: policy.dry_run,
-            would_be_stopped: false,
+            ..IdleGpus::default()
         }))
     }
 }

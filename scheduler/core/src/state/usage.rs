@@ -138,7 +138,7 @@ impl State {
         let usage = goodput::usage_of(attempt, now, |part| {
             samples.of(&part.node, job)?.usage.as_ref()
         });
-        let is_known = |it: &_| goodput::parts(it)[..5].iter().any(|hours| *hours > 0.0);
+        let is_known = |split: &_| goodput::accounted_hours(split) > 0.0;
         Some(Detail {
             models: Arc::new(models),
             goodput: usage.goodput.filter(is_known),

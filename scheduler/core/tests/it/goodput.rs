@@ -56,6 +56,7 @@ fn running(steps: &str, checkpoint_seconds: u32) -> AttemptNodeStatus {
         start_time: None,
         startup_gpu_seconds: if steps.starts_with("ib") { 100.0 } else { 0.0 },
         checkpoint_seconds,
+        possible_checkpoint_seconds: 0,
     };
     AttemptNodeStatus {
         usage: Some(Box::new(usage)),
@@ -75,8 +76,8 @@ fn succeed(w: &mut World, status: AttemptNodeStatus) {
     w.report_status("n1", "j", status);
 }
 
-/// Rows with productive, idle, start-up, lost, stalled and unmeasured GPU-seconds.
-pub(crate) fn rows(state: &State, by: UsageGrouping) -> Vec<(String, [i64; 6])> {
+/// Rows with productive, idle, start-up, lost, stalled, unmeasured and unknown GPU-seconds.
+pub(crate) fn rows(state: &State, by: UsageGrouping) -> Vec<(String, [i64; 7])> {
     let request = ReportUsageRequest {
         group_by: by.into(),
         ..ReportUsageRequest::default()
@@ -91,7 +92,7 @@ pub(crate) fn rows(state: &State, by: UsageGrouping) -> Vec<(String, [i64; 6])> 
 }
 
 /// The job's split, which the job, the report and a snapshot agree on.
-fn split(w: &World) -> [i64; 6] {
+fn split(w: &World) -> [i64; 7] {
     let name = world::job("j");
     let usage = w.state.job_usage(&name, &Samples::default(), &at(1_000));
     let own = parts(&usage.unwrap().goodput.unwrap()).map(|it| (it * 3_600.0).round() as i64);
@@ -106,9 +107,9 @@ fn split(w: &World) -> [i64; 6] {
 fn only_measured_time_is_productive_or_idle() {
     let (mut w, status) = (launched(), running("ibbi..bbb", 0));
     w.report_status("n1", "j", status.clone());
-    assert_eq!(split(&w), [500, 100, 200, 0, 0, 200]);
+    assert_eq!(split(&w), [500, 100, 200, 0, 0, 200, 0]);
     succeed(&mut w, status);
-    assert_eq!(split(&w), [500, 100, 200, 0, 0, 200]);
+    assert_eq!(split(&w), [500, 100, 200, 0, 0, 200, 0]);
     let attempt = w.attempt("j");
     assert_eq!(attempt.usage.unwrap().curve.unwrap().points.len(), 7);
     assert_eq!(attempt.nodes[0].status.as_ref().unwrap().usage, None);
@@ -117,14 +118,59 @@ fn only_measured_time_is_productive_or_idle() {
 #[test]
 fn an_interrupted_attempt_loses_its_work_since_the_last_checkpoint() {
     for (checkpoint, expected) in [
-        (0, [0, 100, 200, 700, 0, 0]),
-        (450, [250, 100, 200, 450, 0, 0]),
+        (0, [0, 100, 200, 700, 0, 0, 0]),
+        (450, [250, 100, 200, 450, 0, 0, 0]),
     ] {
         let mut w = launched();
         w.report_status("n1", "j", running("ibbbib", checkpoint));
         w.now = START + 1_000;
         w.lose("n1");
         assert_eq!(split(&w), expected);
+    }
+}
+
+#[test]
+fn work_that_a_checkpoint_may_have_saved_is_unknown() {
+    for (checkpoint, possible, expected) in [
+        (0, 450, [0, 100, 200, 450, 0, 0, 250]),
+        (450, 300, [250, 100, 200, 450, 0, 0, 0]),
+        (450, u32::MAX, [250, 100, 200, 0, 0, 0, 450]),
+    ] {
+        let mut status = running("ibbbib", checkpoint);
+        status.usage.as_mut().unwrap().possible_checkpoint_seconds = possible;
+        let mut w = launched();
+        w.report_status("n1", "j", status);
+        assert_eq!(
+            split(&w)[6],
+            0,
+            "nothing is in doubt before an interruption"
+        );
+        w.now = START + 1_000;
+        w.lose("n1");
+        assert_eq!(split(&w), expected);
+    }
+}
+
+#[test]
+fn doubt_and_partly_idle_gpus_reach_the_log_only_at_their_level() {
+    let mut doubting = running("b", 0);
+    doubting.usage.as_mut().unwrap().possible_checkpoint_seconds = 1;
+    let partly_idle = AttemptNodeStatus {
+        idle_gpu_count: 1,
+        ..running("b", 0)
+    };
+    for status in [doubting, partly_idle] {
+        let mut observed = Observed::default();
+        observed.attempts.push(Default::default());
+        observed.attempts[0].status = Some(status);
+        for level in [Level::UNKNOWN_GOODPUT, Level::GOODPUT] {
+            sessions::leave_out_news(&mut observed, level);
+            let report = store::ReportAttempts {
+                attempts: observed.attempts.clone(),
+                ..Default::default()
+            };
+            assert_eq!(level_of(&Kind::ReportAttempts(report)), level);
+        }
     }
 }
 
@@ -144,7 +190,7 @@ fn stalled_time_is_not_productive_even_if_the_job_recovers() {
         }));
     }
     succeed(&mut w, running("bbbibbbbb", 0));
-    assert_eq!(split(&w), [600, 100, 100, 0, 200, 0]);
+    assert_eq!(split(&w), [600, 100, 100, 0, 200, 0, 0]);
 }
 
 #[test]
@@ -154,8 +200,8 @@ fn start_up_belongs_to_the_first_month_and_lost_work_to_the_last() {
     w.now = START + 1_000;
     w.lose("n1");
     let expected = [
-        ("2026-11".to_owned(), [500, 0, 100, 0, 0, 0]),
-        ("2026-12".to_owned(), [100, 0, 0, 300, 0, 0]),
+        ("2026-11".to_owned(), [500, 0, 100, 0, 0, 0, 0]),
+        ("2026-12".to_owned(), [100, 0, 0, 300, 0, 0, 0]),
     ];
     assert_eq!(rows(&w.state, UsageGrouping::Month), expected);
 }
@@ -172,7 +218,7 @@ fn an_attempt_with_two_models_is_divided_between_them() {
     w.now = START - 1;
     w.submit("j", 2);
     w.plan();
-    let starting = [0, 0, 1_000, 0, 0, 0];
+    let starting = [0, 0, 1_000, 0, 0, 0, 0];
     let expected = [("A100".to_owned(), starting), ("H100".to_owned(), starting)];
     assert_eq!(rows(&w.state, UsageGrouping::GpuModel), expected);
 }

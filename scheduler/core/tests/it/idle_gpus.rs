@@ -120,6 +120,46 @@ fn a_warned_job_is_stopped_once_the_warning_has_run_out_and_a_job_waits() {
 }
 
 #[test]
+fn a_job_that_uses_some_of_its_gpus_is_warned_once_and_never_stopped() {
+    let mut w = site(2);
+    start(&mut w, "partly", 2, 4, 0);
+    w.submit("next", 1);
+    let report_count = |w: &mut World, idle_gpu_count| {
+        let status = AttemptNodeStatus {
+            idle_gpu_count,
+            ..status(AttemptNodePhase::Running)
+        };
+        w.report_status("n1", "partly", status);
+        later(w);
+        w.attempt("partly").partly_idle_gpus
+    };
+    let first = report_count(&mut w, 3).unwrap();
+    report(&mut w, "n2", "partly", WARNING_S);
+    let second = report_count(&mut w, 3).unwrap();
+    assert_eq!(
+        (first.idle_count, second.idle_count, second.held_count),
+        (3, 7, 8)
+    );
+    assert_eq!(
+        (second.warning_time, second.stop_time),
+        (first.warning_time, None)
+    );
+    assert_eq!(w.attempt("partly").idle_gpus, None);
+    let order = w.state.desired("nodes/n1").assignments.remove(0);
+    assert!(order.idle_notice.starts_with("7 of the job's 8 GPUs"));
+
+    // The time as a partly idle job does not shorten the notice.
+    report(&mut w, "n1", "partly", WARNING_S);
+    w.plan();
+    assert_eq!(w.execution("partly"), ExecutionState::Running);
+    assert!(w.attempt("partly").idle_gpus.unwrap().stop_time.is_some());
+    assert_eq!(report_count(&mut w, 0).unwrap().idle_count, 4);
+    assert_eq!(w.execution("partly"), ExecutionState::Running);
+    report(&mut w, "n2", "partly", 0);
+    assert_eq!(report_count(&mut w, 0), None);
+}
+
+#[test]
 fn jobs_that_could_not_use_the_gpus_stop_nothing() {
     let mut w = site(2);
     start(&mut w, "idle", 1, 4, WARNING_S);

@@ -119,7 +119,8 @@ fn is_hidden(directory: &File, info: &FileInfo) -> bool {
     directory.output_directory_id == STDOUTERR
         && is_top
         && !info.is_directory
-        && matches!(kind, Some("environment" | "times"))
+        && (matches!(kind, Some("environment" | "times"))
+            || trainyard_shared::job::curve_file::attempt_of(name).is_some())
 }
 
 /// What a directory of a job has; nothing before anything was written.
@@ -390,6 +391,7 @@ mod tests {
             "times.txt",
             "times-a.b.txt",
             "times.txt.attempt-1",
+            "curves-2-node-1.tsv",
         ] {
             assert!(
                 hidden(STDOUTERR, "", name) && hidden(STDOUTERR, "./", name),

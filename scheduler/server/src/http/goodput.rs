@@ -17,13 +17,14 @@ use crate::context::Context;
 use crate::leader::term::Leadership;
 
 /// Values of the label `use`, in the order of [`parts`].
-const USES: [&str; 6] = [
+const USES: [&str; 7] = [
     "productive",
     "idle",
     "startup",
     "lost",
     "stalled",
     "unmeasured",
+    "unknown",
 ];
 /// Each metric with its label and its grouping.
 const METRICS: [(&str, &str, UsageGrouping); 3] = [
@@ -57,7 +58,7 @@ pub(super) fn write(page: &mut Page, context: &Context, leadership: &Leadership)
         (started + started.elapsed() * REUSE, reports)
     });
     for ((name, label, _), rows) in METRICS.into_iter().zip(reports.iter()) {
-        let mut sums: BTreeMap<&str, [f64; 6]> = BTreeMap::new();
+        let mut sums: BTreeMap<&str, [f64; 7]> = BTreeMap::new();
         for (place, row) in rows.iter().filter(|row| row.gpu_hours > 0.0).enumerate() {
             let key = match place + 1 < MAX_ROWS {
                 true => row.name.trim_start_matches("workspaces/"),
@@ -70,7 +71,7 @@ pub(super) fn write(page: &mut Page, context: &Context, leadership: &Leadership)
         }
         if sums.is_empty() {
             // A sum over the metric is then 0 instead of absent.
-            sums.insert("-", [0.0; 6]);
+            sums.insert("-", [0.0; 7]);
         }
         let help = format!("GPU time of this calendar month (UTC), by {label} and by use.");
         let mut metric = page.gauge(name, &help);

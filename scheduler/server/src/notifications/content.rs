@@ -256,6 +256,9 @@ fn summary(it: &Notification) -> String {
             format!("was stopped{code}")
         }
         Event::Stalled => "is making no progress".to_owned(),
+        Event::Idle if it.idle_gpus.is_some_and(|idle| idle.idle_count > 0) => {
+            "is not using all of its GPUs".to_owned()
+        }
         Event::Idle => "is not using its GPUs".to_owned(),
         Event::Timelimit => "is near its time limit".to_owned(),
     };

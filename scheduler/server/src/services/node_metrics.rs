@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use prost_types::Timestamp;
 use tonic::{Code, Status};
 use trainyard_core::filter::Kind as FilterKind;
 use trainyard_core::{ListCursor, NodesQuery, State};
@@ -11,6 +12,7 @@ use trainyard_proto::v1::{
     NodeState,
 };
 use trainyard_shared::names::JobName;
+use trainyard_shared::text::time::seconds_between;
 
 use super::fields::name;
 use super::resource;
@@ -30,6 +32,7 @@ pub(super) async fn list(
         filter: resource::filter(FilterKind::Node, &request.filter)?,
         order: resource::order(FilterKind::Node, "")?,
     };
+    let now = context.clock.now();
     let mut nodes = {
         let state = context.state();
         let found = match request.job.as_str() {
@@ -48,7 +51,7 @@ pub(super) async fn list(
             return Err(status::invalid_field("filter", text));
         }
         let known = found.into_iter().map(|node| {
-            let holders = holders(&state, &node);
+            let holders = holders(&state, &node, &now);
             (node.name.clone(), (node, holders))
         });
         known.collect::<BTreeMap<_, _>>()
@@ -85,8 +88,10 @@ fn of_job(state: &State, name: &str) -> Result<Vec<Node>, Status> {
     Ok(parts.filter_map(|part| state.node(&part.node)).collect())
 }
 
-/// Which job holds each GPU of a node.
-fn holders(state: &State, node: &Node) -> BTreeMap<u32, String> {
+/// By the index of a GPU: the job that holds it, and for how many seconds.
+type Holders = BTreeMap<u32, (String, u64)>;
+
+fn holders(state: &State, node: &Node, now: &Timestamp) -> Holders {
     let mut holders = BTreeMap::new();
     // `JOB#ATTEMPT`
     let jobs = node.attempts.iter();
@@ -94,8 +99,20 @@ fn holders(state: &State, node: &Node) -> BTreeMap<u32, String> {
         let job = state.job(name);
         let attempt = job.as_ref().and_then(|job| job.attempts.last());
         let parts = attempt.iter().flat_map(|attempt| &attempt.nodes);
+        let start = attempt.and_then(|attempt| attempt.start_time);
         for part in parts.filter(|part| part.node == node.name) {
-            holders.extend(part.gpus.iter().map(|gpu| (*gpu, name.to_owned())));
+            // A node can join an elastic attempt later.
+            let usage = part
+                .status
+                .as_ref()
+                .and_then(|status| status.usage.as_ref());
+            let joined = usage
+                .and_then(|usage| usage.start_time)
+                .filter(|_| part.epoch != 0);
+            let held = joined
+                .or(start)
+                .map_or(0, |since| seconds_between(&since, now));
+            holders.extend(part.gpus.iter().map(|gpu| (*gpu, (name.to_owned(), held))));
         }
     }
     holders
@@ -103,7 +120,7 @@ fn holders(state: &State, node: &Node) -> BTreeMap<u32, String> {
 
 fn complete(
     node: &Node,
-    holders: &BTreeMap<u32, String>,
+    holders: &Holders,
     answer: Result<NodeMetrics, Status>,
     job: &str,
 ) -> NodeMetrics {
@@ -122,7 +139,10 @@ fn complete(
     metrics.total_cpus = inventory.map_or(0, |inventory| inventory.cpus);
     metrics.total_memory_bytes = inventory.map_or(0, |inventory| inventory.memory_bytes);
     for gpu in &mut metrics.gpus {
-        gpu.job = holders.get(&gpu.index).cloned().unwrap_or_default();
+        let (holder, held) = holders.get(&gpu.index).cloned().unzip();
+        gpu.job = holder.unwrap_or_default();
+        // The agent reports the idle time of the device, which may be from before the job.
+        gpu.idle_seconds = gpu.idle_seconds.min(held.unwrap_or(u64::MAX));
     }
     if !job.is_empty() {
         metrics.gpus.retain(|gpu| gpu.job == job);
@@ -142,11 +162,12 @@ mod tests {
             name: "nodes/n".into(),
             ..Node::default()
         };
-        let holders = [(0, "j".to_owned()), (1, "k".to_owned())].into();
+        let holders = [(0, ("j".to_owned(), 46)), (1, ("k".to_owned(), 900))].into();
         let answer = NodeMetrics {
             gpus: (0..3)
                 .map(|index| GpuMetrics {
                     index,
+                    idle_seconds: 850,
                     ..GpuMetrics::default()
                 })
                 .collect(),
@@ -165,6 +186,12 @@ mod tests {
         let all = complete(&node, &holders, Ok(answer.clone()), "");
         assert_eq!((all.gpus.len(), all.attempts.len()), (3, 2));
         assert_eq!(all.gpus[1].job, "k");
+        let idle: Vec<u64> = all.gpus.iter().map(|gpu| gpu.idle_seconds).collect();
+        assert_eq!(
+            idle,
+            [46, 850, 850],
+            "no job is idle for longer than it has run"
+        );
         let own = complete(&node, &holders, Ok(answer), "j");
         assert_eq!((own.gpus.len(), own.attempts.len()), (1, 1));
         let old = complete(&node, &holders, Err(Status::unimplemented("")), "");

@@ -101,3 +101,43 @@ fn usage_survives_restarts_and_counts_work_after_a_checkpoint_as_lost() {
         usage
     );
 }
+
+#[test]
+fn an_attempt_records_its_curves_and_says_unknown_if_it_saved_elsewhere() {
+    let mut cluster = Cluster::builder().nodes(1).gpus(2).prepare().unwrap();
+    let config = cluster.install().join("nodes/node-1/agent.toml");
+    let settings = std::fs::read_to_string(&config).unwrap();
+    std::fs::write(&config, format!("metrics_interval_s = 1\n{settings}")).unwrap();
+    cluster.scheduler(1).daemon.start().unwrap();
+    cluster.node(NODE).daemon.start().unwrap();
+    cluster.wait_ready().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let outputs = json!([{"id": "MODEL", "pathPrefix": "$AZ_BATCHAI_JOB_MOUNT_ROOT/logs"}]);
+    let jobs = [
+        (
+            "logs",
+            "seq 999999 > $AZ_BATCHAI_OUTPUT_MODEL/history.txt",
+            "lost",
+        ),
+        ("uploads", "head -c 8M /dev/zero > /dev/null", "unknown"),
+    ];
+    for (name, last_act, _) in jobs {
+        let script = format!(
+            r#"[ $TRAINYARD_ATTEMPT = 1 ] || exit 0
+            echo '{{"step": 5, "loss": 0.5}}' > metrics.jsonl; sleep 3; {last_act}; exit 1"#
+        );
+        let job = JobFile::custom(&script)
+            .set("outputDirectories", outputs.clone())
+            .set("resourcesPerNode", json!({"gpus": 1}))
+            .set("constraints", json!({"maxRetryCount": 1}));
+        cluster.submit(name, &job).unwrap();
+    }
+    for (name, _, part) in jobs {
+        assert_eq!(cluster.wait(name).unwrap(), 0);
+        let usage = cluster.show(name).unwrap()["attempts"][0]["usage"].clone();
+        let seconds = 3_600.0 * number(&usage, &format!("/goodput/{part}GpuHours"));
+        assert!(seconds > 1.5, "{name}: {usage}");
+        let curves = cluster.log(name, "curves-1-node-1.tsv").unwrap();
+        assert_eq!(curves, "\t\tloss\t0,0.5,,5\n");
+    }
+}

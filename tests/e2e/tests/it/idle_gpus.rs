@@ -50,6 +50,12 @@ fn an_idle_job_is_warned_and_then_stopped_for_a_waiting_job() {
     cluster
         .wait_job("notebook", "is busy", |job| !is_warned(job))
         .unwrap();
+    let idle_count = "/attempts/0/partlyIdleGpus/idleCount";
+    cluster
+        .wait_job("notebook", "is warned of three idle GPUs", |job| {
+            job.pointer(idle_count).and_then(Value::as_u64) == Some(3)
+        })
+        .unwrap();
     driver.says("count 2\nbusy 0000\nbusy 1000\n").unwrap();
     cluster
         .wait_job("notebook", "is warned again", is_warned)

@@ -60,7 +60,8 @@ impl State {
         }
         let job = self.jobs.get_mut(name);
         if let Some(attempt) = job.and_then(|job| job.attempts.last_mut()) {
-            attempt.idle_gpus = warning.map(Box::new);
+            attempt.idle_gpus = warning.filter(|idle| idle.idle_count == 0).map(Box::new);
+            attempt.partly_idle_gpus = warning.filter(|idle| idle.idle_count > 0).map(Box::new);
         }
         true
     }

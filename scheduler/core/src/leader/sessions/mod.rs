@@ -512,6 +512,16 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
         if group < Level::IDLE_GPUS {
             status.gpus_idle_seconds = 0;
         }
+        if group < Level::PARTLY_IDLE_GPUS {
+            status.idle_gpu_count = 0;
+        }
+        if let Some(usage) = status
+            .usage
+            .as_mut()
+            .filter(|_| group < Level::UNKNOWN_GOODPUT)
+        {
+            usage.possible_checkpoint_seconds = 0;
+        }
         if group < Level::NODE_CLOCKS {
             (status.run_time, status.time_limit_reached) = (None, None);
         }

@@ -75,7 +75,8 @@ fn draw(job: &Job, curves: Option<&Curves>) -> Markup {
         p.quiet {
             @for (name, value) in counters { "Last " (name) ": " strong { (short(value)) } ". " }
             @if curves.is_some_and(|it| it.is_sampled) { "The log is long, so the curves are drawn from evenly spaced parts of it. " }
-            @if job.attempts.len() > 1 && !names.is_empty() { "Curves show the latest attempt; lowest and highest values cover all attempts." }
+            @if job.attempts.len() > 1 && !names.is_empty() { "Curves cover all attempts, and a later attempt replaces the steps that it repeats. " }
+            @for number in curves.into_iter().flat_map(|curves| &curves.missing) { "The files of attempt " (number) " could not be read. " }
         }
     }
 }
@@ -89,9 +90,19 @@ fn latest(job: &Job, stored: Option<&PrintedMetric>, read: Option<f64>) -> Optio
     }
 }
 
+fn lines(curve: &Curve) -> Vec<Series> {
+    let mut lines = vec![Series::new(&curve.name, curve.points.clone())];
+    if !curve.abandoned.is_empty() {
+        lines.push(Series::new("earlier attempts", curve.abandoned.clone()).tone("away"));
+    }
+    lines
+}
+
 fn card(job: &Job, name: &str, stored: Option<&PrintedMetric>, curve: Option<&Curve>) -> Markup {
     let points = curve.map_or(&[][..], |it| &it.points);
-    let last = latest(job, stored, points.last().map(|(_, value)| *value)).unwrap_or(f64::NAN);
+    let lags = stored.is_some() && curve.is_some_and(|curve| curve.is_recorded);
+    let read = points.last().filter(|_| !lags).map(|(_, value)| *value);
+    let last = latest(job, stored, read).unwrap_or(f64::NAN);
     let values = points
         .iter()
         .map(|(_, value)| (*value, *value))
@@ -113,7 +124,7 @@ fn card(job: &Job, name: &str, stored: Option<&PrintedMetric>, curve: Option<&Cu
                 }
             }
             @if let Some(curve) = curve {
-                (Chart { id: name, title: name, x: Axis::Number(curve.axis()), series: vec![Series::new(name, points.to_vec())], ..Chart::default() }.draw())
+                (Chart { id: name, title: name, x: Axis::Number(curve.axis()), series: lines(curve), ..Chart::default() }.draw())
             }
         }
     }

@@ -39,7 +39,7 @@ pub(crate) struct Row {
     pub(crate) node_hours: f64,
     pub(crate) attempts: u64,
     /// GPU-hours of each of [`PARTS`].
-    pub(crate) parts: [f64; 6],
+    pub(crate) parts: [f64; 7],
 }
 
 impl Row {
@@ -158,7 +158,7 @@ pub(crate) async fn read(
         let report = client.report_usage(request).await?.into_inner();
         complete_since = report.complete_since.filter(|it| it.seconds > from);
         for row in report.rows {
-            let unmeasured = [0.0, 0.0, 0.0, 0.0, 0.0, row.gpu_hours];
+            let unmeasured = [0.0, 0.0, 0.0, 0.0, 0.0, row.gpu_hours, 0.0];
             sums.entry(row.name).or_default().add(&Row {
                 name: String::new(),
                 gpu_hours: row.gpu_hours,

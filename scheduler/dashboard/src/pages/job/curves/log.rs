@@ -1,25 +1,11 @@
-//! Builds curves of the metrics that a script prints by reading the job's log, which is the only place where they are stored.
+//! Finds the values of the metrics that a script prints in its log. Pure.
 //!
 //! A long log is sampled at even intervals, so the cost does not depend on how much a job writes.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::sync::Semaphore;
-use tonic::Status;
-use trainyard_http::{Cache, Calls};
-use trainyard_proto::v1::job_service_client::JobServiceClient;
-use trainyard_proto::v1::{ExecutionState, FileInfo, Job};
+use trainyard_shared::job::curve_file::{Counters, Point};
 use trainyard_shared::job::log_metrics::{COUNTERS, Evidence, METRICS_MAX, Parser, Source};
 
-use super::address::FileQuery;
-use super::{read, streams};
-
-/// A log up to this size is read whole.
-const WHOLE: u64 = 2 << 20;
-/// Pieces that are read of a longer one.
-const PIECES: u64 = 32;
-/// Bytes of each.
+/// Bytes of each piece that is read of a long log.
 const PIECE: u64 = 64 << 10;
 /// Longest line that is looked at.
 const LINE: usize = 16 << 10;
@@ -27,157 +13,32 @@ const LINE: usize = 16 << 10;
 const POINTS: usize = 200;
 /// Names that are followed in one log, including those that turn out to be settings.
 const CANDIDATES: usize = 128;
-/// How long a page waits for a log.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// For how long pages share the curves of a job.
-const FRESH: Duration = Duration::from_secs(15);
-/// Jobs whose curves are kept.
-const KEPT: usize = 100;
-/// Logs that are read at a time for all pages, so that those who read theirs do not wait for curves.
-static READERS: Semaphore = Semaphore::const_new(4);
 
-/// What a job has printed.
-#[derive(Debug, Default, PartialEq)]
-pub(crate) struct Curves {
-    pub(crate) all: Vec<Curve>,
+/// What one log has.
+#[derive(Debug, Default)]
+pub(super) struct Printed {
+    /// By name. The positions are offsets in the log.
+    pub(super) series: Vec<(String, Vec<Point>)>,
     /// The last value of each counter.
-    pub(crate) counters: Vec<(&'static str, f64)>,
-    /// Only parts of the log were read.
-    pub(crate) is_sampled: bool,
+    pub(super) counters: Counters,
 }
 
-/// The values of one number.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Curve {
-    pub(crate) name: String,
-    /// The counter on the x-axis; empty: the position in the log.
-    pub(crate) along: &'static str,
-    pub(crate) points: Vec<(f64, f64)>,
-    /// The x from which no value is finite.
-    pub(crate) diverged_at: Option<f64>,
-}
-
-impl Curve {
-    /// The name of the x-axis.
-    pub(crate) fn axis(&self) -> &'static str {
-        match self.along {
-            "" => "bytes of log",
-            counter => counter,
-        }
-    }
-}
-
-impl Curves {
-    /// Those of one number.
-    pub(crate) fn find(&self, name: &str) -> Option<&Curve> {
-        self.all.iter().find(|curve| curve.name == name)
-    }
-}
-
-/// Curves of jobs that pages share.
-pub(crate) type CurveCache = Arc<Cache<Arc<Curves>>>;
-
-/// None yet.
-pub(crate) fn known() -> CurveCache {
-    Cache::new(FRESH, KEPT)
-}
-
-/// The curves of the latest attempt. The job must have been read in the visitor's name.
-pub(crate) async fn of(
-    calls: &Calls,
-    known: &CurveCache,
-    job: &Job,
-) -> Result<Arc<Curves>, Status> {
-    let key = format!(
-        "{} {} {} {}",
-        job.name,
-        job.uid,
-        job.attempts.len(),
-        job.execution_state
-    );
-    let ask = async || {
-        let late = Status::unavailable("The node that has the log is not responding.");
-        let read = tokio::time::timeout(PATIENCE, read_logs(calls, job)).await;
-        read.unwrap_or(Err(late)).map(Arc::new)
-    };
-    known.get(&key, ask).await
-}
-
-async fn read_logs(calls: &Calls, job: &Job) -> Result<Curves, Status> {
-    let _turn = READERS.acquire().await;
-    let wanted = FileQuery::default().within(job);
-    let files = read::list(calls, job, &wanted).await?;
-    let rank = streams::ranks(&files).first().copied().unwrap_or_default();
-    let [stdout, stderr] =
-        streams::STREAMS.map(|it| streams::find(&files, &streams::name(it, rank)));
-    let Some(file) = stdout else {
-        return Ok(Curves::default());
-    };
-    let mut curves = read_file(calls, job, &wanted, file, Source::Stdout).await?;
-    if let Some(file) = stderr.filter(|file| file.size_bytes > 0) {
-        let mut more = read_file(calls, job, &wanted, file, Source::Stderr).await?;
-        more.all.retain(|curve| curves.find(&curve.name).is_none());
-        curves.is_sampled |= more.is_sampled && !more.all.is_empty();
-        curves.all.append(&mut more.all);
-        if curves.counters.is_empty() {
-            curves.counters = more.counters;
-        }
-    }
-    Ok(curves)
-}
-
-async fn read_file(
-    calls: &Calls,
-    job: &Job,
-    wanted: &FileQuery,
-    file: &FileInfo,
-    source: Source,
-) -> Result<Curves, Status> {
-    let wanted = wanted.of_file(&file.name);
-    let mut client = JobServiceClient::new(calls.clone());
-    let mut reading = CurveBuilder {
-        parser: Parser::new(source),
-        ..CurveBuilder::default()
-    };
-    for (offset, length) in sections(file.size_bytes) {
-        reading.jump(offset);
-        let request = wanted.request(&job.name, offset, false);
-        let mut pieces = client.stream_logs(request).await?.into_inner();
-        while reading.offset < offset + length
-            && let Some(piece) = pieces.message().await?
-        {
-            // What lies behind would be read twice.
-            let left = offset + length - reading.offset;
-            let mut data = piece.data;
-            data.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-            reading.take(&data);
-        }
-    }
-    // The last line of any other job may be cut off.
-    if job.execution_state() == ExecutionState::Succeeded {
-        reading.end_line();
-    }
-    Ok(Curves {
-        is_sampled: file.size_bytes > WHOLE,
-        ..reading.curves()
-    })
-}
-
-/// Offset and length of what is read of a log.
-fn sections(size: u64) -> Vec<(u64, u64)> {
-    if size <= WHOLE {
+/// Offset and length of what is read of a log, which is `budget` bytes at most, or two pieces.
+pub(super) fn sections(size: u64, budget: u64) -> Vec<(u64, u64)> {
+    let pieces = (budget / PIECE).max(2);
+    if size <= pieces * PIECE {
         return vec![(0, size)];
     }
     // The last one ends with the log.
-    let begin = |piece: u64| (size - PIECE).saturating_mul(piece) / (PIECES - 1);
-    (0..PIECES).map(|piece| (begin(piece), PIECE)).collect()
+    let begin = |piece: u64| (size - PIECE).saturating_mul(piece) / (pieces - 1);
+    (0..pieces).map(|piece| (begin(piece), PIECE)).collect()
 }
 
 /// A log on its way to curves.
 #[derive(Debug, Default)]
-struct CurveBuilder {
+pub(super) struct CurveBuilder {
     parser: Parser,
-    offset: u64,
+    pub(super) offset: u64,
     /// The line that has not ended yet.
     rest: Vec<u8>,
     /// It lacks its begin, or is too long.
@@ -190,16 +51,8 @@ struct CurveBuilder {
 #[derive(Debug, Default, Clone, Copy)]
 struct Counter {
     now: Option<f64>,
-    grows: bool,
     /// It starts again, such as the step within an epoch.
     falls: bool,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Point {
-    offset: u64,
-    counters: [Option<f64>; COUNTERS.len()],
-    value: f64,
 }
 
 /// The values of one number, of which only every so many-th is kept.
@@ -217,14 +70,21 @@ struct Series {
 }
 
 impl CurveBuilder {
-    /// Goes on at another place.
-    fn jump(&mut self, offset: u64) {
+    pub(super) fn new(source: Source) -> Self {
+        Self {
+            parser: Parser::new(source),
+            ..Self::default()
+        }
+    }
+
+    /// Continues at another place.
+    pub(super) fn jump(&mut self, offset: u64) {
         self.offset = offset;
         self.rest.clear();
         self.skips = offset > 0;
     }
 
-    fn take(&mut self, data: &[u8]) {
+    pub(super) fn take(&mut self, data: &[u8]) {
         // Lines of progress bars end with a carriage return.
         let mut parts = data.split(|byte| matches!(byte, b'\n' | b'\r')).peekable();
         while let Some(part) = parts.next() {
@@ -241,7 +101,7 @@ impl CurveBuilder {
         }
     }
 
-    fn end_line(&mut self) {
+    pub(super) fn end_line(&mut self) {
         let line = std::mem::take(&mut self.rest);
         if !std::mem::take(&mut self.skips) {
             self.line(&String::from_utf8_lossy(&line));
@@ -252,7 +112,6 @@ impl CurveBuilder {
         let found = self.parser.line(line);
         for (counter, name) in self.counters.iter_mut().zip(COUNTERS) {
             if let Some(value) = found.iter().find(|it| it.name == name).map(|it| &it.value) {
-                counter.grows |= counter.now.is_some_and(|before| before < *value);
                 counter.falls |= counter.now.is_some_and(|before| before > *value);
                 counter.now = Some(*value);
             }
@@ -262,7 +121,7 @@ impl CurveBuilder {
             let (name, value) = (reading.name, reading.value);
             let is_metric = reading.evidence >= Evidence::Context;
             let point = Point {
-                offset: self.offset,
+                position: self.offset,
                 counters,
                 value,
             };
@@ -291,39 +150,24 @@ impl CurveBuilder {
         }
     }
 
-    fn curves(self) -> Curves {
-        let mut counters = self.counters.iter().zip(COUNTERS).enumerate();
-        let along = counters.find(|(_, (counter, _))| counter.grows && !counter.falls);
-        let place = |point: &Point| match along {
-            Some((number, _)) => point.counters.get(number).copied().flatten(),
-            None => Some(point.offset as f64),
-        };
-        let curve = |series: Series| {
-            let is_kept = series
-                .points
-                .last()
-                .is_some_and(|it| it.offset == series.last.offset);
-            let points = series
-                .points
-                .iter()
-                .chain((!is_kept).then_some(&series.last));
-            let points = points.filter_map(|point| Some((place(point)?, point.value)));
-            Curve {
-                points: points.collect(),
-                diverged_at: series.diverged.as_ref().and_then(place),
-                name: series.name,
-                along: along.map_or("", |(_, (_, name))| name),
+    pub(super) fn finish(self) -> Printed {
+        let points = |series: Series| {
+            let mut points = series.points;
+            points.extend(series.diverged.into_iter().chain([series.last]));
+            points.sort_by_key(|point| point.position);
+            points.dedup_by_key(|point| point.position);
+            // The points that were kept may not show that a counter starts again.
+            for point in &mut points {
+                for (value, counter) in point.counters.iter_mut().zip(self.counters) {
+                    value.take_if(|_| counter.falls);
+                }
             }
+            (series.name, points)
         };
         let metrics = self.series.into_iter().filter(|series| series.is_metric);
-        Curves {
-            all: metrics.take(METRICS_MAX).map(curve).collect(),
-            counters: COUNTERS
-                .into_iter()
-                .zip(self.counters)
-                .filter_map(|(name, it)| Some((name, it.now?)))
-                .collect(),
-            is_sampled: false,
+        Printed {
+            series: metrics.take(METRICS_MAX).map(points).collect(),
+            counters: self.counters.map(|counter| counter.now),
         }
     }
 }
@@ -354,7 +198,22 @@ impl Series {
 
 #[cfg(test)]
 mod tests {
+    use super::super::Curves;
+    use super::super::join::{AttemptValues, join};
     use super::*;
+
+    const WHOLE: u64 = 2 << 20;
+    const PIECES: u64 = 32;
+
+    impl CurveBuilder {
+        fn curves(self) -> Curves {
+            let attempt = AttemptValues {
+                printed: self.finish(),
+                ..AttemptValues::default()
+            };
+            join(&[attempt])
+        }
+    }
 
     fn read(text: &str, size: usize) -> Curves {
         let mut reading = CurveBuilder::default();
@@ -413,8 +272,8 @@ mod tests {
 
     #[test]
     fn of_a_long_log_pieces_are_read_from_begin_to_end() {
-        assert_eq!(sections(WHOLE), [(0, WHOLE)]);
-        let sections = sections(1 << 40);
+        assert_eq!(sections(WHOLE, WHOLE), [(0, WHOLE)]);
+        let sections = sections(1 << 40, WHOLE);
         assert_eq!(sections.len() as u64, PIECES);
         assert_eq!(sections[0].0, 0);
         let (offset, length) = sections[sections.len() - 1];

@@ -67,14 +67,18 @@ pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Err
         && nodes.iter().all(|node| node.attempts.is_empty())
     {
         let has_error = nodes.iter().any(|node| !node.error.is_empty());
+        let mut holds_nodes = false;
         let reason = if is_one {
-            let request = GetJobRequest { name: job };
-            why_no_usage(&api.get_job(request).await?, has_error)
+            let job = api.get_job(GetJobRequest { name: job }).await?;
+            holds_nodes = !has_ended(&job) && job.execution_state() != ExecutionState::Queued;
+            why_no_usage(&job, has_error)
         } else {
             Some("no node reports a running job; `trainyard job list` shows queued and finished jobs".to_owned())
         };
         if let Some(reason) = reason {
             note(&reason);
+        }
+        if !holds_nodes {
             return Ok(());
         }
     }

@@ -136,3 +136,18 @@ fn checksum(bytes: &[u8]) -> u32 {
     }
     (!crc).rotate_right(15).wrapping_add(0xa282_ead8)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_has_its_step() {
+        // Step 300, and the tag `x` with the value 1.
+        let event = b"\x10\xac\x02\x2a\x0a\x0a\x08\x0a\x01x\x15\0\0\x80\x3f";
+        let checked = |bytes: &[u8]| [bytes, &checksum(bytes).to_le_bytes()].concat();
+        let record = [checked(&15_u64.to_le_bytes()), checked(event)].concat();
+        let read = read_record(&mut BufReader::new(io::Cursor::new(record)), 31);
+        assert_eq!(read.unwrap(), (31, 300, vec![("x".to_owned(), 1.0)]));
+    }
+}

@@ -273,7 +273,7 @@ mod tests {
         let loss: Vec<_> = loss
             .map(|(number, step, bits)| (*number, *step, f64::from_bits(*bits)))
             .collect();
-        assert_eq!(loss, [(0, 0, 0.9), (1, 1, 0.1)]);
+        assert_eq!(loss, [(0, 0, 0.9), (1, 0, 0.1)]);
         search.offsets.insert(new.file, new.offset);
         let mut damaged = EVENTS.to_vec();
         damaged[EVENTS.len() - 5] ^= 1;

@@ -120,7 +120,7 @@ pub enum Answer {
     /// The response to `Events`.
     Scalars(Vec<NewScalars>),
     /// The response to `Checkpoint`.
-    Checkpoint(Option<std::time::SystemTime>),
+    Checkpoint(checkpoints::Found),
     /// The response to `Modified`.
     Modified(Option<tails::Version>),
     /// The response to `Tails`.

@@ -15,23 +15,31 @@ use crate::memory::Memory;
 /// How often each busy thread is interrupted, for some microseconds, and the time between two interruptions.
 const LOOKS: usize = 12;
 const LOOK_INTERVAL: Duration = Duration::from_millis(3);
+const SEIZE_TRIES: usize = 50;
 /// Most threads of a process that are examined.
 const THREADS_MAX: usize = 8;
 /// Starts of the names of the libraries that spin while they wait. A thread in any other library counts as computing.
-const SPINNING: [&str; 13] = [
-    "libcuda.",
-    "libnccl",
-    "libhsa-runtime",
-    "libamdhip",
-    "librccl",
-    "libmpi",
-    "libopen-pal",
-    "mca_",
-    "libuc",
-    "libfabric",
-    "libpsm",
-    "libevent",
-    "libmlx",
+const SPINNING: [(&str, &[&str]); 3] = [
+    (
+        "the GPU driver",
+        &["libcuda.", "libhsa-runtime", "libamdhip"],
+    ),
+    ("NCCL", &["libnccl", "librccl"]),
+    (
+        "MPI",
+        &[
+            "libmpi",
+            "libopen-pal",
+            "mca_",
+            "libucp",
+            "libucs",
+            "libuct",
+            "libfabric",
+            "libpsm",
+            "libevent",
+            "libmlx",
+        ],
+    ),
 ];
 /// Code that both spinning and computing threads call.
 const SHARED: [&str; 5] = ["libc.so", "libc-", "libpthread", "ld-", "[vdso]"];
@@ -112,8 +120,8 @@ pub(crate) fn spinning(pid: i32, threads: &[i32]) -> BTreeMap<i32, String> {
                 .iter()
                 .find(|(range, _)| range.contains(address))?;
             let is_among = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
-            if is_among(&SPINNING) {
-                waits.insert(0, *name);
+            if let Some((place, _)) = SPINNING.iter().find(|(_, starts)| is_among(starts)) {
+                waits.insert(0, *place);
             } else if POLLS.contains(&call.number) {
                 waits.push("a polling system call");
             } else if !is_among(&SHARED) {
@@ -122,7 +130,7 @@ pub(crate) fn spinning(pid: i32, threads: &[i32]) -> BTreeMap<i32, String> {
             std::thread::sleep(LOOK_INTERVAL);
         }
         let place = waits.first().filter(|_| waits.len() * 3 >= LOOKS)?;
-        Some((thread, place.split(".so").next()?.to_owned()))
+        Some((thread, (*place).to_owned()))
     };
     threads.iter().copied().filter_map(spins_in).collect()
 }
@@ -138,13 +146,28 @@ fn library(line: &str) -> Option<(Range<u64>, &str)> {
     Some((address(start)?..address(end)?, name))
 }
 
+fn state(pid: i32, thread: i32) -> Option<char> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.chars().next()
+}
+
 /// Where a running thread is. `None` if it sleeps, as a spinning thread never does.
 fn interrupt(pid: i32, thread: i32) -> Option<Call> {
-    if call(pid, thread).is_some() {
-        return None;
-    }
     let id = Pid::from_raw(thread);
-    ptrace::seize(id, ptrace::Options::empty()).ok()?;
+    // Another sampler may have the thread for a moment, as when a user asks for stacks.
+    let seize = |_| {
+        if !matches!(state(pid, thread), Some('R' | 't')) {
+            return Some(false);
+        }
+        let is_seized = ptrace::seize(id, ptrace::Options::empty()).is_ok();
+        if !is_seized {
+            std::thread::sleep(LOOK_INTERVAL);
+        }
+        is_seized.then_some(true)
+    };
+    (0..SEIZE_TRIES)
+        .find_map(seize)
+        .filter(|is_seized| *is_seized)?;
     // The stop is not consumed, so that the kernel resumes the thread, with any signal that came first, even if this program is killed.
     let flags =
         WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::__WALL;

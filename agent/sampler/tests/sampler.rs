@@ -178,7 +178,10 @@ fn a_thread_spins_only_in_a_library_that_waits_and_runs_on_afterwards() {
         "#include <unistd.h>\nvoid spin(void) { write(1, \"\\n\", 1); for (;;); }",
     )
     .unwrap();
-    for (name, place) in [("libcuda.so.1", Some("libcuda")), ("libblas.so", None)] {
+    for (name, place) in [
+        ("libcuda.so.1", Some("the GPU driver")),
+        ("libblas.so", None),
+    ] {
         let library = directory.path().join(name);
         let built = Command::new("cc")
             .args(["-shared", "-fPIC", "-w", "-o"])

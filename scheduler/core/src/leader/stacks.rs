@@ -131,6 +131,13 @@ fn mark_odd(groups: &mut [StackGroup]) {
         .any(|group| !is_native(group) && !is_blocked(group));
     let is_comparable = |group: &StackGroup| is_native(group) != has_python;
     let has_left = |group: &StackGroup| calls(group, &FINAL_COLLECTIVES);
+    // Ranks that spin while they wait do not also sleep in the kernel for that.
+    let has_spinning = groups
+        .iter()
+        .any(|group| starts_with(group, SPINNING_FRAME));
+    let waits_for_ranks = |group: &StackGroup| {
+        waits_for_ranks(group) && !(has_spinning && starts_with(group, KERNEL))
+    };
     let is_outside = |group: &StackGroup| is_comparable(group) && !waits_for_ranks(group);
     let sizes = groups.iter().filter(|it| is_comparable(it));
     let largest = sizes.map(|it| it.ranks.len()).max().unwrap_or(0);
@@ -312,7 +319,7 @@ mod tests {
         assert_eq!(
             odd(&[
                 "spinning: libmpi|kernel: running (a)",
-                "kernel: pipe_read (a)"
+                "kernel: futex_wait (a)"
             ]),
             [1]
         );

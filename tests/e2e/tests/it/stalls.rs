@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::Write;
-use std::path::Path;
 
 use serde_json::{Value, json};
 use trainyard_e2e::cluster::{CLUSTER, Cluster, JobFile, WORKSPACE, in_experiment, text};
@@ -40,6 +39,10 @@ fn a_hang_is_reported_and_then_stopped_with_its_stacks() {
     cluster
         .submit("hung", &shell_job(&heartbeat, json!({})))
         .unwrap();
+    let blocked = format!("{STEPS}; sleep 600");
+    cluster
+        .submit("blocked", &shell_job(&blocked, json!({})))
+        .unwrap();
     let diverges = "while :; do echo loss=nan; sleep 0.2; done";
     cluster
         .submit("nan", &shell_job(diverges, json!({"failOnNan": true})))
@@ -64,13 +67,90 @@ fn a_hang_is_reported_and_then_stopped_with_its_stacks() {
     let dump = cluster.log("hung", "flight-recorder-1-rank-0").unwrap();
     assert_eq!(dump, "collectives\n");
 
-    job(&cluster, "update", &["-n", "hung", "--stall-timeout", "2s"]);
-    for (name, code) in [("hung", "JobStalled"), ("nan", "LossIsNaN")] {
+    // A shell loop cannot be told from slow work, so its hang is only suspected.
+    for name in ["hung", "blocked"] {
+        job(&cluster, "update", &["-n", name, "--stall-timeout", "2s"]);
+    }
+    for (name, code) in [("blocked", "JobStalled"), ("nan", "LossIsNaN")] {
         assert_eq!(cluster.wait(name).unwrap(), 1);
         let ended = cluster.show(name).unwrap();
         assert_eq!(text(&ended, "/executionInfo/errors/0/code"), code);
     }
-    assert!(job(&cluster, "stacks", &["-n", "hung"]).contains("on node-1:\n    kernel: "));
+    assert!(job(&cluster, "stacks", &["-n", "blocked"]).contains("on node-1:\n    kernel: "));
+    let shown = job(&cluster, "show", &["-n", "hung"]);
+    assert!(
+        shown.contains("only suspected") && shown.contains("not watched closely"),
+        "{shown}"
+    );
+    job(&cluster, "terminate", &["-n", "hung"]);
+}
+
+/// Trains beside a monitor, and then runs the statement in its first argument for 15 s.
+const MONITORED: &str = r#"
+import itertools, sys, threading, time
+def monitor():
+    for n in itertools.count():
+        print(f"energy consumed: {n / 7:.5f}", flush=True)
+        time.sleep(0.3)
+def load_batch():
+    threading.Event().wait()
+threading.Thread(target=monitor, daemon=True).start()
+for step in range(20):
+    print(f"step {step}", flush=True)
+    time.sleep(0.2)
+for item in range(50):
+    exec(sys.argv[1])
+    time.sleep(0.3)
+"#;
+
+#[test]
+fn nightly_only_a_proof_or_the_jobs_own_signal_stops_it() {
+    let cluster = Cluster::builder()
+        .schedulers(1)
+        .nodes(1)
+        .gpus(4)
+        .start()
+        .unwrap();
+    cluster.open_workspace(1).unwrap();
+    let script = cluster.open_folder("training").unwrap().join("train.py");
+    fs::write(&script, MONITORED).unwrap();
+    let jobs = [
+        ("hangs", "load_batch()", json!({}), 1),
+        ("works", "pass", json!({}), 0),
+        (
+            "misses-pattern",
+            "pass",
+            json!({"progressPattern": r"^step \d"}),
+            1,
+        ),
+        (
+            "misses-file",
+            r#"item < 8 and open("alive", "w").close()"#,
+            json!({"progressFile": "alive"}),
+            1,
+        ),
+    ];
+    for (name, statement, constraints, _) in &jobs {
+        let mut constraints = constraints.clone();
+        constraints["stallTimeout"] = json!("4s");
+        let command = format!("/usr/bin/python3 {} '{statement}'", script.display());
+        cluster
+            .submit(name, &shell_job(&command, constraints))
+            .unwrap();
+    }
+    for (name, _, _, status) in jobs {
+        let (found, ended) = (cluster.wait(name).unwrap(), cluster.show(name).unwrap());
+        assert_eq!(found, status, "{ended:#}");
+        let expected = match name {
+            "works" => continue,
+            "hangs" => "called from load_batch (train.py:8)",
+            _ => "after its progress signal",
+        };
+        assert!(
+            text(&ended, "/executionInfo/errors/0/message").contains(expected),
+            "{ended:#}"
+        );
+    }
 }
 
 #[test]
@@ -110,26 +190,11 @@ fn nightly_silent_work_and_an_agent_restart_cause_no_stall() {
     }
 }
 
-fn path(first: &Path) -> String {
-    format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", first.display())
-}
-
-/// Takes effect when the node's agent starts.
-fn install_py_spy(cluster: &mut Cluster, node: &str) {
-    let programs = cluster.folder().join("host-programs");
-    fs::create_dir(&programs).unwrap();
-    let py_spy = interpreter("py-spy").with_file_name("py-spy");
-    fs::copy(py_spy, programs.join("py-spy")).unwrap();
-    cluster.node(node).daemon.set_env("PATH", path(&programs));
-}
-
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
-fn the_hosts_py_spy_reads_stacks_in_a_container() {
+fn nightly_python_stacks_are_read_in_a_container() {
     let files = [TOOLS, &["/usr/bin/python3.11"]].concat();
     let image = Image::make("stacks", &files, &["libpython3.11-minimal"]);
     let mut cluster = Cluster::builder().schedulers(1).nodes(1).prepare().unwrap();
-    install_py_spy(&mut cluster, "node-1");
     cluster.scheduler(1).daemon.start().unwrap();
     cluster.node("node-1").daemon.start().unwrap();
     cluster.wait_ready().unwrap();
@@ -195,8 +260,6 @@ fn a_stuck_pytorch_rank_is_named_and_the_job_resumes_from_its_checkpoint() {
         python
     });
     webhook.start().unwrap();
-    // The first node has py-spy on its host. On the second, only the job has it.
-    install_py_spy(&mut cluster, "node-1");
     cluster.scheduler(1).daemon.start().unwrap();
     cluster
         .nodes()
@@ -214,7 +277,6 @@ fn a_stuck_pytorch_rank_is_named_and_the_job_resumes_from_its_checkpoint() {
     });
     let variables = json!([
         {"name": "CHECKPOINT", "value": shared.join("checkpoint")},
-        {"name": "PATH", "value": path(interpreter("py-spy").parent().unwrap())},
     ]);
     let file = JobFile::of("torchrunSettings", settings)
         .nodes(2)

@@ -123,7 +123,7 @@ fn group(members: &[Member], samples: &BTreeMap<i32, Sample>) -> NodeStacks {
     for member in members.iter().filter(|member| member.role == Role::Rank) {
         let named =
             |member: &Member| python(samples, member.process.pid).and_then(|python| python.rank);
-        let started: Vec<_> = children(member.process.pid)
+        let mut started: Vec<_> = children(member.process.pid)
             .map(|child| (child, named(child)))
             .collect();
         // A script that starts its ranks itself sets their numbers where /proc does not show them.
@@ -132,6 +132,7 @@ fn group(members: &[Member], samples: &BTreeMap<i32, Sample>) -> NodeStacks {
             .iter()
             .any(|frame| frame.contains(SPAWN_FRAME));
         if numbers.len() > 1 || has_spawned && !started.is_empty() {
+            started.retain(|(_, rank)| rank.is_some() || numbers.is_empty());
             ranks.extend(started);
         } else {
             ranks.push((member, member.rank.or(named(member))));

@@ -1,5 +1,7 @@
 //! Classifies the names under which scripts print numbers. Pure.
 
+/// Longest name of a metric.
+pub const NAME_MAX: usize = 128;
 /// Names that count a script's progress, the finest first.
 pub const COUNTERS: [&str; 5] = ["global_step", "step", "iteration", "iter", "epoch"];
 

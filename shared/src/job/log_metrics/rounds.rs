@@ -1,6 +1,7 @@
 //! Reads the line that XGBoost, LightGBM, CatBoost or Darknet prints for each round. All its values are results, whatever their names.
 //! Pure.
 
+use super::names::NAME_MAX;
 use super::pairs::{Form, Pair, is_name_byte, starts_like_name};
 
 /// `None`: the line has another form. Its tabs must have been replaced with two spaces.
@@ -55,6 +56,6 @@ fn pair(field: &str) -> Option<Pair> {
     let mean = || value.split_once('+')?.0.trim().parse().ok();
     let value = value.parse().ok().or_else(mean)?;
     let is_name =
-        starts_like_name(&name) && name.bytes().all(is_name_byte) && name.len() <= super::NAME_MAX;
+        starts_like_name(&name) && name.bytes().all(is_name_byte) && name.len() <= NAME_MAX;
     is_name.then(|| Pair::new(name, value, Form::Explicit, true))
 }

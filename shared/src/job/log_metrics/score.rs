@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use trainyard_proto::v1::{ExecutionState, Job};
 
 use super::names::find;
-use super::{diverged_loss, last_value, metrics, range};
+use super::stored::{diverged_loss, last_value, metrics, range};
 
 /// How a job did by one metric.
 #[derive(Debug, Clone, Copy)]

@@ -5,15 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::PrintedMetric;
 
-use super::names::{TRAINING_TAG, is_among, is_loss, normalized};
+use super::names::{NAME_MAX, TRAINING_TAG, is_among, is_loss, normalized};
 use super::parser::{Evidence, Reading, hides_nan};
 
 /// Most metrics that a node reports for an attempt. The schedulers store them with each job.
 pub const METRICS_MAX: usize = 24;
 /// Most names that are tracked, including those that are not known to be metrics yet.
 const CANDIDATES_MAX: usize = 256;
-/// Longest name of a metric.
-pub const NAME_MAX: usize = 128;
 /// Most names that are remembered of the metrics that had no room.
 const DROPPED_MAX: usize = 64;
 /// The last value that a pass prints counts if it covers this part of the pass.

@@ -1,6 +1,6 @@
 mod ranking;
 
-use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodeStatus};
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodeStatus, PrintedMetric};
 
 use super::*;
 

@@ -3,6 +3,7 @@
 //! It is a separate program because it parses the memory of users' processes, which the agent must not do as root, and because the agent
 //! stays small without py-spy. It changes nothing in a process. See [`trainyard_shared::job::samples`] for its input and output.
 
+mod connections;
 mod memory;
 mod objects;
 mod python;
@@ -14,6 +15,8 @@ use std::process::ExitCode;
 use rustix::process::{Gid, Resource, Rlimit, Uid, setrlimit};
 use rustix::thread::{self, CapabilitySet, CapabilitySets};
 use trainyard_shared::job::samples::{Request, SAMPLER, Sample, Target};
+
+use crate::connections::Connections;
 
 /// Most bytes of memory, whatever sizes a process claims for its objects.
 const MEMORY_MAX: u64 = 1 << 30;
@@ -48,9 +51,11 @@ fn run(request: &Request) -> io::Result<()> {
     if let Some((uid, gid, groups)) = &request.user {
         become_user(*uid, *gid, groups)?;
     }
+    let connections = Connections::read();
     // Each line is written at once, so that a process that cannot be read in time loses only the lines after it.
     for target in &request.targets {
-        writeln!(io::stdout(), "{}", serde_json::to_string(&sample(target))?)?;
+        let line = serde_json::to_string(&sample(target, &connections))?;
+        writeln!(io::stdout(), "{line}")?;
     }
     Ok(())
 }
@@ -73,18 +78,20 @@ fn become_user(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     Ok(thread::set_no_new_privs(true)?)
 }
 
-fn sample(target: &Target) -> Sample {
+fn sample(target: &Target, connections: &Connections) -> Sample {
     let pid = target.pid;
     let (python, error) = match target.is_python.then(|| python::read(pid)) {
         Some(Ok(python)) => (Some(python), String::new()),
         Some(Err(error)) => (None, error),
         None => (None, String::new()),
     };
+    let is_pausing = python.as_ref().is_some_and(python::is_pausing);
     Sample {
         pid,
         python,
         error,
         spinning: waits::spinning(pid, &target.busy_threads),
-        sleep: waits::sleep(pid),
+        sleep: waits::sleep(pid, is_pausing),
+        connections: connections.of(pid),
     }
 }

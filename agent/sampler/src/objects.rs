@@ -1,6 +1,6 @@
 //! Hashes the values of Python objects, and finds the variables of a script, which py-spy does not read.
 //!
-//! The offsets are those of CPython 3.6 to 3.15 on 64-bit processors. A wrong offset or a value that changes during the read gives a
+//! The offsets are those of CPython 3.6 to 3.15 on 64-bit CPUs. A wrong offset or a value that changes during the read gives a
 //! different hash or none, and both count against a hang.
 
 use std::hash::{DefaultHasher, Hash};
@@ -20,6 +20,7 @@ const DICT_VALUES: i64 = 40;
 /// Flags of a type.
 const INLINE_VALUES: u64 = 1 << 2;
 const MANAGED_DICT: u64 = 1 << 4;
+const HEAP_TYPE: u64 = 1 << 9;
 const INTEGER: u64 = 1 << 24;
 const LIST: u64 = 1 << 25;
 const TUPLE: u64 = 1 << 26;
@@ -113,6 +114,12 @@ impl Objects {
             object.hash(hasher);
         }
         Some(())
+    }
+
+    /// Whether the class of the object is written in Python.
+    pub(crate) fn is_instance(self, object: u64) -> bool {
+        self.flags(object)
+            .is_some_and(|flags| flags & HEAP_TYPE != 0)
     }
 
     /// The values of the attributes of an instance.

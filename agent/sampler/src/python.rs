@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use py_spy::config::LockingStrategy;
 use py_spy::{Config, Frame, PythonSpy, StackTrace};
 use trainyard_shared::job::samples::{Python, frame};
-use trainyard_shared::job::stall::is_user_frame;
+use trainyard_shared::job::stall::{is_user_frame, library_frames};
 
 use crate::memory::Memory;
 use crate::objects::Objects;
@@ -15,6 +15,8 @@ const TRIES: usize = 5;
 /// Most frames of a thread, and most threads.
 const FRAMES_MAX: usize = 256;
 const THREADS_MAX: usize = 64;
+/// Most attributes of all objects in the user's variables.
+const ATTRIBUTES_MAX: usize = 4_096;
 /// Levels of containers whose items are hashed.
 const DEPTH: u8 = 1;
 /// The files of the standard library that implement waiting. Their variables are deadlines, which change while nothing happens.
@@ -65,12 +67,41 @@ pub(crate) fn read(pid: i32) -> Result<Python, String> {
     for thread in threads.iter().take(THREADS_MAX) {
         hash_thread(objects, thread, &mut others);
     }
+    let script = script.unwrap_or_default();
     Ok(Python {
         frames: main.frames.iter().take(FRAMES_MAX).map(shown).collect(),
         main_state,
+        object_state: object_state(objects, &main, &script),
         other_state: others.finish(),
-        rank: rank(objects, &main, &script.unwrap_or_default()),
+        rank: rank(objects, &main, &script),
     })
+}
+
+/// Whether the main thread waits as `Event.wait` and `asyncio.sleep` do. The timeouts of other waits are limits, and not pauses.
+pub(crate) fn is_pausing(python: &Python) -> bool {
+    match library_frames(&python.frames) {
+        [_, caller, ..] if caller.contains("(python/asyncio/base_events.py") => true,
+        [_, caller] => caller.contains("wait (python/threading.py"),
+        _ => false,
+    }
+}
+
+fn object_state(objects: Objects, main: &StackTrace, script: &[(u64, u64)]) -> u64 {
+    let own = main
+        .frames
+        .iter()
+        .filter(|frame| is_user_frame(&shown(frame)));
+    let locals = own.flat_map(|frame| frame.locals.iter().flatten());
+    let values = locals
+        .map(|variable| variable.addr as u64)
+        .chain(script.iter().map(|(_, value)| *value));
+    let instances = values.filter(|value| objects.is_instance(*value));
+    let attributes = instances.filter_map(|instance| objects.attributes(instance));
+    let mut hasher = DefaultHasher::new();
+    for attribute in attributes.flatten().take(ATTRIBUTES_MAX) {
+        objects.hash(attribute, 0, &mut hasher);
+    }
+    hasher.finish()
 }
 
 fn shown(of: &Frame) -> String {

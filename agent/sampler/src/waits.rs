@@ -47,9 +47,11 @@ const SHARED: [&str; 5] = ["libc.so", "libc-", "libpthread", "ld-", "[vdso]"];
 const POLLS: &[libc::c_long] = &[
     libc::SYS_sched_yield,
     libc::SYS_ppoll,
-    libc::SYS_epoll_pwait,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_poll,
+];
+const EPOLL: &[libc::c_long] = &[
+    libc::SYS_epoll_pwait,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_epoll_wait,
 ];
@@ -73,8 +75,8 @@ fn call(pid: i32, thread: i32) -> Option<Call> {
     })
 }
 
-/// The sleep of the main thread, as in `sleep` or `time.sleep`.
-pub(crate) fn sleep(pid: i32) -> Option<Sleep> {
+/// The sleep of the main thread, as in `sleep` or `time.sleep`. `is_pausing`: a wait with a timeout is a sleep too.
+pub(crate) fn sleep(pid: i32, is_pausing: bool) -> Option<Sleep> {
     let call = call(pid, pid)?;
     let ms = |address: u64, fractions_per_ms: u64| {
         let (seconds, fraction) = (Memory(pid).word(address, 0)?, Memory(pid).word(address, 8)?);
@@ -84,14 +86,28 @@ pub(crate) fn sleep(pid: i32) -> Option<Sleep> {
                 .saturating_add(fraction / fractions_per_ms),
         )
     };
+    let until = |clock: ClockId, time: u64| {
+        let now = Duration::from(clock_gettime(clock).ok()?);
+        let now_ms = u64::try_from(now.as_millis()).ok()?;
+        Some(Sleep::Remaining(
+            ms(time, 1_000_000)?.saturating_sub(now_ms),
+        ))
+    };
     let length = match (call.number, call.registers.as_slice()) {
         (libc::SYS_clock_nanosleep, &[clock, flags, time, ..]) if flags & 1 == 1 => {
-            let now =
-                Duration::from(clock_gettime(ClockId::from_raw(clock.try_into().ok()?)).ok()?);
-            let now_ms = u64::try_from(now.as_millis()).ok()?;
-            return Some(Sleep::Remaining(
-                ms(time, 1_000_000)?.saturating_sub(now_ms),
-            ));
+            return until(ClockId::from_raw(clock.try_into().ok()?), time);
+        }
+        (libc::SYS_futex, &[_, operation, _, time, ..]) if is_pausing => {
+            let clock = if operation & libc::FUTEX_CLOCK_REALTIME as u64 == 0 {
+                ClockId::CLOCK_MONOTONIC
+            } else {
+                ClockId::CLOCK_REALTIME
+            };
+            return until(clock, time);
+        }
+        (number, &[_, _, _, timeout, ..]) if is_pausing && EPOLL.contains(&number) => {
+            // -1 means no timeout.
+            i32::try_from(timeout).is_ok().then_some(timeout)
         }
         (libc::SYS_clock_nanosleep, &[_, _, time, ..])
         | (libc::SYS_nanosleep, &[time, ..])
@@ -122,7 +138,7 @@ pub(crate) fn spinning(pid: i32, threads: &[i32]) -> BTreeMap<i32, String> {
             let is_among = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
             if let Some((place, _)) = SPINNING.iter().find(|(_, starts)| is_among(starts)) {
                 waits.insert(0, *place);
-            } else if POLLS.contains(&call.number) {
+            } else if POLLS.contains(&call.number) || EPOLL.contains(&call.number) {
                 waits.push("a polling system call");
             } else if !is_among(&SHARED) {
                 return None;

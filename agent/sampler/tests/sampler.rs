@@ -155,8 +155,16 @@ while True: wait()";
 
 #[test]
 fn a_sleep_has_a_length() {
-    for python in pythons() {
-        let script = Script::start(&python, "import time; print(); time.sleep(500)");
+    let sleeps = [
+        "import time; print(); time.sleep(500)",
+        "import threading; print(); threading.Event().wait(500)",
+        "import asyncio; loop = asyncio.new_event_loop(); print(); loop.run_until_complete(asyncio.sleep(500))",
+    ];
+    for (python, text) in pythons()
+        .iter()
+        .flat_map(|python| sleeps.map(|text| (python, text)))
+    {
+        let script = Script::start(python, text);
         script.settle();
         let sleep = script.sample().sleep;
         assert!(
@@ -164,7 +172,7 @@ fn a_sleep_has_a_length() {
                 sleep,
                 Some(Sleep::Length(400_000..=500_001) | Sleep::Remaining(400_000..=500_001))
             ),
-            "{python}: {sleep:?}"
+            "{python}, {text}: {sleep:?}"
         );
     }
 }
@@ -201,4 +209,50 @@ fn a_thread_spins_only_in_a_library_that_waits_and_runs_on_afterwards() {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", script.0.id())).unwrap();
         assert!(stat.contains(") R "), "{stat}");
     }
+}
+
+#[test]
+fn a_limit_on_a_wait_is_no_sleep() {
+    for text in [
+        "import threading; print(); threading.Event().wait()",
+        "import queue; print(); queue.Queue().get(timeout=500)",
+        "import asyncio; loop = asyncio.new_event_loop(); print(); loop.run_forever()",
+    ] {
+        let script = Script::start("/usr/bin/python3", text);
+        script.settle();
+        assert_eq!(script.sample().sleep, None, "{text}");
+    }
+}
+
+#[test]
+fn the_attributes_of_other_objects_have_a_state_of_their_own() {
+    for python in pythons() {
+        let mut script = Script::start(&python, CHANGES);
+        let state = |script: &Script| {
+            script.settle();
+            script.sample().python.unwrap().object_state
+        };
+        let first = state(&script);
+        assert_eq!(state(&script), first, "{python}");
+        script.resume();
+        assert_ne!(state(&script), first, "{python}");
+    }
+}
+
+#[test]
+fn the_bytes_of_a_connection_are_counted() {
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = server.local_addr().unwrap().port();
+    let sender = std::thread::spawn(move || {
+        let (mut link, _) = server.accept().unwrap();
+        link.write_all(&[0; 50_000]).unwrap();
+        link
+    });
+    let text = format!(
+        "import socket; link = socket.create_connection(('127.0.0.1', {port})); link.recv(50000, socket.MSG_WAITALL); print(); input()"
+    );
+    let script = Script::start("/usr/bin/python3", &text);
+    let bytes: Vec<u64> = script.sample().connections.into_values().collect();
+    assert!(matches!(bytes[..], [50_000..50_010]), "{bytes:?}");
+    sender.join().unwrap();
 }

@@ -43,6 +43,8 @@ pub struct Sample {
     pub spinning: BTreeMap<i32, String>,
     /// The timed sleep of the main thread.
     pub sleep: Option<Sleep>,
+    /// The bytes that its active TCP connections have carried, by the inodes of their sockets.
+    pub connections: BTreeMap<u32, u64>,
 }
 
 /// The state of a Python interpreter.
@@ -53,6 +55,8 @@ pub struct Python {
     pub frames: Vec<String>,
     /// Hash of the main thread's frames and variables. `None`: the variables of the script cannot be read.
     pub main_state: Option<u64>,
+    /// Hash of the attributes of the objects in the user's variables. A monitor may change them too.
+    pub object_state: u64,
     /// Hash of the frames and variables of the other threads.
     pub other_state: u64,
     /// The rank that the script has in a variable.

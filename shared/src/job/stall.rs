@@ -29,6 +29,8 @@ pub const KERNEL_FRAME: &str = "kernel: ";
 pub const SPINNING_FRAME: &str = "spinning: ";
 /// Part of the frames in which a rank waits for the workers of its DataLoader.
 pub const DATA_LOADER_FRAME: &str = "(torch/utils/data/dataloader.py:";
+/// Start of the frame of the main loop of such a worker.
+pub const WORKER_FRAME: &str = "_worker_loop (";
 
 /// Whether a frame such as `load (train.py:4)` is in the user's own code. Only the files of libraries are named with a directory.
 #[must_use]

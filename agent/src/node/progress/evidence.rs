@@ -9,15 +9,18 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use trainyard_shared::job::samples::{Sample, Sleep, Target};
-use trainyard_shared::job::stall::{DATA_LOADER_FRAME, library_frames};
+use trainyard_shared::job::stall::{DATA_LOADER_FRAME, WORKER_FRAME, library_frames};
 
 use super::threads::{Thread, Threads};
+use super::work::READ_BYTES;
 use crate::node::ranks::{Member, Role};
 
 /// States of a thread that are remembered. A retry loop cycles through a few.
 const STATES_MAX: usize = 64;
 /// A single sleep is waited for if it lasts at most this many stall timeouts. A longer one is the hang.
 const SLEEP_TIMEOUTS: u64 = 10;
+/// Bytes a second on one connection that are more than polls and heartbeats.
+const TRANSFER_BYTES: u64 = 4 << 10;
 /// Parts of the frames in which a process waits for its own threads or processes.
 const DELEGATING: [&str; 9] = [
     "join (",
@@ -89,7 +92,10 @@ pub(super) struct Ranks {
 struct Sampled {
     last: Sample,
     main: States,
+    objects: States,
     others: States,
+    /// The most bytes that one of its connections has carried since the sample before.
+    transferred: u64,
 }
 
 /// The states that a thread has shown.
@@ -130,6 +136,32 @@ impl View<'_> {
     /// Whether it waits for its own threads or processes. A DataLoader waits for one batch, and the rank moves when that arrives.
     fn delegates(&self) -> bool {
         self.is_in(&DELEGATING) && !self.is_in(&[DATA_LOADER_FRAME])
+    }
+
+    fn is_loader_worker(&self) -> bool {
+        let python = self
+            .sampled
+            .and_then(|sampled| sampled.last.python.as_ref());
+        python.is_some_and(|python| {
+            python
+                .frames
+                .iter()
+                .any(|frame| frame.starts_with(WORKER_FRAME))
+        })
+    }
+
+    /// Whether the main thread wakes up to look for something other than a batch, a rank or a GPU.
+    fn polls(&self, main: &Thread) -> bool {
+        main.has_run && !self.spins(main) && !self.is_in(&[DATA_LOADER_FRAME])
+    }
+
+    fn transfer(&self, main: &Thread) -> Evidence {
+        let bytes = self.sampled.map_or(0, |sampled| sampled.transferred);
+        match bytes.saturating_mul(1_000) / main.elapsed_ms.max(1) {
+            READ_BYTES.. => Evidence::Progress("a transfer over the network"),
+            TRANSFER_BYTES.. => Evidence::Work(self.say("sends or receives data")),
+            _ => Evidence::Still,
+        }
     }
 
     fn spins(&self, thread: &Thread) -> bool {
@@ -216,7 +248,8 @@ impl Ranks {
         self.sampled.clear();
     }
 
-    /// The processes to sample, the ranks first. One that has not run since its last sample is unchanged.
+    /// The processes to sample, the ranks first. One that has not run since its last sample is unchanged, unless the kernel
+    /// transfers data for it.
     pub(super) fn targets(&self) -> Vec<Target> {
         let target = |member: &Member| {
             let threads = || self.threads.of(member.process.pid);
@@ -229,8 +262,11 @@ impl Ranks {
             let is_wanted = target.is_python
                 || !target.busy_threads.is_empty()
                 || matches!(member.role, Role::Rank | Role::Child);
-            let may_differ =
-                self.view(member).sampled.is_none() || threads().any(|thread| thread.has_run);
+            let may_differ = self
+                .view(member)
+                .sampled
+                .is_none_or(|sampled| !sampled.last.connections.is_empty())
+                || threads().any(|thread| thread.has_run);
             (is_wanted && may_differ).then_some(target)
         };
         let others = self
@@ -248,7 +284,12 @@ impl Ranks {
             if earlier.is_none() && new.is_none() {
                 continue;
             }
-            let mut sampled = earlier.unwrap_or_default();
+            let both = earlier.as_ref().zip(new.as_ref());
+            let transferred = both.map_or(0, |(earlier, new)| transferred(&earlier.last, new));
+            let mut sampled = Sampled {
+                transferred,
+                ..earlier.unwrap_or_default()
+            };
             if let Some(mut sample) = new {
                 // The first sample of a sleep shows all that remained of it.
                 let is_asleep = self.threads.main(key.0).is_some_and(|main| !main.has_run);
@@ -263,6 +304,9 @@ impl Ranks {
             sampled
                 .main
                 .add(python.and_then(|python| python.main_state));
+            sampled
+                .objects
+                .add(python.map(|python| python.object_state));
             sampled.others.add(python.map(|python| python.other_state));
             self.sampled.insert(key, sampled);
         }
@@ -316,9 +360,7 @@ impl Ranks {
                 if view.delegates() || is_unknown {
                     delegating.insert(process.pid);
                 }
-                let polls = |main: &Thread| {
-                    main.has_run && !view.spins(main) && !view.is_in(&[DATA_LOADER_FRAME])
-                };
+                let polls = |main| view.polls(main);
                 may_await |= is_unknown
                     || view.delegates()
                     || self.threads.main(process.pid).is_some_and(polls);
@@ -337,8 +379,17 @@ impl Ranks {
                 .of(view.member.process.pid)
                 .map(|thread| of_thread(view, thread))
         });
-        all.max().unwrap_or_default()
+        let transfers = views
+            .iter()
+            .filter_map(|view| Some(view.transfer(self.threads.main(view.member.process.pid)?)));
+        all.chain(transfers).max().unwrap_or_default()
     }
+}
+
+/// The most bytes that one connection has carried between two samples. One that was not active before may have carried them long ago.
+fn transferred(earlier: &Sample, new: &Sample) -> u64 {
+    let added = |(inode, bytes): (&u32, &u64)| bytes.checked_sub(*earlier.connections.get(inode)?);
+    new.connections.iter().filter_map(added).max().unwrap_or(0)
 }
 
 fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
@@ -359,12 +410,18 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
         }
         _ => Evidence::Still,
     };
+    let objects_change = view
+        .sampled
+        .is_some_and(|sampled| sampled.objects.has_moved == Some(true));
     let running = match view.has_moved(main) {
         _ if !main.has_run => Evidence::Still,
         Some(true) if main.is_busy => Evidence::Progress("a change in the variables of a rank"),
         Some(true) => slow_movement(view, job),
         _ if main.is_busy && !view.spins(main) => Evidence::Work(view.say("uses the CPU")),
         Some(false) if main.has_read => Evidence::Doubt(view.say("still reads")),
+        Some(false) if objects_change && view.polls(main) => {
+            Evidence::Doubt(view.say("runs, and its objects change"))
+        }
         Some(false) => Evidence::Still,
         None if main.is_busy || job.repeats || view.frames().is_some() => {
             Evidence::Doubt(view.say("runs, and is not watched closely"))
@@ -407,6 +464,9 @@ fn other_thread(
     let is_short = thread.is_new && !is_leading;
     if !thread.has_run || has_moved == Some(false) || is_starter || is_short {
         return Evidence::Still;
+    }
+    if thread.is_main() && has_moved == Some(true) && view.is_loader_worker() {
+        return Evidence::Work(view.say("is a worker of a DataLoader whose variables change"));
     }
     let moves = || view.say("has a thread that still runs");
     if !thread.is_established() {

@@ -27,6 +27,12 @@ enum Does {
     Poll,
     /// Wakes up with other variables.
     Tick,
+    /// Ticks, but slept during the training.
+    Wake,
+    /// Polls, and changes the attributes of an object.
+    Mutate,
+    /// Polls, and sends this many bytes a second.
+    Upload(u64),
     /// Ticks, and prints this.
     Print(Shown),
     /// Uses a CPU with the same variables.
@@ -95,7 +101,8 @@ impl Scripted {
                 pid,
                 id,
                 ticks: 100 * seconds(matches!(does, Compute | Spin | Advance)),
-                switches: trained + seconds(!matches!(does, Block | Does::Sleep(_))),
+                switches: trained * u64::from(*does != Wake)
+                    + seconds(!matches!(does, Block | Does::Sleep(_))),
                 written: trained * u64::from(is_trainer) + seconds(matches!(does, Print(_))),
                 ..Counters::default()
             }
@@ -109,7 +116,7 @@ impl Scripted {
                 * u64::from(
                     threads
                         .iter()
-                        .any(|(does, _)| matches!(does, Tick | Print(_) | Advance)),
+                        .any(|(does, _)| matches!(does, Tick | Wake | Print(_) | Advance)),
                 )
         };
         let spinning = (pid..)
@@ -120,6 +127,7 @@ impl Scripted {
             python: self.is_python.then(|| Python {
                 frames: vec![self.frame.to_owned()],
                 main_state: Some(state(&self.threads[..1])),
+                object_state: second * u64::from(self.threads[0].0 == Mutate),
                 other_state: state(&self.threads[1..]),
                 rank: None,
             }),
@@ -127,6 +135,10 @@ impl Scripted {
             sleep: match self.threads[0].0 {
                 Does::Sleep(seconds) => Some(Sleep::Length(seconds * 1_000)),
                 _ => None,
+            },
+            connections: match self.threads[0].0 {
+                Upload(rate) => [(1, rate * second)].into(),
+                _ => BTreeMap::new(),
             },
             error: String::new(),
         }
@@ -302,6 +314,24 @@ fn what_may_be_work_is_never_a_proof() {
         outcome(&[rank(Block), python(Role::Other, Tick)]),
         Suspected
     );
+}
+
+#[test]
+fn a_transfer_is_work_but_a_poll_over_the_network_is_not() {
+    assert_eq!(outcome(&[rank(Upload(1 << 20))]), Healthy);
+    assert_eq!(outcome(&[rank(Upload(8 << 10))]), Patient);
+    assert_eq!(outcome(&[rank(Upload(500))]), Proven);
+}
+
+#[test]
+fn slow_work_outside_the_variables_of_a_rank_prevents_a_proof() {
+    let worker =
+        |does| python(Role::Child, does).at("_worker_loop (torch/utils/data/_utils/worker.py:1)");
+    assert_eq!(outcome(&[rank(Poll).at(LOADER), worker(Tick)]), Patient);
+    assert_eq!(outcome(&[rank(Poll).at(LOADER), worker(Poll)]), Proven);
+    assert_eq!(outcome(&[rank(Block).with(Wake, true)]), Patient);
+    assert_eq!(outcome(&[rank(Mutate)]), Suspected);
+    assert_eq!(outcome(&[rank(Mutate).at(LOADER)]), Proven);
 }
 
 #[test]

@@ -8,7 +8,9 @@ const THREADS_MAX: usize = 512;
 const BUSY_PERCENT: u64 = 8;
 const TICK_MS: u64 = 10;
 /// A thread is established once the ranks have worked beside it in this many samples.
-const ESTABLISHED: u8 = 3;
+const ESTABLISHED: u32 = 3;
+/// A thread runs steadily once it has run in this many samples in a row.
+const STEADY: u8 = 4;
 
 /// The counters of one thread.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -63,8 +65,13 @@ pub(super) fn read(pid: i32) -> Vec<Counters> {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Thread {
     counters: Counters,
-    /// In how many samples the ranks have worked beside it.
-    age: u8,
+    /// In how many samples the ranks have worked beside it, and in how many of these it ran.
+    age: u32,
+    runs: u32,
+    /// In how many samples in a row it has run.
+    streak: u8,
+    /// The time between the two samples.
+    pub(super) elapsed_ms: u64,
     pub(super) is_new: bool,
     pub(super) has_run: bool,
     pub(super) has_read: bool,
@@ -90,9 +97,11 @@ impl Thread {
         self.writes > 0
     }
 
-    /// Whether it ran beside the job's work for a while, as a monitor does.
+    /// Whether it ran beside the job's work for a while, as a monitor does. A thread that mostly slept then and runs steadily now has
+    /// been given work.
     pub(super) fn is_established(&self) -> bool {
-        self.age >= ESTABLISHED
+        let has_woken = self.streak >= STEADY && self.runs <= self.age / 3;
+        self.age >= ESTABLISHED && !has_woken
     }
 }
 
@@ -117,6 +126,13 @@ impl Threads {
             let thread = Thread {
                 counters: now,
                 age: before.age,
+                runs: before.runs,
+                streak: if has_run {
+                    before.streak.saturating_add(1)
+                } else {
+                    0
+                },
+                elapsed_ms,
                 is_new: known.is_none(),
                 has_run,
                 has_read: now.read > old.read,
@@ -142,6 +158,7 @@ impl Threads {
     pub(super) fn age(&mut self) {
         for thread in self.0.values_mut() {
             thread.age = thread.age.saturating_add(1);
+            thread.runs = thread.runs.saturating_add(thread.has_run.into());
         }
     }
 

@@ -9,7 +9,7 @@ use crate::os::processes::Process;
 
 /// Rates for each second that count as work.
 const WRITTEN_BYTES: u64 = 16 << 10;
-const READ_BYTES: u64 = 256 << 10;
+pub(super) const READ_BYTES: u64 = 256 << 10;
 const PAGE_FAULTS: u64 = 1_000;
 const CPU_TICKS: u64 = 20;
 /// Polling a file reads less than this in each call.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use trainyard_proto::v1::{JobStacks, NodeStacks, RankProcess, StackGroup};
 use trainyard_shared::job::stall::{
     BLOCKED_FRAME as BLOCKED, DATA_LOADER_FRAME, KERNEL_FRAME as KERNEL, SPINNING_FRAME,
-    WORKERS_MAX, library_frames, name_ranks,
+    WORKER_FRAME, WORKERS_MAX, library_frames, name_ranks,
 };
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::{escape, plural};
@@ -212,7 +212,7 @@ fn place(group: &StackGroup) -> String {
         let busy = group
             .workers
             .iter()
-            .find(|worker| !calls(worker, &["_worker_loop ("]));
+            .find(|worker| !calls(worker, &[WORKER_FRAME]));
         let worker = busy
             .map(|worker| format!(", whose worker is {}", place(worker)))
             .unwrap_or_default();

@@ -71,8 +71,8 @@ impl AttemptValues {
     /// The runs of a metric from the best source, and whether they are recorded.
     fn runs(&self, name: &str) -> Vec<(&[Point], bool)> {
         let recorded = self.recorded.iter().filter(|((own, _), _)| own == name);
-        let has_events = recorded.clone().any(|((_, id), _)| !id.source.is_empty());
-        let recorded = recorded.filter(|((_, id), _)| id.source.is_empty() != has_events);
+        let has_metrics_file = recorded.clone().any(|((_, id), _)| id.source.is_empty());
+        let recorded = recorded.filter(|((_, id), _)| id.source.is_empty() == has_metrics_file);
         let runs: Vec<_> = recorded.map(|(_, run)| (run.as_slice(), true)).collect();
         if !runs.is_empty() {
             return runs;
@@ -286,6 +286,12 @@ mod tests {
             [(10.0, 9.0), (20.0, 7.0), (30.0, 6.0)]
         );
         assert_eq!(curves.all[1].along, "step");
+    }
+
+    #[test]
+    fn the_file_of_metrics_is_preferred_to_an_event_file() {
+        let curves = join(&[attempt("", "1\trun\tloss\t0,9,,10\n\t\tloss\t0,5,,10\n")]);
+        assert_eq!(curves.all[0].points, [(10.0, 5.0)]);
     }
 
     #[test]

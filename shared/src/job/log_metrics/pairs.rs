@@ -16,6 +16,9 @@ const UNITS: &str = "s ms us ns sec secs second seconds min mins minutes h hours
 const SPLIT_FIELDS: &str = "split mode phase stage set subset dataset data type prefix tag";
 /// Words that are part of the name after them, as in `train loss: 0.3`.
 const QUALIFIERS: &str = "train training lm avg average mean learning grad top-1 top-5";
+/// Words that make a label mean something other than the job's own result, as in `Target accuracy: 0.9`. The name starts with them.
+const OTHER_SUBJECTS: &str = "target goal expected desired required threshold baseline chance reference previous prev std delta \
+                              change improvement";
 
 /// How a pair is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -275,10 +278,27 @@ impl<'a> Scanner<'a> {
             let word = word.to_ascii_lowercase();
             word == "best" || form != Form::Explicit && is_among(&word, QUALIFIERS)
         };
+        let changes_subject = |(at, word): (usize, &&str)| {
+            let word = word.to_ascii_lowercase();
+            let is_label = self
+                .words
+                .get(at + 1)
+                .is_some_and(|next| is_among(next, "to for of in spent"));
+            is_among(&word, OTHER_SUBJECTS) || word == "time" && is_label
+        };
+        let subject = self
+            .words
+            .iter()
+            .enumerate()
+            .position(changes_subject)
+            .filter(|_| form != Form::Explicit);
         let count = match form {
             Form::Loose if is_cell => self.words.len(),
             _ if COUNTERS.iter().any(|it| it.eq_ignore_ascii_case(word)) => 0,
-            _ => self.words.iter().rev().take_while(qualifies).count(),
+            _ => subject.map_or_else(
+                || self.words.iter().rev().take_while(qualifies).count(),
+                |at| self.words.len() - at,
+            ),
         };
         let is_capitalized = !word.bytes().skip(1).any(|it| it.is_ascii_uppercase());
         let mut name = String::new();

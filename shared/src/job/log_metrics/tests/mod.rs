@@ -126,6 +126,9 @@ fn the_notations_of_scripts_are_read() {
                 "\u{1b}[32mloss\u{1b}[0m=\u{1b}[1m−0.5\u{1b}[0m\u{8}\u{8}",
                 "loss=-0.5",
             ),
+            ("accuracy: 0.6\nTarget accuracy: 0.99", "accuracy=0.6"),
+            ("loss: 0.5\nTime to compute loss: 0.002", "loss=0.5"),
+            ("Baseline accuracy: 0.7", "baseline_accuracy=0.7"),
             ("The final loss: 0.25.", "loss=0.25"),
         ],
     );

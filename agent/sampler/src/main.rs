@@ -7,6 +7,7 @@ mod connections;
 mod memory;
 mod objects;
 mod python;
+mod unseen;
 mod waits;
 
 use std::io::{self, Write};
@@ -85,7 +86,9 @@ fn sample(target: &Target, connections: &Connections) -> Sample {
         Some(Err(error)) => (None, error),
         None => (None, String::new()),
     };
-    let is_pausing = python.as_ref().is_some_and(python::is_pausing);
+    let is_pausing = python
+        .as_ref()
+        .is_some_and(|python| python::is_pausing(&python.frames));
     Sample {
         pid,
         python,

@@ -82,15 +82,17 @@ impl Objects {
     /// Hashes a number by its value, a container by its length and, to `depth`, by its first items, and anything else by its address.
     pub(crate) fn hash(self, object: u64, depth: u8, hasher: &mut DefaultHasher) -> Option<()> {
         let (memory, flags) = (self.memory, self.flags(object)?);
-        let name = memory.bytes::<12>(memory.word(memory.word(object, TYPE)?, TYPE_NAME)?, 0)?;
-        let is_named =
-            |names: &[&str]| names.iter().any(|start| name.starts_with(start.as_bytes()));
+        let name = self.type_name(object)?;
+        let is_named = |names: &[&str]| is_among(&name, names);
         if flags & INTEGER != 0 {
             (self.small_integer(object) != Some(0))
                 .then(|| memory.bytes::<12>(object, SIZE))
                 .hash(hasher);
         } else if is_named(&["float\0", "numpy.float", "numpy.int", "numpy.uint"]) {
             memory.word(object, SIZE).hash(hasher);
+        } else if is_named(&["numpy.ndarr"]) {
+            // The address of its data is where other objects have their size.
+            (object, memory.word(memory.word(object, SIZE)?, 0)).hash(hasher);
         } else if flags & STRING != 0 {
             // The end of a short text, where a number in a file name usually is.
             let length = memory.word(object, SIZE)?;
@@ -152,6 +154,24 @@ impl Objects {
             _ => return values_of(dict),
         };
         self.words(values, count?.into())
+    }
+
+    /// Whether the name of the object's type starts with one of these texts, of at most 12 bytes.
+    pub(crate) fn has_type(self, object: u64, names: &[&str]) -> bool {
+        self.type_name(object)
+            .is_some_and(|name| is_among(&name, names))
+    }
+
+    /// The value of a float.
+    pub(crate) fn float(self, object: u64) -> Option<f64> {
+        let bits = self.memory.word(object, SIZE)?;
+        self.has_type(object, &["float\0"])
+            .then(|| f64::from_bits(bits))
+    }
+
+    fn type_name(self, object: u64) -> Option<[u8; 12]> {
+        let memory = self.memory;
+        memory.bytes(memory.word(memory.word(object, TYPE)?, TYPE_NAME)?, 0)
     }
 
     fn flags(self, object: u64) -> Option<u64> {
@@ -223,4 +243,10 @@ impl Objects {
         }
         Some(found)
     }
+}
+
+fn is_among(name: &[u8], starts: &[&str]) -> bool {
+    starts
+        .iter()
+        .any(|start| name.starts_with(start.as_bytes()))
 }

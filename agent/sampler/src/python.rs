@@ -9,6 +9,7 @@ use trainyard_shared::job::stall::{is_user_frame, library_frames};
 
 use crate::memory::Memory;
 use crate::objects::Objects;
+use crate::unseen;
 
 /// The process is not paused, so a read can fail while it runs.
 const TRIES: usize = 5;
@@ -68,8 +69,10 @@ pub(crate) fn read(pid: i32) -> Result<Python, String> {
         hash_thread(objects, thread, &mut others);
     }
     let script = script.unwrap_or_default();
+    let frames: Vec<String> = main.frames.iter().take(FRAMES_MAX).map(shown).collect();
     Ok(Python {
-        frames: main.frames.iter().take(FRAMES_MAX).map(shown).collect(),
+        unseen: unseen::among(objects, &loop_variables(&main, &frames, &script)),
+        frames,
         main_state,
         object_state: object_state(objects, &main, &script),
         other_state: others.finish(),
@@ -78,12 +81,32 @@ pub(crate) fn read(pid: i32) -> Result<Python, String> {
 }
 
 /// Whether the main thread waits as `Event.wait` and `asyncio.sleep` do. The timeouts of other waits are limits, and not pauses.
-pub(crate) fn is_pausing(python: &Python) -> bool {
-    match library_frames(&python.frames) {
+pub(crate) fn is_pausing(frames: &[String]) -> bool {
+    match library_frames(frames) {
         [_, caller, ..] if caller.contains("(python/asyncio/base_events.py") => true,
         [_, caller] => caller.contains("wait (python/threading.py"),
         _ => false,
     }
+}
+
+/// The variables of the innermost function of the user's code, and those of the script. None if the thread waits inside a library.
+fn loop_variables(main: &StackTrace, frames: &[String], script: &[(u64, u64)]) -> Vec<u64> {
+    let depth = library_frames(frames).len();
+    let Some(frame) = main
+        .frames
+        .get(depth)
+        .filter(|_| depth == 0 || is_pausing(frames))
+    else {
+        return Vec::new();
+    };
+    let locals = frame
+        .locals
+        .iter()
+        .flatten()
+        .map(|variable| variable.addr as u64);
+    locals
+        .chain(script.iter().map(|(_, value)| *value))
+        .collect()
 }
 
 fn object_state(objects: Objects, main: &StackTrace, script: &[(u64, u64)]) -> u64 {

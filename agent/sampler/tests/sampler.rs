@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use trainyard_shared::job::samples::{Request, Sample, Sleep, Target};
+use trainyard_shared::job::samples::{Request, Sample, Sleep, Target, Unseen};
 
 /// A process that prints a line whenever it is ready for a sample.
 struct Script(Child);
@@ -255,4 +255,23 @@ fn the_bytes_of_a_connection_are_counted() {
     let bytes: Vec<u64> = script.sample().connections.into_values().collect();
     assert!(matches!(bytes[..], [50_000..50_010]), "{bytes:?}");
     sender.join().unwrap();
+}
+
+#[test]
+fn a_loop_may_advance_by_a_time_or_an_array() {
+    for (value, expected) in [
+        ("time.time() + 900", Some(Unseen::Deadline)),
+        ("time.monotonic() + 900", Some(Unseen::Deadline)),
+        ("time.time()", Some(Unseen::Time)),
+        ("datetime.datetime.now()", Some(Unseen::Time)),
+        ("bytearray(8)", Some(Unseen::Array)),
+        ("0.25", None),
+    ] {
+        let text = format!(
+            "import datetime, time\ndef wait(value): print(); time.sleep(500)\nwait({value})"
+        );
+        let script = Script::start("/usr/bin/python3", &text);
+        script.settle();
+        assert_eq!(script.sample().python.unwrap().unseen, expected, "{value}");
+    }
 }

@@ -59,8 +59,21 @@ pub struct Python {
     pub object_state: u64,
     /// Hash of the frames and variables of the other threads.
     pub other_state: u64,
+    /// What may advance a loop of the main thread without changing these hashes.
+    pub unseen: Option<Unseen>,
     /// The rank that the script has in a variable.
     pub rank: Option<u32>,
+}
+
+/// A variable by which a loop may end although its hash stays the same, in ascending order of weight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Unseen {
+    /// An array, which may change in place.
+    Array,
+    /// A time, which the loop may compare with the clock.
+    Time,
+    /// A time in the future.
+    Deadline,
 }
 
 /// The time of a sleep, in milliseconds.

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use trainyard_shared::job::samples::{Sample, Sleep, Target};
+use trainyard_shared::job::samples::{Sample, Sleep, Target, Unseen};
 use trainyard_shared::job::stall::{DATA_LOADER_FRAME, WORKER_FRAME, library_frames};
 
 use super::threads::{Thread, Threads};
@@ -33,6 +33,8 @@ const DELEGATING: [&str; 9] = [
     "(python/subprocess.py",
     "(joblib/",
 ];
+/// The same where it waits for the end of its threads' work.
+const JOINING: [&str; 2] = ["join (python/threading.py", "join (python/queue.py"];
 /// Parts of the frames in which a server waits for requests.
 const SERVING: [&str; 7] = [
     "serve_forever (",
@@ -73,6 +75,8 @@ pub(super) enum Writer {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Circumstances {
     pub(super) has_steps: bool,
+    /// The ranks have printed a rising count.
+    pub(super) has_counted: bool,
     /// The ranks print, but say nothing new.
     pub(super) repeats: bool,
     pub(super) timeout_ms: u64,
@@ -200,6 +204,13 @@ impl Ranks {
         self.members
             .iter()
             .filter(|member| member.role == Role::Rank)
+    }
+
+    /// Whether the main thread of any rank has run since the last sample.
+    pub(super) fn have_run(&self) -> bool {
+        self.ranks()
+            .filter_map(|rank| self.threads.main(rank.process.pid))
+            .any(|main| main.has_run)
     }
 
     pub(super) fn writer(&self) -> Writer {
@@ -410,18 +421,13 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
         }
         _ => Evidence::Still,
     };
-    let objects_change = view
-        .sampled
-        .is_some_and(|sampled| sampled.objects.has_moved == Some(true));
     let running = match view.has_moved(main) {
         _ if !main.has_run => Evidence::Still,
         Some(true) if main.is_busy => Evidence::Progress("a change in the variables of a rank"),
         Some(true) => slow_movement(view, job),
         _ if main.is_busy && !view.spins(main) => Evidence::Work(view.say("uses the CPU")),
         Some(false) if main.has_read => Evidence::Doubt(view.say("still reads")),
-        Some(false) if objects_change && view.polls(main) => {
-            Evidence::Doubt(view.say("runs, and its objects change"))
-        }
+        Some(false) if view.polls(main) => unchanged_loop(view),
         Some(false) => Evidence::Still,
         None if main.is_busy || job.repeats || view.frames().is_some() => {
             Evidence::Doubt(view.say("runs, and is not watched closely"))
@@ -431,11 +437,28 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
     waiting.max(running)
 }
 
+/// A main thread runs with the same variables. That is a retry loop, unless something else may end the loop.
+fn unchanged_loop(view: &View<'_>) -> Evidence {
+    let objects_change = view
+        .sampled
+        .is_some_and(|sampled| sampled.objects.has_moved == Some(true));
+    match view
+        .sampled
+        .and_then(|sampled| sampled.last.python.as_ref()?.unseen)
+    {
+        Some(Unseen::Deadline) => Evidence::Work(view.say("runs a loop with a deadline")),
+        Some(Unseen::Time) => Evidence::Doubt(view.say("runs a loop that may wait for a time")),
+        Some(Unseen::Array) => Evidence::Doubt(view.say("runs a loop that may change an array")),
+        None if objects_change => Evidence::Doubt(view.say("runs, and its objects change")),
+        None => Evidence::Still,
+    }
+}
+
 /// A thread changes its variables, but mostly sleeps. That is slow work, or a loop that counts its retries.
 fn slow_movement(view: &View<'_>, job: Circumstances) -> Evidence {
     if job.repeats {
         Evidence::Doubt(view.say("repeats its output, but its variables change"))
-    } else if job.has_steps {
+    } else if job.has_steps || job.has_counted {
         Evidence::Work(view.say("mostly sleeps, but its variables change"))
     } else {
         Evidence::Progress("a change in the variables of a rank")
@@ -478,7 +501,9 @@ fn other_thread(
         };
     }
     let is_script = view.member.is_python && role == Role::Other && thread.is_main();
-    if is_script || may_await && (view.member.is_python || is_leading) {
+    if is_leading && view.is_in(&JOINING) {
+        Evidence::Work(view.say("waits for its threads, of which one still runs"))
+    } else if is_script || may_await && (view.member.is_python || is_leading) {
         Evidence::Doubt(moves())
     } else {
         Evidence::Still

@@ -14,7 +14,7 @@ const NAN_VALUES: u32 = 3;
 /// The same for a loss that has only ever been 0, beside a gradient norm that is not finite. Some objectives start at 0, and mixed
 /// precision may overflow in as many steps while it finds its scale.
 const ZERO_VALUES: u32 = 17;
-/// Fewer suffice if no finite loss follows for this long, and for this many of the job's intervals between two values.
+/// Fewer suffice if no finite loss follows for this long, and for this many times the job's longest interval between two values.
 const NAN_MS: u64 = 10_000;
 const NAN_INTERVALS: u64 = 2;
 /// Most losses that are remembered.
@@ -36,6 +36,7 @@ struct Loss {
     is_inferred: bool,
     /// When it was last printed.
     printed_ms: Option<u64>,
+    longest_interval_ms: u64,
     /// How many of its last values were not finite.
     count: u32,
     /// When fewer than [`NAN_VALUES`] of them are a divergence, unless a finite loss follows.
@@ -69,6 +70,7 @@ impl Losses {
             let is_training = is_training(&name);
             let loss = self.0.entry(name).or_default();
             let interval_ms = loss.printed_ms.replace(now_ms).map(|at| now_ms - at);
+            loss.longest_interval_ms = loss.longest_interval_ms.max(interval_ms.unwrap_or(0));
             loss.is_inferred = is_inferred;
             if value.is_finite() {
                 loss.was_nonzero |= value != 0.0;
@@ -87,7 +89,7 @@ impl Losses {
                 continue;
             }
             if loss.was_finite || is_training && value.is_nan() && is_after_first_step(line) {
-                let wait_ms = NAN_MS.max(interval_ms.unwrap_or(0) * NAN_INTERVALS);
+                let wait_ms = NAN_MS.max(loss.longest_interval_ms * NAN_INTERVALS);
                 loss.deadline_ms.get_or_insert(now_ms + wait_ms);
             }
         }
@@ -147,6 +149,18 @@ mod tests {
         assert_eq!(diverged(&["{'loss': 1.9, 'grad_norm': nan}"; 30]), None);
         assert_eq!(diverged(&[hidden; 16]), None);
         assert_eq!(diverged(&[hidden; 17]).unwrap(), "loss");
+    }
+
+    #[test]
+    fn a_skipped_batch_waits_for_the_next_regular_line() {
+        let (mut parser, mut losses) = (Parser::new(Source::Stdout), Losses::default());
+        for (line, at_ms) in [("loss=0.5", 0), ("loss=0.4", 20_000), ("loss=nan", 22_000)] {
+            losses.note(line, parser.line(line), Shown::Step, at_ms);
+        }
+        assert_eq!(
+            [45_000, 62_000].map(|at_ms| losses.diverged(at_ms)),
+            [None, Some("loss")]
+        );
     }
 
     #[test]

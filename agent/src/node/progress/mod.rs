@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use nix::sys::time::TimeSpec;
+use nix::time::ClockId;
 use tokio::task::spawn_blocking;
 use trainyard_proto::v1::{AttemptProgress, ProgressWatch};
 use trainyard_shared::daemon::spawn;
@@ -202,7 +204,10 @@ impl Watcher {
             .unwrap_or_default();
         seen.has_signalled |= this.has_touched(host, &files, &watch.progress_file).await;
         if is_first {
-            // What was there before is no progress.
+            if seen.has_signalled {
+                this.monitor.note_early_signal();
+            }
+            // Anything else that was there before is no progress.
             return Some(this);
         }
         let has_progressed = |this: &Self, seen: &Observation| {
@@ -280,6 +285,7 @@ impl Watcher {
             logs: (log_bytes > 0).then_some(shown),
             files: lines::Shown::Nothing,
             has_worked: activity.has_worked,
+            is_heavy: activity.is_heavy,
             has_signalled: std::mem::take(&mut self.output.has_matched),
             is_interactive: self.programs.is_interactive(
                 &processes,
@@ -304,12 +310,25 @@ impl Watcher {
             return false;
         };
         match host.share.modified(user, start.join(path)).await {
-            Ok(version) => self
-                .signal_file
-                .replace(version)
-                .is_some_and(|last| version.is_some() && version != last),
+            Ok(version) => {
+                match self.signal_file.replace(version) {
+                    Some(last) => version.is_some() && version != last,
+                    // An earlier attempt may have left the file.
+                    None => version.zip(self.start_time()).is_some_and(
+                        |((seconds, nanos, _), start)| TimeSpec::new(seconds, nanos) >= start,
+                    ),
+                }
+            }
             Err(_) => self.monitor.has_signal(),
         }
+    }
+
+    /// When the oldest process started, by the wall clock.
+    fn start_time(&self) -> Option<TimeSpec> {
+        let ticks = self.monitor.ranks.members.first()?.process.start;
+        let boot = ClockId::CLOCK_REALTIME.now().ok()? - ClockId::CLOCK_BOOTTIME.now().ok()?;
+        // The times of files lag by up to one tick.
+        Some(boot + Duration::from_millis(ticks.saturating_sub(1) * threads::TICK_MS).into())
     }
 
     fn report(&self, watch: &ProgressWatch) -> AttemptProgress {

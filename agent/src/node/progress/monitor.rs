@@ -15,6 +15,8 @@ const DUMP_MS: u64 = 5_000;
 const UNWATCHED_MS: u64 = 120_000;
 /// Samples in a row in which the ranks must stand still.
 const STILL_SAMPLES: u32 = 3;
+/// Samples with a rising count after which a job is expected to keep counting.
+const COUNT_SAMPLES: u32 = 3;
 /// A GPU or its memory is busy from this utilisation.
 const GPU_PERCENT: u32 = 5;
 
@@ -33,6 +35,7 @@ pub(super) struct Observation {
     pub(super) files: Shown,
     /// See [`super::work`].
     pub(super) has_worked: bool,
+    pub(super) is_heavy: bool,
     pub(super) has_signalled: bool,
     /// The job waits for a user.
     pub(super) is_interactive: bool,
@@ -50,6 +53,7 @@ pub(super) struct Monitor {
     excused_ms: Option<u64>,
     dump_until_ms: Option<u64>,
     is_interactive: bool,
+    count_samples: u32,
     /// Why a Python rank cannot be sampled.
     unreadable: Option<String>,
     /// The rest is about the time since the last progress.
@@ -104,14 +108,22 @@ impl Monitor {
         let written = weight(logs, "new output").max(weight(files, "a change in its files"));
         match written {
             Evidence::Progress(_) => written,
-            _ if seen.has_worked => Evidence::Progress("reading, writing or allocating"),
-            _ => written,
+            _ if !seen.has_worked => written,
+            _ if seen.is_heavy || !self.pace.has_steps || self.ranks.have_run() => {
+                Evidence::Progress("reading, writing or allocating")
+            }
+            _ => Evidence::Work("another thread or process reads, writes or allocates".to_owned()),
         }
     }
 
     /// Whether the job has been quiet for long enough to sample its ranks.
     pub(super) fn is_quiet(&self, watch: &ProgressWatch, now_ms: u64) -> bool {
         watch.sample_after_ms > 0 && now_ms - self.progress_ms() >= watch.sample_after_ms
+    }
+
+    /// The job has given its progress signal before the first sample.
+    pub(super) fn note_early_signal(&mut self) {
+        self.signal_ms = Some(0);
     }
 
     /// Whether the job has given its progress signal on this node.
@@ -142,12 +154,14 @@ impl Monitor {
         // Without a step to compare with, a repeated line may be all that a healthy job prints.
         self.repeats |= is_own
             && (logs == Some(Shown::Nothing) || logs == Some(Shown::Repeat) && self.pace.has_steps);
+        self.count_samples += u32::from(is_own && logs == Some(Shown::Count));
         let mut evidence = self.weigh(seen);
         if matches!(evidence, Evidence::Progress(_)) {
             self.ranks.forget_samples();
         } else {
             let job = Circumstances {
                 has_steps: self.pace.has_steps,
+                has_counted: self.count_samples >= COUNT_SAMPLES,
                 repeats: self.repeats,
                 timeout_ms: watch.timeout_ms,
             };

@@ -19,7 +19,8 @@ use super::losses::Losses;
 const FILE_BYTES: u64 = 64 << 10;
 const SAMPLE_BYTES: u64 = 512 << 10;
 
-/// Most bytes that are searched for the job's own pattern in one sample. More output than that counts as a match.
+/// Most bytes that are searched for the job's own pattern in one sample. Once the pattern has matched, more output than
+/// that counts as a match.
 const SEARCH_BYTES: u64 = 4 << 20;
 
 /// The logs of one attempt.
@@ -31,6 +32,7 @@ pub(super) struct Output {
     pub(super) pattern: Option<Regex>,
     /// Whether a line has matched since this was last reset.
     pub(super) has_matched: bool,
+    has_ever_matched: bool,
 }
 
 #[derive(Debug, Default)]
@@ -65,7 +67,9 @@ impl Output {
             bytes += length.saturating_sub(log.length);
             if let Some(pattern) = self.pattern.as_ref().filter(|_| !self.has_matched) {
                 let unread = log.offset.min(length)..length;
-                self.has_matched = may_match(pattern, &file, unread, log.length, &mut searchable);
+                let found = search(pattern, &file, unread, log.length, &mut searchable);
+                self.has_matched = found.unwrap_or(self.has_ever_matched);
+                self.has_ever_matched |= self.has_matched;
             }
             let start = log.offset.min(length).max(length.saturating_sub(most));
             let mut block = vec![0; usize::try_from(length - start).unwrap_or(0)];
@@ -94,29 +98,25 @@ impl Output {
     }
 }
 
-/// Whether a line in this part of a file matches, or the part cannot be searched. `known`: the length of the file at the last search.
-fn may_match(
+/// Whether a line in this part of a file matches. `None`: the part cannot be searched. `known`: the length of the file at the last search.
+fn search(
     pattern: &Regex,
     file: &File,
     part: Range<u64>,
     known: u64,
     searchable: &mut u64,
-) -> bool {
-    let Some(left) = searchable.checked_sub(part.end - part.start) else {
-        return true;
-    };
-    *searchable = left;
+) -> Option<bool> {
+    *searchable = searchable.checked_sub(part.end - part.start)?;
     let mut block = vec![0; usize::try_from(part.end - part.start).unwrap_or(0)];
-    if file.read_exact_at(&mut block, part.start).is_err() {
-        return true;
-    }
+    file.read_exact_at(&mut block, part.start).ok()?;
     // A progress bar ends its line only when it prints the next, and that line has been searched already.
     let searched = usize::try_from(known.saturating_sub(part.start)).unwrap_or(0);
     let has_ended = known <= part.end && block.get(searched).is_some_and(is_line_end);
     let lines = block[if has_ended { searched } else { 0 }..].rsplit(is_line_end);
-    lines
-        .filter(|line| !line.is_empty())
-        .any(|line| pattern.is_match(&without_terminal_codes(&String::from_utf8_lossy(line))))
+    let mut lines = lines.filter(|line| !line.is_empty());
+    Some(
+        lines.any(|line| pattern.is_match(&without_terminal_codes(&String::from_utf8_lossy(line)))),
+    )
 }
 
 fn is_line_end(byte: &u8) -> bool {
@@ -164,6 +164,10 @@ mod tests {
             append(&mut output, &path, text, 0);
             std::mem::take(&mut output.has_matched)
         };
+        assert!(
+            !matches(&"\n".repeat(5 << 20)),
+            "a mistyped pattern must not replace the proof"
+        );
         assert!(!matches("not saved 1\nsav"));
         assert!(matches("ed 2"));
         assert!(!matches("\nother\n"));

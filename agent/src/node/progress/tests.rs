@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trainyard_proto::v1::ProgressWatch;
-use trainyard_shared::job::samples::{Python, Sample, Sleep};
+use trainyard_shared::job::samples::{Python, Sample, Sleep, Unseen};
 
 use super::lines::Shown;
 use super::monitor::{Monitor, Observation};
@@ -31,6 +31,10 @@ enum Does {
     Wake,
     /// Polls, and changes the attributes of an object.
     Mutate,
+    /// Polls with such a variable.
+    Loop(Unseen),
+    /// Ticks, and writes as much as a monitor with a database.
+    Store,
     /// Polls, and sends this many bytes a second.
     Upload(u64),
     /// Ticks, and prints this.
@@ -116,7 +120,7 @@ impl Scripted {
                 * u64::from(
                     threads
                         .iter()
-                        .any(|(does, _)| matches!(does, Tick | Wake | Print(_) | Advance)),
+                        .any(|(does, _)| matches!(does, Tick | Store | Wake | Print(_) | Advance)),
                 )
         };
         let spinning = (pid..)
@@ -128,6 +132,10 @@ impl Scripted {
                 frames: vec![self.frame.to_owned()],
                 main_state: Some(state(&self.threads[..1])),
                 object_state: second * u64::from(self.threads[0].0 == Mutate),
+                unseen: match self.threads[0].0 {
+                    Loop(unseen) => Some(unseen),
+                    _ => None,
+                },
                 other_state: state(&self.threads[1..]),
                 rank: None,
             }),
@@ -184,6 +192,9 @@ fn outcome_with(job: &[Scripted], gpus: &[GpuLoad], has_sampler: bool) -> Outcom
             } else {
                 printed.max()
             },
+            has_worked: job
+                .iter()
+                .any(|scripted| scripted.threads.contains(&(Store, true))),
             ..Observation::default()
         };
         if monitor.is_quiet(&watch, second * 1_000) {
@@ -304,7 +315,13 @@ fn what_may_be_work_is_never_a_proof() {
         outcome(&[rank(Spin).native(), rank(Block).native()]),
         Suspected
     );
-    assert_eq!(outcome(&[rank(Block).at(JOIN).with(Tick, true)]), Suspected);
+    assert_eq!(outcome(&[rank(Block).at(JOIN).with(Tick, true)]), Patient);
+    assert_eq!(
+        outcome(&[rank(Block)
+            .at("Queue.get (python/queue.py:1)")
+            .with(Tick, true)]),
+        Suspected
+    );
     assert_eq!(outcome(&[rank(Poll).with(Tick, true)]), Suspected);
     assert_eq!(
         outcome(&[rank(Block).with(Print(Shown::Count), true)]),
@@ -330,6 +347,10 @@ fn slow_work_outside_the_variables_of_a_rank_prevents_a_proof() {
     assert_eq!(outcome(&[rank(Poll).at(LOADER), worker(Tick)]), Patient);
     assert_eq!(outcome(&[rank(Poll).at(LOADER), worker(Poll)]), Proven);
     assert_eq!(outcome(&[rank(Block).with(Wake, true)]), Patient);
+    assert_eq!(outcome(&[rank(Block).with(Store, true)]), Patient);
+    assert_eq!(outcome(&[rank(Loop(Unseen::Deadline))]), Patient);
+    assert_eq!(outcome(&[rank(Loop(Unseen::Time))]), Suspected);
+    assert_eq!(outcome(&[rank(Loop(Unseen::Array))]), Suspected);
     assert_eq!(outcome(&[rank(Mutate)]), Suspected);
     assert_eq!(outcome(&[rank(Mutate).at(LOADER)]), Proven);
 }

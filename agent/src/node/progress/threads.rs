@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 const THREADS_MAX: usize = 512;
 /// A thread is busy from this part of a CPU. A clock tick is 10 ms.
 const BUSY_PERCENT: u64 = 8;
-const TICK_MS: u64 = 10;
+pub(super) const TICK_MS: u64 = 10;
 /// A thread is established once the ranks have worked beside it in this many samples.
 const ESTABLISHED: u32 = 3;
 /// A thread runs steadily once it has run in this many samples in a row.

@@ -12,6 +12,8 @@ const WRITTEN_BYTES: u64 = 16 << 10;
 pub(super) const READ_BYTES: u64 = 256 << 10;
 const PAGE_FAULTS: u64 = 1_000;
 const CPU_TICKS: u64 = 20;
+/// No monitor reaches this multiple of the rates, although one that writes to a database may reach the rates.
+const HEAVY: u64 = 4;
 /// Polling a file reads less than this in each call.
 const BYTES_PER_READ: u64 = 512;
 /// How often output may be copied on its way to the log, as by `tee`.
@@ -36,6 +38,7 @@ pub(super) type Sample = BTreeMap<(i32, u64), Counters>;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Activity {
     pub(super) has_worked: bool,
+    pub(super) is_heavy: bool,
     /// They wrote more than their logs, which may also be copies of them.
     pub(super) may_have_written: bool,
 }
@@ -87,11 +90,15 @@ pub(super) fn between(
     let written = sum
         .written
         .saturating_sub(log_bytes.saturating_mul(LOG_COPIES));
+    let reaches = |times: u64| {
+        exceeds(written, times * WRITTEN_BYTES)
+            || exceeds(sum.read, times * READ_BYTES)
+            || exceeds(sum.faults, times * PAGE_FAULTS)
+            || exceeds(sum.child_ticks, times * CPU_TICKS)
+    };
     Activity {
-        has_worked: exceeds(written, WRITTEN_BYTES)
-            || exceeds(sum.read, READ_BYTES)
-            || exceeds(sum.faults, PAGE_FAULTS)
-            || exceeds(sum.child_ticks, CPU_TICKS),
+        has_worked: reaches(1),
+        is_heavy: reaches(HEAVY),
         may_have_written: sum.written > log_bytes,
     }
 }

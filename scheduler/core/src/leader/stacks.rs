@@ -129,15 +129,14 @@ fn mark_odd(groups: &mut [StackGroup]) {
     let has_python = groups
         .iter()
         .any(|group| !is_native(group) && !is_blocked(group));
-    let is_comparable = |group: &StackGroup| is_native(group) != has_python;
     let has_left = |group: &StackGroup| calls(group, &FINAL_COLLECTIVES);
     // Ranks that spin while they wait do not also sleep in the kernel for that.
     let has_spinning = groups
         .iter()
         .any(|group| starts_with(group, SPINNING_FRAME));
-    let waits_for_ranks = |group: &StackGroup| {
-        waits_for_ranks(group) && !(has_spinning && starts_with(group, KERNEL))
-    };
+    let is_asleep = |group: &StackGroup| has_spinning && starts_with(group, KERNEL);
+    let is_comparable = |group: &StackGroup| is_native(group) != has_python || is_asleep(group);
+    let waits_for_ranks = |group: &StackGroup| waits_for_ranks(group) && !is_asleep(group);
     let is_outside = |group: &StackGroup| is_comparable(group) && !waits_for_ranks(group);
     let sizes = groups.iter().filter(|it| is_comparable(it));
     let largest = sizes.map(|it| it.ranks.len()).max().unwrap_or(0);
@@ -239,7 +238,7 @@ fn summary(groups: &[StackGroup]) -> String {
     match (odd.as_slice(), others.as_slice()) {
         (_, []) => "No process of the job was found.".to_owned(),
         ([], [only]) if only.ranks.len() == 1 => {
-            format!("Only {} was found, {}.", named(&others), place(only))
+            format!("The main process is {}, {}.", named(&others), place(only))
         }
         ([], [only]) => format!("All {} ranks are {}.", only.ranks.len(), place(only)),
         ([], [first, second]) => format!(
@@ -307,6 +306,14 @@ mod tests {
     fn the_rank_that_the_others_wait_for_is_odd() {
         assert_eq!(odd(&[REDUCE, LOAD]), [1]);
         assert_eq!(odd(&[LOAD, REDUCE]), [0]);
+        assert_eq!(
+            odd(&[
+                &format!("spinning: MPI|{ITEM}"),
+                "kernel: hrtimer_nanosleep"
+            ]),
+            [1],
+            "it has left Python"
+        );
         assert_eq!(odd(&[ITEM, ITEM, LOAD, ITEM]), [2]);
         assert_eq!(odd(&[ITEM, REDUCE, ITEM]), [1], "a mismatched collective");
         assert_eq!(odd(&[LOAD, "blocked: stopped by a signal"]), [1]);

@@ -154,6 +154,29 @@ fn nightly_only_a_proof_or_the_jobs_own_signal_stops_it() {
 }
 
 #[test]
+fn nightly_a_signal_before_the_first_poll_counts() {
+    let cluster = Cluster::builder()
+        .schedulers(1)
+        .nodes(1)
+        .gpus(4)
+        .start()
+        .unwrap();
+    cluster.open_workspace(1).unwrap();
+    let command = "echo ready; touch alive; for n in $(seq 60); do echo step $n; sleep 1; done";
+    for (name, key) in [("ready", "progressPattern"), ("alive", "progressFile")] {
+        let constraints = json!({"stallTimeout": "8s", key: name});
+        cluster
+            .submit(name, &shell_job(command, constraints))
+            .unwrap();
+    }
+    for name in ["ready", "alive"] {
+        assert_eq!(cluster.wait(name).unwrap(), 1, "{name}");
+        let ended = cluster.show(name).unwrap();
+        assert_eq!(text(&ended, "/executionInfo/errors/0/code"), "JobStalled");
+    }
+}
+
+#[test]
 fn nightly_silent_work_and_an_agent_restart_cause_no_stall() {
     let mut cluster = Cluster::builder().nodes(1).gpus(4).start().unwrap();
     cluster.open_workspace(1).unwrap();

@@ -1,5 +1,6 @@
 //! Applies the flags for dependencies, retries, limits and volumes to a job. Pure.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use prost_types::Duration;
 use trainyard_proto::v1::{
@@ -59,10 +60,10 @@ pub(crate) struct OptionArgs {
     #[arg(long, value_name = "DURATION|none", value_parser = time_or_zero)]
     stall_timeout: Option<Duration>,
     /// File that the job touches whenever it makes progress. From then on, nothing else counts for --stall-timeout
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = NonEmptyStringValueParser::new())]
     progress_file: Option<String>,
     /// The same for lines of output that match this regular expression. With `.`, --stall-timeout is a plain time limit on silence
-    #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
+    #[arg(long, value_name = "REGEX", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
     progress_pattern: Option<String>,
     /// Stop an attempt when a loss that it prints stays NaN or infinite
     #[arg(long)]

@@ -199,7 +199,7 @@ class Offline(unittest.TestCase):
         self.assertEqual([jobs.best(it).name for it in ("loss", "acc", "loss:max")], ["resumed", "plain", "plain"])
 
     def test_directions_are_those_of_the_command(self) -> None:
-        root = Path(__file__).resolve().parents[3]
+        root = Path(os.environ.get("TRAINYARD_TEST_REPOSITORY") or Path(__file__).resolve().parents[3])
         for line in (root / "tests/data/metric-directions.txt").read_text().splitlines()[1:]:
             expected, *names = line.split()
             for name in names:

@@ -75,6 +75,7 @@ fn run_python(cluster: &Cluster, package: &Path, arguments: &[&str]) -> String {
         .env("TRAINYARD_CONFIG", cluster.client_config())
         .env("TRAINYARD_TEST_COMMAND", binary(Binary::Command).unwrap())
         .env("TRAINYARD_TEST_EXAMPLES", repository().join("examples"))
+        .env("TRAINYARD_TEST_REPOSITORY", repository())
         .env("https_proxy", "http://127.0.0.1:1")
         .env_remove("no_proxy");
     run(python).unwrap().success().unwrap()

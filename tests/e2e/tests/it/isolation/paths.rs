@@ -167,6 +167,8 @@ const TABLE: &[(&str, Try)] = &[
       SlurmSettings.partition SlurmSettings.account SlurmSettings.qos SlurmSettings.cluster_name SlurmSettings.variables \
       SlurmSettings.array_indexes",
         Not("it is shown, or is part of an environment variable or of a path that the job's user opens")),
+    ("JobConstraints.progress_file", Not("a helper reads only its time and size, as the job's user")),
+    ("JobConstraints.progress_pattern", Not("it is only compared with the job's output")),
     ("JobNotifications.to", Not("schedulers compare it with subscriptions and allowed domains")),
     ("IdleExemption.name IdleExemption.uid", Not("schedulers compare it with the names and UUIDs of jobs, users and workspaces")),
     ("FileLink.target", Not("it is stored in a link, which is followed only like a link that a job made")),

@@ -24,6 +24,7 @@ pub mod secret_values;
 pub mod shell;
 pub mod slurm_tasks;
 pub mod stall;
+pub mod steps;
 pub mod sweep;
 pub mod toolkit;
 pub mod variables;

@@ -5,6 +5,7 @@ pub(crate) mod environment;
 mod options;
 mod shape;
 pub(crate) mod spec;
+mod step_defaults;
 mod table;
 
 use nix::sys::stat::{Mode, umask};
@@ -18,7 +19,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::client::{MAX_MESSAGE_BYTES, new_request_id};
 
-pub(crate) use options::JobOptions;
+pub(crate) use options::{JobOptions, Memory};
 pub(crate) use table::{FILE_OPTIONS, OPTIONS};
 
 use crate::error::Error;
@@ -106,6 +107,7 @@ pub(crate) async fn submit_with_environment(
         &mut warnings,
     )?;
     warnings.into_iter().for_each(output::warn);
+    step_defaults::add(&mut spec, &target.default_mpi);
     let ids: Vec<JobId> = options
         .dependencies
         .jobs

@@ -4,13 +4,15 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 /// What describes the job from which a job is submitted, or the submitter's host and credentials.
-const NOT_INHERITED: [&str; 6] = [
+const NOT_INHERITED: [&str; 8] = [
     "SLURM_",
     "SLURMD_",
     "SRUN_CPUS_PER_TASK",
-    "PMI",
+    "PMI_",
+    "PMIX_",
     "TRAINYARD_",
-    "AZ_BATCH",
+    "AZ_BATCH_",
+    "AZ_BATCHAI_",
 ];
 /// Tells the agent which variables the calling job's node added, so that it removes them too.
 const DEFAULTS_OF_NODE: &str = "TRAINYARD_DEFAULTS";
@@ -135,7 +137,10 @@ pub(crate) fn for_job(
     export: &Export,
     caller: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Vec<Vec<u8>> {
-    let is_inherited = |name: &OsStr| name == DEFAULTS_OF_NODE || !has_prefix(name, &NOT_INHERITED);
+    let is_named = |name: &OsStr| export.items.iter().any(|item| item == name.as_bytes());
+    let is_inherited = |name: &OsStr| {
+        name == DEFAULTS_OF_NODE || is_named(name) || !has_prefix(name, &NOT_INHERITED)
+    };
     export.apply(caller.into_iter().filter(|(name, _)| is_inherited(name)))
 }
 
@@ -192,6 +197,13 @@ mod tests {
                 "{value}"
             );
         }
+    }
+
+    #[test]
+    fn similar_names_and_named_variables_are_kept() {
+        let caller = ["PMIN", "PMI_RANK", "PMIX_MCA_gds"].map(|name| (name.into(), "x".into()));
+        let export = Export::parse(OsStr::new("ALL,PMIX_MCA_gds"));
+        assert_eq!(shown(&for_job(&export, caller)), "PMIN=x PMIX_MCA_gds=x");
     }
 
     #[test]

@@ -269,7 +269,15 @@ pub(super) fn complete(context: &Context, user: &str, spec: &mut JobSpec) -> Res
         })?;
         wanted.to.push(address);
     }
-    for to in &wanted.to {
+    for to in &mut wanted.to {
+        // `--mail-user` takes user names. In other jobs, an unknown name is more likely a misspelled subscription.
+        if let Some(domain) = &config.default_email_domain
+            && (spec.slurm_settings.is_some() || to == user)
+            && !to.contains('@')
+            && own.iter().all(|it| last_segment(&it.name) != to)
+        {
+            *to = format!("{to}@{domain}");
+        }
         if to.contains('@') {
             config.allow_email(to).map_err(invalid)?;
         } else if own.iter().all(|it| last_segment(&it.name) != to) {

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use trainyard_shared::limits::MAX_SCRIPT_BYTES;
+use trainyard_shared::text::lookalikes;
 
 use crate::error::Error;
 use crate::getopt::{Command, Parsed};
@@ -14,6 +15,14 @@ pub(super) const NO_HETEROGENEOUS_JOBS: &str = "heterogeneous jobs are not suppo
 pub(super) fn check(script: &[u8]) -> Result<(), Error> {
     let problem = if script.trim_ascii().is_empty() {
         "the batch script is empty".to_owned()
+    } else if script.starts_with(b"\xef\xbb\xbf") {
+        "the batch script starts with a byte-order mark (BOM); save it as UTF-8 without one, or convert it with dos2unix".to_owned()
+    } else if matches!(
+        script,
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'#', 0, ..] | [0, b'#', ..]
+    ) {
+        "the batch script is encoded in UTF-16; save it as UTF-8 without a byte-order mark"
+            .to_owned()
     } else if !script.starts_with(b"#!") {
         "this is not a batch script: its first line must be #! and an interpreter, such as #!/bin/bash".to_owned()
     } else if script.len() > MAX_SCRIPT_BYTES {
@@ -40,6 +49,9 @@ pub(super) fn directives(
     let mut all = Parsed::default();
     let mut has_foreign = false;
     for (number, line) in (1..).zip(script.split(|byte| *byte == b'\n')) {
+        let place = format!("{name}, line {number}");
+        let shown = String::from_utf8_lossy(line);
+        check_start(&shown).map_err(|error| error.at(&place))?;
         if !matches!(line.trim_ascii_start(), [] | [b'#', ..]) {
             break;
         }
@@ -50,9 +62,10 @@ pub(super) fn directives(
         if !matches!(text, [b' ' | b'\t' | b'-', ..]) {
             continue;
         }
-        let place = format!("{name}, line {number}");
         let words = split(text).map_err(|error| error.at(&place))?;
-        let parsed = command.read(words, &place)?;
+        let parsed = command
+            .read(words, &place)
+            .map_err(|error| lookalike(&shown).map_or(error, |error| error.at(&place)))?;
         match parsed.words.first() {
             Some(word)
                 if ["hetjob", "packjob", ":"]
@@ -66,7 +79,9 @@ pub(super) fn directives(
                     "\"{}\" is not an option; quote a value that contains spaces",
                     word.display()
                 );
-                return Err(Error::usage(message).at(&place));
+                return Err(lookalike(&word.to_string_lossy())
+                    .unwrap_or(Error::usage(message))
+                    .at(&place));
             }
             None => {}
         }
@@ -89,6 +104,37 @@ pub(super) fn directives(
             .push("#PBS and #BSUB directives are ignored: write them as #SBATCH".to_owned());
     }
     Ok(all)
+}
+
+/// Names the first character that only looks like a space, a hyphen or a quote, as in text from a web page.
+fn lookalike(text: &str) -> Option<Error> {
+    let text = text.replacen("#SBATCH", "", 1);
+    let words = text
+        .split_whitespace()
+        .take_while(|word| !word.starts_with('#'));
+    let dash = words
+        .filter_map(|word| word.chars().next())
+        .find(|c| matches!(c, '\u{2010}'..='\u{2015}' | '\u{2212}'));
+    let dash = dash.map(|c| {
+        format!(
+            "a typographic dash (U+{:04X}); replace it with - or --",
+            u32::from(c)
+        )
+    });
+    // Without the space, a byte-order mark would be skipped.
+    let found = dash.or_else(|| Some(lookalikes::find(&format!(" {text}")).next()?.message))?;
+    Some(Error::usage(format!("the line has {found}")))
+}
+
+/// Refuses a line that would hide directives: it only looks empty, like a comment or like a directive.
+fn check_start(line: &str) -> Result<(), Error> {
+    let visible = line.trim_start_matches(|c: char| !c.is_ascii_graphic());
+    let rest = match visible.strip_prefix("#SBATCH") {
+        Some(options) => options.trim_start_matches(|c: char| !c.is_ascii_graphic()),
+        None if visible.is_empty() || visible.starts_with('#') => visible,
+        None => return Ok(()),
+    };
+    lookalike(&line[..line.len() - rest.len()]).map_or(Ok(()), Err)
 }
 
 /// Splits a directive into words. Quotes group, a backslash escapes the next character, and any other `#` starts a comment.

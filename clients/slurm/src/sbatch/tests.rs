@@ -83,7 +83,10 @@ fn errors_name_the_line() {
         ("-t soon", 255, "invalid value \"soon\" for --time"),
         ("--wrap=true", 255, "only valid on the command line"),
         ("hetjob", 1, "heterogeneous jobs"),
-        ("--licenses=x", 1, "--licenses is not supported"),
+        ("--deadline=x", 1, "--deadline is not supported"),
+        ("\u{2013}time=5", 255, "U+2013"),
+        ("-t5 \u{2013}N2", 255, "U+2013"),
+        ("--time\u{a0}5", 255, "U+00A0"),
     ] {
         let error = directives(&format!(";#SBATCH {line}"))
             .and_then(|parsed| JobOptions::from_layers(&[&parsed]))
@@ -94,6 +97,14 @@ fn errors_name_the_line() {
         );
         assert_eq!(error.exit_status, status, "{line}");
     }
+    for line in [
+        "#SBATCH\u{a0}-t5",
+        "\u{a0}#SBATCH -t5",
+        "\u{a0};#SBATCH -t5",
+    ] {
+        assert!(directives(line).unwrap_err().message.contains("U+00A0"));
+    }
+    assert!(directives("# a\u{a0}note;#SBATCH -J a\u{2013}b").is_ok());
     assert_eq!(directives("#PBS -l nodes=2").unwrap().warnings.len(), 1);
 }
 
@@ -101,6 +112,8 @@ fn errors_name_the_line() {
 fn scripts_that_cannot_run_are_refused() {
     for (text, part) in [
         (" \n", "empty"),
+        ("\u{feff}#!/bin/sh\n", "byte-order mark"),
+        ("#\0!\0", "UTF-16"),
         ("true\n", "#!"),
         ("\n#!/bin/sh\n", "#!"),
         ("#!/bin/sh\r\n", "CR LF"),

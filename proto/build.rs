@@ -83,6 +83,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.boxed(".trainyard.v1.Attempt.partly_idle_gpus");
     config.boxed(".trainyard.v1.Stall.evidence");
     config.boxed(".trainyard.v1.Node.reboot");
+    config.boxed(".trainyard.v1.JobChange.request");
     config.boxed(".trainyard.v1.JobSummary.attempt");
     config.boxed(".trainyard.v1.JobSummary.details");
     config.boxed(".trainyard.v1.Attempt.usage");

@@ -1,6 +1,7 @@
-//! Binds a new attempt to the NUMA nodes of its GPUs, and tells its execution log the result.
+//! Binds a new attempt to its CPUs and to the NUMA nodes of its GPUs, and tells its execution log the result.
 
 use std::collections::BTreeMap;
+use std::sync::PoisonError;
 
 use trainyard_proto::v1::Assignment;
 
@@ -11,14 +12,23 @@ use crate::os::numa::{self, Binding};
 impl Runner {
     /// Decides once for each attempt. The binding is stored with its progress.
     pub(super) fn bind(&mut self) {
-        match choose(&self.host, &self.assignment) {
-            Ok(None) => {}
-            Ok(Some(binding)) => {
-                self.log.line(&format!("bound to {binding}"));
-                self.reservation = Some(self.host.bindings.reserve(&self.assignment, &binding));
-                self.progress.binding = Some(binding);
-            }
-            Err(why) => self.log.line(&format!("not bound to NUMA nodes: {why}")),
+        let bindings = &self.host.bindings;
+        let _turn = bindings.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let near = choose(&self.host, &self.assignment).unwrap_or_else(|why| {
+            self.log.line(&format!("not bound to NUMA nodes: {why}"));
+            None
+        });
+        let own = bindings
+            .choose_cpus(&self.assignment, near.as_ref(), numa::topology)
+            .unwrap_or_else(|why| {
+                self.log
+                    .line(&format!("not bound to CPUs of its own: {why}"));
+                None
+            });
+        if let Some(binding) = own.or(near) {
+            self.log.line(&format!("bound to {binding}"));
+            self.reservation = Some(bindings.reserve(&self.assignment, &binding));
+            self.progress.binding = Some(binding);
         }
     }
 }

@@ -106,6 +106,8 @@ impl Runner {
             files.left_bytes = left.map(|left| left.bytes);
         });
         self.credit_subtasks();
+        // Before the schedulers can give the CPUs to another job.
+        self.reservation = None;
         self.set_phase(AttemptNodePhase::Cleaned);
     }
 

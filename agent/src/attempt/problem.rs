@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Assignment, BatchAiError, NameValuePair, SubtaskFailureKind};
+use trainyard_shared::job::memory;
 
 use crate::attempt::record::Problem as Recorded;
 use crate::container::ContainerError;
@@ -136,9 +137,11 @@ impl Problem {
     pub(super) fn blame_memory(&mut self, assignment: &Assignment) {
         let spec = assignment.spec.as_ref();
         let part = spec.and_then(|spec| spec.resources_per_node);
-        let why = match part.unwrap_or_default().memory_gb {
-            0 => "the node ran out of memory; reserve memory for the job with `resourcesPerNode.memoryGB`".to_owned(),
-            most => format!("it used all of its {most} GB of memory; request more with `resourcesPerNode.memoryGB`"),
+        let part = part.unwrap_or_default();
+        let why = match memory::describe(&part) {
+            None if part.all_memory => "the node ran out of memory; use nodes with more".to_owned(),
+            None => "the node ran out of memory; reserve memory for the job with `resourcesPerNode.memoryGB`".to_owned(),
+            Some((most, key)) => format!("it used all of its {most} of memory; request more with `resourcesPerNode.{key}`"),
         };
         let said = &mut self.error.message;
         *said = said.replace(KILLED, "");

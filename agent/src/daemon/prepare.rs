@@ -153,6 +153,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
             environment: config.environment.clone(),
             job_socket: config.job_credentials.then(|| dirs.job_socket()),
             cpus: std::thread::available_parallelism().map_or(0, usize::from),
+            memory_bytes: crate::node::inventory::memory_bytes(),
         },
     };
     let export_program = nfs_server::find_program().filter(|_| config.file_server.enabled);

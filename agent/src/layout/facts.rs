@@ -71,6 +71,8 @@ pub struct Site {
     pub environment: Environment,
     /// Number of CPUs that jobs can use; 0: unknown.
     pub cpus: usize,
+    /// Memory of the host; 0: unknown.
+    pub memory_bytes: u64,
     /// Where jobs get their credentials; `None`: they get none.
     pub job_socket: Option<std::path::PathBuf>,
 }

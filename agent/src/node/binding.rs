@@ -1,20 +1,20 @@
-//! Decides whether an attempt is bound to the NUMA nodes of its GPUs.
+//! Decides whether an attempt is bound to the NUMA nodes of its GPUs, and gives an attempt that requests CPUs a set of its own.
 //!
 //! Placement reserves CPUs and memory for the host as a whole. An attempt is therefore bound only if its reservation fits on those NUMA
-//! nodes beside the reservations of the attempts that are bound there already. Otherwise it runs on all CPUs.
+//! nodes beside the reservations of the attempts that are bound there already. Otherwise its CPUs may be anywhere.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use trainyard_proto::v1::Assignment;
 use trainyard_shared::job::gpu_sharing::card_of;
+use trainyard_shared::job::memory;
 
-use crate::os::numa::{Binding, Topology};
+use crate::os::numa::{self, Binding, Topology};
 
 /// Environment variable by which a job turns the binding off.
 const OPT_OUT: &str = "TRAINYARD_NUMA_BINDING";
-/// Bytes of a gigabyte, as job files count it.
-const GB: u64 = 1_000_000_000;
 
 /// What a bound attempt has reserved on its NUMA nodes, until this is dropped.
 #[derive(Debug)]
@@ -22,6 +22,7 @@ pub(crate) struct Reservation {
     nodes: BTreeSet<u32>,
     cpus: usize,
     memory_bytes: u64,
+    own_cpus: BTreeSet<usize>,
 }
 
 /// The bindings of the attempts on this node. The default binds none.
@@ -29,6 +30,9 @@ pub(crate) struct Reservation {
 pub struct Bindings {
     is_enabled: bool,
     reserved: Mutex<Vec<Weak<Reservation>>>,
+    /// Held from the choice of a binding to its reservation.
+    pub(crate) turn: Mutex<()>,
+    cores: OnceLock<Vec<Vec<usize>>>,
 }
 
 impl Reservation {
@@ -39,7 +43,8 @@ impl Reservation {
         Self {
             nodes,
             cpus: resources.cpus as usize,
-            memory_bytes: u64::from(resources.memory_gb) * GB,
+            memory_bytes: memory::limit_bytes(&resources),
+            own_cpus: BTreeSet::new(),
         }
     }
 }
@@ -50,13 +55,17 @@ impl Bindings {
     pub fn new(is_enabled: bool) -> Self {
         Self {
             is_enabled,
-            reserved: Mutex::default(),
+            ..Self::default()
         }
     }
 
     /// Counts the reservation of a bound attempt, new or resumed.
     pub(crate) fn reserve(&self, assignment: &Assignment, binding: &Binding) -> Arc<Reservation> {
-        let reservation = Arc::new(Reservation::of(assignment, binding.nodes.clone()));
+        let mut reservation = Reservation::of(assignment, binding.nodes.clone());
+        if binding.is_exclusive {
+            reservation.own_cpus.clone_from(&binding.cpus);
+        }
+        let reservation = Arc::new(reservation);
         let mut reserved = self.reserved.lock().unwrap_or_else(PoisonError::into_inner);
         reserved.retain(|other| other.strong_count() > 0);
         reserved.push(Arc::downgrade(&reservation));
@@ -110,7 +119,58 @@ impl Bindings {
             return Err("the NUMA nodes of its GPUs have too little free memory");
         }
         let nodes = wanted.nodes;
-        Ok(Some(Binding { nodes, cpus }))
+        Ok(Some(Binding {
+            nodes,
+            cpus,
+            is_exclusive: false,
+        }))
+    }
+
+    /// As many CPUs as the attempt requests, which no other attempt has. They are taken from `near`, the result of [`Bindings::choose`],
+    /// or else from few NUMA nodes. `None`: the attempt requests no CPUs, or all.
+    ///
+    /// # Errors
+    /// Too few are free, because the agent may use only some of the host's CPUs.
+    pub(crate) fn choose_cpus(
+        &self,
+        assignment: &Assignment,
+        near: Option<&Binding>,
+        topology: impl FnOnce() -> Topology,
+    ) -> Result<Option<Binding>, &'static str> {
+        let wanted = Reservation::of(assignment, BTreeSet::new()).cpus;
+        if wanted == 0 || !self.is_enabled || opts_out(assignment) {
+            return Ok(None);
+        }
+        let mut cores = self.cores.get_or_init(numa::cores).clone();
+        if wanted >= cores.iter().map(Vec::len).sum() {
+            return Ok(None);
+        }
+        // Several agents on one host, as with `trainyard dev`, must not all start at its first CPU.
+        let first = (assignment.number as usize + assignment.node_index as usize) % cores.len();
+        cores.rotate_left(first);
+        let reserved = self.reserved.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = reserved.iter().filter_map(Weak::upgrade);
+        let taken: BTreeSet<usize> = others.flat_map(|other| other.own_cpus.clone()).collect();
+        cores.sort_by_key(|core| core.iter().any(|cpu| taken.contains(cpu)));
+        let mut free = cores.concat();
+        free.retain(|cpu| !taken.contains(cpu));
+        let mut domains: Vec<_> = topology().into_values().map(|node| node.cpus).collect();
+        domains.sort_by_key(|cpus| Reverse(cpus.difference(&taken).count()));
+        let is_far = |cpu: &usize| near.is_some_and(|near| !near.cpus.contains(cpu));
+        free.sort_by_key(|cpu| {
+            (
+                is_far(cpu),
+                domains.iter().position(|cpus| cpus.contains(cpu)),
+            )
+        });
+        let cpus = free
+            .get(..wanted)
+            .ok_or("too few of the CPUs that the agent may use are free")?;
+        Ok(Some(Binding {
+            nodes: near.map(|near| near.nodes.clone()).unwrap_or_default(),
+            cpus: cpus.iter().copied().collect(),
+            is_exclusive: true,
+        }))
     }
 }
 
@@ -118,15 +178,23 @@ fn opts_out(assignment: &Assignment) -> bool {
     let spec = assignment.spec.iter();
     let variables = spec.flat_map(|spec| &spec.environment_variables);
     let value = variables.rev().find(|variable| variable.name == OPT_OUT);
-    value.is_some_and(|it| {
-        let mut off = ["0", "false", "no", "none", "off"].into_iter();
-        off.any(|word| it.value.eq_ignore_ascii_case(word))
-    })
+    let slurm = assignment.spec.iter().flat_map(|spec| &spec.slurm_settings);
+    let mut exported = slurm.flat_map(|settings| &settings.environment);
+    let exported =
+        exported.find_map(|entry| entry.strip_prefix(OPT_OUT.as_bytes())?.strip_prefix(b"="));
+    value
+        .map(|variable| variable.value.as_bytes())
+        .or(exported)
+        .is_some_and(|value| {
+            let mut off = ["0", "false", "no", "none", "off"].into_iter();
+            off.any(|word| value.eq_ignore_ascii_case(word.as_bytes()))
+        })
 }
 
 #[cfg(test)]
 mod tests {
     use trainyard_proto::v1::{AttemptNode, EnvironmentVariable, JobSpec, ResourcesPerNode};
+    use trainyard_shared::job::memory::GB;
 
     use super::*;
     use crate::os::numa::NumaNode;
@@ -211,6 +279,35 @@ mod tests {
             assert_eq!(binding, Ok(None), "{case}");
         }
         assert_eq!(choose(&Bindings::new(false), &job(&[0], 1, 0), 2), Ok(None));
+    }
+
+    #[test]
+    fn jobs_get_whole_cores_of_their_own_near_their_gpus() {
+        let bindings = Bindings::new(true);
+        let cores = (0..8).chain(16..24).map(|cpu| vec![cpu, cpu + 8]);
+        bindings.cores.set(cores.collect()).unwrap();
+        let start = |job: Assignment| {
+            let near = choose(&bindings, &job, 2).ok().flatten();
+            let own = bindings
+                .choose_cpus(&job, near.as_ref(), || host(2))
+                .ok()??;
+            Some((own.to_string(), bindings.reserve(&job, &own)))
+        };
+        assert!(start(job(&[5], 0, 0)).is_none() && start(job(&[], 32, 0)).is_none());
+        let running =
+            [job(&[5], 3, 0), job(&[6], 2, 0), job(&[], 4, 0)].map(|job| start(job).unwrap());
+        assert_eq!(
+            running.each_ref().map(|(cpus, _)| cpus.as_str()),
+            [
+                "NUMA node 1 (CPUs 16-17,24)",
+                "NUMA node 1 (CPUs 18,26)",
+                "CPUs 0-1,8-9"
+            ]
+        );
+        assert!(start(job(&[], 23, 0)).is_some());
+        assert!(start(job(&[], 24, 0)).is_none());
+        drop(running);
+        assert!(start(job(&[], 24, 0)).is_some());
     }
 
     #[test]

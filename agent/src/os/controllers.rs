@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::ResourcesPerNode;
+use trainyard_shared::job::memory::limit_bytes;
 
 use super::confinement::BASE_GROUP;
 use super::device_filter;
@@ -23,8 +24,6 @@ pub(super) const SLICE: &str = "trainyard.slice";
 const NEEDED: [&str; 3] = ["cpu", "memory", "pids"];
 /// Microseconds in which a job may use its processors once.
 const PERIOD_US: u64 = 100_000;
-/// Bytes of a gigabyte, as job files count it.
-const GB: u64 = 1_000_000_000;
 /// Settings that a kernel without swap accounting does not have.
 const SWAP_FILES: [&str; 2] = ["memory.swap.max", "memory.memsw.limit_in_bytes"];
 
@@ -110,7 +109,7 @@ impl Controllers {
     /// The groups of a job, whose name is fit for a file name and unique on the host.
     #[must_use]
     pub fn bounds(&self, job: &str, part: &ResourcesPerNode, processes: u64) -> Vec<LimitGroup> {
-        let bytes = u64::from(part.memory_gb) * GB;
+        let bytes = limit_bytes(part);
         let quota = u64::from(part.cpus) * PERIOD_US;
         let set = |name: &str, value: u64| (name.to_owned(), value.to_string());
         match self {
@@ -317,6 +316,8 @@ mod tests {
         gpus: Some(1),
         cpus: 4,
         memory_gb: 16,
+        memory_mib: 0,
+        all_memory: false,
         cpus_left_per_gpu: 0,
         memory_gb_left_per_gpu: 0,
         gpu_memory_gb: 0,

@@ -29,19 +29,38 @@ pub(crate) struct NumaNode {
 /// The NUMA nodes that have CPUs, by number. Empty if the kernel has no information.
 pub(crate) type Topology = BTreeMap<u32, NumaNode>;
 
-/// The NUMA nodes on which the processes of an attempt run.
+/// The NUMA nodes and CPUs on which the processes of an attempt run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
-    /// Memory comes from these nodes while they have any.
+    /// Memory comes from these nodes while they have any. Empty: no preference.
     pub nodes: BTreeSet<u32>,
-    /// Their CPUs.
+    /// Their CPUs, or the attempt's own.
     pub cpus: BTreeSet<usize>,
+    /// Whether the CPUs are the attempt's own.
+    #[serde(default)]
+    pub is_exclusive: bool,
 }
 
 /// The topology of this host.
 pub(crate) fn topology() -> Topology {
     let allowed = sched_getaffinity(Pid::from_raw(0)).unwrap_or_default();
     read(Path::new(NODES), |cpu| allowed.is_set(cpu) == Ok(true))
+}
+
+/// The CPUs that the agent may use, grouped by physical core.
+pub(crate) fn cores() -> Vec<Vec<usize>> {
+    let allowed = sched_getaffinity(Pid::from_raw(0)).unwrap_or_default();
+    let mut cores: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for cpu in (0..CpuSet::count()).filter(|cpu| allowed.is_set(*cpu) == Ok(true)) {
+        let siblings = fs::read_to_string(format!(
+            "/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list"
+        ));
+        let first = siblings
+            .ok()
+            .and_then(|list| parse_list(&list)?.pop_first());
+        cores.entry(first.unwrap_or(cpu)).or_default().push(cpu);
+    }
+    cores.into_values().collect()
 }
 
 fn read(directory: &Path, is_allowed: impl Fn(usize) -> bool) -> Topology {
@@ -96,6 +115,9 @@ impl std::fmt::Display for Binding {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let nodes = format_list(self.nodes.iter().map(|node| *node as usize));
         let cpus = format_list(self.cpus.iter().copied());
+        if self.nodes.is_empty() {
+            return write!(out, "CPUs {cpus}");
+        }
         write!(out, "NUMA node {nodes} (CPUs {cpus})")
     }
 }
@@ -107,7 +129,8 @@ impl Binding {
     pub(crate) fn apply(&self) {
         let mut cpus = CpuSet::new();
         let is_valid = self.cpus.iter().all(|cpu| cpus.set(*cpu).is_ok());
-        if !is_valid || sched_setaffinity(Pid::from_raw(0), &cpus).is_err() {
+        if !is_valid || sched_setaffinity(Pid::from_raw(0), &cpus).is_err() || self.nodes.is_empty()
+        {
             return;
         }
         let mut mask = [0_u64; NODES_MAX / 64];
@@ -153,7 +176,12 @@ mod tests {
         let before = own();
         for cpu in [CpuSet::count() - 1, CpuSet::count()] {
             let (nodes, cpus) = ([5_000].into(), [cpu].into());
-            Binding { nodes, cpus }.apply();
+            Binding {
+                nodes,
+                cpus,
+                is_exclusive: false,
+            }
+            .apply();
             assert_eq!(own(), before);
         }
     }

@@ -39,6 +39,8 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("-g H100:2 -N 2 --each-node --image t:2 'a | b'", "a | b", {"gpus": "H100:2", "nodes": 2, "each_node": True, "image": "t:2"}),
     ("--cpus 2 --memory 1.5G --priority high true", "true", {"cpus": 2, "memory": "1.5G", "priority": "high"}),
     ("-g gpu:1 --memory 16G --time 90 true", "true", {"gpus": "gpu:1", "memory": 16, "time": 90}),
+    ("-g 1 --memory 1000MiB --begin 2031-05-17 true", "true", {"gpus": 1, "memory": "1000MiB", "begin": "2031-05-17"}),
+    ("--memory all --begin 2031-05-17T22:00:00+02:00 true", "true", {"memory": "all", "begin": "2031-05-17T22:00:00+02:00"}),
     ("-g all --time 4:30 true", "true", {"gpus": "all", "time": "4:30"}),
     (
         "--gpu-model a100,h100 --gpu-memory 40G --node-label ib --exclude 'n1,gpu[1,3]' true",

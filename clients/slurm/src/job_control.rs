@@ -11,6 +11,7 @@ use trainyard_shared::limits::UNLIMITED_TIME_S;
 use crate::changes::{self, action};
 use crate::error::Error;
 use crate::job::spec::time_limit;
+use crate::job::update::Waiting;
 use crate::job_id::{self, JobId};
 use crate::job_state::State;
 use crate::partitions::Wanted;
@@ -129,7 +130,7 @@ async fn requeue(words: &[&str], hold: bool) -> Result<Vec<String>, Error> {
     let own = changes::own_job();
     // The requeue stops this process with the rest of its job. It must report the success first.
     let _ignored = own.map(|_| signal(SignalKind::terminate()));
-    // The first job of an array has the array's number, and means only itself.
+    // An array from before feature level 14 shares its number with its first job, which means only itself.
     for id in ids.iter_mut().filter(|id| id.indexes.is_empty()) {
         id.exact = Some(id.number) == own;
     }
@@ -206,7 +207,7 @@ impl Limit {
 }
 
 /// The words of `scontrol update`.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 struct Update<'a> {
     ids: Vec<JobId>,
     limit: Option<Limit>,
@@ -214,6 +215,7 @@ struct Update<'a> {
     comment: Option<&'a str>,
     partition: Option<&'a str>,
     qos: Option<&'a str>,
+    waiting: Waiting,
 }
 
 impl<'a> Update<'a> {
@@ -253,15 +255,20 @@ impl<'a> Update<'a> {
                 "reservationname" | "reservation" => {
                     return refused("reserve nodes with trainyard node reserve");
                 }
+                "nice" | "priority" => return refused("set QOS=low, normal or high"),
+                _ if update.waiting.read(key, value)? => {}
                 _ => {
                     return refused(
-                        "only TimeLimit, JobName, Comment, Partition and QOS of a job can change; cancel it and submit it again",
+                        "only TimeLimit, JobName, Comment, Partition, QOS, StartTime, Dependency, ArrayTaskThrottle, ReqNodeList, ExcNodeList, \
+                         NumNodes and MinMemoryNode of a job can change; cancel it and submit it again",
                     );
                 }
             }
         }
         let texts = [update.name, update.comment, update.partition, update.qos];
-        match update.ids.is_empty() || update.limit.is_none() && texts == [None; 4] {
+        match update.ids.is_empty()
+            || update.limit.is_none() && texts == [None; 4] && update.waiting.is_empty()
+        {
             true => Err(Error::failure(
                 "expected a job and a new value, as in scontrol update JobId=10042 TimeLimit=2:00:00",
             )),
@@ -273,7 +280,19 @@ impl<'a> Update<'a> {
 async fn update(update: &Update<'_>) -> Result<Vec<String>, Error> {
     let site = Site::connect()?;
     let found = jobs::find(&site, &update.ids).await?;
-    let (selected, mut problems) = select(&update.ids, &found, |_| true);
+    let base = update.waiting.change(&site, &update.ids, &found).await?;
+    let needs_pending = base.request.is_some() || base.begin_time.is_some();
+    let (selected, mut problems) =
+        select(&update.ids, &found, |job| !needs_pending || is_pending(job));
+    if needs_pending && base.max_running_jobs.is_some() {
+        // The running jobs count against the limit only if they have it too.
+        let (running, _) = select(&[], &found, |job| !is_pending(job));
+        let limit = JobChange {
+            max_running_jobs: base.max_running_jobs,
+            ..action(JobAction::Update)
+        };
+        problems.extend(changes::apply(&site, &running, &limit).await?);
+    }
     // One request for the jobs of a workspace that get the same limit.
     let mut groups: BTreeMap<_, Vec<&JobSummary>> = BTreeMap::new();
     for job in selected {
@@ -317,7 +336,7 @@ async fn update(update: &Update<'_>) -> Result<Vec<String>, Error> {
                 .map(|_| target.clusters.join(","))
                 .unwrap_or_default(),
             scheduling_priority: target.priority.into(),
-            ..action(JobAction::Update)
+            ..base.clone()
         };
         problems.extend(changes::apply(&site, &jobs, &change).await?);
     }
@@ -358,7 +377,8 @@ mod tests {
     #[test]
     fn other_updates_are_refused_by_name() {
         for (line, part) in [
-            ("JobId=1 NumNodes=2", "update of NumNodes is not supported"),
+            ("JobId=1 NumTasks=2", "update of NumTasks is not supported"),
+            ("JobId=1 NumNodes=2-4", "invalid NumNodes=2-4"),
             ("NodeName=n1 State=DRAIN", "trainyard node drain"),
             ("JobId=1", "a new value"),
             ("JobName=x", "expected a job"),

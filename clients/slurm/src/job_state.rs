@@ -149,7 +149,7 @@ fn wait_reason(job: &JobSummary) -> &'static str {
         (WaitReason::LargerThanNode, _) => "PartitionConfig",
         (WaitReason::NodesUnavailable, _) => "ReqNodeNotAvail",
         (WaitReason::PreviousAttempt, _) => "Cleaning",
-        (WaitReason::Storage, _) => "BeginTime",
+        (WaitReason::Storage | WaitReason::BeginTime, _) => "BeginTime",
         (WaitReason::ClusterDeleting, _) => "PartitionDown",
         (WaitReason::SitePaused, _) => "SitePaused",
     }

@@ -1,17 +1,21 @@
 //! `scontrol show job`: describes jobs as `Key=Value` words.
 
+use std::collections::BTreeMap;
+
 use trainyard_proto::v1::ListJobSummariesRequest;
+use trainyard_shared::names::last_segment;
 use trainyard_shared::text::escape;
 
 use crate::error::Error;
 use crate::job_id::{self, JobId};
+use crate::partitions::features::gpu_type;
 use crate::record::{Record, Stream, Viewer};
 use crate::site::Site;
 use crate::times::long_duration;
 use crate::{job_state, jobs, output};
 
 /// Without IDs, shows all jobs that `squeue -t all` lists.
-pub(crate) async fn run(ids: &[&str], one_line: bool) -> Result<u8, Error> {
+pub(crate) async fn run(ids: &[&str], one_line: bool, details: bool) -> Result<u8, Error> {
     let ids = JobId::list(&ids.join(",")).map_err(Error::failure)?;
     let site = Site::connect()?;
     let request = ListJobSummariesRequest {
@@ -34,13 +38,13 @@ pub(crate) async fn run(ids: &[&str], one_line: bool) -> Result<u8, Error> {
     let text: String = listing
         .jobs
         .iter()
-        .map(|job| describe(&Record::new(job, &viewer), one_line))
+        .map(|job| describe(&Record::new(job, &viewer), one_line, details))
         .collect();
     output::print(&text).map(|()| 0)
 }
 
-fn describe(record: &Record<'_>, one_line: bool) -> String {
-    let lines = lines(record);
+fn describe(record: &Record<'_>, one_line: bool, details: bool) -> String {
+    let lines = lines(record, details);
     let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
     match one_line {
         true => lines.join(" ") + "\n",
@@ -48,11 +52,48 @@ fn describe(record: &Record<'_>, one_line: bool) -> String {
     }
 }
 
+/// What a running job holds, in all and on each node.
+fn allocation(record: &Record<'_>) -> Vec<String> {
+    let (mut lines, mut totals) = (Vec::new(), BTreeMap::<String, usize>::new());
+    let nodes = record
+        .attempt
+        .into_iter()
+        .flat_map(|attempt| &attempt.nodes);
+    for (node, gpus) in nodes
+        .zip(&record.details().gpus)
+        .filter(|(node, _)| !node.is_empty())
+    {
+        let mut line = format!(
+            "  Nodes={} Mem={} GRES=",
+            last_segment(node),
+            record.memory_per_node()
+        );
+        if !gpus.indexes.is_empty() {
+            let kind = format!("gpu:{}", gpu_type(&gpus.model))
+                .trim_end_matches(':')
+                .to_owned();
+            line += &format!(
+                "{kind}:{}(IDX:{})",
+                gpus.indexes.len(),
+                job_id::ranges(&gpus.indexes, 0)
+            );
+            *totals.entry(kind).or_default() += gpus.indexes.len();
+        }
+        lines.push(line);
+    }
+    let totals: Vec<String> = totals
+        .iter()
+        .map(|(kind, count)| format!("{kind}:{count}"))
+        .collect();
+    lines.insert(0, format!("JOB_GRES={}", or_null(&totals.join(","))));
+    lines
+}
+
 fn or_null(text: &str) -> &str {
     if text.is_empty() { "(null)" } else { text }
 }
 
-fn lines(record: &Record<'_>) -> Vec<String> {
+fn lines(record: &Record<'_>, with_nodes: bool) -> Vec<String> {
     let (job, details, viewer, selector) = (
         record.job,
         record.details(),
@@ -109,7 +150,15 @@ fn lines(record: &Record<'_>) -> Vec<String> {
             "RunTime={} TimeLimit={limit} TimeMin=N/A",
             long_duration(record.elapsed())
         ),
-        format!("SubmitTime={0} EligibleTime={0}", time(record.submit())),
+        format!(
+            "SubmitTime={} EligibleTime={}",
+            time(record.submit()),
+            time(
+                record
+                    .submit()
+                    .max(details.begin_time.map(|begin| begin.seconds))
+            )
+        ),
         format!(
             "StartTime={} EndTime={} Deadline=N/A",
             time(record.expected_start()),
@@ -143,6 +192,11 @@ fn lines(record: &Record<'_>) -> Vec<String> {
         ),
         format!("ReqTRES={}", record.tres()),
         format!("AllocTRES={}", or_null(&allocated)),
+    ]);
+    if with_nodes && !details.gpus.is_empty() {
+        lines.extend(allocation(record));
+    }
+    lines.extend([
         format!(
             "MinCPUsNode={} MinMemoryNode={}",
             record.cpus_per_node(),
@@ -178,7 +232,7 @@ mod tests {
     #[test]
     fn jobs_are_described_by_words() {
         let (listing, viewer) = (examples::listing(), examples::viewer());
-        let running = describe(&Record::new(&listing.jobs[1], &viewer), false);
+        let running = describe(&Record::new(&listing.jobs[1], &viewer), false, false);
         let wanted = "JobId=10001 UserId=login(1000) JobState=RUNNING Reason=None Restarts=1 ExitCode=0:0 RunTime=01:30:00 \
                       TimeLimit=02:00:00 EndTime=2031-05-17T12:30:00 NodeList=n2,n1 BatchHost=n2 NumNodes=2 NumCPUs=8 \
                       WorkDir=/home/ann StdErr=/home/ann/slurm-10001.out StdIn=/dev/null";
@@ -188,7 +242,7 @@ mod tests {
                 "{word} in {running}"
             );
         }
-        let array = describe(&Record::new(&listing.jobs[2], &viewer), true);
+        let array = describe(&Record::new(&listing.jobs[2], &viewer), true, false);
         assert!(array.starts_with("JobId=10002 ArrayJobId=10002 ArrayTaskId=0-2,7%2 ArrayTaskThrottle=2 JobName=sweep\\nx "), "{array}");
         assert_eq!(array.lines().count(), 1);
     }

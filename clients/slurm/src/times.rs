@@ -98,6 +98,46 @@ impl Clock {
         })
     }
 
+    /// Reads `--begin`. A time of day or a date without a year means its next occurrence. `None`: the time has come.
+    pub(crate) fn parse_begin(&self, text: &str) -> Result<Option<i64>, String> {
+        let text = text.trim().to_ascii_lowercase();
+        let read = || {
+            let time = self.read(&text)?;
+            if time >= self.now
+                || ["now", "today", "yesterday"]
+                    .iter()
+                    .any(|word| text.starts_with(word))
+            {
+                return Some(time);
+            }
+            let today = self
+                .zone
+                .to_datetime(Timestamp::from_second(self.now).ok()?)
+                .date();
+            let seen_from = |day: Date| {
+                let now = day
+                    .to_zoned_datetime(self.zone.clone())
+                    .ok()?
+                    .timestamp()
+                    .as_second();
+                Clock::new(now, self.zone.clone()).read(&text)
+            };
+            let is_today = time >= self.read("today")?;
+            seen_from(
+                if is_today {
+                    today
+                } else {
+                    today.last_of_year()
+                }
+                .tomorrow()
+                .ok()?,
+            )
+        };
+        let time = read()
+            .ok_or("expected a time such as 22:00, tomorrow, now+2hours or 2031-05-17T08:30")?;
+        Ok((time > self.now).then_some(time))
+    }
+
     fn read(&self, text: &str) -> Option<i64> {
         if let Some(offset) = text.strip_prefix("now") {
             return self.now.checked_add(read_offset(offset)?);
@@ -248,6 +288,29 @@ mod tests {
             "aäb",
         ] {
             assert!(clock.parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_begin_time_is_the_next_occurrence() {
+        // 2031-05-17T08:30.
+        let clock = Clock::new(1_936_773_000, TimeZone::UTC);
+        for (text, wanted) in [
+            ("now", ""),
+            ("today", ""),
+            ("2020-01-01", ""),
+            ("now+90", "2031-05-17T08:31:30"),
+            ("noon", "2031-05-17T12:00:00"),
+            ("08:00", "2031-05-18T08:00:00"),
+            ("midnight", "2031-05-18T00:00:00"),
+            ("01/02", "2032-01-02T00:00:00"),
+        ] {
+            let time = clock.parse_begin(text).unwrap();
+            assert_eq!(
+                time.map(|time| clock.format(time)).unwrap_or_default(),
+                wanted,
+                "{text}"
+            );
         }
     }
 }

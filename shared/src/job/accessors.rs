@@ -1,7 +1,7 @@
 //! Small accessors for protocol messages that every program needs.
 
 use trainyard_proto::v1::{
-    ExecutionState, Job, JobAction, JobChange, JobSpec, NameValuePair, ResourceId,
+    ExecutionState, Job, JobAction, JobArrayMember, JobChange, JobSpec, NameValuePair, ResourceId,
 };
 
 /// Whether the job has ended for good: it will not change its state any more.
@@ -89,6 +89,15 @@ pub fn array_name(job: &str) -> Option<&str> {
     index.parse::<u32>().is_ok().then_some(array)
 }
 
+/// The number of the array to which the job with this number belongs.
+#[must_use]
+pub fn array_number(job_number: u32, member: &JobArrayMember) -> u32 {
+    match member.number {
+        0 => job_number.saturating_sub(member.index),
+        own => own,
+    }
+}
+
 /// Whether a change is meant for jobs in this state. Other jobs of an array or a filter are skipped without an error.
 #[must_use]
 pub fn applies_to(change: &JobChange, state: ExecutionState) -> bool {
@@ -105,5 +114,9 @@ pub fn applies_to(change: &JobChange, state: ExecutionState) -> bool {
 }
 
 fn suits_running_jobs(update: &JobChange) -> bool {
-    update.stop_grace_time.is_none() && update.scheduling_priority == 0 && update.cluster.is_empty()
+    update.stop_grace_time.is_none()
+        && update.scheduling_priority == 0
+        && update.cluster.is_empty()
+        && update.begin_time.is_none()
+        && update.request.is_none()
 }

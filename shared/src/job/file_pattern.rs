@@ -55,7 +55,7 @@ pub fn script_output(job: &Job) -> Option<String> {
         user: "%u",
         array: job.array.as_ref().and_then(|array| {
             let index = ArrayIndexes::of(spec, array).nth(array.index)?;
-            Some((job.number.saturating_sub(array.index), index))
+            Some((super::accessors::array_number(job.number, array), index))
         }),
         node: node.map_or("%N", |it| last_segment(&it.node)),
         ..Fields::default()

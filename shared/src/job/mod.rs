@@ -14,6 +14,7 @@ pub mod hardware;
 pub mod idle_gpus;
 pub mod image;
 pub mod log_metrics;
+pub mod memory;
 pub mod mount_options;
 pub mod notifications;
 pub mod oom_kills;
@@ -21,6 +22,7 @@ pub mod progress_signal;
 #[cfg(feature = "samples")]
 pub mod samples;
 pub mod secret_values;
+pub mod shapes;
 pub mod shell;
 pub mod slurm_tasks;
 pub mod stall;

@@ -10,13 +10,13 @@ pub fn sentence(spec: Option<&JobSpec>, node: &str, kills: u32) -> String {
         _ => format!("{kills} processes"),
     };
     let resources = spec.and_then(|spec| spec.resources_per_node);
-    let remedy = match resources.unwrap_or_default().memory_gb {
-        0 => "reserve memory".to_owned(),
-        limit => format!("request more than {limit} GB"),
+    let resources = resources.unwrap_or_default();
+    let remedy = match super::memory::describe(&resources) {
+        Some((limit, key)) => format!("request more than {limit} with `resourcesPerNode.{key}`"),
+        None if resources.all_memory => "use nodes with more memory".to_owned(),
+        None => "reserve memory with `resourcesPerNode.memoryGB`".to_owned(),
     };
-    format!(
-        "The job ran out of memory on {node}, and the kernel killed {processes}; {remedy} with `resourcesPerNode.memoryGB`."
-    )
+    format!("The job ran out of memory on {node}, and the kernel killed {processes}; {remedy}.")
 }
 
 /// A sentence for each node of the latest attempt on which processes were killed, unless the job's error already reports that.

@@ -4,18 +4,15 @@ use prost_types::Duration;
 use trainyard_proto::v1::{
     ContainerSettings, DependencyCondition, EnvironmentVariable,
     EnvironmentVariableWithSecretValue, ImageSourceRegistry, JobConstraints, JobCredential,
-    JobSpec, ParameterSweep, ResourceId, ResourcesPerNode, RetryCause, SchedulingPriority,
-    SignalAudience,
+    JobSpec, ParameterSweep, ResourceId, RetryCause, SchedulingPriority, SignalAudience,
 };
 
 use super::checks::Checker;
 use super::hardware::cluster_id;
 use super::submission::NO_IMAGE_FILES;
-use super::{mounts, slurm, submission, toolkits};
+use super::{mounts, shapes, slurm, submission, toolkits};
 use crate::job::variables::check as check_lengths;
-use crate::limits::{
-    MAX_COMMAND_BYTES, MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE, UNLIMITED_TIME_S,
-};
+use crate::limits::{MAX_COMMAND_BYTES, MAX_NODES, MAX_PATH_BYTES, UNLIMITED_TIME_S};
 use crate::names::{ExperimentName, JobName, WorkspaceName};
 use crate::text::signals;
 use crate::violation::FieldViolation;
@@ -58,6 +55,7 @@ pub fn job(spec: &JobSpec) -> Vec<FieldViolation> {
     }
     growth(&mut c, &spec.environment_variables, &spec.secrets);
     submission::check(&mut c, spec);
+    shapes::check(&mut c, spec);
     for violation in c.finish() {
         if !found.iter().any(|known| known.field == violation.field) {
             found.push(violation);
@@ -419,7 +417,7 @@ fn retries(c: &mut Checker, constraints: &JobConstraints) {
     }
 }
 
-fn dependencies(c: &mut Checker, spec: &JobSpec) {
+pub(super) fn dependencies(c: &mut Checker, spec: &JobSpec) {
     if spec.depends_on.len() > MAX_DEPENDENCIES {
         c.wrong(
             "dependsOn",
@@ -437,7 +435,9 @@ fn dependencies(c: &mut Checker, spec: &JobSpec) {
             );
         }
         let id = dependency.job.as_ref().map_or("", |job| job.id.as_str());
-        if c.required("job.id", id, "the name of a job in the same experiment") {
+        // A name with a parameter of a sweep is checked once that is filled in.
+        let has_parameter = id.contains('$') && id.contains(crate::job::sweep::PREFIX);
+        if c.required("job.id", id, "the name of a job in the same experiment") && !has_parameter {
             let checked = any.clone().and_then(|any| JobName::resolve(&any, id));
             if let Err(error) = checked {
                 c.wrong("job.id", error.to_string());
@@ -467,6 +467,15 @@ pub fn stop_grace_ms(time: &Duration) -> Option<u64> {
 fn limits(c: &mut Checker, spec: &JobSpec) {
     if let Some(constraints) = &spec.constraints {
         c.within("constraints", |c| retries(c, constraints));
+        if constraints
+            .begin_time
+            .is_some_and(|time| jiff::Timestamp::new(time.seconds, time.nanos).is_err())
+        {
+            c.wrong(
+                "constraints.beginTime",
+                "is out of range; write a time such as 2031-05-17T08:30:00Z",
+            );
+        }
     }
     let limit = spec
         .constraints
@@ -513,7 +522,7 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
         c.within("constraints", |c| signals(c, constraints, is_slurm));
     }
     if let Some(part) = &spec.resources_per_node {
-        c.within("resourcesPerNode", |c| resources(c, part));
+        c.within("resourcesPerNode", |c| shapes::resources(c, part));
     }
 }
 
@@ -559,21 +568,6 @@ fn signals(c: &mut Checker, constraints: &JobConstraints, is_slurm: bool) {
         c.wrong(
             "warningTime",
             "must be at least a second and shorter than maxWallClockTime, such as PT5M",
-        );
-    }
-}
-
-fn resources(c: &mut Checker, part: &ResourcesPerNode) {
-    if part.gpus.is_some_and(|gpus| gpus > MAX_PROCESSES_PER_NODE) {
-        c.wrong(
-            "gpus",
-            format!("at most {MAX_PROCESSES_PER_NODE} GPUs per node are allowed"),
-        );
-    }
-    if part.gpus.is_none() && (part.cpus > 0 || part.memory_gb > 0) {
-        c.wrong(
-            "gpus",
-            "required when cpus or memoryGB is set, because a job without it takes whole nodes; write 0 for no GPUs",
         );
     }
 }

@@ -1,12 +1,18 @@
 //! Validates a change of existing jobs.
 
-use trainyard_proto::v1::{JobAction, JobChange, JobConstraints, JobSpec, SignalAudience};
+use prost::Message;
+use trainyard_proto::v1::{
+    JobAction, JobChange, JobConstraints, JobSpec, NodeSelector, RequestChange, SignalAudience,
+};
 
 use super::checks::Checker;
 use super::job::job_changes;
-use crate::limits::MAX_PATH_BYTES;
+use crate::limits::{MAX_NODES, MAX_PATH_BYTES};
 use crate::text::signals;
 use crate::violation::FieldViolation;
+
+/// Each job gets a copy, which does not count against the stored bytes of its user.
+const MAX_REQUEST_BYTES: usize = 4096;
 
 /// Everything that is wrong with a change, whichever jobs it is applied to.
 #[must_use]
@@ -14,7 +20,7 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
     use JobAction::{Requeue, Retry, Signal, Unspecified, Update};
     let mut c = Checker::new();
     let action = change.action();
-    let fields: [(&str, bool, &[JobAction]); 11] = [
+    let fields: [(&str, bool, &[JobAction]); 14] = [
         (
             "maxWallClockTime",
             change.max_wall_clock_time.is_some(),
@@ -33,6 +39,13 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
         ("audience", change.audience != 0, &[Signal]),
         ("displayName", change.display_name.is_some(), &[Update]),
         ("comment", change.comment.is_some(), &[Update]),
+        ("beginTime", change.begin_time.is_some(), &[Update]),
+        (
+            "maxRunningJobs",
+            change.max_running_jobs.is_some(),
+            &[Update],
+        ),
+        ("request", change.request.is_some(), &[Update]),
         ("hold", change.hold, &[Requeue, Retry]),
     ];
     for (field, is_set, actions) in fields {
@@ -63,6 +76,9 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
         }
         _ => {}
     }
+    if let Some(request) = &change.request {
+        check_request(&mut c, request);
+    }
     let mut found = c.finish();
     found.extend(job_changes(&JobSpec {
         scheduling_priority: change.scheduling_priority,
@@ -74,6 +90,40 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
     found
 }
 
+fn check_request(c: &mut Checker, request: &RequestChange) {
+    if request.encoded_len() > MAX_REQUEST_BYTES {
+        c.wrong(
+            "request",
+            "has too many dependencies or nodes for an update; submit the job again",
+        );
+        return;
+    }
+    if request
+        .node_count
+        .is_some_and(|count| !(1..=MAX_NODES).contains(&count))
+    {
+        c.wrong("nodeCount", format!("must be from 1 to {MAX_NODES}"));
+    }
+    let spec = requested(request);
+    super::hardware::check(c, &spec);
+    super::job::dependencies(c, &spec);
+}
+
+/// A spec that has only the dependencies and nodes that a change names.
+#[must_use]
+pub fn requested(request: &RequestChange) -> JobSpec {
+    let request = request.clone();
+    JobSpec {
+        depends_on: request.dependencies.unwrap_or_default().depends_on,
+        node_selector: Some(Box::new(NodeSelector {
+            exclude_nodes: request.exclude_nodes.unwrap_or_default().names,
+            nodes: request.nodes.unwrap_or_default().names,
+            ..NodeSelector::default()
+        })),
+        ..JobSpec::default()
+    }
+}
+
 /// The constraints of a job after a change. `None`: the change sets none of them.
 #[must_use]
 pub fn changed_constraints(
@@ -82,6 +132,7 @@ pub fn changed_constraints(
 ) -> Option<Box<JobConstraints>> {
     let sets_any = change.max_wall_clock_time.is_some()
         || change.max_retry_count.is_some()
+        || change.begin_time.is_some()
         || change.stall_timeout.is_some()
         || change.stop_grace_time.is_some();
     let before = sets_any.then(|| before.cloned().unwrap_or_default())?;
@@ -90,6 +141,7 @@ pub fn changed_constraints(
         max_retry_count: change.max_retry_count.unwrap_or(before.max_retry_count),
         stop_grace_time: change.stop_grace_time.or(before.stop_grace_time),
         stall_timeout: change.stall_timeout.or(before.stall_timeout),
+        begin_time: change.begin_time.or(before.begin_time),
         ..before
     }))
 }

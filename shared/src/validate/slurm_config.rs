@@ -25,11 +25,14 @@ pub fn slurm_config(config: &SlurmConfig) -> Vec<FieldViolation> {
             c.wrong(key, problem);
         }
     }
-    let maps: [(&str, _, CheckTarget); 4] = [
+    let maps: [(&str, _, CheckTarget); 7] = [
         ("accounts", &config.accounts, workspace),
         ("partitions", &config.partitions, cluster),
         ("qos", &config.qos, priority),
         ("features", &config.features, feature),
+        ("reservations", &config.reservations, feature),
+        ("licenses", &config.licenses, feature),
+        ("gres", &config.gres, feature),
     ];
     for (key, aliases, check_target) in maps {
         if aliases.len() > MAX_ALIASES {

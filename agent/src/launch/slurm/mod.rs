@@ -9,6 +9,7 @@ mod tests;
 mod variables;
 
 use trainyard_proto::v1::{Assignment, SlurmSettings, StepStart};
+use trainyard_shared::job::accessors::array_number;
 use trainyard_shared::job::array_indexes::ArrayIndexes;
 use trainyard_shared::job::file_pattern::{self, Fields};
 
@@ -211,7 +212,7 @@ impl Job<'_> {
     fn array(&self) -> Option<(u32, u32, ArrayIndexes)> {
         let member = self.assignment.array.as_ref()?;
         let indexes = ArrayIndexes::of(self.assignment.spec.as_ref()?, member);
-        let number = self.assignment.number.saturating_sub(member.index);
+        let number = array_number(self.assignment.number, member);
         Some((number, indexes.nth(member.index)?, indexes))
     }
 }

@@ -112,6 +112,31 @@ fn the_script_gets_the_submitters_bytes_and_only_the_variables_that_apply() {
 }
 
 #[test]
+fn a_job_without_a_number_of_tasks_has_as_many_slots_as_fit() {
+    for (task_count, cpus_per_task, slots) in [(0, 0, "8(x2)"), (0, 3, "2(x2)"), (3, 0, "2,1")] {
+        let settings = SlurmSettings {
+            task_count,
+            cpus_per_task,
+            ..settings(&[])
+        };
+        let mut assignment = job_of(&settings, 0);
+        assignment
+            .nodes
+            .iter_mut()
+            .for_each(|node| node.whole_node = false);
+        assignment
+            .spec
+            .as_mut()
+            .unwrap()
+            .resources_per_node
+            .get_or_insert_default()
+            .cpus = 8;
+        let variables = with(&assignment, |job| job.client_variables());
+        assert_eq!(variables["SLURM_TASKS_PER_NODE"], slots);
+    }
+}
+
+#[test]
 fn an_array_job_that_was_requeued_knows_both() {
     let settings = SlurmSettings {
         array_indexes: "1-9:4".to_owned(),

@@ -104,6 +104,16 @@ pub(crate) fn cpus_on_node(assignment: &Assignment, facts: &NodeFacts, node_inde
     if reserved > 0 { reserved } else { needed }
 }
 
+/// The tasks of a job on nodes with these CPUs; without a number of tasks, as many as fit. `mpirun` takes them as its slots.
+fn slots(settings: &SlurmSettings, cpus: &[u32]) -> Vec<u32> {
+    if settings.task_count > 0 || settings.tasks_per_node > 0 {
+        return tasks_per_node(settings, cpus.len());
+    }
+    cpus.iter()
+        .map(|cpus| (cpus / settings.cpus_per_task.max(1)).max(1))
+        .collect()
+}
+
 impl Job<'_> {
     /// The variables for a command on the host of an allocation's client.
     pub(crate) fn client_variables(&self) -> Environment {
@@ -138,10 +148,11 @@ impl Job<'_> {
         all.set(&["JOB_ID", "JOBID"], assignment.number);
         all.set(&["JOB_NODELIST", "NODELIST"], self.node_list(0..nodes));
         all.set(&["JOB_NUM_NODES", "NNODES"], nodes);
-        let tasks = tasks_per_node(settings, nodes);
-        all.set(&["TASKS_PER_NODE"], compress(&tasks));
-        let cpus = (0..nodes).map(|node| cpus_on_node(assignment, self.facts, node));
-        all.set(&["JOB_CPUS_PER_NODE"], compress(&cpus.collect::<Vec<_>>()));
+        let cpus: Vec<u32> = (0..nodes)
+            .map(|node| cpus_on_node(assignment, self.facts, node))
+            .collect();
+        all.set(&["JOB_CPUS_PER_NODE"], compress(&cpus));
+        all.set(&["TASKS_PER_NODE"], compress(&slots(settings, &cpus)));
         let workspace = assignment.job.split('/').nth(1).unwrap_or_default();
         let cluster = last_segment(&assignment.cluster);
         for (name, value, default) in [
@@ -190,7 +201,8 @@ impl Job<'_> {
         let mut typed = settings.variables.keys();
         let has_other_memory = typed.any(|name| name.starts_with("SLURM_MEM_PER_"));
         if let Some(memory) = settings.memory_mib.filter(|_| !has_other_memory) {
-            all.set_default("MEM_PER_NODE", memory);
+            let of_node = self.facts.site.memory_bytes >> 20;
+            all.set_default("MEM_PER_NODE", if memory == 0 { of_node } else { memory });
         }
         all.defaults.extend(settings.variables.clone());
     }

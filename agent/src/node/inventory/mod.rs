@@ -90,6 +90,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
     Inventory {
         address: options.address.clone(),
         runs_slurm_jobs: true,
+        reads_array_numbers: true,
         cpus: machine.cpus,
         memory_bytes: machine.memory_bytes,
         gpus: Vec::new(),

@@ -239,6 +239,7 @@ fn blocker_text(blocker: &Blocker) -> String {
                     "" => count(it.wanted.into(), "GPU"),
                     "cpus" => count(it.wanted.into(), "CPU"),
                     "memoryGB" => format!("{} GB of memory", it.wanted),
+                    "memoryMiB" => format!("{} MiB of memory", it.wanted),
                     resource => format!("{} {resource}", it.wanted),
                 },
                 it.largest
@@ -289,6 +290,7 @@ fn blocker_text(blocker: &Blocker) -> String {
         }
         Some(Reason::WaitingForStorage(it)) => format!("waiting for storage: {}", it.message),
         Some(Reason::NoSuitableNodes(it)) => it.message.clone(),
+        Some(Reason::BeginTime(begin)) => format!("the job's begin time is {}", time(Some(begin))),
         Some(Reason::Held(_)) => "the job is held".to_owned(),
         None => "this client does not recognise the reason; upgrade the client".to_owned(),
     }

@@ -480,6 +480,7 @@ pub(super) mod tests {
             index: 2,
             size: 4,
             max_running_jobs: 0,
+            number: 0,
         });
         job.waiting_for = vec!["workspaces/w/experiments/e/jobs/prep".into()];
         job.attempts.insert(

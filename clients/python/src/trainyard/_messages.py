@@ -17,7 +17,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 
 from ._errors import invalid
-from ._units import duration
+from ._units import duration, moment
 
 IGNORED = {
     "AzureFileShareReference.credentials": "ignored: storage is bound by the workspace and needs no key",
@@ -106,6 +106,8 @@ def set_field(message: Any, field: Any, value: Any, path: str) -> None:
         at = f"{path}[{index}]" if is_repeated else path
         if field.message_type and field.message_type.full_name == "google.protobuf.Duration":
             target.FromTimedelta(duration(item, at))
+        elif field.message_type and field.message_type.full_name == "google.protobuf.Timestamp":
+            target.FromDatetime(moment(item, at))
         elif field.message_type:
             fill(target.add() if is_repeated else target, item, at)
         else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
 from signal import Signals
 from typing import Any, TypedDict, Union
@@ -16,7 +17,7 @@ from . import _environment
 from ._errors import invalid
 from ._hardware import entries, require
 from ._messages import fill, is_list, meant, set_field, warn, word
-from ._units import Duration, duration, gigabytes
+from ._units import Duration, begin_time, duration, gigabytes
 from .v1 import job_pb2
 
 PathLike = Union[str, "os.PathLike[str]"]
@@ -42,6 +43,7 @@ class CommonOptions(TypedDict, total=False):
     node_labels: Names | None
     exclude: Names | None
     priority: str | None
+    begin: Duration | datetime | None
     time: Duration | None
     time_limit: Duration | None
     max_retries: int | None
@@ -102,7 +104,7 @@ class RunOptions(CommandOptions, JobOptions, total=False):
 KEYS = {
     "nodes": "node_count",
     "cpus": "resources_per_node.cpus",
-    "memory": "resources_per_node.memory_gb",
+    "begin": "constraints.begin_time",
     "priority": "scheduling_priority",
     "credential": "credential",
     "time": "constraints.max_wall_clock_time",
@@ -164,6 +166,8 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
         raise invalid("time", "pass either time or time_limit")
     for option in KEYS.keys() & options.keys():
         set_key(spec, KEYS[option], converted(option, options[option]), option)
+    if "memory" in options:
+        set_memory(spec, options["memory"])
     gpu_memory = gigabytes(options.get("gpu_memory_gb", 0), "gpu_memory_gb")
     require(spec, options.get("gpu_model", ()), gpu_memory, options.get("node_labels", ()), options.get("exclude", ()))
     if "gpus" in options:
@@ -201,8 +205,8 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
 
 def converted(option: str, value: Any) -> Any:
     """Converts the forms that only an argument has to those of a job file."""
-    if option == "memory":
-        return gigabytes(value, option)
+    if option == "begin":
+        return begin_time(value, option)
     if option == "stall_timeout" and value == "none":
         return 0
     if option == "notify":
@@ -235,6 +239,16 @@ def fixed_parameters(options: Mapping[str, Any]) -> dict[str, str]:
             raise invalid("set_params", f"{name!r}: expected a value, and a name of letters, digits and underscores")
         variables[f"PARAM_{name}"] = str(value) if value is None or isinstance(value, bool) else word(value, f"set_params[{name}]")
     return variables
+
+
+def set_memory(spec: job_pb2.JobSpec, value: Any) -> None:
+    """Applies a size that is rounded up to gigabytes, an exact one such as `1500MiB`, or `all`."""
+    text = str(value).strip().lower()
+    exact = re.fullmatch("([0-9]+) *mib", text)
+    mib = int(exact[1]) if exact else 0
+    rounded = -(-mib * 2**20 // 10**9) if exact or text == "all" else gigabytes(value, "memory")
+    for key, amount in {"memory_gb": rounded, "memory_mib": mib, "all_memory": text == "all"}.items():
+        set_key(spec, f"resources_per_node.{key}", amount, "memory")
 
 
 def set_gpus(spec: job_pb2.JobSpec, text: str, *, has_model: bool) -> None:

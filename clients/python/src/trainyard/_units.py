@@ -1,11 +1,11 @@
-"""Parses durations and sizes in the forms that the `trainyard` command accepts."""
+"""Parses durations, times and sizes in the forms that the `trainyard` command accepts."""
 
 from __future__ import annotations
 
 import math
 import numbers
 import re
-from datetime import timedelta
+from datetime import datetime, timedelta, timezone
 from fractions import Fraction
 from typing import Union
 
@@ -55,6 +55,29 @@ def duration(value: object, key: str, *, slurm: bool = False) -> timedelta:
             key, f"{value!r:.40} is not a duration; write it with units (90s, 1h30m, 7d), as [d-]hh:mm:ss, or in ISO 8601 (PT1H30M)"
         )
     return timedelta(seconds=seconds)
+
+
+def moment(value: object, key: str) -> datetime:
+    """Converts a `datetime`, or a date and time in ISO 8601. Without an offset, text is in UTC and a `datetime` is local."""
+    if isinstance(value, datetime):
+        return value.astimezone(timezone.utc)
+    try:
+        parsed = datetime.fromisoformat(str(value).strip().replace("Z", "+00:00"))
+    except ValueError:
+        raise invalid(key, f"{value!r:.40} is not a time; write a date and time such as 2031-05-17T08:30:00Z") from None
+    return parsed if parsed.tzinfo else parsed.replace(tzinfo=timezone.utc)
+
+
+def begin_time(value: object, key: str) -> datetime:
+    """Converts a time, or a delay such as `2h` or `now+2h`."""
+    if isinstance(value, str) and re.fullmatch(".*[a-yA-Y]", value):
+        value = 0 if value == "now" else duration(value.removeprefix("now+"), key)
+    if not isinstance(value, (timedelta, numbers.Real)):
+        return moment(value, key)
+    try:
+        return (datetime.now(timezone.utc) + duration(value, key)).replace(microsecond=0)
+    except OverflowError:
+        raise invalid(key, "the delay is too long; write one such as 2h") from None
 
 
 def gigabytes(value: object, key: str) -> int:

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use trainyard_proto::v1::{
-    DependencyCondition as Condition, JobDependency, JobSummary, ResourceId,
+    DependencyCondition as Condition, JobDependency, JobSummary, ResourceId, SweepParameter,
 };
 use trainyard_shared::job::accessors::array_name;
+use trainyard_shared::job::array_indexes::ArrayIndexes;
 
 use crate::error::Error;
 use crate::getopt::Given;
@@ -14,12 +15,14 @@ use crate::job_id::JobId;
 /// What a job waits for.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Dependencies {
-    pub(super) jobs: Vec<(Condition, JobId)>,
-    pub(super) singleton: bool,
+    jobs: Vec<(Condition, JobId)>,
+    /// `aftercorr`.
+    corresponding: Vec<JobId>,
+    pub(crate) singleton: bool,
 }
 
 impl Dependencies {
-    pub(super) fn parse(given: &Given) -> Result<Dependencies, Error> {
+    pub(crate) fn parse(given: &Given) -> Result<Dependencies, Error> {
         let text = given.text()?;
         if text.contains('?') {
             return Err(given
@@ -33,39 +36,92 @@ impl Dependencies {
                     all.singleton = true;
                     continue;
                 }
-                "afterok" => Condition::Success,
+                "afterok" | "aftercorr" => Condition::Success,
                 "afternotok" => Condition::Failure,
                 "afterany" => Condition::End,
                 "after" if ids.contains('+') => {
                     return Err(given.unsupported("use after:JOB, and sleep in the script"));
                 }
                 "after" => Condition::Start,
-                "aftercorr" => {
-                    return Err(given.unsupported(
-                        "use afterok, which waits for the whole array or for one element",
-                    ));
-                }
                 "afterburstbuffer" => return Err(given.unsupported("use afterany")),
                 _ => return Err(given.invalid(
-                    "expected after, afterok, afternotok or afterany with job IDs, or singleton",
+                    "expected after, afterok, afternotok, afterany or aftercorr with job IDs, or singleton",
                 )),
             };
             for id in ids.split(':') {
                 let id = id.strip_suffix("_*").unwrap_or(id).parse::<JobId>().ok();
                 let id = id.filter(|id| id.step.is_none());
-                all.jobs.push((
-                    condition,
-                    id.ok_or_else(|| {
-                        given.invalid("expected job IDs, as in afterok:10001:10002_3")
-                    })?,
-                ));
+                let id = id.ok_or_else(|| {
+                    given.invalid("expected job IDs, as in afterok:10001:10002_3")
+                })?;
+                if !kind.eq_ignore_ascii_case("aftercorr") {
+                    all.jobs.push((condition, id));
+                } else if !all.corresponding.contains(&id) {
+                    all.corresponding.push(id);
+                }
             }
         }
         Ok(all)
     }
 
-    /// `found` has the jobs that the IDs name.
-    pub(super) fn resolve(&self, found: &[JobSummary]) -> Result<Vec<JobDependency>, Error> {
+    pub(crate) fn ids(&self) -> Vec<JobId> {
+        self.jobs
+            .iter()
+            .map(|(_, id)| id)
+            .chain(&self.corresponding)
+            .cloned()
+            .collect()
+    }
+
+    pub(crate) fn has_corresponding(&self) -> bool {
+        !self.corresponding.is_empty()
+    }
+
+    /// The dependencies of a new job or array. For `aftercorr`, a parameter of the array gives each job the position of its counterpart.
+    /// Unless both sides are arrays, `aftercorr` is `afterok`.
+    pub(super) fn resolve_new(
+        &self,
+        found: &[JobSummary],
+        indexes: Option<&ArrayIndexes>,
+    ) -> Result<(Vec<JobDependency>, Vec<SweepParameter>), Error> {
+        let (mut plain, mut dependencies, mut parameters) = (self.clone(), Vec::new(), Vec::new());
+        for id in &self.corresponding {
+            let members = found
+                .iter()
+                .filter(|job| id.indexes.is_empty() && job.array_number == id.number);
+            let members: BTreeMap<u32, (&str, &str)> = members
+                .filter_map(|job| Some((*job.array_indexes.first()?, job.name.rsplit_once('-')?)))
+                .collect();
+            let Some((indexes, (array, _))) = indexes.zip(members.values().next()) else {
+                plain.jobs.push((Condition::Success, id.clone()));
+                continue;
+            };
+            let position = |index| match members.get(&index) {
+                Some((_, position)) => Ok((*position).to_owned()),
+                None => Err(Error::failure(format!(
+                    "Job dependency problem: there is no job {id}_{index}; with aftercorr, use only indexes of that array"
+                ))),
+            };
+            let name = format!("AFTERCORR_{}", parameters.len());
+            dependencies.push(JobDependency {
+                job: Some(ResourceId {
+                    id: format!("{array}-${{PARAM_{name}}}"),
+                }),
+                condition: Condition::Success.into(),
+                array: false,
+            });
+            parameters.push(SweepParameter {
+                name,
+                values: indexes.iter().map(position).collect::<Result<_, _>>()?,
+                ..SweepParameter::default()
+            });
+        }
+        dependencies.extend(plain.resolve(found)?);
+        Ok((dependencies, parameters))
+    }
+
+    /// All except `aftercorr`. `found` has the jobs that the IDs name.
+    pub(crate) fn resolve(&self, found: &[JobSummary]) -> Result<Vec<JobDependency>, Error> {
         let mut conditions = BTreeMap::new();
         for (condition, id) in &self.jobs {
             let jobs = found.iter().filter(|job| id.matches(job));
@@ -115,7 +171,7 @@ impl Dependencies {
 mod tests {
     use super::*;
 
-    /// Job 1, and the array 2 with the indexes 5 and 7.
+    /// Job 1, and the array 2 with the indexes 5 and 7. The new array has the indexes 5 to 7.
     fn resolve(text: &str) -> Result<String, Error> {
         let job = |name: &str, number, array_number, indexes: &[u32]| JobSummary {
             name: format!("workspaces/w/experiments/slurm/jobs/{name}"),
@@ -140,7 +196,7 @@ mod tests {
             .then(|| "singleton".to_owned())
             .into_iter()
             .collect();
-        for it in parsed.resolve(&found)? {
+        for it in parsed.resolve_new(&found, Some(&"5-7".parse().unwrap()))?.0 {
             let name = it.job.as_ref().unwrap().id.rsplit('/').next().unwrap();
             shown.push(format!(
                 "{:?} {name}{}",
@@ -160,6 +216,7 @@ mod tests {
                 "1,singleton,afterok:2_*",
                 "singleton, End job-1, Success job-2*",
             ),
+            ("aftercorr:1:2_7", "Success job-1, Success job-2-1"),
             ("after:1,afterok:1:1,afterany:1", "Success job-1"),
         ] {
             assert_eq!(resolve(text).as_deref(), Ok(wanted));

@@ -1,11 +1,13 @@
 //! What `sbatch`, `srun` and `salloc` share: the options of a job, their translation, and its submission.
 
+mod aliases;
 mod dependencies;
 pub(crate) mod environment;
 mod options;
 mod shape;
 pub(crate) mod spec;
 mod table;
+pub(crate) mod update;
 
 use nix::sys::stat::{Mode, umask};
 use tonic::{Code, Status};
@@ -14,7 +16,7 @@ use trainyard_proto::v1::experiment_service_client::ExperimentServiceClient;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{
     CreateExperimentRequest, CreateJobArrayRequest, CreateJobRequest, Experiment, Job, JobSpec,
-    ParameterSweep, SlurmSettings,
+    ParameterSweep, SlurmSettings, SweepMode, SweepParameter,
 };
 use trainyard_shared::client::{MAX_MESSAGE_BYTES, new_request_id};
 
@@ -22,7 +24,6 @@ pub(crate) use options::JobOptions;
 pub(crate) use table::{FILE_OPTIONS, OPTIONS};
 
 use crate::error::Error;
-use crate::job_id::JobId;
 use crate::site::Site;
 use crate::{jobs, output};
 
@@ -44,7 +45,7 @@ pub(crate) struct Payload {
 
 #[derive(Debug)]
 pub(crate) struct Submitted {
-    /// Of the job, or of the array's first job.
+    /// Of the job, or of the array.
     pub(crate) number: u32,
     /// Resource names.
     pub(crate) jobs: Vec<String>,
@@ -83,8 +84,11 @@ pub(crate) async fn submit_with_environment(
     for path in [&options.output, &options.error].into_iter().flatten() {
         refuse_unexpanded(path)?;
     }
-    let wanted = spec::wanted(options)?;
-    let target = site.partitions().await?.resolve(&wanted)?;
+    let mut wanted = spec::wanted(options)?;
+    let partitions = site.partitions().await?;
+    let constraint = aliases::constraint(options, &partitions.config)?;
+    wanted.constraint = constraint.as_deref();
+    let target = partitions.resolve(&wanted)?;
     let mut settings = SlurmSettings {
         submit_directory: current_directory()?,
         submit_host: nix::unistd::gethostname()
@@ -106,20 +110,22 @@ pub(crate) async fn submit_with_environment(
         &mut warnings,
     )?;
     warnings.into_iter().for_each(output::warn);
-    let ids: Vec<JobId> = options
-        .dependencies
-        .jobs
-        .iter()
-        .map(|(_, id)| id.clone())
-        .collect();
-    if !ids.is_empty() {
-        spec.depends_on = options
-            .dependencies
-            .resolve(&jobs::find(site, &ids).await?)?;
-    }
+    let found = jobs::find(site, &options.dependencies.ids()).await?;
+    let indexes = options.array.as_ref().map(|array| &array.indexes);
+    let parameters;
+    (spec.depends_on, parameters) = options.dependencies.resolve_new(&found, indexes)?;
     let mut has_experiment = false;
     loop {
-        match create(site, &target.workspace, &spec, options, payload.test_only).await {
+        match create(
+            site,
+            &target.workspace,
+            &spec,
+            &parameters,
+            options,
+            payload.test_only,
+        )
+        .await
+        {
             Ok(submitted) => return Ok(submitted),
             Err(status) if status.code() == Code::NotFound && !has_experiment => {
                 create_experiment(site, &target.workspace).await?;
@@ -151,11 +157,12 @@ pub(crate) fn refuse_unexpanded(path: &str) -> Result<(), Error> {
 
 /// The schedulers' refusal, with options in place of the fields that they set.
 fn refusal(status: &Status) -> Error {
-    const OPTION_OF_FIELD: [(&str, &str); 8] = [
+    const OPTION_OF_FIELD: [(&str, &str); 9] = [
         ("nodeSelector.nodes", "--nodelist"),
         ("nodeSelector.excludeNodes", "--exclude"),
         ("nodeSelector.labels", "--constraint"),
         ("constraints.maxWallClockTime", "--time"),
+        ("constraints.beginTime", "--begin"),
         ("displayName", "--job-name"),
         ("comment", "--comment"),
         ("dependsOn", "--dependency"),
@@ -183,6 +190,7 @@ async fn create(
     site: &Site,
     workspace: &str,
     spec: &JobSpec,
+    parameters: &[SweepParameter],
     options: &JobOptions,
     validate_only: bool,
 ) -> Result<Submitted, Status> {
@@ -216,6 +224,8 @@ async fn create(
                 job: request.job,
                 sweep: Some(ParameterSweep {
                     max_running_jobs: array.max_running,
+                    mode: SweepMode::List.into(),
+                    parameters: parameters.to_vec(),
                     ..ParameterSweep::default()
                 }),
                 request_id: request.request_id,

@@ -11,6 +11,7 @@ use super::dependencies::Dependencies;
 use super::environment::Export;
 use crate::error::Error;
 use crate::getopt::{Given, Parsed};
+use crate::times::Clock;
 use crate::values::{self, Gpus};
 
 /// Options of which one layer may have only one. A higher layer replaces all of them.
@@ -68,6 +69,7 @@ pub(crate) struct JobOptions {
     pub(crate) export: Export,
     /// Minimum and maximum.
     pub(crate) nodes: Option<(u32, u32)>,
+    pub(crate) use_min_nodes: bool,
     pub(crate) tasks: Option<u32>,
     pub(crate) tasks_per_node: Option<u32>,
     pub(crate) tasks_per_gpu: Option<u32>,
@@ -83,9 +85,13 @@ pub(crate) struct JobOptions {
     pub(crate) gpus_per_task: Option<Gpus>,
     pub(crate) exclusive: bool,
     pub(crate) constraint: Option<String>,
+    /// The options whose values only the aliases of the site can explain.
+    pub(crate) aliased: Vec<Given>,
     pub(crate) node_list: Vec<String>,
     pub(crate) exclude: Vec<String>,
     pub(crate) dependencies: Dependencies,
+    /// Seconds since 1970.
+    pub(crate) begin: Option<i64>,
     pub(crate) hold: bool,
     pub(crate) warning: Option<Warning>,
     pub(crate) mail: Option<JobNotifications>,
@@ -118,9 +124,11 @@ impl JobOptions {
         let memory = |name, kind: fn(u64) -> Memory| {
             parse(get(name), |text| values::memory_mib(text).map(kind))
         };
-        if let Some(given) = get("reservation") {
-            return Err(given.unsupported("jobs use the nodes reserved for their account automatically; override it with --reservation="));
-        }
+        let (gres, other_gres) = get("gres").map(gres).transpose()?.unwrap_or_default();
+        let aliased = ["reservation", "licenses"]
+            .into_iter()
+            .filter_map(get)
+            .cloned();
         Ok(JobOptions {
             account: text("account")?,
             partition: text("partition")?,
@@ -135,6 +143,7 @@ impl JobOptions {
                 .map(Export::parse)
                 .unwrap_or_default(),
             nodes: parse(get("nodes"), values::node_range)?,
+            use_min_nodes: all.has("use-min-nodes"),
             tasks: count("ntasks")?,
             tasks_per_node: count("ntasks-per-node")?,
             tasks_per_gpu: count("ntasks-per-gpu")?,
@@ -146,7 +155,8 @@ impl JobOptions {
             memory: memory("mem", Memory::Node)?
                 .or(memory("mem-per-cpu", Memory::Cpu)?)
                 .or(memory("mem-per-gpu", Memory::Gpu)?),
-            gres: get("gres").map(gres).transpose()?,
+            gres,
+            aliased: aliased.chain(other_gres).collect(),
             gpus: gpus("gpus")?,
             gpus_per_node: gpus("gpus-per-node")?,
             gpus_per_task: gpus("gpus-per-task")?,
@@ -160,6 +170,7 @@ impl JobOptions {
                 .map(Dependencies::parse)
                 .transpose()?
                 .unwrap_or_default(),
+            begin: parse(get("begin"), |text| Clock::system().parse_begin(text))?.flatten(),
             hold: all.has("hold"),
             warning: parse(get("signal"), warning)?,
             mail: mail(&all, list("mail-user")?)?,
@@ -240,14 +251,23 @@ fn split(list: &str) -> Vec<String> {
         .collect()
 }
 
-fn gres(given: &Given) -> Result<Gpus, Error> {
-    let gpus = Gpus::parse_gres(given.text()?);
-    let gpus = gpus.ok_or_else(|| {
-        given.unsupported(
-            "GPUs are the only generic resource; choose other hardware with --constraint",
-        )
-    })?;
-    gpus.map_err(|_| given.invalid("expected gpu[:TYPE][:COUNT], with one type of GPU"))
+/// The GPUs, and the option with only its other resources.
+fn gres(given: &Given) -> Result<(Option<Gpus>, Option<Given>), Error> {
+    let (mut gpus, mut others) = (None, Vec::new());
+    for item in split(given.text()?) {
+        match Gpus::parse_gres(&item) {
+            None => others.push(item),
+            Some(Ok(first)) if gpus.is_none() => gpus = Some(first),
+            Some(_) => {
+                return Err(given.invalid("expected gpu[:TYPE][:COUNT], with one type of GPU"));
+            }
+        }
+    }
+    let others = (!others.is_empty()).then(|| Given {
+        value: Some(others.join(",").into()),
+        ..given.clone()
+    });
+    Ok((gpus, others))
 }
 
 fn exclusive(text: &str) -> Result<(), String> {
@@ -475,7 +495,7 @@ mod tests {
     #[test]
     fn bad_values_and_unsupported_ones_differ() {
         let bad = "-N0 -N3-2 -n0 -cx --gres=gpu:a:b --signal=X:USR1 --signal=KILL --signal=USR1@-1 --array=3-1 --array=1%x --mail-type=SOON \
-                   --open-mode=x --credential=owner --exclusive=1 -wn[1-";
+                   --open-mode=x --begin=soon --credential=owner --exclusive=1 -wn[1-";
         for line in bad.split_whitespace() {
             assert_eq!(
                 JobOptions::from_line(line).unwrap_err().exit_status,
@@ -483,7 +503,7 @@ mod tests {
                 "{line}"
             );
         }
-        for line in "--gres=mps:1 -mplane=2 --reservation=r --begin=now --image=x".split(' ') {
+        for line in "-mplane=2 --deadline=now --image=x".split(' ') {
             let error = JobOptions::from_line(line).unwrap_err();
             assert!(
                 error.exit_status == 1 && error.message.contains(" is not supported: "),

@@ -1,14 +1,15 @@
-//! Decides how many nodes a job gets, and what it takes of each. Pure. Every node gets the same resources.
+//! Lists the numbers of nodes on which a job can run, and what it then takes of each. Pure. Every node gets the same resources.
 
 use trainyard_proto::v1::{NodeShape, ResourcesPerNode};
+use trainyard_shared::job::memory::{self, GB};
+use trainyard_shared::job::shapes::MAX_SHAPES;
 use trainyard_shared::limits::{MAX_NODES, MAX_PROCESSES_PER_NODE};
 use trainyard_shared::text::plural;
 
 use super::options::{JobOptions, Memory};
 use crate::error::Error;
+use crate::partitions::Target;
 use crate::values::Gpus;
-
-const GB: u64 = 1_000_000_000;
 
 /// A job's nodes. CPUs, GPUs and memory count for each node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +20,7 @@ pub(super) struct Shape {
     pub(super) gpus: u32,
     cpus: u32,
     memory_bytes: u64,
+    all_memory: bool,
 }
 
 fn count(gpus: Option<&Gpus>) -> u32 {
@@ -44,22 +46,17 @@ fn fixed_tasks(options: &JobOptions) -> Option<u32> {
 }
 
 impl Shape {
-    /// The fewest nodes that meet the options and fit one of `hardware`, which is empty if it is unknown.
+    /// The fewest nodes that meet the options and fit the target's hardware, if that is known. The job waits in this shape.
     pub(super) fn choose(
         options: &JobOptions,
-        hardware: &[NodeShape],
+        target: &Target,
         warnings: &mut Vec<String>,
     ) -> Result<Shape, Error> {
         let (min, max) = node_range(options, warnings)?;
-        let all = || (min..=max).filter_map(|nodes| Shape::on(options, nodes, hardware));
-        let fitting = || {
-            all()
-                .filter(|shape| hardware.is_empty() || hardware.iter().any(|node| shape.fits(node)))
-        };
-        let total_gpus = count(options.gpus.as_ref());
-        let is_exact =
-            |shape: &Shape| total_gpus == 0 || shape.nodes.saturating_mul(shape.gpus) == total_gpus;
-        let Some(shape) = fitting().find(is_exact).or_else(|| fitting().next()) else {
+        let hardware = &target.shapes;
+        let all = || (min..=max).filter_map(|nodes| Shape::on(options, nodes, target));
+        let Some(shape) = all().find(|shape| hardware.is_empty() || shape.fits_any(hardware))
+        else {
             return Err(Error::failure(match all().next_back() {
                 Some(smallest) => smallest.too_large(hardware),
                 None => format!(
@@ -68,10 +65,23 @@ impl Shape {
                 ),
             }));
         };
-        if !is_exact(&shape) {
+        if (1..shape.nodes).contains(&target.max_nodes) {
+            return Err(Error::failure(format!(
+                "Requested node configuration is not available: the job needs {} nodes, and the partition can have {}; request less, or choose another partition",
+                shape.nodes, target.max_nodes
+            )));
+        }
+        if shape.all_memory && !target.accepts_shapes && !options.exclusive {
+            warnings.push(
+                "--mem=0 is ignored until all schedulers are upgraded: use --exclusive".to_owned(),
+            );
+        }
+        let total_gpus = count(options.gpus.as_ref());
+        if (1..shape.total_gpus()).contains(&total_gpus) {
             let each = counted(shape.gpus, "GPU");
             warnings.push(format!(
-                "--gpus={total_gpus} is rounded up to {each} on each node"
+                "--gpus={total_gpus} is rounded up to {each} on each of {}",
+                counted(shape.nodes, "node")
             ));
         }
         if shape.gpus == 0
@@ -90,8 +100,56 @@ impl Shape {
         Ok(shape)
     }
 
+    /// This shape and those with more nodes, in order of preference. Empty if there are no others.
+    pub(super) fn choices(self, options: &JobOptions, target: &Target) -> Vec<Shape> {
+        let wants_most = options.nodes.is_some() && !options.use_min_nodes;
+        let (_, max) = node_range(options, &mut Vec::new()).unwrap_or_default();
+        let max = if target.max_nodes > 0 {
+            max.min(target.max_nodes)
+        } else {
+            max
+        };
+        let larger = (self.nodes + 1..=max).filter_map(|nodes| Shape::on(options, nodes, target));
+        let (mut all, mut last) = (vec![self], self);
+        for shape in
+            larger.filter(|shape| target.shapes.is_empty() || shape.fits_any(&target.shapes))
+        {
+            let needs_less =
+                !options.exclusive && (shape.gpus < last.gpus || shape.cpus < last.cpus);
+            // More GPUs in all must follow from a range of nodes, or let the tasks use nodes with fewer free GPUs.
+            let may_have_gpus = shape.total_gpus() <= self.total_gpus()
+                || count(options.gpus.as_ref()) == 0
+                    && (shape.gpus < last.gpus || wants_most && shape.gpus == self.gpus);
+            // `SlurmSettings.gpus_per_node` is the same for all shapes.
+            let suits_steps = !options.exclusive || shape.gpus == self.gpus;
+            if (wants_most || needs_less) && may_have_gpus && suits_steps {
+                all.push(shape);
+                last = shape;
+            }
+        }
+        if all.len() == 1 || !target.accepts_shapes {
+            return Vec::new();
+        }
+        if all.len() > MAX_SHAPES {
+            all = (0..MAX_SHAPES)
+                .map(|index| all[index * (all.len() - 1) / (MAX_SHAPES - 1)])
+                .collect();
+        }
+        if wants_most {
+            all.reverse();
+        }
+        // Shapes that leave GPUs without a task come last.
+        all.sort_by_key(|shape| shape.gpus < self.gpus && shape.total_gpus() > self.total_gpus());
+        all
+    }
+
+    fn total_gpus(&self) -> u32 {
+        self.nodes.saturating_mul(self.gpus)
+    }
+
     /// `None` if the limits for each node do not allow so few nodes.
-    fn on(options: &JobOptions, nodes: u32, hardware: &[NodeShape]) -> Option<Shape> {
+    fn on(options: &JobOptions, nodes: u32, target: &Target) -> Option<Shape> {
+        let hardware = &target.shapes;
         let stated_gpus = count(options.gres.as_ref()).max(count(options.gpus_per_node.as_ref()));
         let share_of_gpus = count(options.gpus.as_ref()).div_ceil(nodes);
         let by_gpus = options
@@ -113,6 +171,23 @@ impl Shape {
         if options.overcommit {
             cpus = cpus.min(hardware.iter().map(|node| node.cpus).min().unwrap_or(cpus));
         }
+        if options.cpus_per_task.or(options.cpus_per_gpu).is_none() && !options.exclusive {
+            // The cluster's default must not make the job larger than the nodes.
+            let most =
+                hardware
+                    .iter()
+                    .filter(|node| gpus <= gpus_of(node))
+                    .map(|node| match options.memory {
+                        Some(Memory::Cpu(mib @ 1..)) => node.cpus.min(
+                            u32::try_from((node.memory_bytes >> 20) / mib).unwrap_or(u32::MAX),
+                        ),
+                        _ => node.cpus,
+                    });
+            cpus = cpus.max(
+                gpus.saturating_mul(target.cpus_per_gpu)
+                    .min(most.max().unwrap_or(u32::MAX)),
+            );
+        }
         let cpus = cpus.max(gpus.saturating_mul(options.cpus_per_gpu.unwrap_or(0)));
         let cpus = cpus.max(options.min_cpus.unwrap_or(1));
         let memory_mib = match options.memory {
@@ -127,7 +202,12 @@ impl Shape {
             gpus,
             cpus,
             memory_bytes: memory_mib.saturating_mul(1 << 20),
+            all_memory: matches!(options.memory, Some(Memory::Node(0) | Memory::Cpu(0))),
         })
+    }
+
+    fn fits_any(&self, hardware: &[NodeShape]) -> bool {
+        hardware.iter().any(|node| self.fits(node))
     }
 
     fn fits(&self, node: &NodeShape) -> bool {
@@ -158,19 +238,28 @@ impl Shape {
         )
     }
 
-    /// The API counts memory in whole gigabytes. Rounding up must not exclude a node that has the requested memory.
-    pub(super) fn resources(&self, hardware: &[NodeShape]) -> ResourcesPerNode {
-        let sizes = hardware
-            .iter()
-            .filter(|node| self.fits(node))
-            .map(|node| node.memory_bytes / GB);
-        let memory_gb = sizes.fold(self.memory_bytes.div_ceil(GB), u64::min);
-        ResourcesPerNode {
+    pub(super) fn resources(&self, target: &Target) -> ResourcesPerNode {
+        let mut resources = ResourcesPerNode {
             gpus: Some(self.gpus),
             cpus: self.cpus,
-            memory_gb: u32::try_from(memory_gb).unwrap_or(u32::MAX),
             ..ResourcesPerNode::default()
+        };
+        if !target.accepts_shapes {
+            // Older schedulers count whole gigabytes. Rounding up must not exclude a node that has the requested memory.
+            let sizes = target
+                .shapes
+                .iter()
+                .filter(|node| self.fits(node))
+                .map(|node| node.memory_bytes / GB);
+            let memory_gb = sizes.fold(self.memory_bytes.div_ceil(GB), u64::min);
+            resources.memory_gb = u32::try_from(memory_gb).unwrap_or(u32::MAX);
+        } else if self.memory_bytes > 0 || self.all_memory {
+            memory::set_mib(
+                &mut resources,
+                u32::try_from(self.memory_bytes >> 20).unwrap_or(u32::MAX),
+            );
         }
+        resources
     }
 }
 
@@ -204,7 +293,7 @@ fn node_range(options: &JobOptions, warnings: &mut Vec<String>) -> Result<(u32, 
             "a job can have at most {MAX_NODES} nodes"
         )));
     }
-    Ok((min, max.min(listed.unwrap_or(MAX_NODES))))
+    Ok((min, max.min(listed.unwrap_or(MAX_NODES)).min(MAX_NODES)))
 }
 
 #[cfg(test)]
@@ -224,8 +313,13 @@ pub(super) mod tests {
     /// Nodes and tasks; CPUs, GPUs and gigabytes of each node; the number of warnings.
     fn choose(line: &str, hardware: &[NodeShape]) -> Result<([u32; 5], usize), Error> {
         let mut warnings = Vec::new();
-        let shape = Shape::choose(&JobOptions::from_line(line)?, hardware, &mut warnings)?;
-        let each = shape.resources(hardware);
+        let target = Target {
+            shapes: hardware.to_vec(),
+            max_nodes: 4,
+            ..Target::default()
+        };
+        let shape = Shape::choose(&JobOptions::from_line(line)?, &target, &mut warnings)?;
+        let each = shape.resources(&target);
         Ok((
             [
                 shape.nodes,
@@ -264,7 +358,6 @@ pub(super) mod tests {
             ("-n4 --mem-per-cpu=20G", [2, 4, 2, 0, 43]),
             ("--mem=1GB", [1, 0, 1, 0, 2]),
             ("--mem=64G", [1, 0, 1, 0, 68]),
-            ("--mem=0", [1, 0, 1, 0, 0]),
         ] {
             assert_eq!(choose(line, &hardware()), Ok((wanted, 0)), "{line}");
         }
@@ -275,10 +368,76 @@ pub(super) mod tests {
         );
     }
 
+    /// On 40 nodes with a default of 6 CPUs for each GPU.
+    fn on_current_site(line: &str) -> (ResourcesPerNode, Vec<Shape>) {
+        let target = Target {
+            shapes: hardware(),
+            max_nodes: 40,
+            cpus_per_gpu: 6,
+            accepts_shapes: true,
+            ..Target::default()
+        };
+        let options = JobOptions::from_line(line).unwrap();
+        let shape = Shape::choose(&options, &target, &mut Vec::new()).unwrap();
+        (shape.resources(&target), shape.choices(&options, &target))
+    }
+
+    #[test]
+    fn memory_is_exact_and_cpus_follow_the_default_of_the_cluster() {
+        for (line, wanted) in [
+            ("--mem=1G", (1, 1024, false)),
+            ("-G1 --mem=0", (6, 0, true)),
+            ("-G2 --mem-per-cpu=100", (12, 1200, false)),
+            ("-G2 --mem-per-cpu=32G", (2, 65_536, false)),
+            ("-G4", (16, 0, false)),
+            ("-G2 -c1", (1, 0, false)),
+            ("-G1 -n8", (8, 0, false)),
+        ] {
+            let (each, _) = on_current_site(line);
+            assert_eq!(
+                (each.cpus, each.memory_mib, each.all_memory),
+                wanted,
+                "{line}"
+            );
+        }
+    }
+
+    #[test]
+    fn placement_chooses_among_the_node_counts_that_the_options_allow() {
+        for (line, wanted) in [
+            ("-N2", &[][..]),
+            ("-n1 -G4", &[]),
+            ("-n4 --exclusive", &[]),
+            ("-n4 -c2 --gres=gpu:1", &[]),
+            ("-N2-4 --gres=gpu:1", &[4, 3, 2]),
+            ("-N2-4 --exclusive", &[4, 3, 2]),
+            ("-N2-4 --use-min-nodes", &[]),
+            ("-G4", &[1, 2, 4]),
+            ("-N1-8 -G4", &[4, 2, 1]),
+            ("-n3 --gpus-per-task=1", &[1, 3, 2]),
+            ("-n12", &[1, 2, 3, 4, 6, 12]),
+        ] {
+            let nodes: Vec<u32> = on_current_site(line)
+                .1
+                .iter()
+                .map(|shape| shape.nodes)
+                .collect();
+            assert_eq!(nodes, wanted, "{line}");
+        }
+        let (_, many) = on_current_site("-N2-99");
+        assert_eq!(
+            (many.len(), many[0].nodes, many[MAX_SHAPES - 1].nodes),
+            (MAX_SHAPES, 40, 2)
+        );
+    }
+
     #[test]
     fn an_adjusted_request_causes_a_warning() {
         for (line, wanted) in [
             ("-N4 -n2", [2, 2, 1, 0, 0]),
+            ("-G5", [2, 0, 1, 3, 0]),
+            ("-G14", [4, 0, 1, 4, 0]),
+            ("--mem=0", [1, 0, 1, 0, 0]),
             ("-N2 -G3", [2, 0, 1, 2, 0]),
             ("--mem-per-gpu=1G", [1, 0, 1, 0, 0]),
         ] {
@@ -299,6 +458,8 @@ pub(super) mod tests {
             ("-n4294967295 -c4294967295", "do not fit"),
             ("-N2 -n9 --ntasks-per-node=4", "do not fit on 2 nodes"),
             ("-N2 -w a", "list all nodes"),
+            ("-N5", "the partition can have 4"),
+            ("-G17", "needs 5 nodes"),
             ("-N20000", "at most"),
             ("--ntasks-per-gpu=1", "needs GPUs"),
         ] {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use prost_types::Duration;
+use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{
-    JobConstraints, JobSpec, NodeSelector, ResourceId, SignalAudience, SlurmSettings,
+    JobConstraints, JobShape, JobSpec, NodeSelector, ResourceId, SignalAudience, SlurmSettings,
 };
 use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::limits::UNLIMITED_TIME_S;
@@ -72,7 +72,7 @@ pub(super) fn build(
             "--clusters={other} is not supported: this is {own}; use --clusters=all and --partition"
         )));
     }
-    let shape = Shape::choose(options, &target.shapes, warnings)?;
+    let shape = Shape::choose(options, target, warnings)?;
     let settings = SlurmSettings {
         login_environment: options.export.needs_login() || settings.login_environment,
         output: options
@@ -130,12 +130,22 @@ pub(super) fn build(
         warnings
             .push("a GPU model in --constraint is ignored: the job requests no GPUs".to_owned());
     }
+    let resources = |shape: Shape| (!options.exclusive).then(|| shape.resources(target));
+    let choices = shape
+        .choices(options, target)
+        .into_iter()
+        .map(|shape| JobShape {
+            node_count: shape.nodes,
+            resources_per_node: resources(shape),
+            task_count: shape.tasks,
+        });
     let mut spec = JobSpec {
         scheduling_priority: target.priority.into(),
         node_count: shape.nodes,
         slurm_settings: Some(settings.into()),
         constraints: Some(constraints(options, target).into()),
-        resources_per_node: (!options.exclusive).then(|| shape.resources(&target.shapes)),
+        resources_per_node: resources(shape),
+        shapes: choices.collect(),
         node_selector: (selector != NodeSelector::default()).then(|| selector.into()),
         notifications: options.mail.clone().map(Box::new),
         display_name: options.name.as_deref().unwrap_or(default_name).to_owned(),
@@ -171,6 +181,7 @@ fn constraints(options: &JobOptions, target: &Target) -> JobConstraints {
             .map(|minutes| time_limit(minutes, target.max_time)),
         stop_grace_time: Some(seconds(GRACE_SECONDS)),
         no_requeue: options.no_requeue,
+        begin_time: options.begin.map(|seconds| Timestamp { seconds, nanos: 0 }),
         ..JobConstraints::default()
     };
     if let Some(warning) = options.warning {
@@ -223,7 +234,7 @@ fn variables(options: &JobOptions) -> BTreeMap<String, String> {
 }
 
 /// The names, or ranges if there are too many.
-fn node_patterns(names: &[String]) -> Vec<String> {
+pub(crate) fn node_patterns(names: &[String]) -> Vec<String> {
     if names.len() <= MAX_NODE_PATTERNS {
         return names.to_vec();
     }
@@ -255,6 +266,7 @@ pub(crate) mod tests {
         let target = Target {
             clusters: vec!["workspaces/w/clusters/c".to_owned()],
             shapes: hardware(),
+            accepts_shapes: true,
             gpu_models: wanted(options)
                 .unwrap()
                 .gpu_type

@@ -36,6 +36,7 @@ pub(crate) struct Partitions {
     pub(crate) config: SlurmConfig,
     pub(crate) accounts: Vec<SlurmAccount>,
     pub(crate) all: Vec<Partition>,
+    accepts_shapes: bool,
     defaults: UserDefaults,
 }
 
@@ -72,6 +73,12 @@ pub(crate) struct Target {
     pub(crate) max_time: Option<Duration>,
     /// The time limit of a job that sets none: the shortest default or maximum time of the clusters.
     pub(crate) default_time: Option<Duration>,
+    /// The highest default of the clusters; 0 if they have none.
+    pub(crate) cpus_per_gpu: u32,
+    /// The most nodes that one of the clusters can have; 0 while all are scaled to zero.
+    pub(crate) max_nodes: u32,
+    /// See `ListPartitionsResponse.accepts_shapes`.
+    pub(crate) accepts_shapes: bool,
 }
 
 /// A partition under one of its names.
@@ -84,6 +91,7 @@ impl Partitions {
             config: response.config.unwrap_or_default(),
             accounts: response.accounts,
             all: response.partitions,
+            accepts_shapes: response.accepts_shapes,
             defaults,
         }
     }
@@ -132,6 +140,17 @@ impl Partitions {
             default_time: limits()
                 .filter_map(|it| it.default_time.or(it.max_time))
                 .min_by_key(|it| it.seconds),
+            cpus_per_gpu: limits()
+                .map(|limits| limits.cpus_per_gpu)
+                .max()
+                .unwrap_or(0),
+            max_nodes: fit
+                .partitions
+                .iter()
+                .map(|(_, partition)| partition.max_nodes)
+                .max()
+                .unwrap_or(0),
+            accepts_shapes: self.accepts_shapes,
             labels: fit.labels,
             gpu_models: fit.gpu_models,
             shapes: fit.shapes,
@@ -410,7 +429,7 @@ fn non_empty(text: &str) -> Option<&str> {
 }
 
 /// Aliases are case-insensitive.
-fn alias<'a>(aliases: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+pub(crate) fn alias<'a>(aliases: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
     let similar = || {
         aliases
             .iter()

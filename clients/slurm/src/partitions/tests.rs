@@ -48,6 +48,7 @@ pub(crate) fn site() -> Partitions {
         ..partition("it/big", &[("NVIDIA H100 80GB HBM3", "ib")])
     };
     let response = ListPartitionsResponse {
+        accepts_shapes: true,
         user: "ann".to_owned(),
         config: Some(SlurmConfig {
             accounts: map(&[("p123", "vision"), ("p999", "foreign")]),

@@ -16,6 +16,7 @@ use trainyard_proto::v1::{
     SchedulingPriority, Step,
 };
 use trainyard_shared::job::file_pattern;
+use trainyard_shared::job::memory::limit_bytes;
 use trainyard_shared::limits::UNLIMITED_TIME_S;
 use trainyard_shared::names::{host_list, last_segment};
 
@@ -326,13 +327,8 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn memory_per_node(&self) -> u64 {
-        let gigabytes = self
-            .job
-            .resources_per_node
-            .map_or(0, |resources| resources.memory_gb);
-        self.job
-            .memory_mib
-            .unwrap_or((u64::from(gigabytes) * 1_000_000_000) >> 20)
+        let resources = self.job.resources_per_node.unwrap_or_default();
+        self.job.memory_mib.unwrap_or(limit_bytes(&resources) >> 20)
     }
 
     pub(crate) fn memory(&self) -> u64 {

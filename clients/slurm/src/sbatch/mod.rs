@@ -34,7 +34,7 @@ const OPTIONS: &[Opt] = &[
     Opt::value("export-file", "PATH|FD").works("Take the environment from a file of NUL-separated NAME=VALUE"),
     Opt::optional("get-user-env", "").env(&["GET_USER_ENV"]).works("Add the environment variables to those of a login"),
     Opt::flag("ignore-pbs").env(&["IGNORE_PBS"]).works("Do not warn about #PBS and #BSUB directives"),
-    Opt::value("kill-on-invalid-dep", "").no_effect(),
+    Opt::value("kill-on-invalid-dep", "yes").works("Cancel the job if its dependency can never be met (always the case)"),
     Opt::value("batch", "").warns("the script runs on the job's first node; use --constraint"),
 ];
 
@@ -69,6 +69,15 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     let layers = [&directives, &variables, &line];
     let last = |name| layers.iter().rev().find_map(|layer| layer.last(name));
     let options = JobOptions::from_layers(&layers)?;
+    if let Some(given) = last("kill-on-invalid-dep") {
+        match given.text()?.to_ascii_lowercase().as_str() {
+            "yes" | "" => {}
+            "no" => output::warn(
+                "--kill-on-invalid-dep=no is ignored: a job whose dependency can never be met is cancelled; use afterany to run it in any case",
+            ),
+            _ => return Err(given.invalid("expected yes or no")),
+        }
+    }
     let caller =
         last("export-file").map_or_else(|| Ok(std::env::vars_os().collect()), read_environment)?;
     payload.settings.environment = job::environment::for_job(&options.export, caller);

@@ -16,7 +16,7 @@ const OPTIONS: &[Opt] = &[
     Opt::flag("oneliner").short('o').works("One line for each record"),
     Opt::flag("all").short('a').no_effect(),
     Opt::value("clusters", "NAME").short('M').works("Only all, or the name of this installation"),
-    Opt::flag("details").short('d').no_effect(),
+    Opt::flag("details").short('d').works("Add the GPUs of each node to show job"),
     Opt::flag("federation").no_effect(),
     Opt::flag("future").short('F').no_effect(),
     Opt::flag("hide").no_effect(),
@@ -97,11 +97,11 @@ fn entity<'a>(words: &[&'a str]) -> Result<(&'static str, Vec<&'a str>), Error> 
     Ok((name, first.chain(words.iter().skip(1).copied()).collect()))
 }
 
-async fn show(words: &[&str], one_line: bool) -> Result<u8, Error> {
+async fn show(words: &[&str], one_line: bool, details: bool) -> Result<u8, Error> {
     let (entity, values) = entity(words)?;
     let list = values.join(",");
     let text = match entity {
-        "jobs" | "jobid" => return show_job::run(&values, one_line).await,
+        "jobs" | "jobid" => return show_job::run(&values, one_line, details).await,
         "hostnames" => {
             let of_job = || {
                 ["SLURM_JOB_NODELIST", "SLURM_NODELIST"]
@@ -179,7 +179,7 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
         Site::connect()?.check_installation(&given).await?;
     }
     match find(VERBS, "scontrol", verb)? {
-        "show" => show(words, given.has("oneliner")).await,
+        "show" => show(words, given.has("oneliner"), given.has("details")).await,
         "ping" => ping().await,
         option @ ("help" | "version") => {
             COMMAND.parse(vec![format!("--{option}").into()]).map(|_| 0)

@@ -8,6 +8,7 @@ use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, ProvisioningState};
 use trainyard_shared::names::WorkspaceName;
 
 use crate::apply::jobs::array_dependencies;
+use crate::model::job::is_early;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::state::State;
 
@@ -167,4 +168,5 @@ pub(super) fn set_state(job: &mut Job, state: ExecutionState, context: &Context)
     job.set_execution_state(state);
     job.awaits_recovery = state == ExecutionState::Queued && job.sequence < context.restored_before;
     job.execution_state_transition_time = Some(context.now);
+    job.awaits_begin_time = is_early(job, &context.now);
 }

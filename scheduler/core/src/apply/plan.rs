@@ -12,11 +12,12 @@ use trainyard_proto::v1::{
     NodeDeallocationOption, PowerState, ResourceId,
 };
 use trainyard_shared::job::hardware::Requirements;
+use trainyard_shared::job::shapes;
 
 use crate::apply::context::{Applied, Context, set_state};
 use crate::model::attempt::{self, keep_history, may_take, replaceable, vacancy};
 use crate::model::capacity;
-use crate::model::job::{cluster_of, clusters_of, is_startable, queue_key, workspace_of};
+use crate::model::job::{cluster_of, clusters_of, is_early, is_startable, queue_key, workspace_of};
 use crate::model::outcome::Reply;
 use crate::rules::admission::Admission;
 use crate::rules::teams::is_shared;
@@ -60,6 +61,13 @@ impl State {
         }
         for replacement in &command.replacements {
             self.replace_lost(context, replacement);
+        }
+        for name in &command.due_jobs {
+            let is_due = |job: &Job| job.awaits_begin_time && !is_early(job, &context.now);
+            if self.jobs.model(name).is_some_and(is_due) {
+                self.jobs.edit(name, |job| job.awaits_begin_time = false);
+                self.job_changed(context, name);
+            }
         }
         let mut admission = None;
         for start in &command.starts {
@@ -268,6 +276,12 @@ impl State {
         if trainyard_planted::is_planted(trainyard_planted::Fault::PlanNotVerified) {
             return true;
         }
+        let reshaped = shapes::with_nodes(spec, start.nodes.len()).map(|shape| {
+            let mut spec = spec.clone();
+            shapes::select(&mut spec, shape);
+            spec
+        });
+        let spec = reshaped.as_ref().unwrap_or(spec);
         let distinct: BTreeSet<&str> = start.nodes.iter().map(|n| n.node.as_str()).collect();
         let cluster = self.cluster_of_start(start);
         job.uid == start.uid
@@ -375,6 +389,11 @@ impl State {
         };
         if let Some(spec) = job.spec.as_mut().filter(|spec| !spec.clusters.is_empty()) {
             spec.cluster = Some(ResourceId { id });
+        }
+        if let Some(spec) = &mut job.spec
+            && let Some(shape) = shapes::with_nodes(spec, nodes.len())
+        {
+            shapes::select(spec, shape);
         }
         let places = job.spec.as_ref().map_or(0, |spec| spec.node_count);
         let places = usize::try_from(places).unwrap_or(usize::MAX);

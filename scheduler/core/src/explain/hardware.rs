@@ -74,7 +74,7 @@ impl State {
     }
 
     /// A misspelled name would exclude or select nothing.
-    fn unknown_node(&self, spec: &JobSpec) -> Option<FieldViolation> {
+    pub fn unknown_node(&self, spec: &JobSpec) -> Option<FieldViolation> {
         let selector = spec.node_selector.as_ref()?;
         let is_unknown = |text: &String| {
             NodePattern::parse(text)
@@ -256,11 +256,8 @@ impl State {
         let mut needs: Vec<String> = needed.0.iter().map(ToString::to_string).collect();
         let part = Part::of(spec);
         if all.iter().any(|node| !part.is_within(capacity::size(node))) {
-            let amounts = [
-                (part.gpus, ""),
-                (part.cpus, "cpus"),
-                (part.memory_gb, "memoryGB"),
-            ];
+            let (memory, key, _) = super::phrases::memory(spec);
+            let amounts = [(part.gpus, ""), (part.cpus, "cpus"), (memory, key)];
             let amounts = amounts.iter().filter(|(number, _)| *number > 0);
             needs.extend(amounts.map(|(number, resource)| amount(*number, resource)));
         }

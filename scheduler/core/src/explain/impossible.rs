@@ -109,10 +109,12 @@ impl State {
             self.sizes_for(cluster).reduce(Part::greatest)?
         };
         let most = part.usable(node);
+        let (memory, key, unit) = super::phrases::memory(spec);
+        let in_units = |part: Part| u32::try_from(part.memory.bytes() / unit).unwrap_or(u32::MAX);
         let (wanted, largest, all, resource) = [
             (part.gpus, most.gpus, node.gpus, ""),
             (part.cpus, most.cpus, node.cpus, "cpus"),
-            (part.memory_gb, most.memory_gb, node.memory_gb, "memoryGB"),
+            (memory, in_units(most), in_units(node), key),
         ]
         .into_iter()
         .find(|(wanted, largest, ..)| wanted > largest)?;

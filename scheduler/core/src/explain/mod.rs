@@ -29,13 +29,13 @@ use trainyard_shared::job::accessors::SINGLETON_SUFFIX;
 use trainyard_shared::job::accessors::is_cancelled;
 use trainyard_shared::job::stall;
 use trainyard_shared::names::{host_list, last_segment};
-use trainyard_shared::text::plural;
+use trainyard_shared::text::{plural, time};
 
 use crate::explain::phrases::{amount, count};
 use crate::model::attempt::phase_of;
 use crate::model::capacity;
 use crate::model::job::{
-    clusters_of, has_several_clusters, node_is_involved, queue_key, workspace_of,
+    begin_time, clusters_of, has_several_clusters, node_is_involved, queue_key, workspace_of,
 };
 use crate::placement::pool::growth::grow_clusters;
 use crate::placement::pool::reclaim::are_shares_set;
@@ -158,6 +158,13 @@ impl State {
                 None => "run `trainyard job release` to let it start".to_owned(),
             };
             blockers.push(blocker(Reason::Held(JobHeld {}), remedy));
+            return blockers;
+        }
+        if let Some(time) = begin_time(job).filter(|_| job.awaits_begin_time) {
+            blockers.push(blocker(
+                Reason::BeginTime(time),
+                "no action is needed: it joins the queue then",
+            ));
             return blockers;
         }
         if job.awaits_recovery {
@@ -401,6 +408,7 @@ let more = plural::count(more as u64, "more job");
         }
         Some(Reason::SitePaused(pause)) => outage::describe(pause),
         Some(Reason::NoSuitableNodes(r)) => r.message.clone(),
+        Some(Reason::BeginTime(begin)) => format!("the job's begin time is {}", time::format(begin)),
         Some(Reason::Held(_)) => "the job is held".to_owned(),
         None => "unknown".to_owned(),
     };

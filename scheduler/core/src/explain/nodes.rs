@@ -156,7 +156,7 @@ fn count_busy(found: &mut NotEnoughNodes, part: Part, free: Part) {
         found.too_few_gpus += 1;
     } else if part.cpus > free.cpus {
         found.too_few_cpus += 1;
-    } else if part.memory_gb > free.memory_gb {
+    } else if !part.memory.is_within(free.memory) {
         found.too_little_memory += 1;
     }
 }

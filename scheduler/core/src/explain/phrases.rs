@@ -1,5 +1,7 @@
 //! Numbers with their units, as explanations and warnings print them.
 
+use trainyard_proto::v1::JobSpec;
+use trainyard_shared::job::memory::GB;
 use trainyard_shared::text::plural;
 
 /// `1 node`, `2 nodes`.
@@ -13,7 +15,17 @@ pub(super) fn amount(number: u32, resource: &str) -> String {
         "" => count(number, "GPU"),
         "cpus" => count(number, "CPU"),
         "memoryGB" => format!("{number} GB of memory"),
+        "memoryMiB" => format!("{number} MiB of memory"),
         other => format!("{number} {other}"),
+    }
+}
+
+/// The memory that a job requests on each node: the number, the name of the resource, and the bytes of its unit.
+pub(super) fn memory(spec: &JobSpec) -> (u32, &'static str, u64) {
+    let resources = spec.resources_per_node.unwrap_or_default();
+    match resources.memory_mib {
+        0 => (resources.memory_gb, "memoryGB", GB),
+        mib => (mib, "memoryMiB", 1 << 20),
     }
 }
 

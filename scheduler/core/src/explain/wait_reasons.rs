@@ -154,6 +154,10 @@ fn set_reason(row: &mut JobSummary, job: &Job, reason: &Reason) {
         Reason::WaitingForJobs(_) => WaitReason::Dependency,
         Reason::Held(_) if job.held => WaitReason::Held,
         Reason::Held(_) => WaitReason::Recovery,
+        Reason::BeginTime(time) => {
+            row.estimated_start_time = Some(*time);
+            WaitReason::BeginTime
+        }
         Reason::ArrayLimit(_) => WaitReason::ArrayLimit,
         Reason::OverQuota(over) => {
             row.limit_name.clone_from(&over.limit_name);

@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::store::v1::StartNode;
-use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, JobSpec, Node, NodeState};
+use trainyard_proto::v1::{
+    Attempt, AttemptNode, AttemptNodePhase, JobSpec, Node, NodeState, ResourcesPerNode,
+};
 use trainyard_shared::job::gpu_sharing::{self, WantedGpus};
+use trainyard_shared::job::memory::GB;
 
 use crate::model::gpu_choice;
 use crate::model::job::node_is_involved;
+use crate::model::memory::Memory;
 use crate::model::run_time::Run;
 
 /// What one attempt holds of one node.
@@ -58,8 +62,8 @@ pub(crate) struct Free {
     pub(crate) gpus: Vec<u32>,
     /// Processors. Only jobs that ask for some, or take no GPU, are counted.
     pub(crate) cpus: u32,
-    /// Gigabytes of memory. Only jobs that ask for some are counted.
-    pub(crate) memory_gb: u32,
+    /// Only jobs that ask for some are counted.
+    pub(crate) memory: Memory,
 }
 
 /// What is left of `node`.
@@ -69,7 +73,7 @@ pub(crate) fn free(node: &Node, holdings: Option<&BTreeMap<String, Holding>>) ->
         whole_node: true,
         gpus: gpu_indexes(node),
         cpus: all.cpus,
-        memory_gb: all.memory_gb,
+        memory: all.memory,
     };
     for held in holdings.into_iter().flat_map(|holdings| holdings.values()) {
         free.gpus.retain(|gpu| !held.gpus.contains(gpu));
@@ -85,7 +89,7 @@ impl Free {
             whole_node: self.whole_node,
             gpus: u32::try_from(self.gpus.len()).unwrap_or(u32::MAX),
             cpus: self.cpus,
-            memory_gb: self.memory_gb,
+            memory: self.memory,
             ..Part::default()
         }
     }
@@ -95,10 +99,10 @@ impl Free {
         self.whole_node = false;
         if part.whole_node {
             self.gpus.clear();
-            (self.cpus, self.memory_gb) = (0, 0);
+            (self.cpus, self.memory) = (0, Memory::default());
         } else {
             self.cpus = self.cpus.saturating_sub(part.cpus);
-            self.memory_gb = self.memory_gb.saturating_sub(part.memory_gb);
+            self.memory = self.memory.without(part.memory);
         }
     }
 }
@@ -110,9 +114,7 @@ pub(crate) fn size(node: &Node) -> Part {
         whole_node: false,
         gpus: gpu_count(node),
         cpus: inventory.map_or(1, |inventory| inventory.cpus.max(1)),
-        memory_gb: inventory.map_or(0, |inventory| {
-            u32::try_from(inventory.memory_bytes / 1_000_000_000).unwrap_or(u32::MAX)
-        }),
+        memory: Memory::of_node(inventory.map_or(0, |inventory| inventory.memory_bytes)),
         ..Part::default()
     }
 }
@@ -176,8 +178,7 @@ pub(crate) struct Part {
     pub(crate) gpus: u32,
     /// Processors; one at least for a job without a GPU, since nothing else bounds how many of them a node takes.
     pub(crate) cpus: u32,
-    /// Gigabytes of memory.
-    pub(crate) memory_gb: u32,
+    pub(crate) memory: Memory,
     /// CPUs that it leaves for each free GPU of the node. This field and the next are narrow so that a part stays 16 bytes.
     pub(crate) leaves_cpus: u8,
     /// Gigabytes of memory that it leaves for each free GPU.
@@ -195,14 +196,17 @@ impl Part {
 
     /// Of this job.
     pub(crate) fn of(spec: &JobSpec) -> Self {
-        let part = spec.resources_per_node.unwrap_or_default();
+        Self::requested(spec.resources_per_node.unwrap_or_default())
+    }
+
+    fn requested(part: ResourcesPerNode) -> Self {
         match part.gpus {
             None => Self::whole(),
             Some(gpus) => Self {
                 whole_node: false,
                 gpus,
                 cpus: part.cpus.max(u32::from(gpus == 0)),
-                memory_gb: part.memory_gb,
+                memory: Memory::of_request(&part),
                 leaves_cpus: u8::try_from(part.cpus_left_per_gpu).unwrap_or(u8::MAX),
                 leaves_memory_gb: u16::try_from(part.memory_gb_left_per_gpu).unwrap_or(u16::MAX),
             },
@@ -211,11 +215,18 @@ impl Part {
 
     /// What this part may use of `room`: everything except the CPUs and memory that it leaves for free GPUs.
     pub(crate) fn usable(self, room: Self) -> Self {
+        if self.leaves_cpus == 0 && self.leaves_memory_gb == 0 {
+            return room;
+        }
         let free = room.gpus.saturating_sub(self.gpus);
-        let without = |all: u32, each: u32| all.saturating_sub(free.saturating_mul(each));
+        let left_gb = free.saturating_mul(self.leaves_memory_gb.into());
         Self {
-            cpus: without(room.cpus, self.leaves_cpus.into()),
-            memory_gb: without(room.memory_gb, self.leaves_memory_gb.into()),
+            cpus: room
+                .cpus
+                .saturating_sub(free.saturating_mul(self.leaves_cpus.into())),
+            memory: room
+                .memory
+                .without(Memory::from_bytes(u64::from(left_gb) * GB)),
             ..room
         }
     }
@@ -223,7 +234,7 @@ impl Part {
     /// Whether there is as much of everything.
     pub(crate) fn is_within(self, room: Self) -> bool {
         let room = self.usable(room);
-        self.gpus <= room.gpus && self.cpus <= room.cpus && self.memory_gb <= room.memory_gb
+        self.gpus <= room.gpus && self.cpus <= room.cpus && self.memory.is_within(room.memory)
     }
 
     /// Whether there is such a part in what is left of a node.
@@ -240,7 +251,7 @@ impl Part {
             whole_node: false,
             gpus: self.gpus.max(other.gpus),
             cpus: self.cpus.max(other.cpus),
-            memory_gb: self.memory_gb.max(other.memory_gb),
+            memory: self.memory.greatest(other.memory),
             ..Self::default()
         }
     }
@@ -251,7 +262,7 @@ impl Part {
             whole_node: self.whole_node || other.whole_node,
             gpus: self.gpus.saturating_add(other.gpus),
             cpus: self.cpus.saturating_add(other.cpus),
-            memory_gb: self.memory_gb.saturating_add(other.memory_gb),
+            memory: self.memory.and(other.memory),
             ..self
         }
     }
@@ -259,13 +270,10 @@ impl Part {
     /// How many such parts there are in a node.
     pub(crate) fn count_in(self, node: Self) -> u32 {
         let node = self.usable(node);
-        let each = [
-            (self.gpus, node.gpus),
-            (self.cpus, node.cpus),
-            (self.memory_gb, node.memory_gb),
-        ];
+        let each = [(self.gpus, node.gpus), (self.cpus, node.cpus)];
         each.iter()
             .filter_map(|(part, all)| all.checked_div(*part))
+            .chain(self.memory.count_in(node.memory))
             .min()
             .unwrap_or(1)
     }
@@ -325,6 +333,17 @@ impl Shape {
             nodes: spec.node_count,
             fewest: fewest_nodes(spec),
         }
+    }
+
+    /// `JobSpec.shapes`, in order of preference.
+    pub(crate) fn choices(spec: &JobSpec) -> impl Iterator<Item = Self> {
+        spec.shapes.iter().map(|shape| {
+            let resources = shape.resources_per_node.or(spec.resources_per_node);
+            Self::new(
+                Part::requested(resources.unwrap_or_default()),
+                shape.node_count,
+            )
+        })
     }
 
     /// A gang that begins with all of its nodes.

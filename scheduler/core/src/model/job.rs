@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use prost_types::Duration;
+use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptPhase, ExecutionState, Job, JobSpec, Quota,
     SchedulingPriority,
@@ -68,11 +68,22 @@ pub(crate) fn is_startable(job: &Job) -> bool {
     job.execution_state() == ExecutionState::Queued
         && !job.held
         && !job.awaits_recovery
+        && !job.awaits_begin_time
         && job.waiting_for.is_empty()
         && job
             .attempts
             .last()
             .is_none_or(|a| a.phase() == AttemptPhase::Ended)
+}
+
+pub(crate) fn begin_time(job: &Job) -> Option<Timestamp> {
+    job.spec.as_ref()?.constraints.as_ref()?.begin_time
+}
+
+/// The value of `Job.awaits_begin_time` at this time.
+pub(crate) fn is_early(job: &Job, now: &Timestamp) -> bool {
+    job.execution_state() == ExecutionState::Queued
+        && begin_time(job).is_some_and(|begin| begin.seconds > now.seconds)
 }
 
 /// Place of the job in the queue.

@@ -9,7 +9,9 @@
 //! (once per release), and assign that level to the addition in [`level_of`]. The meaning of a level must never change.
 
 mod credentials;
+mod inventory;
 mod members;
+mod requests;
 mod slurm;
 mod stalls;
 mod usage;
@@ -21,9 +23,9 @@ use prost_types::{FieldMask, Timestamp};
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::store::v1::{ApplyPlan, Caller, Command, ReleaseCause};
 use trainyard_proto::v1::{Cluster, DependencyCondition, Hello, Job, JobSpec, ObservedAttempt};
-use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::job::hardware::is_selective;
 
+pub use self::inventory::{has_labels, has_level_13_fields, strip_level_13_fields};
 pub use self::members::{MemberRelease, admit, next, older_member};
 pub use self::user_limits::{SUBMISSION_LIMIT_PATHS, USER_LIMIT_PATHS};
 
@@ -190,6 +192,14 @@ impl Level {
     pub const GROUPS: Self = Self(13);
     /// Jobs have numbers and display names, and can have the settings that Slurm's commands need.
     pub const SLURM: Self = Self(13);
+    /// A Slurm array has a number that none of its jobs has.
+    pub const ARRAY_NUMBERS: Self = Self(14);
+    /// A job can have several shapes, and request memory in MiB or all of it.
+    pub const JOB_SHAPES: Self = Self(14);
+    /// A job can wait for a begin time, and what a queued job waits for can be changed.
+    pub const WAITING_JOBS: Self = Self(14);
+    /// The site has aliases for reservations, licences and generic resources.
+    pub const RESOURCE_ALIASES: Self = Self(14);
     /// The site has aliases and defaults for Slurm's commands.
     pub const SLURM_CONFIG: Self = Self(13);
     /// Witnesses let nodes keep their leases while no scheduler leads.
@@ -255,6 +265,10 @@ pub fn level_of(kind: &Kind) -> Level {
     match kind {
         Kind::SuspendUser(_) | Kind::ResumeUser(_) => Level::CREDENTIALS,
         _ if credentials::has_fields(kind) => Level::CREDENTIALS,
+        _ if requests::has_array_number(kind) => Level::ARRAY_NUMBERS,
+        _ if requests::has_shapes(kind) => Level::JOB_SHAPES,
+        _ if requests::changes_waiting(kind) => Level::WAITING_JOBS,
+        _ if requests::has_aliases(kind) => Level::RESOURCE_ALIASES,
         _ if stalls::has_evidence_or_signal(kind) => Level::PROVEN_HANGS,
         Kind::ReportAttempts(it) if it.attempts.iter().any(has_subtasks) => Level::SUBTASKS,
         Kind::RegisterNode(it) if reports_subtasks(it.hello.as_ref()) => Level::SUBTASKS,
@@ -455,36 +469,6 @@ fn has_nan_or_oom_kills(attempt: &ObservedAttempt) -> bool {
 fn has_set_back(cluster: &Cluster) -> bool {
     let policy = cluster.scheduling_policy;
     policy.is_some_and(|policy| policy.max_set_back.is_some())
-}
-
-/// Whether an agent's inventory has fields that are stored only from [`Level::NODE_HARDWARE`].
-pub fn has_level_13_fields(hello: &Hello) -> bool {
-    let Some(inventory) = &hello.inventory else {
-        return false;
-    };
-    gpu_sharing::has_kinds(inventory)
-        || !inventory.withheld_gpus.is_empty()
-        || !inventory.driver_version.is_empty()
-        || inventory.image_keep_days > 0
-        || inventory.runs_slurm_jobs
-}
-
-/// Removes the fields of [`has_level_13_fields`].
-pub fn strip_level_13_fields(hello: &mut Hello) {
-    let Some(inventory) = &mut hello.inventory else {
-        return;
-    };
-    inventory.withheld_gpus.clear();
-    inventory.driver_version.clear();
-    inventory.image_keep_days = 0;
-    inventory.runs_slurm_jobs = false;
-    gpu_sharing::remove_kinds(inventory);
-}
-
-/// Whether an agent reports labels.
-pub fn has_labels(hello: &Hello) -> bool {
-    let inventory = hello.inventory.as_ref();
-    inventory.is_some_and(|inventory| !inventory.labels.is_empty())
 }
 
 fn has_launch_options(spec: &JobSpec) -> bool {

@@ -12,6 +12,7 @@ pub(crate) mod gpu_choice;
 pub(crate) mod iterators;
 pub(crate) mod job;
 pub mod levels;
+pub(crate) mod memory;
 pub(crate) mod outcome;
 pub(crate) mod restarts;
 pub(crate) mod retry;

@@ -89,6 +89,11 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         .filter(|(cluster, _)| !scaling::is_low_priority(cluster))
         .collect();
     let releases = releases::releases(state, &targets, &dedicated, releases, now);
+    let due = state
+        .indexes
+        .deferred
+        .iter()
+        .take_while(|(begin, _)| *begin <= now.seconds);
     let mut plan = ApplyPlan {
         assignments,
         starts: Vec::new(),
@@ -99,6 +104,10 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         verdicts: nodes::suspects::verdicts(state, now),
         queue_reservations: Vec::new(),
         idle_stops: Vec::new(),
+        due_jobs: due
+            .take(MAX_STARTS)
+            .map(|(_, job)| job.to_string())
+            .collect(),
     };
     state.remove_suspended(&mut plan);
     if state.pause().is_some() {
@@ -198,6 +207,7 @@ pub fn is_empty(plan: &ApplyPlan) -> bool {
         && plan.preemptions.is_empty()
         && plan.idle_stops.is_empty()
         && plan.verdicts.is_empty()
+        && plan.due_jobs.is_empty()
 }
 
 /// Remembers the last plan, so that the same one is never proposed twice in a row: what did not change the state the first
@@ -241,7 +251,11 @@ impl Planner {
 
 /// When time alone will next give the plan something to do; `None`: only a change of the state can.
 pub fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
+    let mut begins = state.indexes.deferred.iter().map(|(begin, _)| *begin);
     let changes = [
+        begins
+            .find(|begin| *begin > now.seconds)
+            .map(|seconds| Timestamp { seconds, nanos: 0 }),
         targets::next_change(state, now),
         state.next_quota_period(now),
         node_reservations::next_change(state, now),

@@ -9,8 +9,10 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health;
 use trainyard_shared::job::hardware::lacking_gpus;
+use trainyard_shared::job::memory;
 use trainyard_shared::names::last_segment;
 
+use crate::model::levels::Level;
 use crate::model::{capacity, time};
 use crate::rules::access::roles::Rights;
 use crate::rules::node_tests::WORKSPACE_UID;
@@ -76,6 +78,17 @@ impl State {
         self.slurm_config.as_deref().cloned().unwrap_or_default()
     }
 
+    /// Whether a new Slurm array gets a number of its own. An older agent would give its jobs a wrong `SLURM_ARRAY_JOB_ID`.
+    pub fn numbers_arrays(&self) -> bool {
+        let nodes = self
+            .nodes
+            .values()
+            .filter(|node| node.state() != NodeState::Lost);
+        let mut agents = nodes.filter_map(|node| node.inventory.as_ref());
+        self.level >= Level::ARRAY_NUMBERS
+            && agents.all(|agent| agent.reads_array_numbers || !agent.runs_slurm_jobs)
+    }
+
     /// The workspaces and clusters that these rights allow to see, without those that are being deleted.
     pub fn partitions(
         &self,
@@ -107,6 +120,7 @@ impl State {
         ListPartitionsResponse {
             user: String::new(),
             config: Some(self.slurm_config()),
+            accepts_shapes: self.level >= Level::JOB_SHAPES,
             accounts,
             partitions,
         }
@@ -209,9 +223,15 @@ impl State {
             jobs: holdings.map_or(0, |all| all.len() as u32),
             allocated_cpus: size.cpus.saturating_sub(free.cpus),
             allocated_gpus: size.gpus.saturating_sub(free.gpus),
-            allocated_memory_bytes: match is_whole {
-                true => inventory.map_or(0, |it| it.memory_bytes),
-                false => u64::from(size.memory_gb.saturating_sub(free.memory_gb)) * 1_000_000_000,
+            allocated_memory_bytes: if is_whole || free.memory.bytes() == 0 {
+                inventory.map_or(0, |it| it.memory_bytes)
+            } else {
+                let jobs = holdings.into_iter().flat_map(BTreeMap::keys);
+                let requests =
+                    jobs.filter_map(|job| self.jobs.model(job)?.spec.as_ref()?.resources_per_node);
+                requests
+                    .map(|request| memory::limit_bytes(&request))
+                    .fold(0, u64::saturating_add)
             },
             address: inventory.map(|it| it.address.clone()).unwrap_or_default(),
         }

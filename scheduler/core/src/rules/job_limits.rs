@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, Cluster, Job, JobLimits, JobSpec, ResourcesPerNode,
 };
 use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::{memory, shapes};
 use trainyard_shared::limits::UNLIMITED_TIME_S;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::duration;
@@ -68,6 +69,25 @@ impl State {
     /// Writes the defaults of the job's clusters into its spec, and checks its time limit. Of several clusters the strictest counts. The
     /// spec has resource names.
     pub(crate) fn apply_job_limits(&self, spec: &mut JobSpec) -> Result<(), FieldViolation> {
+        self.default_all_shapes(spec);
+        self.limit_time_in_all(spec)
+    }
+
+    /// Writes the defaults for CPUs and memory into each shape of a queued job.
+    pub(crate) fn default_all_shapes(&self, spec: &mut JobSpec) {
+        let own = spec.resources_per_node;
+        let mut choices = std::mem::take(&mut spec.shapes);
+        for shape in &mut choices {
+            spec.resources_per_node = shape.resources_per_node.or(own);
+            self.default_resources_in_all(spec);
+            shape.resources_per_node = spec.resources_per_node;
+        }
+        (spec.shapes, spec.resources_per_node) = (choices, own);
+        self.default_resources_in_all(spec);
+        shapes::select_smallest(spec);
+    }
+
+    fn default_resources_in_all(&self, spec: &mut JobSpec) {
         let asked = spec.resources_per_node;
         let mut most: Option<ResourcesPerNode> = None;
         for cluster in self.named_clusters(spec) {
@@ -82,7 +102,6 @@ impl State {
             }
             most = spec.resources_per_node;
         }
-        self.limit_time_in_all(spec)
     }
 
     /// The same for a job that is changed from `before`. A job keeps a time limit that it already had on its clusters.
@@ -146,6 +165,9 @@ impl State {
             return;
         };
         (part.cpus_left_per_gpu, part.memory_gb_left_per_gpu) = (0, 0);
+        if part.memory_mib > 0 {
+            part.memory_gb = memory::gigabytes(part.memory_mib);
+        }
         match part.gpus {
             Some(0) => {
                 part.cpus_left_per_gpu = limits.cpus_per_gpu;
@@ -163,8 +185,11 @@ impl State {
                 if part.cpus == 0 {
                     part.cpus = default(limits.cpus_per_gpu, node.map(|it| it.cpus));
                 }
-                if part.memory_gb == 0 {
-                    part.memory_gb = default(limits.memory_gb_per_gpu, node.map(|it| it.memory_gb));
+                if part.memory_gb == 0 && !part.all_memory {
+                    part.memory_gb = default(
+                        limits.memory_gb_per_gpu,
+                        node.map(|it| it.memory.gigabytes()),
+                    );
                 }
             }
             Some(_) | None => {}

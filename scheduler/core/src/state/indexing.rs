@@ -12,7 +12,8 @@ use crate::model::attempt::missing_nodes;
 use crate::model::capacity::Holding;
 use crate::model::file_server::managed;
 use crate::model::job::{
-    cluster_of, clusters_of, end_key, is_over, is_startable, order_key, queue_key, workspace_of,
+    begin_time, cluster_of, clusters_of, end_key, is_over, is_startable, order_key, queue_key,
+    workspace_of,
 };
 use crate::model::run_time::Run;
 use crate::state::State;
@@ -98,6 +99,18 @@ impl State {
         }
     }
 
+    /// Enters a job among those that wait for their begin time, or takes it out.
+    fn set_deferred(&mut self, name: &Arc<str>, job: &Job, waits: bool) {
+        if let Some(time) = begin_time(job) {
+            let key = (time.seconds, Arc::clone(name));
+            if waits {
+                self.indexes.deferred.insert(key);
+            } else {
+                self.indexes.deferred.remove(&key);
+            }
+        }
+    }
+
     /// Updates the stored bytes of a job's user. To be called before the job is sealed or unsealed.
     fn recount_bytes(&mut self, name: &str, job: &Job, will_be_sealed: bool) {
         let is_sealed = self.jobs.model(name).is_none();
@@ -114,6 +127,7 @@ impl State {
         let job = kept.model();
         let waits = job.execution_state() == ExecutionState::Queued;
         self.set_waiting(name, &job.user, waits);
+        self.set_deferred(name, job, job.awaits_begin_time);
         let was_live = self.indexes.runs.update(name, job);
         let over = is_over(job);
         if over {
@@ -179,6 +193,7 @@ impl State {
     /// back.
     pub(crate) fn leave_queue(&mut self, name: &str) {
         if let Some((name, job)) = self.jobs.entry(name) {
+            self.set_deferred(&name, job.model(), false);
             for cluster in clusters_of(job.model()) {
                 self.indexes.remove_from_queue(cluster, &job.queue_key());
                 set_name(&mut self.indexes.unfinished, cluster, &name, false);
@@ -230,6 +245,7 @@ impl State {
             set_name(&mut self.indexes.unfinished, cluster, &key, false);
         }
         self.set_waiting(&key, &job.user, false);
+        self.set_deferred(&key, &job, false);
         self.indexes.runs.remove(&key, &job);
         self.forget_end(name, &job);
         if let Some(attempt) = job.attempts.last() {

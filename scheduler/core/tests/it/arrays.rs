@@ -24,6 +24,7 @@ fn sweep(values: &[&str]) -> ParameterSweep {
 
 fn command(id: &str, uid: &str, spec: JobSpec, sweep: ParameterSweep, request_id: &str) -> Kind {
     Kind::CreateJobArray(store::CreateJobArray {
+        own_number: false,
         job: Some(Job {
             name: job(id),
             uid: uid.into(),

@@ -40,6 +40,7 @@ fn workspace(w: &mut World, name: &str) -> Result<Reply, RefusalKind> {
 
 fn array(w: &mut World, id: &str, size: u32) {
     w.ok(Kind::CreateJobArray(store::CreateJobArray {
+        own_number: false,
         job: Some(Job {
             name: job(id),
             uid: format!("uid-{id}"),

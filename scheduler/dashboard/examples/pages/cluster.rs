@@ -265,6 +265,7 @@ pub fn array() -> Vec<Job> {
                     index,
                     size: 1_000,
                     max_running_jobs: 8,
+                    number: 0,
                 }),
                 spec: Some(JobSpec {
                     node_count: 1,

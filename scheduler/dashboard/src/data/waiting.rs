@@ -99,6 +99,7 @@ pub(crate) fn label(blocker: Option<&Blocker>) -> &'static str {
         }
         Some(Why::WaitingForStorage(_)) => "Storage is not responding",
         Some(Why::Held(_)) => "On hold",
+        Some(Why::BeginTime(_)) => "Its begin time has not come yet",
         Some(Why::SharedNodes(_)) => "Other workspaces are using the shared nodes",
     }
 }

@@ -47,6 +47,10 @@ pub(super) async fn run(
     let admitted = context.admit(&context.command(Kind::ChangeJobs(ChangeJobs::default())));
     admitted.map_err(|refusal| status::refusal(&refusal))?;
     context.catch_up(&MetadataMap::new()).await?;
+    if let Some(request) = &change.request {
+        let unknown = context.state().unknown_node(&validate::requested(request));
+        check(&"change", unknown.as_slice())?;
+    }
     let revision = context.state().index();
     let mut call = Call {
         context,

@@ -141,12 +141,14 @@ impl JobService for Jobs {
         check_hardware(&self.0, &name, &spec, Some(&sweep))?;
         super::notifications::complete(&self.0, &user, &mut spec)?;
         let secrets = self.0.secrets.take(&mut spec)?;
+        let own_number = spec.slurm_settings.is_some() && self.0.state().numbers_arrays();
         let template = new_job(name.to_string(), spec, user, request.hold);
         let warnings = self.0.state().warnings(&template);
         let command = Kind::CreateJobArray(store::CreateJobArray {
             secrets,
             job: Some(template),
             sweep: Some(sweep),
+            own_number,
             append_number: request.append_number,
             request_id: request.request_id,
         });

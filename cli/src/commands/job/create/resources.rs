@@ -1,9 +1,10 @@
-//! Applies the flags for nodes, GPUs, CPUs, memory, priority and time to a job. Pure.
+//! Applies the flags for nodes, GPUs, CPUs, memory, priority and time to a job. Only the parser of `--begin` reads the clock.
 
 use clap::{Args, ValueEnum};
-use prost_types::Duration;
+use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{JobSpec, SchedulingPriority};
-use trainyard_shared::text::{duration, size};
+use trainyard_shared::job::memory::set_mib;
+use trainyard_shared::text::{duration, size, time};
 
 use super::applied::Applied;
 use crate::error::Error;
@@ -20,9 +21,12 @@ pub(super) struct ResourceArgs {
     /// Number of CPUs to reserve on each node; without --gpus, the job is CPU-only
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     cpus: Option<u32>,
-    /// Memory to reserve on each node, such as 16G, rounded up to whole gigabytes; without --gpus, the job is CPU-only
+    /// Memory to reserve on each node: a size such as 16G, rounded up to whole gigabytes, an exact one such as 1500MiB, or all; without --gpus, the job is CPU-only
     #[arg(long, alias = "mem", value_name = "SIZE", value_parser = memory)]
-    memory: Option<u32>,
+    memory: Option<Memory>,
+    /// Start no earlier than after a delay such as 2h, or at a time such as 2031-05-17T22:00:00+02:00 (UTC without an offset)
+    #[arg(long, value_name = "TIME", value_parser = begin)]
+    begin: Option<Timestamp>,
     /// Time limit for each attempt, such as 2h, 90m or 1-12:00:00. As in Slurm, a plain number means minutes
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_slurm, conflicts_with = "max_wall_clock_time")]
     time: Option<Duration>,
@@ -81,13 +85,54 @@ fn gpus(text: &str) -> Result<Gpus, String> {
     Ok(Gpus { model, count })
 }
 
+/// Parses a time, or a delay with or without Slurm's `now+`.
+fn begin(text: &str) -> Result<Timestamp, String> {
+    time::parse(text).or_else(|error| {
+        let delay = if text == "now" {
+            "0s"
+        } else {
+            text.strip_prefix("now+").unwrap_or(text)
+        };
+        // `22:00:00` is more likely a time of day than a delay.
+        let delay = duration::parse(delay)
+            .ok()
+            .filter(|_| delay.ends_with(char::is_alphabetic));
+        let delay = delay.ok_or_else(|| format!("{error}, or a delay such as 2h"))?;
+        let now = Timestamp::from(std::time::SystemTime::now());
+        Ok(Timestamp {
+            seconds: now.seconds.saturating_add(delay.seconds),
+            nanos: 0,
+        })
+    })
+}
+
+/// The value of `--memory`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Memory {
+    Gigabytes(u32),
+    /// 0 means all.
+    Mib(u32),
+}
+
 /// Parses a size with a unit. A plain number is refused, because it means megabytes in Slurm, bytes in Docker and gigabytes in job files.
-fn memory(text: &str) -> Result<u32, String> {
+fn memory(text: &str) -> Result<Memory, String> {
+    let lower = text.trim().to_ascii_lowercase();
+    if lower == "all" {
+        return Ok(Memory::Mib(0));
+    }
+    if let Some(Ok(mib @ 1..)) = lower
+        .strip_suffix("mib")
+        .map(|number| number.trim().parse::<u32>())
+    {
+        return Ok(Memory::Mib(mib));
+    }
     match text.trim().parse::<f64>() {
         Ok(number) if number > 0.0 => {
             Err(format!("the size needs a unit; write {text}M or {text}G"))
         }
-        _ => size::parse_gigabytes(text).map_err(|error| error.to_string()),
+        _ => size::parse_gigabytes(text)
+            .map(Memory::Gigabytes)
+            .map_err(|error| error.to_string()),
     }
 }
 
@@ -120,10 +165,27 @@ impl ResourceArgs {
             applied.flag("resourcesPerNode.cpus", format!("--cpus {cpus}"));
         }
         if let Some(memory) = self.memory {
-            spec.resources_per_node.get_or_insert_default().memory_gb = memory;
-            applied.flag("resourcesPerNode.memoryGB", format!("--memory {memory}G"));
+            let part = spec.resources_per_node.get_or_insert_default();
+            match memory {
+                Memory::Mib(mib) => {
+                    set_mib(part, mib);
+                    applied.flag("resourcesPerNode.memoryMiB", "--memory");
+                }
+                Memory::Gigabytes(gb) => {
+                    (part.memory_gb, part.memory_mib, part.all_memory) = (gb, 0, false);
+                    applied.flag("resourcesPerNode.memoryGB", format!("--memory {gb}G"));
+                }
+            }
         }
-        if self.cpus.is_some() || self.memory.is_some_and(|memory| memory > 0) {
+        if self.begin.is_some() {
+            spec.constraints.get_or_insert_default().begin_time = self.begin;
+            applied.flag("constraints.beginTime", "--begin");
+        }
+        if self.cpus.is_some()
+            || self
+                .memory
+                .is_some_and(|memory| memory != Memory::Gigabytes(0))
+        {
             self.share_nodes(spec, applied)?;
         }
         if let Some(time) = self.time {
@@ -166,8 +228,21 @@ mod tests {
 
     #[test]
     fn memory_needs_a_unit() {
-        assert_eq!(memory("16000M"), Ok(16));
+        assert_eq!(memory("16000M"), Ok(Memory::Gigabytes(16)));
+        assert_eq!(memory("16000MiB"), Ok(Memory::Mib(16_000)));
+        assert_eq!(memory("0MiB"), Ok(Memory::Gigabytes(0)));
         assert!(memory("16000").unwrap_err().contains("16000M or 16000G"));
+    }
+
+    #[test]
+    fn a_begin_time_is_a_date_or_a_delay_with_a_unit() {
+        let now = begin("now").unwrap().seconds;
+        for text in ["2h", "now+2hours"] {
+            assert!(begin(text).unwrap().seconds >= now + 7200, "{text}");
+        }
+        for text in ["22:00:00", "30", "12-24", "soon"] {
+            assert!(begin(text).is_err(), "{text}");
+        }
     }
 
     #[test]

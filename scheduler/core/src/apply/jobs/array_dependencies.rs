@@ -250,6 +250,11 @@ impl State {
     }
 }
 
+/// The entries of `waiting_for` by which jobs can wait for this array.
+pub(super) fn entries(array: &str) -> [String; 3] {
+    [result_entry(array), end_entry(array), start_entry(array)]
+}
+
 fn result_entry(array: &str) -> String {
     format!("{array}-*")
 }

@@ -14,6 +14,7 @@ use trainyard_proto::store::v1::CreateJobArray;
 use trainyard_proto::v1::{
     CreateJobArrayResponse, EnvironmentVariable, Job, JobArrayMember, JobSize, JobSpec,
 };
+use trainyard_shared::job::accessors::array_number;
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::validate::{self, FieldViolation, MAX_RESOURCE_BYTES};
@@ -50,6 +51,8 @@ pub(in crate::apply) struct ArraySpec<'a> {
     max_running_jobs: u32,
     /// Number of the first job; 0 if jobs have none yet.
     number: u32,
+    /// `JobArrayMember.number`.
+    own_number: u32,
     job_size: Option<JobSize>,
     pub(in crate::apply) experiment: &'a ExperimentName,
     pub(in crate::apply) id: &'a str,
@@ -146,14 +149,17 @@ impl State {
         let experiment = parsed.experiment();
         self.parent_experiment(&experiment)?;
         self.admit_jobs(&template.name, u64::from(size))?;
-        let (name, number) = self.numbered(parsed, size, command.append_number)?;
+        let numbers = size + u32::from(command.own_number);
+        let (name, number) = self.numbered(parsed, numbers, command.append_number)?;
+        let own_number = if command.own_number { number } else { 0 };
         let rows = sweep::expand_for(spec, swept).map_err(invalid)?;
         let job_size = self.job_size(spec, &command.secrets, &rows);
         let wanted = ArraySpec {
             job_size,
             template,
             max_running_jobs: swept.max_running_jobs,
-            number,
+            number: number + u32::from(own_number > 0),
+            own_number,
             experiment: &experiment,
             id: name.id(),
             rows,
@@ -185,7 +191,7 @@ impl State {
             Prepared::Made(reply) => return Ok(*reply),
             Prepared::New(array) => *array,
         };
-        self.use_numbers(answer.number, answer.size);
+        self.use_numbers(answer.number, answer.size + u32::from(command.own_number));
         self.requests
             .remember(&command.request_id, name.as_str(), &answer.uid);
         let secrets = command.secrets.as_slice().into();
@@ -287,6 +293,7 @@ impl State {
                 index,
                 size: u32::try_from(wanted.rows.len()).unwrap_or(u32::MAX),
                 max_running_jobs: wanted.max_running_jobs,
+                number: wanted.own_number,
             }),
             ..self.new_job(
                 context,
@@ -302,10 +309,10 @@ impl State {
     fn replay_array(&self, request_id: &str, name: &str, size: u32) -> Option<Applied> {
         let find = |s: &Self, _: &str| {
             let (_, uid) = s.requests.get(request_id)?;
-            let (left, number) = (0..size).find_map(|index| {
+            let (number, left) = (0..size).find_map(|index| {
                 let job = s.jobs.lean(&format!("{name}-{index}"))?;
                 let member = job.array.clone().filter(|member| member.uid == uid)?;
-                Some((member, job.number.saturating_sub(index)))
+                Some((array_number(job.number, &member), member))
             })?;
             let answer = CreateJobArrayResponse {
                 uid: left.uid.clone(),
@@ -506,6 +513,7 @@ mod tests {
                 template: &template,
                 max_running_jobs: 0,
                 number: 10_000,
+                own_number: 0,
                 experiment: &experiment,
                 id: "a",
                 rows: vec![row("2", "3"), row("", "3"), row("1", "long")],

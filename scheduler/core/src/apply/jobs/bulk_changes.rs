@@ -77,7 +77,15 @@ impl State {
         }
         match action {
             JobAction::Hold | JobAction::Release | JobAction::Update => {
-                self.apply_update(context, &update(name, change, spec))?;
+                let checked = self.check_request(context, name, change)?;
+                let update = update(name, change, spec);
+                if checked.is_none() || update.update_mask.iter().any(|mask| !mask.paths.is_empty())
+                {
+                    self.apply_update(context, &update)?;
+                }
+                if let Some(checked) = checked {
+                    self.change_request(context, name, checked);
+                }
             }
             JobAction::Retry => {
                 let job = JobReference {

@@ -11,7 +11,7 @@ use trainyard_shared::names::JobName;
 use crate::apply::context::{Applied, Context, alive, check_etag, incomplete, parse, set_state};
 use crate::apply::jobs::dependencies::{CONDITION, Waits};
 use crate::apply::jobs::running::check_update;
-use crate::model::job::{has_secrets, is_batch_job, is_over, order_key};
+use crate::model::job::{has_secrets, is_batch_job, is_early, is_over, order_key};
 use crate::model::levels::{COMMENT, DISPLAY_NAME, Level};
 use crate::model::outcome::{Refusal, Reply};
 use crate::state::State;
@@ -153,6 +153,8 @@ impl State {
             stored.constraints = spec.constraints;
             stored.resources_per_node = spec.resources_per_node;
             stored.clusters = spec.clusters;
+            stored.shapes = spec.shapes;
+            job.awaits_begin_time = is_early(job, &context.now);
         }
         if is_renamed {
             self.renew_singleton_wait(name, true);

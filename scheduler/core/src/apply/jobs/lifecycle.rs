@@ -33,6 +33,7 @@ use trainyard_proto::v1::{
     ProvisioningState, ResourceId,
 };
 use trainyard_shared::job::accessors::{forbids_requeue, has_ended, is_final, set_clusters};
+use trainyard_shared::job::shapes;
 use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::validate::FieldViolation;
@@ -44,7 +45,7 @@ use crate::apply::context::{
 use crate::apply::jobs::dependencies::Waits;
 use crate::apply::nodes::health;
 use crate::model::goodput;
-use crate::model::job::{cluster_of, is_node_test, is_over};
+use crate::model::job::{cluster_of, is_early, is_node_test, is_over};
 use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::model::subtasks;
@@ -152,6 +153,7 @@ impl State {
             Waits::For(mut jobs) => {
                 jobs.extend(self.singleton_wait(&job, false));
                 job.waiting_for = jobs;
+                job.awaits_begin_time = is_early(&job, &context.now);
                 job.held = wanted.held && self.level >= Level::SLURM;
             }
             Waits::InVain(error) => fail_unstarted(&mut job, error, context),
@@ -415,6 +417,13 @@ impl State {
             conclude(job, context, &rules);
             if is_measured {
                 goodput::settle(job, &context.now);
+            }
+            let holds_nodes = job
+                .attempts
+                .last()
+                .is_some_and(|last| last.phase() != AttemptPhase::Ended);
+            if is_queued(job) && !holds_nodes {
+                job.spec.iter_mut().for_each(shapes::select_smallest);
             }
             job.etag = context.etag();
             let nodes: Vec<String> = job

@@ -11,6 +11,7 @@ pub(crate) mod dependencies;
 pub(crate) mod idle_gpus;
 pub(crate) mod lifecycle;
 pub(crate) mod numbers;
+mod requests;
 pub(crate) mod retention;
 pub(crate) mod running;
 pub(crate) mod singleton;

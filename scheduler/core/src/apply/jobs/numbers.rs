@@ -42,9 +42,21 @@ impl State {
             }
             match self.indexes.numbers.range(first..end).next_back() {
                 Some((taken, _)) => after = *taken,
+                None if self
+                    .next_array_number(end)
+                    .is_some_and(|own| (first..end).contains(&own)) =>
+                {
+                    after = end - 1
+                }
                 None => return first,
             }
         }
+    }
+
+    /// `JobArrayMember.number` of the first stored job from this number on.
+    fn next_array_number(&self, from: u32) -> Option<u32> {
+        let (_, name) = self.indexes.numbers.range(from..).next()?;
+        Some(self.jobs.lean(name)?.array.as_ref()?.number)
     }
 
     /// The name and the first number of a new job or array. With `append_number`, a number is skipped if a user has taken the name.

@@ -3,6 +3,8 @@
 //! A job that does not fit now gets a reservation: nodes that are held for it from the time when they are expected to be free. A later
 //! job starts first only if it finishes by then or needs none of those nodes. The cluster's policy sets how many jobs get a reservation;
 //! with 0, no job is backfilled. Plans and explanations use this same walk. [`super::reservations`] has the detailed rules.
+//!
+//! A job with several shapes starts in the first that fits now. Its reservation, quota claim and preemptions are for its smallest shape.
 
 use std::collections::BTreeMap;
 
@@ -80,7 +82,11 @@ pub(crate) enum Decision {
 /// What a waiting job asks of the GPUs of each node.
 pub(super) fn wanted_gpus<'a>(waits: &Waiting<'a>) -> WantedGpus<'a> {
     let spec = waits.job.model().spec.as_ref();
-    spec.map(WantedGpus::of).unwrap_or_default()
+    let mut wanted = spec.map(WantedGpus::of).unwrap_or_default();
+    if spec.is_some_and(|spec| !spec.shapes.is_empty()) {
+        wanted.count = wanted.count.and(Some(waits.shape.part.gpus));
+    }
+    wanted
 }
 
 impl<'a> Walk<'a> {
@@ -131,7 +137,9 @@ impl<'a> Walk<'a> {
     /// Whether there is no room for any job of the queue, whatever is kept for others. Much cheaper than to put them in order.
     pub(crate) fn fits_nobody(&self) -> bool {
         let queue_index = self.state.indexes.queue_indexes.get(&self.cluster.name);
-        let mut shapes = queue_index.into_iter().flat_map(QueueIndex::shapes);
+        let mut shapes = queue_index
+            .into_iter()
+            .flat_map(QueueIndex::possible_shapes);
         !shapes.any(|(shape, _)| self.room.has(shape))
     }
 
@@ -154,7 +162,9 @@ impl<'a> Walk<'a> {
             }
             None => {
                 let queue_index = self.state.indexes.queue_indexes.get(&self.cluster.name);
-                let shapes = queue_index.into_iter().flat_map(QueueIndex::shapes);
+                let shapes = queue_index
+                    .into_iter()
+                    .flat_map(QueueIndex::possible_shapes);
                 shapes
                     .filter(|(shape, _)| !self.bounds.excludes(shape) && has_room(shape))
                     .map(|(shape, lengths)| (*shape, self.shortest(shape, lengths.least_limit())))
@@ -175,8 +185,9 @@ impl<'a> Walk<'a> {
         let gpus = shape.gpus(self.room.gpus_of_a_node());
         let queue_index = self.state.indexes.queue_indexes.get(&self.cluster.name);
         let users = queue_index.into_iter().flat_map(QueueIndex::by_user);
+        let is_choice = queue_index.is_some_and(|index| index.is_choice(shape));
         let learned = users
-            .filter(|it| it.streams.contains_key(shape))
+            .filter(|it| is_choice || it.streams.contains_key(shape))
             .filter_map(|it| {
                 let history = self
                     .state
@@ -214,26 +225,24 @@ impl<'a> Walk<'a> {
 
     fn find(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Decision {
         let spec = waits.job.model().spec.as_ref();
-        if self.bounds.excludes(&waits.shape) || self.selection.excludes(spec) {
+        let has_choices = spec.is_some_and(|spec| !spec.shapes.is_empty());
+        let never_fits = self.bounds.excludes(&waits.shape) || self.selection.excludes(spec);
+        if never_fits && !has_choices {
             return Decision::NeverFits;
         }
-        if let Some(pause) = self.state.pause() {
-            return Decision::Limited(Reason::SitePaused(pause.clone()));
-        }
-        if let Err(reason) =
-            admission.admits_queued(self.state, &self.cluster.name, waits.job, waits.gpus)
-        {
-            return Decision::Limited(reason);
-        }
-        if let Some(pause) = storage_pause(waits.job.model(), self.now) {
-            return Decision::Limited(Reason::WaitingForStorage(pause));
-        }
-        match self.place(waits) {
-            Some(nodes) => {
-                admission.take_queued(waits.job, waits.gpus);
-                self.started.push(*waits);
+        let placed = match self.limit(waits, admission) {
+            Some(_) if never_fits => None,
+            Some(reason) => return Decision::Limited(reason),
+            None if has_choices => self.place_any_shape(waits, admission),
+            None => self.place(waits).map(|nodes| (*waits, nodes)),
+        };
+        match placed {
+            Some((started, nodes)) => {
+                admission.take_queued(started.job, started.gpus);
+                self.started.push(started);
                 Decision::Starts(nodes)
             }
+            None if never_fits => Decision::NeverFits,
             None => {
                 self.renew_claim(waits);
                 if self.blocked.len() < self.policy.depth.max(LOOKED_AT) {
@@ -244,6 +253,55 @@ impl<'a> Walk<'a> {
                 Decision::Waits
             }
         }
+    }
+
+    /// Why the job may not start even on free nodes.
+    fn limit(&self, waits: &Waiting<'a>, admission: &Admission) -> Option<Reason> {
+        if let Some(pause) = self.state.pause() {
+            return Some(Reason::SitePaused(pause.clone()));
+        }
+        let admitted =
+            admission.admits_queued(self.state, &self.cluster.name, waits.job, waits.gpus);
+        admitted
+            .err()
+            .or_else(|| storage_pause(waits.job.model(), self.now).map(Reason::WaitingForStorage))
+    }
+
+    /// Places the first of a job's shapes that fits and that its quotas allow.
+    fn place_any_shape(
+        &mut self,
+        waits: &Waiting<'a>,
+        admission: &Admission,
+    ) -> Option<(Waiting<'a>, Vec<StartNode>)> {
+        if self.is_over() {
+            return None;
+        }
+        let job = waits.job.model();
+        // A shape must not be a reason to use nodes that have failed the job.
+        let suspects = self.suspects.avoided(job);
+        let avoided = if suspects.is_empty() {
+            Vec::new()
+        } else {
+            self.avoided(waits)
+        };
+        let avoids_any = suspects.iter().any(|node| avoided.contains(node));
+        Shape::choices(job.spec.as_ref()?).find_map(|shape| {
+            let gpus = shape.gpus(self.room.gpus_of_a_node());
+            let length = ExpectedRunTime::of(self.state, job, gpus);
+            let reshaped = Waiting {
+                shape,
+                gpus,
+                length,
+                ..*waits
+            };
+            if self.bounds.excludes(&shape)
+                || self.limit(&reshaped, admission).is_some()
+                || avoids_any && !self.has_others(&shape, &avoided)
+            {
+                return None;
+            }
+            Some((reshaped, self.place(&reshaped)?))
+        })
     }
 
     fn place(&mut self, waits: &Waiting<'a>) -> Option<Vec<StartNode>> {

@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use prost::Message;
 use prost_types::Timestamp;
-use trainyard_proto::v1::{ExecutionState, Job, JobSummary, ListJobSummariesRequest};
+use trainyard_proto::v1::{ExecutionState, Job, JobSummary, ListJobSummariesRequest, NodeSelector};
 use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::job::array_indexes::ArrayIndexes;
 use trainyard_shared::names::last_segment;
 
-use crate::model::job::{OrderKey, clusters_of, end_key, workspace_of};
+use crate::model::job::{OrderKey, begin_time, clusters_of, end_key, workspace_of};
 use crate::query::search::Texts;
 use crate::state::State;
 use crate::state::jobs::{Scan, Slot};
@@ -269,16 +269,22 @@ impl SummaryPage {
 fn is_alike(state: &State, row: &JobSummary, new: &JobSummary, job: &Job) -> bool {
     row.state() == ExecutionState::Queued
         && (row.time_limit_seconds, row.priority) == (new.time_limit_seconds, new.priority)
+        && (row.node_count, row.resources_per_node) == (new.node_count, new.resources_per_node)
         && state.jobs.model(&row.name).is_some_and(|first| {
-            fn texts(job: &Job) -> Option<(&str, &str)> {
-                job.spec
+            fn settings(job: &Job) -> Option<(&str, &str, Option<&NodeSelector>)> {
+                let spec = job.spec.as_ref()?;
+                // The jobs of a sweep may differ in their nodes, and still share a row.
+                let nodes = spec
+                    .slurm_settings
                     .as_ref()
-                    .map(|spec| (&*spec.display_name, &*spec.comment))
+                    .and(spec.node_selector.as_deref());
+                Some((&spec.display_name, &spec.comment, nodes))
             }
             first.sequence == job.sequence
                 && first.attempts.is_empty()
                 && (first.held, &first.waiting_for) == (job.held, &job.waiting_for)
-                && texts(first) == texts(job)
+                && settings(first) == settings(job)
+                && begin_time(first) == begin_time(job)
                 && clusters_of(first).eq(clusters_of(job))
         })
 }
@@ -323,7 +329,16 @@ fn numbered<'a>(
         if wanted.exact || wanted.array_indexes.is_empty() {
             numbers.insert(wanted.number);
         }
-        if !wanted.exact {
+        if wanted.exact {
+            let next = wanted.number.saturating_add(1);
+            let job = state
+                .indexes
+                .numbers
+                .get(&next)
+                .and_then(|name| state.jobs.lean(name));
+            let own = job.and_then(|job| Some(job.array.as_ref()?.number));
+            numbers.extend((own == Some(wanted.number)).then_some(next));
+        } else {
             match arrays
                 .entry(wanted.number)
                 .or_insert_with(|| Some(BTreeSet::new()))
@@ -347,7 +362,7 @@ fn numbered<'a>(
         };
         if let (Some(spec), Some(array)) = (&job.spec, &job.array) {
             let all = ArrayIndexes::of(spec, array);
-            let members = (first..=u32::MAX).zip(all.iter());
+            let members = (job.number.saturating_sub(array.index)..=u32::MAX).zip(all.iter());
             numbers.extend(
                 members
                     .filter(|(_, index)| wanted.as_ref().is_none_or(|it| it.contains(index)))

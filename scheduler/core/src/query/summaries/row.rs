@@ -1,15 +1,17 @@
 //! Reduces a job to a `JobSummary`. It copies nothing that `GetJob` hides from a reader, and no message that could name another job.
 
 use trainyard_proto::v1::{
-    Attempt, AttemptSummary, ExecutionState, Job, JobDependency, JobSpec, JobSummary,
-    JobSummaryDetails, ListJobSummariesRequest, NumberedDependency,
+    AllocatedGpus, Attempt, AttemptSummary, ExecutionState, Job, JobDependency, JobSpec,
+    JobSummary, JobSummaryDetails, ListJobSummariesRequest, NumberedDependency,
 };
-use trainyard_shared::job::accessors::{JOB_TERMINATED, SINGLETON_SUFFIX, has_ended, is_cancelled};
-use trainyard_shared::job::slurm_tasks;
+use trainyard_shared::job::accessors::{
+    self, JOB_TERMINATED, SINGLETON_SUFFIX, has_ended, is_cancelled,
+};
+use trainyard_shared::job::{shapes, slurm_tasks};
 
 use crate::model::capacity::{self, count};
 use crate::model::digest::shown_attempt;
-use crate::model::job::{cluster_of, clusters_of, limit_s};
+use crate::model::job::{begin_time, cluster_of, clusters_of, limit_s};
 use crate::state::State;
 
 const MAX_DEPENDENCIES: usize = 100;
@@ -21,9 +23,9 @@ pub(super) fn clusters(job: &Job) -> impl Iterator<Item = &str> {
     clusters_of(job).filter(move |cluster| is_queued || *cluster == cluster_of(job))
 }
 
-/// The number of the first job of the job's array.
+/// The number of the job's array.
 pub(super) fn array_number(job: &Job) -> Option<u32> {
-    Some(job.number.saturating_sub(job.array.as_ref()?.index))
+    Some(accessors::array_number(job.number, job.array.as_ref()?))
 }
 
 /// The row without `name`, `number` and `array_indexes`, since `job` may be the base job of an array.
@@ -79,8 +81,8 @@ pub(super) fn summary(state: &State, job: &Job, request: &ListJobSummariesReques
 
 fn attempt(state: &State, spec: &JobSpec, attempt: &Attempt, with_steps: bool) -> AttemptSummary {
     let statuses = || attempt.nodes.iter().filter_map(|node| node.status.as_ref());
-    let requested = spec
-        .resources_per_node
+    let requested = shapes::with_nodes(spec, attempt.nodes.len())
+        .map_or(spec.resources_per_node, |shape| shape.resources_per_node)
         .map_or(0, |resources| resources.cpus)
         .max(1);
     let cpus = attempt
@@ -129,6 +131,8 @@ fn details(state: &State, job: &Job, spec: &JobSpec) -> JobSummaryDetails {
         .filter(|_| !job.waiting_for.is_empty());
     let common = JobSummaryDetails {
         comment: spec.comment.clone(),
+        begin_time: begin_time(job),
+        gpus: allocated_gpus(state, job),
         node_selector: spec.node_selector.as_deref().cloned(),
         no_requeue: spec.constraints.as_ref().is_some_and(|it| it.no_requeue),
         singleton: job
@@ -166,6 +170,24 @@ fn details(state: &State, job: &Job, spec: &JobSpec) -> JobSummaryDetails {
     }
 }
 
+fn allocated_gpus(state: &State, job: &Job) -> Vec<AllocatedGpus> {
+    let attempt = shown_attempt(job).filter(|_| !has_ended(job));
+    let parts = attempt.into_iter().flat_map(|attempt| &attempt.nodes);
+    let allocated = parts.map(|part| {
+        let inventory = state
+            .nodes
+            .get(&part.node)
+            .and_then(|node| node.inventory.as_ref());
+        let first =
+            inventory.and_then(|all| all.gpus.iter().find(|gpu| part.gpus.contains(&gpu.index)));
+        AllocatedGpus {
+            indexes: part.gpus.clone(),
+            model: first.map(|gpu| gpu.model.clone()).unwrap_or_default(),
+        }
+    });
+    allocated.collect()
+}
+
 /// The dependency by number, if the job is still waiting for it.
 fn unmet(state: &State, job: &Job, dependency: &JobDependency) -> Option<NumberedDependency> {
     let name = &dependency.job.as_ref()?.id;
@@ -183,8 +205,11 @@ fn unmet(state: &State, job: &Job, dependency: &JobDependency) -> Option<Numbere
     } else {
         name
     };
+    let first = state.jobs.lean(first)?;
     Some(NumberedDependency {
-        number: state.jobs.lean(first)?.number,
+        number: array_number(&first)
+            .filter(|_| dependency.array)
+            .unwrap_or(first.number),
         condition: dependency.condition,
     })
 }

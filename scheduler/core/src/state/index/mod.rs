@@ -78,6 +78,8 @@ pub(crate) struct Indexes {
     pub(crate) deleting: BTreeSet<String>,
     /// Jobs that wait for each job.
     pub(crate) dependents: BTreeMap<String, BTreeSet<String>>,
+    /// Jobs that wait for their begin time, by that time in seconds.
+    pub(crate) deferred: BTreeSet<(i64, Arc<str>)>,
     /// All jobs that have a number.
     pub(crate) numbers: BTreeMap<u32, Arc<str>>,
     /// Unfinished jobs that have a display name.

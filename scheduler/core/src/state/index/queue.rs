@@ -18,6 +18,8 @@ pub(crate) struct QueueIndex {
     /// By priority, workspace and user.
     users: BTreeMap<Reverse<i32>, BTreeMap<String, BTreeMap<String, Streams>>>,
     shapes: BTreeMap<Shape, TimeLimits>,
+    /// The same for all shapes of the jobs that have several.
+    choices: BTreeMap<Shape, TimeLimits>,
     length: usize,
     demand: Demand,
 }
@@ -58,6 +60,10 @@ impl Entry {
             made: model.creation_time.unwrap_or_default().seconds,
             job: job.clone(),
         })
+    }
+
+    fn choices(&self) -> impl Iterator<Item = Shape> {
+        self.job.model().spec.iter().flat_map(Shape::choices)
     }
 
     fn limit_or_default(&self) -> i64 {
@@ -134,6 +140,23 @@ impl QueueIndex {
         self.shapes.iter()
     }
 
+    /// All shapes in which its jobs can start, some of them twice.
+    pub(crate) fn possible_shapes(&self) -> impl Iterator<Item = (&Shape, &TimeLimits)> {
+        self.shapes.iter().chain(&self.choices)
+    }
+
+    /// Whether a job with several shapes has this one.
+    pub(crate) fn is_choice(&self, shape: &Shape) -> bool {
+        self.choices.contains_key(shape)
+    }
+
+    fn add_choices(&mut self, entry: &Entry) {
+        for shape in entry.choices() {
+            let limits = self.choices.entry(shape).or_default();
+            *limits.0.entry(entry.limit_or_default()).or_default() += 1;
+        }
+    }
+
     /// Of all these jobs, which are in order.
     pub(crate) fn of(queue: &BTreeMap<QueueKey, SharedJob>) -> Self {
         type Key<'a> = (Reverse<i32>, &'a str, &'a str, Shape, u32);
@@ -145,6 +168,7 @@ impl QueueIndex {
             let Some(entry) = Entry::of(job) else {
                 continue;
             };
+            queue_index.add_choices(&entry);
             limits
                 .entry(entry.shape)
                 .or_default()
@@ -191,6 +215,7 @@ impl QueueIndex {
             return;
         };
         self.demand.add(job.model(), entry.shape);
+        self.add_choices(&entry);
         let (model, shape, class) = (job.model(), entry.shape, limit_class(entry.limit));
         let lengths = self.shapes.entry(shape).or_default();
         *lengths.0.entry(entry.limit_or_default()).or_default() += 1;
@@ -245,18 +270,25 @@ impl QueueIndex {
 
     fn forget(&mut self, old: &Entry) {
         self.demand.remove(old.job.model(), old.shape);
-        let Some(TimeLimits(counts)) = self.shapes.get_mut(&old.shape) else {
-            return;
-        };
-        if let Some(count) = counts.get_mut(&old.limit_or_default()) {
-            *count -= 1;
-            if *count == 0 {
-                counts.remove(&old.limit_or_default());
-            }
+        subtract(&mut self.shapes, old.shape, old.limit_or_default());
+        for shape in old.choices() {
+            subtract(&mut self.choices, shape, old.limit_or_default());
         }
-        if counts.is_empty() {
-            self.shapes.remove(&old.shape);
+    }
+}
+
+fn subtract(shapes: &mut BTreeMap<Shape, TimeLimits>, shape: Shape, limit: i64) {
+    let Some(TimeLimits(counts)) = shapes.get_mut(&shape) else {
+        return;
+    };
+    if let Some(count) = counts.get_mut(&limit) {
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(&limit);
         }
+    }
+    if counts.is_empty() {
+        shapes.remove(&shape);
     }
 }
 

@@ -123,6 +123,7 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         display_name,
         comment,
         singleton,
+        shapes,
         cntk_settings: _,
         py_torch_settings: _,
         tensor_flow_settings: _,
@@ -157,5 +158,6 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         && *display_name == other.display_name
         && *comment == other.comment
         && *singleton == other.singleton
+        && *shapes == other.shapes
         && fewest_nodes(one) == fewest_nodes(other)
 }

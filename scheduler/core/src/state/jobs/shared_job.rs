@@ -281,6 +281,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         held,
         held_by_suspension,
         awaits_recovery,
+        awaits_begin_time,
         // Never stored.
         warnings: _,
     } = one;
@@ -288,6 +289,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         (Some(one), Some(other)) => {
             one.uid == other.uid
                 && one.size == other.size
+                && one.number == other.number
                 && one.max_running_jobs == other.max_running_jobs
         }
         _ => false,
@@ -320,4 +322,5 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         && *held == other.held
         && *held_by_suspension == other.held_by_suspension
         && *awaits_recovery == other.awaits_recovery
+        && *awaits_begin_time == other.awaits_begin_time
 }

@@ -270,6 +270,7 @@ impl Chaos {
                 append_number: c % 8 == 2,
             }),
             33 => Kind::CreateJobArray(store::CreateJobArray {
+                own_number: s.c.is_multiple_of(2),
                 job: Some(Job {
                     name: format!("{}/jobs/array", experiment(a, b)),
                     uid,
@@ -513,6 +514,7 @@ impl Chaos {
                 })
                 .collect(),
             starts,
+            due_jobs: jobs.iter().map(|job| job.name.clone()).collect(),
             idle_stops: Vec::from_iter(jobs.iter().map(|j| store::Preemption {
                 job: j.name.clone(),
                 uid: j.uid.clone(),

@@ -1,6 +1,7 @@
 //! What the schedulers decide for Slurm's commands: job numbers, singletons, requeues, signals and steps.
 
 mod numbers;
+mod requests;
 mod retries;
 mod running;
 mod waiting;
@@ -32,6 +33,7 @@ fn upgrade(w: &mut World, name: &str) {
         node: name.into(),
         inventory: node.inventory.map(|it| Inventory {
             runs_slurm_jobs: true,
+            memory_bytes: 64_000 << 20,
             ..it
         }),
         agent_address: node.agent_address,
@@ -111,6 +113,17 @@ pub(crate) fn invariants(state: &State) -> Result<(), String> {
             }
         }
         let last = job.attempts.last();
+        if let Some(smallest) = spec.shapes.iter().map(|shape| shape.node_count).min()
+            && !has_ended(&job)
+        {
+            let live = last.filter(|last| last.phase() != AttemptPhase::Ended);
+            if spec.node_count != live.map_or(smallest, |live| live.nodes.len() as u32) {
+                return Err(format!("{name} has the wrong shape"));
+            }
+        }
+        if job.awaits_begin_time && job.execution_state() != ExecutionState::Queued {
+            return Err(format!("{name} awaits its begin time outside the queue"));
+        }
         if spec.singleton && last.is_some_and(|it| it.phase() != AttemptPhase::Ended) {
             let group = (job.user.clone(), spec.display_name);
             if running

@@ -111,3 +111,22 @@ fn an_array_stores_its_script_once_and_keeps_its_texts() {
     let refusal = w.apply(Kind::CreateJobArray(command)).reply.unwrap_err();
     assert!(refusal.message.contains("arrayIndexes"), "{refusal}");
 }
+
+#[test]
+fn an_array_can_have_a_number_that_none_of_its_jobs_has() {
+    let mut w = world(1);
+    assert!(!w.state.numbers_arrays(), "the agent is older");
+    let command = store::CreateJobArray {
+        request_id: "r".into(),
+        append_number: true,
+        own_number: true,
+        ..array("job", "0-2", script())
+    };
+    let (reply, _) = w.ok(Kind::CreateJobArray(command.clone()));
+    assert_eq!(w.ok(Kind::CreateJobArray(command)).0, reply);
+    assert_eq!(w.state.job_by_number(10_000), None);
+    let last = w.job("job-10000-2");
+    assert_eq!((last.number, last.array.unwrap().number), (10_003, 10_000));
+    assert_eq!(numbered(&mut w, "").number, 10_004);
+    w.check();
+}

@@ -95,7 +95,11 @@ impl Draft {
             draft.set("cluster", &ids(&only.id));
         }
         spec.cluster = None;
-        if let Some(resources) = &mut spec.resources_per_node {
+        let shapes = spec
+            .shapes
+            .iter_mut()
+            .flat_map(|shape| &mut shape.resources_per_node);
+        for resources in shapes.chain(&mut spec.resources_per_node) {
             (
                 resources.cpus_left_per_gpu,
                 resources.memory_gb_left_per_gpu,

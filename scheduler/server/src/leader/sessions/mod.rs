@@ -176,10 +176,16 @@ async fn serve(
     if let Some(inventory) = hello.inventory.as_mut().filter(|_| labels_withheld) {
         inventory.labels.clear();
     }
-    let hardware_withheld =
-        has_level_13_fields(&hello) && context.state().feature_level() < Level::NODE_HARDWARE;
-    if hardware_withheld {
+    let (level, mut hardware_withheld) = (context.state().feature_level(), None);
+    if let Some(inventory) = &mut hello.inventory
+        && level < Level::ARRAY_NUMBERS
+        && std::mem::take(&mut inventory.reads_array_numbers)
+    {
+        hardware_withheld = Some(Level::ARRAY_NUMBERS);
+    }
+    if has_level_13_fields(&hello) && level < Level::NODE_HARDWARE {
         strip_level_13_fields(&mut hello);
+        hardware_withheld = Some(Level::NODE_HARDWARE);
     }
     let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
     let epoch = match context.propose(register).await? {
@@ -275,8 +281,8 @@ struct Session<'a> {
     granted_ms: u64,
     /// Whether the node was registered without its labels, which schedulers of an older release would not keep.
     labels_withheld: bool,
-    /// The same for the details of its hardware.
-    hardware_withheld: bool,
+    /// The same for the rest of its inventory: the level from which more of it is stored.
+    hardware_withheld: Option<Level>,
     /// Changes of what counts of certificates.
     trust: watch::Receiver<u64>,
     /// Whether the agent is still to be told of it.
@@ -349,8 +355,9 @@ impl Session<'_> {
                         "nodes can have labels now that all schedulers are upgraded: connect again";
                     return Err(status::unavailable("LABELS_KNOWN", why));
                 }
-                if self.hardware_withheld
-                    && self.context.state().feature_level() >= Level::NODE_HARDWARE
+                if self
+                    .hardware_withheld
+                    .is_some_and(|level| self.context.state().feature_level() >= level)
                 {
                     let why = "nodes can report more of their hardware now that all schedulers are upgraded: connect again";
                     return Err(status::unavailable("LABELS_KNOWN", why));

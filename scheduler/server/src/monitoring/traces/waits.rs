@@ -159,6 +159,7 @@ fn code(reason: &Blocked) -> &'static str {
         Blocked::Held(_) => "held",
         Blocked::WaitingForStorage(_) => "waitingForStorage",
         Blocked::SitePaused(_) => "sitePaused",
+        Blocked::BeginTime(_) => "beginTime",
     }
 }
 

@@ -4,6 +4,7 @@ mod containers;
 mod faults;
 mod outages;
 mod queue;
+mod requests;
 mod sbatch;
 mod script;
 mod site;

@@ -1,0 +1,34 @@
+//! Finds and removes the fields of an agent's inventory that lower levels do not store.
+
+use trainyard_proto::v1::Hello;
+use trainyard_shared::job::gpu_sharing;
+
+/// Whether an agent's inventory has fields that are stored only from level 13.
+pub fn has_level_13_fields(hello: &Hello) -> bool {
+    let Some(inventory) = &hello.inventory else {
+        return false;
+    };
+    gpu_sharing::has_kinds(inventory)
+        || !inventory.withheld_gpus.is_empty()
+        || !inventory.driver_version.is_empty()
+        || inventory.image_keep_days > 0
+        || inventory.runs_slurm_jobs
+}
+
+/// Removes the fields of [`has_level_13_fields`].
+pub fn strip_level_13_fields(hello: &mut Hello) {
+    let Some(inventory) = &mut hello.inventory else {
+        return;
+    };
+    inventory.withheld_gpus.clear();
+    inventory.driver_version.clear();
+    inventory.image_keep_days = 0;
+    inventory.runs_slurm_jobs = false;
+    gpu_sharing::remove_kinds(inventory);
+}
+
+/// Whether an agent reports labels.
+pub fn has_labels(hello: &Hello) -> bool {
+    let inventory = hello.inventory.as_ref();
+    inventory.is_some_and(|inventory| !inventory.labels.is_empty())
+}

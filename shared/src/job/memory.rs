@@ -1,0 +1,38 @@
+//! The memory that a job requests on each node: gigabytes, MiB, or all.
+
+use trainyard_proto::v1::ResourcesPerNode;
+
+/// Bytes of a gigabyte, as job files count it.
+pub const GB: u64 = 1_000_000_000;
+
+/// The job's limit in bytes; 0 if it requests no memory, or all.
+#[must_use]
+pub fn limit_bytes(resources: &ResourcesPerNode) -> u64 {
+    match resources.memory_mib {
+        0 => u64::from(resources.memory_gb) * GB,
+        mib => u64::from(mib) << 20,
+    }
+}
+
+/// The limit in the unit of the request, such as `16 GB`, and its key in a job file.
+#[must_use]
+pub fn describe(resources: &ResourcesPerNode) -> Option<(String, &'static str)> {
+    match (resources.memory_mib, resources.memory_gb) {
+        (0, 0) => None,
+        (0, gb) => Some((format!("{gb} GB"), "memoryGB")),
+        (mib, _) => Some((format!("{mib} MiB"), "memoryMiB")),
+    }
+}
+
+/// Rounds up to whole gigabytes.
+#[must_use]
+pub fn gigabytes(mib: u32) -> u32 {
+    u32::try_from((u64::from(mib) << 20).div_ceil(GB)).unwrap_or(u32::MAX)
+}
+
+/// Replaces the request. As in Slurm, 0 means all.
+pub fn set_mib(resources: &mut ResourcesPerNode, mib: u32) {
+    resources.memory_mib = mib;
+    resources.memory_gb = gigabytes(mib);
+    resources.all_memory = mib == 0;
+}

@@ -89,6 +89,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.boxed(".trainyard.v1.Attempt.usage");
     config.boxed(".trainyard.v1.AttemptNodeStatus.usage");
     config.boxed(".trainyard.v1.AttemptNodeStatus.subtasks");
+    config.boxed(".trainyard.v1.AttemptNodeStatus.task_totals");
     tonic_prost_build::configure()
         .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
         .server_mod_attribute(".", "#[cfg(feature = \"server\")]")

@@ -150,6 +150,7 @@ fn main() -> ExitCode {
         Some("store") => {
             return trainyard_agent::process::workspace_files::main(std::env::args_os().skip(2));
         }
+        Some("mpi") => return trainyard_agent::process::mpi::main(),
         Some("hold") => return trainyard_agent::container::hold(),
         Some("call") => {
             return trainyard_agent::rpc::remote_run::call::main(std::env::args_os().skip(2));

@@ -25,6 +25,8 @@ pub enum Origin {
     Command,
     /// A user, with `job exec`. It never affects the job.
     Exec,
+    /// The agent, for the tasks of a step. Only their results count.
+    MpiServer,
 }
 
 impl Origin {
@@ -33,7 +35,7 @@ impl Origin {
     pub fn is_subtask(self) -> bool {
         match self {
             Origin::Step { .. } | Origin::Command => true,
-            Origin::Launcher | Origin::Exec => false,
+            Origin::Launcher | Origin::Exec | Origin::MpiServer => false,
         }
     }
 
@@ -42,7 +44,7 @@ impl Origin {
     pub fn step(self) -> Option<u32> {
         match self {
             Origin::Step { number, .. } => Some(number),
-            Origin::Launcher | Origin::Command | Origin::Exec => None,
+            Origin::Launcher | Origin::Command | Origin::Exec | Origin::MpiServer => None,
         }
     }
 }
@@ -161,7 +163,7 @@ impl Ended {
         let task = match self.origin {
             Origin::Step { number, rank } => format!("{rank} of step {number}"),
             Origin::Command => format!("{} of trainyard-run", self.name),
-            Origin::Launcher | Origin::Exec => self.name.clone(),
+            Origin::Launcher | Origin::Exec | Origin::MpiServer => self.name.clone(),
         };
         let message = self.message();
         Some(match self.ending {

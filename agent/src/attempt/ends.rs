@@ -9,6 +9,7 @@
 //! The node's memory, disk, GPUs and volumes are examined in the same way for the first two.
 
 use trainyard_proto::v1::{BatchAiError, Subtasks};
+use trainyard_shared::job::steps::add_totals;
 
 use super::ending::{End, Ended, Ending, Origin};
 use super::failures;
@@ -49,6 +50,12 @@ impl Runner {
                 self.note_fault(step, problem);
                 return Verdict::Continue;
             }
+            Report::Used(used) => {
+                let totals = &mut self.progress.status.task_totals;
+                *totals = add_totals(*totals, used);
+                self.store();
+                return Verdict::Continue;
+            }
             Report::Peer(index, news) => return self.note_peer(index, news),
         };
         self.left.retain(|process| process.is_alive());
@@ -57,6 +64,7 @@ impl Runner {
         match ended.origin {
             Origin::Step { .. } | Origin::Command => self.subtask_ended(ended).await,
             Origin::Exec => self.visit_ended(&ended.name, ended.end),
+            Origin::MpiServer => {}
             Origin::Launcher => {
                 if let Some(plan) = plans.iter().find(|plan| plan.name == ended.name) {
                     let (exit_code, problem) = self.judge(plan, &ended).await;

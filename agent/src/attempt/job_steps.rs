@@ -10,8 +10,8 @@ use super::runner::Runner;
 use crate::launch::slurm::{StepTask, cpus_on_node};
 use crate::layout::Layout;
 use crate::os::removal::remove_tree;
-use crate::rpc::remote_run::PlannedTask;
-use crate::rpc::steps::{Context, DIRECTORY, Order, Steps, task_gpus, task_name};
+use crate::rpc::remote_run::{PlannedPart, PlannedTask};
+use crate::rpc::steps::{Context, DIRECTORY, Order, Steps, plan_mpi, task_gpus, task_name};
 
 /// Time for the last output of steps to reach their clients.
 const LAST_OUTPUT: Duration = Duration::from_secs(5);
@@ -24,6 +24,8 @@ impl Runner {
             key: self.key.clone(),
             goal: self.goal.clone(),
             state_dir: layout.state_dir.clone(),
+            scratch: layout.job_root.clone(),
+            user: layout.user.credentials.clone(),
             monitor: self.tasks.monitor.clone(),
             remote: host.remote.clone(),
             observed: host.observed.clone(),
@@ -39,7 +41,7 @@ impl Runner {
     }
 
     /// The tasks of a step on this node.
-    pub(super) fn plan_step(&mut self, part: &StepPart) -> Result<Vec<PlannedTask>, String> {
+    pub(super) fn plan_step(&mut self, part: &StepPart) -> Result<PlannedPart, String> {
         let layout = self.layout_with_secrets();
         let (Some(start), Some(plan), Some(layout)) = (&part.start, &part.plan, layout) else {
             return Err("not started, because the job is stopping".to_owned());
@@ -48,7 +50,10 @@ impl Runner {
         let ranks = (0..).zip(&plan.task_nodes).filter(|(_, it)| **it == node);
         let ranks: Vec<u32> = ranks.map(|(rank, _)| rank).collect();
         let of_step = |gpus: &[u32]| {
-            let positions = plan.gpus.get(&node)?.positions.iter();
+            let Some(chosen) = plan.gpus.get(&node) else {
+                return start.gpu_binding.as_ref().map(|_| gpus.to_vec());
+            };
+            let positions = chosen.positions.iter();
             let gpus = positions.filter_map(|it| gpus.get(*it as usize));
             Some(gpus.copied().collect::<Vec<u32>>())
         };
@@ -81,7 +86,11 @@ impl Runner {
             let gpus = task_gpus(start, &node_gpus, local_rank);
             specs.push(PlannedTask { rank, spec, gpus });
         }
-        Ok(specs)
+        let mpi_server = plan_mpi(&self.assignment, &layout, start, plan, &mut specs);
+        Ok(PlannedPart {
+            tasks: specs,
+            mpi_server,
+        })
     }
 
     /// Reopens an attempt that was found only to be stopped, so that the clients of its steps get their last output.

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
+use trainyard_proto::v1::TaskTotals;
 
 use super::ending::{End, Ended, Ending, Origin};
 use super::lost_peer::has_lost_peer;
@@ -26,12 +27,16 @@ use crate::process::shim::{
 const CANCELLED: &str = "cancelled";
 /// A file in the directory of a task that has its own GPUs, with their indexes.
 const GPUS: &str = "gpus";
+/// An empty file in the directory of a task whose usage was reported. A restarted agent sees the task end again.
+const COUNTED: &str = "counted";
 
 /// What the runner is told.
 #[derive(Debug)]
 pub(super) enum Report {
     /// A task has ended, or a subtask will never start.
     Ended(Box<Ended>),
+    /// What a task has used. Reported once, before its end.
+    Used(TaskTotals),
     /// This node cannot do its part of a step.
     Fault { step: Option<u32>, message: String },
     /// A step or a command has news of the node with this index.
@@ -174,6 +179,21 @@ impl Monitor {
         let _ = self.0.reports.send(report);
     }
 
+    fn count_usage(&self, origin: Origin, name: &str, end: &End) {
+        let Some(usage) = end.as_ref().ok().and_then(|record| record.usage) else {
+            return;
+        };
+        let marked = File::create_new(self.0.tasks.join(name).join(COUNTED));
+        if marked.is_err_and(|error| error.kind() == std::io::ErrorKind::AlreadyExists) {
+            return;
+        }
+        let usage = usage.with_peak(0);
+        self.report(Report::Used(TaskTotals {
+            script: (!origin.is_subtask()).then_some(usage),
+            steps: origin.is_subtask().then_some(usage),
+        }));
+    }
+
     pub(super) fn has_running_subtasks(&self) -> bool {
         self.0.running_subtasks.load(Ordering::Relaxed) > 0
     }
@@ -285,6 +305,7 @@ impl Task {
             // The client of a command waits for a record.
             shim::write_lost(dir, lost);
         }
+        self.monitor.count_usage(origin, &self.name, &end);
         let time_ms = end.as_ref().map_or_else(
             |_| clock::unix_ms(),
             |record| record.failed_ms.unwrap_or(record.time_ms),

@@ -14,7 +14,7 @@ use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, BatchAiError, NameValuePair, PrintedMetric,
-    Subtasks,
+    Subtasks, TaskTotals,
 };
 use trainyard_shared::job::log_metrics::last_value;
 use trainyard_shared::text::hex;
@@ -159,25 +159,29 @@ pub struct Status {
     /// See the protocol. Encoded in hexadecimal digits.
     #[serde(default, with = "encoded")]
     pub subtasks: Subtasks,
+    /// See the protocol. Encoded in hexadecimal digits.
+    #[serde(default, with = "encoded")]
+    pub task_totals: TaskTotals,
     /// See the protocol.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub account: String,
 }
 
-/// Stores [`Subtasks`] as a text.
+/// Stores a message as a text.
 mod encoded {
     use prost::Message;
     use serde::{Deserialize, Deserializer, Serializer};
-    use trainyard_proto::v1::Subtasks;
     use trainyard_shared::text::hex;
 
-    pub(super) fn serialize<S: Serializer>(value: &Subtasks, to: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(value: &impl Message, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&hex::encode(&value.encode_to_vec()))
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Subtasks, D::Error> {
+    pub(super) fn deserialize<'a, D: Deserializer<'a>, M: Message + Default>(
+        from: D,
+    ) -> Result<M, D::Error> {
         let bytes = hex::decode(&String::deserialize(from)?).unwrap_or_default();
-        Ok(Subtasks::decode(bytes.as_slice()).unwrap_or_default())
+        Ok(M::decode(bytes.as_slice()).unwrap_or_default())
     }
 }
 
@@ -229,6 +233,7 @@ impl Status {
                 .unwrap_or_default(),
             steps: encode_steps(&status.steps),
             subtasks: status.subtasks.as_deref().cloned().unwrap_or_default(),
+            task_totals: status.task_totals.as_deref().copied().unwrap_or_default(),
             account: status.account.clone(),
         }
     }
@@ -302,6 +307,8 @@ impl Status {
                 .collect(),
             subtasks: (self.subtasks != Subtasks::default())
                 .then(|| Box::new(self.subtasks.clone())),
+            task_totals: (self.task_totals != TaskTotals::default())
+                .then(|| Box::new(self.task_totals)),
             account: self.account.clone(),
             standby: false,
             // Not stored: the runner measures it again after a restart.

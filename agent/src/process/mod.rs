@@ -13,6 +13,7 @@
 pub mod helper;
 pub mod job_files;
 pub(crate) mod log_gaps;
+pub mod mpi;
 pub mod program;
 pub mod shim;
 pub mod tools;

@@ -23,9 +23,9 @@ const PROGRAM: &str = "trainyard-agent";
 const CLIENT: &str = "trainyard";
 /// The program of the Slurm commands, which is in `lib/trainyard-agent` of the agent's package, or else beside this one.
 const SLURM: &str = "trainyard-slurm";
-const SLURM_COMMANDS: [&str; 10] = [
-    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun",
-    "sshare",
+const SLURM_COMMANDS: [&str; 12] = [
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "squeue",
+    "srun", "sshare", "sstat",
 ];
 /// `BASH_ENV` in a container whose image has its own. bash expands that value before it uses it as a file name, and so does this.
 const BASH_ENV: &str = r#"eval "trainyard_file=\"${TRAINYARD_IMAGE_BASH_ENV-}\""

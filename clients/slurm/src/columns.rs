@@ -170,6 +170,17 @@ pub(crate) fn memory(mib: u64, convert: bool) -> String {
     }
 }
 
+/// An amount in the unit of `--units`, which is one of [`UNITS`].
+pub(crate) fn in_unit(bytes: u64, unit: char) -> String {
+    let size = 1024_u64 << (10 * UNITS.find(unit).unwrap_or(0));
+    if unit == 'K' || bytes.is_multiple_of(size) {
+        return format!("{}{unit}", bytes / size);
+    }
+    format!("{:.2}{unit}", bytes as f64 / size as f64)
+}
+
+pub(crate) const UNITS: &str = "KMGTP";
+
 #[cfg(test)]
 mod tests {
     use super::*;

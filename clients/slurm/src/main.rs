@@ -10,6 +10,7 @@ mod columns;
 mod container;
 mod error;
 mod getopt;
+mod gpu_bind;
 mod job;
 mod job_control;
 mod job_filter;
@@ -26,13 +27,16 @@ mod salloc;
 mod sbatch;
 mod scancel;
 mod scontrol;
+mod seff;
 mod show_job;
 mod signals;
 mod sinfo;
 mod site;
 mod squeue;
 mod srun;
+mod steps;
 mod times;
+mod usage;
 mod values;
 
 use std::ffi::{OsStr, OsString};
@@ -41,9 +45,9 @@ use std::process::ExitCode;
 
 use error::Error;
 
-const COMMANDS: [&str; 10] = [
-    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun",
-    "sshare",
+const COMMANDS: [&str; 12] = [
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "squeue",
+    "srun", "sshare", "sstat",
 ];
 
 async fn run(command: &str, args: Vec<OsString>) -> Result<u8, Error> {
@@ -53,6 +57,8 @@ async fn run(command: &str, args: Vec<OsString>) -> Result<u8, Error> {
         "srun" => srun::run(args).await,
         "scancel" => scancel::run(args).await,
         "sacct" => sacct::run(args).await,
+        "seff" => seff::run(args).await,
+        "sstat" => sacct::sstat::run(args).await,
         "squeue" => squeue::run(args).await,
         "sacctmgr" => accounts::sacctmgr(args).await,
         "scontrol" => scontrol::run(args).await,

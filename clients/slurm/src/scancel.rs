@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use nix::sys::signal::Signal;
 use trainyard_proto::v1::{
     JobAction, JobChange, JobSummary, ListJobSummariesRequest, SignalAudience,
 };
@@ -12,7 +13,7 @@ use crate::getopt::{Command, Opt, Parsed};
 use crate::job_id::JobId;
 use crate::job_state::State;
 use crate::site::Site;
-use crate::{changes, jobs, record, values};
+use crate::{changes, jobs, record, steps, values};
 
 #[rustfmt::skip]
 const OPTIONS: &[Opt] = &[
@@ -40,7 +41,7 @@ const OPTIONS: &[Opt] = &[
 ];
 
 const COMMAND: Command = Command {
-    usage: "scancel [OPTIONS] [JOB[_INDEX]...]",
+    usage: "scancel [OPTIONS] [JOB[_INDEX][.STEP]...]",
     about: "Cancels the jobs that match all filters, or sends them a signal.",
     options: &[OPTIONS],
     permute: true,
@@ -95,11 +96,6 @@ impl Request {
                 "--me and --user are mutually exclusive; remove one of them",
             ));
         }
-        if let Some(id) = ids.iter().find(|id| id.step.is_some()) {
-            return Err(Error::failure(format!(
-                "step IDs such as {id} are not supported: signal the step's srun process, or all steps of the job with --signal"
-            )));
-        }
         let signal = parsed
             .last("signal")
             .map(|given| given.parse(values::signal))
@@ -113,6 +109,15 @@ impl Request {
                 (false, true) => SignalAudience::Script,
                 (false, false) => SignalAudience::Steps,
             });
+        }
+        let is_refused = |id: &&JobId| match id.step.as_deref() {
+            Some("batch") => change.signal.is_empty(),
+            step => step == Some("extern"),
+        };
+        if let Some(id) = ids.iter().find(is_refused) {
+            return Err(Error::failure(format!(
+                "{id} cannot be cancelled without its job; name the job, or a numbered step"
+            )));
         }
         let nodes = |text: &str| host_list::expand(text).map_err(|error| error.to_string());
         let states = parsed.list("state")?;
@@ -134,6 +139,12 @@ impl Request {
 
     fn is_signal(&self) -> bool {
         self.change.action() == JobAction::Signal
+    }
+
+    /// The ID of a step never selects its job.
+    fn names_whole(&self, job: &JobSummary) -> bool {
+        let mut jobs = self.ids.iter().filter(|id| id.step.is_none());
+        self.ids.iter().all(|id| id.step.is_none()) || jobs.any(|id| id.matches(job))
     }
 
     /// The filters that the schedulers do not apply.
@@ -169,13 +180,24 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     let site = Site::connect()?;
     site.check_installation(&parsed).await?;
     let listing = jobs::list(&site, query(&site, &parsed, &request.ids).await?).await?;
-    let selected = listing.jobs.iter().filter(|job| request.selects(job));
+    let selected = listing
+        .jobs
+        .iter()
+        .filter(|job| request.selects(job) && request.names_whole(job));
     // A filter such as --name also matches jobs of other users. It is no error if the caller may not touch those.
     let names_others = !request.ids.is_empty() || parsed.has("user");
     let (named, others): (Vec<_>, Vec<_>) =
         selected.partition(|job| names_others || job.user == listing.caller);
     let mut problems = changes::apply(&site, &named, &request.change).await?;
     changes::apply(&site, &others, &request.change).await?;
+    for id in &request.ids {
+        let is_meant = |job: &&JobSummary| {
+            id.matches(job) && request.selects(job) && State::of(job) == State::Running
+        };
+        for job in listing.jobs.iter().filter(is_meant) {
+            problems.extend(signal_step(&site, &request, id, job, parsed.has("quiet")).await?);
+        }
+    }
     if request.is_signal() && !parsed.has("quiet") {
         for id in &request.ids {
             if !listing
@@ -190,6 +212,39 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
         }
     }
     Ok(changes::report(&problems))
+}
+
+/// Signals or kills the step that an ID names, if it names one. Returns the problems.
+async fn signal_step(
+    site: &Site,
+    request: &Request,
+    id: &JobId,
+    job: &JobSummary,
+    is_quiet: bool,
+) -> Result<Vec<String>, Error> {
+    let Some(step) = &id.step else {
+        return Ok(Vec::new());
+    };
+    let Ok(number) = step.parse() else {
+        let mut change = request.change.clone();
+        change.set_audience(SignalAudience::Script);
+        return changes::apply(site, &[job], &change).await;
+    };
+    let signal = match request.change.signal.as_str() {
+        "" => Signal::SIGKILL,
+        name => name.parse().map_err(|_| {
+            Error::failure(format!("{name} cannot be sent to one step; name the job"))
+        })?,
+    };
+    Ok(
+        match steps::signal(site, job, number, signal as i32).await {
+            Ok(was_running) if was_running || is_quiet => Vec::new(),
+            Ok(_) => vec![format!(
+                "step {id} is not running; squeue --steps lists the running steps"
+            )],
+            Err(status) => vec![format!("step {id}: {}", status.message())],
+        },
+    )
 }
 
 /// The filters that the schedulers apply. An empty list would match everything, so an unknown name is an error.
@@ -277,7 +332,9 @@ mod tests {
             "--wckey=x",
             "-t SOON",
             "x",
-            "1.0",
+            "1.batch",
+            "1.extern",
+            "1.",
         ] {
             assert!(request(line).is_err(), "{line}");
         }
@@ -309,6 +366,22 @@ mod tests {
                 wanted,
                 "{line}"
             );
+        }
+    }
+
+    #[test]
+    fn a_step_never_selects_its_job() {
+        let job = JobSummary {
+            number: 1,
+            ..JobSummary::default()
+        };
+        for (line, wanted) in [
+            ("1.0", false),
+            ("--me 1.0 2", false),
+            ("1 2.0", true),
+            ("--me", true),
+        ] {
+            assert_eq!(request(line).unwrap().names_whole(&job), wanted, "{line}");
         }
     }
 }

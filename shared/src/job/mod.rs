@@ -26,6 +26,7 @@ pub mod shapes;
 pub mod shell;
 pub mod slurm_tasks;
 pub mod stall;
+pub mod steps;
 pub mod sweep;
 pub mod toolkit;
 pub mod variables;

@@ -4,6 +4,7 @@ use prost::Message;
 use trainyard_proto::v1::SlurmConfig;
 
 use super::checks::Checker;
+use crate::job::steps::mpi_named;
 use crate::names::check_id;
 use crate::violation::FieldViolation;
 
@@ -24,6 +25,9 @@ pub fn slurm_config(config: &SlurmConfig) -> Vec<FieldViolation> {
         if let Some(problem) = name(value).err().filter(|_| !value.is_empty()) {
             c.wrong(key, problem);
         }
+    }
+    if !config.default_mpi.is_empty() && mpi_named(&config.default_mpi).is_none() {
+        c.wrong("defaultMpi", "must be none, pmi2 or pmix");
     }
     let maps: [(&str, _, CheckTarget); 7] = [
         ("accounts", &config.accounts, workspace),

@@ -53,6 +53,10 @@ fn an_attempt_is_found_again_without_its_secrets() {
         gpus_idle_seconds: 0,
         idle_gpu_count: 0,
         standby: false,
+        task_totals: Some(Box::new(trainyard_proto::v1::TaskTotals {
+            script: Some(Default::default()),
+            steps: None,
+        })),
         subtasks: Some(Box::new(Subtasks {
             last_run_step: Some(4),
             ..Subtasks::default()

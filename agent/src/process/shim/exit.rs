@@ -12,6 +12,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 
+use super::usage::Usage;
 use crate::os::processes;
 
 /// Bytes that are reserved.
@@ -108,6 +109,9 @@ pub struct ExitRecord {
     /// Bytes that its processes wrote, to any file system.
     #[serde(default)]
     pub written_bytes: u64,
+    /// What a Slurm task has used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Usage>,
 }
 
 impl ExitRecord {
@@ -128,6 +132,7 @@ impl ExitRecord {
             failed_ms: None,
             out_of_memory: false,
             written_bytes: 0,
+            usage: None,
         }
     }
 

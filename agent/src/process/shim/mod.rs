@@ -38,6 +38,7 @@ mod slurm_signals;
 mod stop;
 mod supervise;
 mod task;
+mod usage;
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -138,6 +139,7 @@ mod tests {
             failed_ms,
             out_of_memory: false,
             written_bytes: 0,
+            usage: None,
         };
         for reason in [ExitReason::Stopped, ExitReason::Killed] {
             let ended = record(reason, Some(8)).of_ranks();

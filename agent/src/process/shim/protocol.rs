@@ -11,6 +11,7 @@ use crate::isolation::sandbox::Sandbox;
 use crate::os::controllers::LimitGroup;
 use crate::os::numa::Binding;
 use crate::os::user::Credentials;
+use crate::process::mpi::task::TaskMpi;
 use crate::process::program::write_line;
 
 /// Name of the link to the pipe from which a task with input reads its stdin.
@@ -126,6 +127,9 @@ pub struct SlurmTask {
     pub fallback_temp: Option<PathBuf>,
     /// The user's files for its streams.
     pub files: StreamFiles,
+    /// What it does about MPI.
+    #[serde(default)]
+    pub mpi: Option<TaskMpi>,
 }
 
 /// Files on the host, which are opened as the job's user.

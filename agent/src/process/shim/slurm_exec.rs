@@ -16,6 +16,8 @@ use super::exit::{ExitReason, ExitRecord};
 use super::limits;
 use super::protocol::{SlurmTask, StreamFiles, TaskSpec};
 use crate::isolation::paths::{AsUser, UserPath};
+use crate::process::mpi::detect::mpi_program;
+use crate::process::mpi::task::{TaskMpi, connect};
 
 /// What the relay reports when the output files are open. Anything else is the reason why they are not.
 pub(super) const OPENED: &str = "+";
@@ -31,9 +33,9 @@ pub(super) fn run(
     enter: impl FnOnce() -> Result<(), String>,
 ) -> i32 {
     let ready = opened.map_or(Ok(()), wait_for_files);
-    let (code, message) = match ready.and_then(|()| enter()) {
-        Ok(()) => {
-            let mut environment = environment(spec, task);
+    let entered = ready.and_then(|()| enter());
+    let (code, message) = match entered.and_then(|()| with_mpi(task, environment(spec, task))) {
+        Ok(mut environment) => {
             environment.retain(|entry| !limits::apply_variable(entry));
             let error = execute(&task.argv, &environment);
             let program = String::from_utf8_lossy(task.argv.first().map_or(&[], Vec::as_slice));
@@ -108,6 +110,29 @@ fn environment(spec: &TaskSpec, task: &SlurmTask) -> Vec<Vec<u8>> {
         .cloned()
         .chain(added.map(String::into_bytes))
         .collect()
+}
+
+/// Connects the task to its MPI server, or warns if it seems to need one.
+fn with_mpi(task: &SlurmTask, mut environment: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, String> {
+    match &task.mpi {
+        Some(TaskMpi::Connect(socket, rank)) => connect(socket, *rank, &mut environment)
+            .map_err(|error| format!("cannot connect to the step's MPI server: {error}"))?,
+        Some(TaskMpi::Warn) => {
+            let variable = |name: &str| {
+                Some(
+                    String::from_utf8_lossy(value(&environment, &format!("{name}="))?).into_owned(),
+                )
+            };
+            if let Some(program) = mpi_program(&task.argv, variable) {
+                let warning = format!(
+                    "srun: warning: {program} uses MPI, but its tasks cannot find each other in this step; add --mpi=pmix\n"
+                );
+                let _ = io::stderr().write_all(warning.as_bytes());
+            }
+        }
+        None => {}
+    }
+    Ok(environment)
 }
 
 fn is_usable(directory: &Path) -> bool {

@@ -43,7 +43,7 @@ pub(super) fn without_srun(mut all: Vec<Process>) -> Vec<Process> {
 }
 
 /// Queues a signal for a step's task and its children; [`super::Control::reload_signals`] delivers it. A number that is not higher than
-/// all earlier ones is ignored.
+/// all earlier ones is ignored, except 0, which is for signals that are sent only once.
 ///
 /// # Errors
 /// Those of the file system, or there is no such signal.
@@ -78,7 +78,8 @@ impl StepSignals {
             self.offset += entry.len() as u64;
             let [a, b, c, d, signal, unless_stopping] = entry;
             let number = u32::from_le_bytes([a, b, c, d]);
-            let is_wanted = number > self.last_number && !(is_stopping && unless_stopping != 0);
+            let is_new = number == 0 || number > self.last_number;
+            let is_wanted = is_new && !(is_stopping && unless_stopping != 0);
             self.last_number = self.last_number.max(number);
             if is_wanted && let Ok(signal) = Signal::try_from(i32::from(signal)) {
                 signal_all(&processes(), signal);

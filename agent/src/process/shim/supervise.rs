@@ -26,6 +26,7 @@ use super::ranks::{LOOK_AGAIN, Ranks, children};
 use super::run_error::RunError;
 use super::signals::{Delivery, take_signals};
 use super::slurm_signals::StepSignals;
+use super::usage::Usage;
 use super::{job_groups, limits, relay, slurm_exec, stop, task};
 use crate::os::controllers::LimitGroup;
 use crate::os::processes::{self, Process, descendants, signal_all};
@@ -555,6 +556,7 @@ impl Supervisor<'_> {
             failed_ms: self.ranks.failed_ms(),
             out_of_memory: killed_for_memory(self.spec) > self.killed_before,
             written_bytes: processes::written_bytes(),
+            usage: self.spec.slurm.as_ref().and_then(|_| Usage::of_children()),
         }
     }
 }

@@ -76,7 +76,7 @@ pub(crate) enum RunnerRequest {
     /// Plan this node's tasks of a step.
     PlanStep {
         part: Box<StepPart>,
-        planned: oneshot::Sender<Result<Vec<PlannedTask>, String>>,
+        planned: oneshot::Sender<Result<PlannedPart, String>>,
     },
     /// The stdin of a task is complete.
     EndInput { id: String },
@@ -84,6 +84,13 @@ pub(crate) enum RunnerRequest {
     End { id: String },
     /// Kill a task that Trainyard can no longer serve.
     Abort { id: String, why: String },
+}
+
+/// What a node starts for a step.
+#[derive(Debug)]
+pub(crate) struct PlannedPart {
+    pub(crate) tasks: Vec<PlannedTask>,
+    pub(crate) mpi_server: Option<TaskSpec>,
 }
 
 /// A task of a step that is about to start.

@@ -63,13 +63,15 @@ impl ClientState {
                 }
             }
             Kind::Size(size) => self.size = Some(size),
-            Kind::Received(received) => {
-                let offsets = received.offsets.into_iter().filter(|it| it.rank < tasks);
-                self.received.extend(offsets.map(|it| (it.rank, it)));
-            }
+            Kind::Received(received) => self.confirm_output(&received.offsets, tasks),
             Kind::Start(_) | Kind::Done(_) => {}
         }
         Ok(())
+    }
+
+    pub(super) fn confirm_output(&mut self, offsets: &[StepOffsets], tasks: u32) {
+        let offsets = offsets.iter().filter(|it| it.rank < tasks);
+        self.received.extend(offsets.map(|it| (it.rank, *it)));
     }
 
     fn take_input(&mut self, chunk: &StepInput) -> Result<(), Status> {

@@ -10,13 +10,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
-use trainyard_proto::v1::Assignment;
+use trainyard_proto::v1::{Assignment, InsideTarget};
 use trainyard_shared::daemon::spawn;
 
 use crate::attempt::monitor::Monitor;
 use crate::container::steps::StepContainers;
 use crate::layout::last_segment;
 use crate::node::metrics::Metrics;
+use crate::os::user::Credentials;
 use crate::process::shim::FULL_DISK_WAIT;
 use crate::rpc::remote_run::{Remote, RunnerRequest};
 use crate::session::observed::ObservedState;
@@ -32,6 +33,9 @@ pub(crate) struct Context {
     pub(crate) key: AttemptKey,
     pub(crate) goal: watch::Receiver<Goal>,
     pub(crate) state_dir: PathBuf,
+    /// The job's scratch directory, in which its user can write.
+    pub(crate) scratch: PathBuf,
+    pub(crate) user: Credentials,
     /// Starts the tasks, and reports how they end.
     pub(crate) monitor: Monitor,
     pub(crate) remote: Remote,
@@ -55,6 +59,21 @@ impl Context {
         self.state_dir.join(DIRECTORY)
     }
 
+    /// Has one directory for each task.
+    pub(super) fn tasks_dir(&self) -> PathBuf {
+        self.state_dir.join("tasks")
+    }
+
+    /// Names the attempt in a request to another agent.
+    pub(super) fn target(&self) -> InsideTarget {
+        InsideTarget {
+            user: String::new(),
+            job: self.assignment().job.clone(),
+            uid: self.key.uid.clone(),
+            attempt: self.key.attempt,
+        }
+    }
+
     pub(super) fn is_stopping(&self) -> bool {
         let goal = self.goal.borrow();
         goal.stop || goal.fence
@@ -65,6 +84,11 @@ impl Context {
         if goal.wait_for(|goal| goal.stop || goal.fence).await.is_err() {
             std::future::pending::<()>().await;
         }
+    }
+
+    /// Waits until the attempt is removed or the agent stops.
+    pub(super) async fn until_removed(&self) {
+        let _ = self.goal.clone().wait_for(|_| false).await;
     }
 
     /// Runs `work` until it completes, the attempt is removed or the agent stops.
@@ -163,4 +187,14 @@ impl Drop for Counted {
 pub(super) async fn until<T>(value: &watch::Sender<T>, is_met: impl FnMut(&T) -> bool) {
     // The sender is borrowed, so this cannot fail.
     let _ = value.subscribe().wait_for(is_met).await;
+}
+
+/// Waits for a write in a directory. Without a watch, waits for a moment.
+pub(super) async fn changed(writes: &mut Option<watch::Receiver<()>>) {
+    if let Some(writes) = writes
+        && writes.changed().await.is_ok()
+    {
+        return;
+    }
+    tokio::time::sleep(Duration::from_millis(100)).await;
 }

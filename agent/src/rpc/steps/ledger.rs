@@ -94,7 +94,7 @@ impl Ledger {
     }
 
     /// The steps whose tasks have not all exited.
-    pub(super) fn running(&self) -> impl Iterator<Item = &Record> {
+    pub(super) fn running(&self) -> impl Iterator<Item = &Record> + Clone {
         self.open.values().filter(|it| it.step.end_time.is_none())
     }
 
@@ -116,7 +116,7 @@ impl Ledger {
         Ok(record)
     }
 
-    /// Notes that all tasks of a step have exited, unless that is known. `highest` is the exit with the highest status.
+    /// Notes that all tasks of a step have exited, unless that is known. `highest` is the exit with the highest status and the usage of all.
     pub(super) fn finish(&mut self, id: &str, highest: &StepTaskExit) -> Option<Step> {
         let step = &mut self.open.get_mut(id)?.step;
         let mut shown = self.history.latest.iter();
@@ -127,6 +127,7 @@ impl Ledger {
         if step.end_time.is_none() {
             step.end_time = Some(clock::wall());
             (step.exit_code, step.signal) = (highest.exit_code, highest.signal);
+            step.usage = highest.usage;
         }
         let step = step.clone();
         self.show(step.clone());

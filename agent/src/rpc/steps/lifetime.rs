@@ -1,7 +1,7 @@
 //! The life of steps on the first node: admits and places them, reports them, and closes them when their clients are done or gone.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -11,11 +11,14 @@ use trainyard_proto::v1::node_task_service_client::NodeTaskServiceClient;
 use trainyard_proto::v1::{EndStepPartRequest, Step, StepStart, StepTaskExit};
 
 use super::context::{Context, lock, until};
+use super::exits::combine;
 use super::ledger::{Ledger, Record};
 use super::link::allocation;
 use super::parts::Parts;
-use super::placement::{place, share_gpus};
+use super::placement::{Placed, place};
+use super::{claims, mpi_plan};
 use crate::attempt::reach::PAUSES;
+use crate::node::inventory::memory_bytes;
 use crate::os::clock;
 use crate::rpc::callers::is_final;
 
@@ -29,6 +32,18 @@ const CLIENT_WAIT: Duration = Duration::from_secs(60);
 const FORWARDED_CLIENT_WAIT: Duration = Duration::from_secs(3_600);
 /// Minimum time between two reports.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
+
+/// The job's other nodes are assumed to have as much memory as this one.
+static HOST_MIB: LazyLock<u64> = LazyLock::new(|| memory_bytes() >> 20);
+
+pub(super) type Admitted = (Record, watch::Sender<Attendance>);
+
+/// Whether a step can start.
+pub(super) enum Admission {
+    Admitted(Box<Admitted>),
+    /// With the reason, for the user.
+    Waiting(String),
+}
 
 /// Who follows an open step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -75,20 +90,16 @@ impl Coordinator {
         self.report();
     }
 
-    /// Finds the step with this ID, or records a new one when it can start.
+    /// Waits until [`Self::try_admit`] succeeds.
     pub(super) async fn admit(
         self: &Arc<Self>,
         start: &StepStart,
         is_forwarded: bool,
-    ) -> Result<(Record, watch::Sender<Attendance>), Status> {
-        let has_room =
-            |open: &BTreeMap<String, _>| open.len() < OPEN_MAX || open.contains_key(&start.id);
+    ) -> Result<Admitted, Status> {
         let mut changes = self.open.subscribe();
         loop {
-            until(&self.open, has_room).await;
-            changes.mark_unchanged();
-            if let Some(admitted) = self.try_admit(start, is_forwarded)? {
-                return Ok(admitted);
+            if let Admission::Admitted(admitted) = self.try_admit(start, is_forwarded)? {
+                return Ok(*admitted);
             }
             tokio::select! {
                 _ = changes.changed() => {}
@@ -97,18 +108,18 @@ impl Coordinator {
         }
     }
 
-    /// `None` while the step must wait for its GPUs.
-    fn try_admit(
+    /// Finds the step with this ID, or records a new one if it can start.
+    pub(super) fn try_admit(
         self: &Arc<Self>,
         start: &StepStart,
         is_forwarded: bool,
-    ) -> Result<Option<(Record, watch::Sender<Attendance>)>, Status> {
+    ) -> Result<Admission, Status> {
         let mut ledger = lock(&self.ledger);
         let attendance = self.open.borrow().get(&start.id).cloned();
         if let Some((record, attendance)) = ledger.get(&start.id).zip(attendance)
             && !attendance.borrow().is_closed
         {
-            return Ok(Some((record.clone(), attendance)));
+            return Ok(Admission::Admitted(Box::new((record.clone(), attendance))));
         }
         if start.attempt != 0 || ledger.is_closed(&start.id) || ledger.get(&start.id).is_some() {
             return Err(Status::not_found(
@@ -120,11 +131,20 @@ impl Coordinator {
         }
         let assignment = self.context.assignment();
         let running = ledger.running().map(|record| &record.plan);
-        let plan = place(&assignment, &self.context.cpus, start, running)
-            .map_err(Status::failed_precondition)?;
-        if start.wait_for_gpus && ledger.running().any(|it| share_gpus(&plan, &it.plan)) {
-            return Ok(None);
+        let totals = claims::totals(&assignment, &self.context.cpus, *HOST_MIB);
+        let Placed { mut plan, lacks } =
+            place(&assignment, &totals, start, running).map_err(Status::failed_precondition)?;
+        if let Some(resource) = lacks {
+            return Ok(Admission::Waiting(format!(
+                "other steps hold the {resource} that this step needs, and --overlap was not given"
+            )));
         }
+        if self.open.borrow().len() >= OPEN_MAX {
+            return Ok(Admission::Waiting(format!(
+                "the job is running {OPEN_MAX} steps"
+            )));
+        }
+        plan.set_mpi(mpi_plan::interface(&assignment, start));
         let task_count = plan.task_nodes.len() as u32;
         if start.input_rank.is_some_and(|rank| rank >= task_count) {
             return Err(Status::invalid_argument(format!(
@@ -157,7 +177,10 @@ impl Coordinator {
             Status::failed_precondition(message)
         })?;
         self.report();
-        Ok(Some((record.clone(), self.attend(record, false))))
+        Ok(Admission::Admitted(Box::new((
+            record.clone(),
+            self.attend(record, false),
+        ))))
     }
 
     /// Watches a step until it is closed, and then removes it from all its nodes.
@@ -169,6 +192,11 @@ impl Coordinator {
         self.open.send_modify(|open| {
             open.insert(record.id.clone(), attendance.clone());
         });
+        if mpi_plan::has_server(&record.plan) {
+            self.parts
+                .gathers
+                .open(record.plan.number, &record.step.nodes);
+        }
         let (this, watched) = (Arc::clone(self), attendance.clone());
         self.context.spawn(async move {
             loop {
@@ -206,12 +234,13 @@ impl Coordinator {
             ending.spawn(async move { this.end_part(record.plan.number, node, &held).await });
         }
         let exits = ending.join_all().await.into_iter();
-        let highest = exits.max_by_key(|it| it.exit_code).unwrap_or_default();
+        let highest = exits.reduce(combine).unwrap_or_default();
         let was_running = lock(&self.ledger).running().any(|it| it.id == record.id);
         if was_running {
             self.finish(&record.id, &highest);
             let _ = lock(&self.ledger).store();
         }
+        self.parts.gathers.close(record.plan.number);
         lock(&self.ledger).remove(&record.id);
         self.open.send_modify(|open| drop(open.remove(&record.id)));
     }
@@ -241,9 +270,19 @@ impl Coordinator {
         killed()
     }
 
+    /// The steps whose tasks have not all exited.
+    pub(super) fn running(&self) -> Vec<Step> {
+        lock(&self.ledger)
+            .running()
+            .map(|record| record.step.clone())
+            .collect()
+    }
+
     /// Notes that all tasks of a step have exited.
     pub(super) fn finish(self: &Arc<Self>, id: &str, highest: &StepTaskExit) -> Step {
         let step = lock(&self.ledger).finish(id, highest);
+        // Waiting steps need not wait for this step's client.
+        self.open.send_modify(|_| ());
         self.report();
         step.unwrap_or_default()
     }

@@ -16,7 +16,9 @@ use trainyard_proto::v1::{
 
 use super::client_state::{ClientState, Cursor};
 use super::context::{Context, QUEUED};
+use super::exits::combine;
 use super::ledger::Record;
+use super::mpi_plan::has_server;
 use super::part::has_input;
 use super::parts::Parts;
 use crate::attempt::reach::{PAUSES, Target};
@@ -63,6 +65,8 @@ pub(super) struct Link {
     /// All ranks of the node.
     ranks: Vec<u32>,
     has_input: bool,
+    /// Whether the client is still to be warned if the node ignores part of the request.
+    needs_new_agent: bool,
 }
 
 impl Link {
@@ -84,6 +88,7 @@ impl Link {
             });
         }
         Link {
+            needs_new_agent: shared.start.gpu_binding.is_some() || has_server(&shared.record.plan),
             shared,
             node,
             running,
@@ -133,9 +138,9 @@ impl Link {
             let exit = StepTaskExit {
                 rank,
                 exit_code: 1,
-                signal: 0,
                 message: lost.message().to_owned(),
                 node_failure: lost.code() == tonic::Code::FailedPrecondition,
+                ..StepTaskExit::default()
             };
             self.pass(Kind::Exit(exit)).await;
         }
@@ -212,7 +217,15 @@ impl Link {
     async fn pass_events(&mut self, mut events: Events) -> Result<(), Status> {
         while !self.running.is_empty() {
             let closed = || Status::unavailable("the connection was closed");
-            let StepPartEvent { event, input_read } = events.next().await.ok_or_else(closed)??;
+            let StepPartEvent {
+                event,
+                input_read,
+                knows_mpi,
+            } = events.next().await.ok_or_else(closed)??;
+            if !knows_mpi && std::mem::take(&mut self.needs_new_agent) {
+                let text = "the agent is too old for --mpi and --gpu-bind, and has ignored them; upgrade it";
+                self.pass(Kind::Warning(text.to_owned())).await;
+            }
             match event.and_then(|event| event.kind) {
                 Some(Kind::InputOffset(stored)) => self.shared.progress.send_modify(|progress| {
                     progress.stored.insert(self.node, stored);
@@ -225,19 +238,22 @@ impl Link {
         Ok(())
     }
 
-    async fn pass(&mut self, kind: Kind) {
-        let is_new = match &kind {
+    async fn pass(&mut self, mut kind: Kind) {
+        let is_new = match &mut kind {
             Kind::Stdout(output) => (self.running.get_mut(&output.rank))
                 .map(|offsets| offsets.stdout += output.data.len() as u64),
             Kind::Stderr(output) => (self.running.get_mut(&output.rank))
                 .map(|offsets| offsets.stderr += output.data.len() as u64),
             Kind::Exit(exit) => self.running.remove(&exit.rank).map(|_| {
                 self.shared.progress.send_modify(|progress| {
-                    if exit.exit_code > progress.highest.exit_code {
-                        progress.highest = exit.clone();
-                    }
+                    progress.highest = combine(std::mem::take(&mut progress.highest), exit.clone());
                 });
             }),
+            Kind::Warning(text) => {
+                *text = format!("{}: {text}", self.shared.context.node_name(self.node));
+                Some(())
+            }
+            Kind::Mpi(_) => Some(()),
             _ => None,
         };
         if is_new.is_some() {

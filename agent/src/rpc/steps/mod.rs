@@ -10,12 +10,20 @@
 //! any daemon has restarted. A failed step never fails its job, but may explain why the job failed: see `attempt::ends`.
 
 mod attempt;
+mod binding;
+mod claims;
 mod client_state;
 mod context;
+mod control;
+mod exits;
+mod gather;
 mod input;
 mod ledger;
 mod lifetime;
 mod link;
+mod mpi_missing;
+mod mpi_plan;
+mod mpi_server;
 mod output;
 mod part;
 mod parts;
@@ -23,9 +31,13 @@ mod placement;
 pub mod service;
 mod session;
 pub(crate) mod socket;
+mod task_names;
+mod usage;
 
 pub use attempt::Registry;
 pub(crate) use attempt::Steps;
+pub(crate) use binding::task_gpus;
 pub(crate) use context::{Context, DIRECTORY};
-pub(crate) use part::{Order, task_name};
-pub(crate) use placement::task_gpus;
+pub(crate) use mpi_plan::plan_mpi;
+pub(crate) use part::Order;
+pub(crate) use task_names::task_name;

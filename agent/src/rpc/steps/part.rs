@@ -11,19 +11,25 @@ use nix::sys::signal::Signal;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tonic::Status;
-use trainyard_proto::v1::{StepPart, StepSignal, StepStart, StepTaskExit, TerminalSize};
+use trainyard_proto::v1::{StepPart, StepSignal, StepStart, StepTaskExit, TaskUsage, TerminalSize};
+use trainyard_shared::job::steps::total_usage;
 
-use super::context::{Context, lock, until};
+use super::context::{Context, changed, lock, until};
+use super::exits::{combine, exit_of};
+use super::gather::Gathers;
 use super::input::{FeedError, Input};
+use super::mpi_plan::has_server;
+use super::mpi_server::MpiServer;
 use super::output::copy_terminal;
+use super::task_names::task_name;
 use crate::attempt::ending::{Ended, Ending, Origin};
 use crate::attempt::monitor::{self, Control};
-use crate::launch::slurm::{STEP_PREFIX, TRUNCATED};
+use crate::launch::slurm::TRUNCATED;
 use crate::os::removal::remove_tree;
 use crate::os::terminal::{Terminal, TerminalPeer};
 use crate::process::shim;
 use crate::rpc::exec::streams::size;
-use crate::rpc::remote_run::{PlannedTask, RunnerRequest};
+use crate::rpc::remote_run::{PlannedPart, PlannedTask, RunnerRequest};
 
 /// Signals that are kept for tasks that have not started yet.
 pub(super) const SIGNALS_MAX: usize = 64;
@@ -50,17 +56,6 @@ impl Refusal {
     }
 }
 
-/// The name of a task and of its directory.
-pub(crate) fn task_name(number: u32, rank: u32) -> String {
-    format!("{STEP_PREFIX}{number}-{rank}")
-}
-
-/// The step and the rank of a task with this name.
-pub(super) fn parse_task_name(name: &str) -> Option<(u32, u32)> {
-    let (number, rank) = name.strip_prefix(STEP_PREFIX)?.split_once('-')?;
-    Some((number.parse().ok()?, rank.parse().ok()?))
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Task {
     control: Option<Control>,
@@ -68,6 +63,8 @@ pub(super) struct Task {
     is_detached: bool,
     /// What its exit says about its input.
     note: String,
+    /// The highest sample of its memory.
+    peak_bytes: u64,
     /// Set when nothing of it is left and its output is complete.
     pub(super) exit: Option<StepTaskExit>,
 }
@@ -98,10 +95,10 @@ impl State {
         }
     }
 
-    /// The exit with the highest status.
+    /// The exit with the highest status, and the usage of all.
     pub(super) fn highest(&self) -> Option<StepTaskExit> {
         let exits = self.tasks.values().filter_map(|task| task.exit.as_ref());
-        exits.max_by_key(|exit| exit.exit_code).cloned()
+        exits.cloned().reduce(combine)
     }
 
     fn controls(&self) -> impl Iterator<Item = &Control> {
@@ -115,7 +112,7 @@ impl State {
 }
 
 /// Whether a signal is meant to end the tasks.
-fn is_fatal(signal: &StepSignal) -> bool {
+pub(super) fn is_fatal(signal: &StepSignal) -> bool {
     let fatal = [Signal::SIGKILL, Signal::SIGTERM, Signal::SIGINT];
     fatal.iter().any(|fatal| *fatal as i32 == signal.signal)
 }
@@ -126,12 +123,14 @@ pub(super) struct Part {
     number: u32,
     pub(super) state: watch::Sender<State>,
     pub(super) input: OnceLock<Input>,
+    pub(super) mpi: Arc<MpiServer>,
     terminal: std::sync::Mutex<Option<Arc<Terminal>>>,
 }
 
 impl Part {
-    pub(super) fn new(context: Arc<Context>, number: u32) -> Arc<Part> {
+    pub(super) fn new(context: Arc<Context>, gathers: Arc<Gathers>, number: u32) -> Arc<Part> {
         Arc::new(Part {
+            mpi: MpiServer::new(Arc::clone(&context), gathers, number),
             context,
             number,
             state: watch::Sender::default(),
@@ -141,8 +140,7 @@ impl Part {
     }
 
     pub(super) fn task_dir(&self, rank: u32) -> PathBuf {
-        let tasks = self.context.state_dir.join("tasks");
-        tasks.join(task_name(self.number, rank))
+        self.context.tasks_dir().join(task_name(self.number, rank))
     }
 
     /// Watches the directory of a task; see [`changed`].
@@ -186,6 +184,9 @@ impl Part {
             std::fs::create_dir_all(self.context.dir())?;
             let _ = self.input.set(Input::open(&self.input_path(), &readers)?);
         }
+        if request.plan.as_ref().is_some_and(has_server) {
+            self.mpi.expect_ranks(ranks);
+        }
         let mut missing = ranks.to_vec();
         self.state.send_modify(|state| {
             missing.retain(|rank| !state.tasks.contains_key(rank));
@@ -218,11 +219,15 @@ impl Part {
         let start = request.start.as_ref();
         let terminal = start.and_then(|start| start.terminal);
         let container = start.and_then(|start| start.container.clone());
+        let cancelled = || {
+            Refusal(
+                Ending::Cancelled,
+                "cancelled before it was started".to_owned(),
+            )
+        };
         let inside = tokio::select! {
             biased;
-            () = until(&self.state, State::is_cancelled) => {
-                return Err(Refusal(Ending::Cancelled, "cancelled before it was started".to_owned()));
-            }
+            () = until(&self.state, State::is_cancelled) => return Err(cancelled()),
             inside = context.containers.enter(container.as_ref()) => inside,
         };
         let inside = inside.map_err(|message| Refusal(Ending::NotStarted, message))?;
@@ -235,7 +240,18 @@ impl Part {
         let runner = context.runner.as_ref().ok_or_else(stopping)?;
         runner.send(Box::new(order)).await.map_err(|_| stopping())?;
         let planned = specs.await.map_err(|_| stopping())?;
-        let mut tasks = planned.map_err(|message| Refusal(Ending::Cancelled, message))?;
+        let PlannedPart {
+            mut tasks,
+            mpi_server,
+        } = planned.map_err(|message| Refusal(Ending::Cancelled, message))?;
+        if let Some(server) = mpi_server {
+            let failed = |message| Refusal(Ending::NotStarted, message);
+            self.mpi.start(&server).await.map_err(failed)?;
+            tokio::select! {
+                () = until(&self.state, State::is_cancelled) => return Err(cancelled()),
+                ready = self.mpi.until_ready() => ready.map_err(failed)?,
+            }
+        }
         tasks.retain(|task| ranks.contains(&task.rank));
         let mut starting = JoinSet::new();
         for mut task in tasks {
@@ -407,7 +423,7 @@ impl Part {
     fn ended(&self, rank: u32, ended: &Ended) {
         self.update(|state| {
             let task = state.tasks.entry(rank).or_default();
-            let mut exit = exit_of(rank, ended);
+            let mut exit = exit_of(rank, ended, task.peak_bytes);
             if exit.message.is_empty() {
                 exit.message = std::mem::take(&mut task.note);
             }
@@ -415,10 +431,13 @@ impl Part {
         });
     }
 
-    /// Changes the state, and kills the background processes once all tasks have exited.
+    /// Changes the state, and kills the background processes and the MPI server once all tasks have exited.
     fn update(&self, change: impl FnOnce(&mut State)) {
         self.state.send_modify(|state| {
             change(state);
+            if state.is_over() && (state.is_requested || state.order.is_some()) {
+                self.mpi.kill();
+            }
             let mut tasks = state.tasks.values();
             let is_known = state.is_requested && !state.is_starting;
             if is_known && tasks.all(|it| it.is_detached || it.exit.is_some()) {
@@ -447,6 +466,53 @@ impl Part {
             signals.push(signal);
             signals.drain(..signals.len().saturating_sub(SIGNALS_MAX));
         });
+    }
+
+    /// Sends a signal that has no sequence number. One that is meant to end the tasks kills a part that is still starting.
+    pub(super) fn signal_once(&self, signal: i32) {
+        let signal = StepSignal {
+            signal,
+            ..StepSignal::default()
+        };
+        let is_starting = {
+            let state = self.state.borrow();
+            state.is_starting && state.tasks.len() < state.requested || state.tasks.is_empty()
+        };
+        if signal.signal == libc::SIGKILL || is_starting && is_fatal(&signal) {
+            return self.end(Order::Kill);
+        }
+        for (rank, task) in &self.state.borrow().tasks {
+            if let Some(control) = &task.control {
+                self.deliver(*rank, control, &signal);
+            }
+        }
+    }
+
+    /// Takes a sample of the running tasks, by name. Returns what all tasks have used.
+    pub(super) fn note_usage(&self, sample: &BTreeMap<String, TaskUsage>) -> Option<TaskUsage> {
+        let mut total = None;
+        self.state.send_if_modified(|state| {
+            total = total_usage(state.tasks.iter_mut().map(|(rank, task)| {
+                let Some(now) = sample.get(&task_name(self.number, *rank)) else {
+                    return task.exit.as_ref()?.usage;
+                };
+                task.peak_bytes = task.peak_bytes.max(now.max_memory_bytes);
+                Some(TaskUsage {
+                    max_memory_bytes: task.peak_bytes,
+                    total_memory_bytes: task.peak_bytes,
+                    ..*now
+                })
+            }));
+            false
+        });
+        total
+    }
+
+    /// Waits until no process is left.
+    pub(super) async fn until_over(&self) {
+        until(&self.state, State::is_over).await;
+        self.mpi.kill();
+        self.mpi.until_exited().await;
     }
 
     fn deliver(&self, rank: u32, control: &Control, signal: &StepSignal) {
@@ -487,7 +553,9 @@ impl Part {
         let input = self.input_path();
         let truncated = self.context.state_dir.join(TRUNCATED);
         let truncated = truncated.join(self.number.to_string());
+        let mpi = Arc::clone(&self.mpi);
         let remove = move || {
+            mpi.remove();
             let _ = std::fs::remove_file(truncated);
             Input::remove(&input);
             for dir in dirs {
@@ -504,43 +572,9 @@ pub(super) fn has_input(start: &StepStart, rank: u32) -> bool {
     start.input && only.is_none_or(|only| only == rank)
 }
 
-/// Waits for a write in a directory. Without a watch, waits for a moment.
-pub(super) async fn changed(writes: &mut Option<watch::Receiver<()>>) {
-    if let Some(writes) = writes
-        && writes.changed().await.is_ok()
-    {
-        return;
-    }
-    tokio::time::sleep(Duration::from_millis(100)).await;
-}
-
 fn give(control: &Control, order: Order) {
     match order {
         Order::Stop => control.stop(),
         Order::Kill => control.kill(),
-    }
-}
-
-fn exit_of(rank: u32, ended: &Ended) -> StepTaskExit {
-    let record = ended.end.as_ref().ok().filter(|it| it.exit_code >= 0);
-    let signal = record.and_then(|record| record.signal).unwrap_or(0);
-    let message = match (ended.ending, record) {
-        (Ending::Succeeded | Ending::Cancelled | Ending::Exited(_), Some(record)) => {
-            if record.out_of_memory && signal == Signal::SIGKILL as i32 {
-                "out of memory"
-            } else {
-                record.share_error.as_deref().unwrap_or_default()
-            }
-        }
-        _ => ended.message(),
-    };
-    let node_failure = ended.ending.is_node_failure();
-    let least = i32::from(node_failure);
-    StepTaskExit {
-        rank,
-        exit_code: record.map_or(1, |record| record.subtask_status().max(least)),
-        signal,
-        message: message.to_owned(),
-        node_failure,
     }
 }

@@ -1,27 +1,36 @@
 //! This node's parts of all steps of an attempt, and the streams through which the first node follows them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
+use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 use trainyard_proto::v1::{
-    StepEvent, StepInput, StepOffsets, StepPart, StepPartEvent, StepRequest, StepTaskExit,
-    step_event::Kind, step_request,
+    RunningSteps, Step, StepEvent, StepInput, StepMpiStatus, StepOffsets, StepPart, StepPartEvent,
+    StepRequest, StepTaskExit, step_event::Kind, step_request,
 };
 
-use super::context::{Context, Counted, QUEUED, lock, until, until_stored};
-use super::output;
-use super::part::{Order, Part, Refusal, State, changed, parse_task_name};
+use super::context::{Context, Counted, QUEUED, changed, lock, until, until_stored};
+use super::gather::Gathers;
+use super::mpi_plan::has_server;
+use super::part::{Order, Part, Refusal, State};
 use super::placement::NODE_TASKS_MAX;
+use super::task_names::{parse_server_name, parse_task_name, task_name};
+use super::{mpi_missing, output, usage};
 use crate::attempt::ending::Ending;
+use crate::launch::slurm::SCRIPT;
 
 /// Removed parts that a delayed request cannot start again.
 const REMOVED_MAX: usize = 256;
 /// Chunks of input that may wait for a full disk. The first node sends at most 1 MiB beyond what is stored.
 const UNSTORED_MAX: usize = 2_048;
+/// Limits the work that an MPI server can cause.
+const NOTES_PAUSE: Duration = Duration::from_millis(100);
+/// Time between two samples of the tasks' memory.
+const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 
 pub(super) type PartEvents = mpsc::Receiver<Result<StepPartEvent, Status>>;
 type Sender = mpsc::Sender<Result<StepPartEvent, Status>>;
@@ -38,6 +47,9 @@ struct Table {
 pub(super) struct Parts {
     context: Arc<Context>,
     table: Mutex<Table>,
+    /// Used only on the first node.
+    pub(super) gathers: Arc<Gathers>,
+    sampler: Once,
     /// Streams that have not sent everything yet.
     pub(super) followers: watch::Sender<usize>,
 }
@@ -45,6 +57,8 @@ pub(super) struct Parts {
 impl Parts {
     pub(super) fn new(context: Arc<Context>) -> Parts {
         Parts {
+            gathers: Arc::new(Gathers::new(context.dir())),
+            sampler: Once::new(),
             context,
             table: Mutex::default(),
             followers: watch::Sender::default(),
@@ -53,18 +67,22 @@ impl Parts {
 
     /// Finds the tasks that were started before the agent restarted.
     pub(super) async fn load(&self) {
-        let dirs = std::fs::read_dir(self.context.state_dir.join("tasks"));
+        let dirs = std::fs::read_dir(self.context.tasks_dir());
         let dirs = dirs.into_iter().flatten().flatten();
-        let tasks: Vec<(u32, u32)> = dirs
-            .filter_map(|dir| parse_task_name(dir.file_name().to_str()?))
+        let names: Vec<String> = dirs
+            .filter_map(|dir| dir.file_name().into_string().ok())
             .collect();
-        for (number, rank) in tasks {
-            self.part(number).adopt(rank).await;
+        for name in names {
+            if let Some((number, rank)) = parse_task_name(&name) {
+                self.part(number).adopt(rank).await;
+            } else if let Some(number) = parse_server_name(&name) {
+                self.part(number).mpi.adopt().await;
+            }
         }
     }
 
     fn part(&self, number: u32) -> Arc<Part> {
-        let new = || Part::new(Arc::clone(&self.context), number);
+        let new = || Part::new(Arc::clone(&self.context), Arc::clone(&self.gathers), number);
         Arc::clone(lock(&self.table).parts.entry(number).or_insert_with(new))
     }
 
@@ -92,10 +110,44 @@ impl Parts {
         self.all().iter().for_each(|part| part.reload_signals());
     }
 
+    pub(super) fn signal_once(&self, number: u32, signal: i32) {
+        if lock(&self.table).removed.contains(&number) {
+            return;
+        }
+        self.part(number).signal_once(signal);
+    }
+
+    /// What the script and each step have used on this node.
+    pub(super) async fn measure(&self) -> RunningSteps {
+        let tasks = self.context.tasks_dir();
+        let sample = spawn_blocking(move || usage::measure(&tasks))
+            .await
+            .unwrap_or_default();
+        let parts = lock(&self.table).parts.clone().into_iter();
+        let steps = parts.map(|(number, part)| Step {
+            number,
+            usage: part.note_usage(&sample),
+            ..Step::default()
+        });
+        RunningSteps {
+            steps: steps.collect(),
+            script_usage: sample.get(SCRIPT).copied(),
+        }
+    }
+
+    async fn sample(self: Arc<Self>) {
+        while !self.is_stopping() {
+            tokio::time::sleep(SAMPLE_EVERY).await;
+            if !self.all().is_empty() {
+                self.measure().await;
+            }
+        }
+    }
+
     /// Waits until no task is left.
     pub(super) async fn until_over(&self) {
         for part in self.all() {
-            until(&part.state, State::is_over).await;
+            part.until_over().await;
         }
     }
 
@@ -116,7 +168,7 @@ impl Parts {
             removed.push_back(number);
             removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
         }
-        until(&part.state, State::is_over).await;
+        part.until_over().await;
         part.remove().await;
         lock(&self.table).parts.remove(&number);
         part.state.borrow().highest().unwrap_or_default()
@@ -124,7 +176,7 @@ impl Parts {
 
     /// Starts a part unless it was started, and follows it until its tasks have exited or the result is dropped.
     pub(super) fn follow(
-        &self,
+        self: &Arc<Self>,
         request: StepPart,
         requests: impl Stream<Item = StepRequest> + Send + Unpin + 'static,
     ) -> Result<PartEvents, Status> {
@@ -147,11 +199,16 @@ impl Parts {
             })
         };
         let offsets: Vec<StepOffsets> = ranks.iter().map(offsets_of).collect();
+        let is_first_of_several = ranks.first() == Some(&0) && plan.task_nodes.len() > 1;
+        let lacks_mpi = (is_first_of_several && !has_server(plan) && start.attempt == 0)
+            .then(|| mpi_missing::loads_mpich(self.context.tasks_dir(), task_name(plan.number, 0)));
         let part = self.part(plan.number);
         let refusal = self.refusal(&part, ranks.len());
         part.start(request, &ranks, refusal)
             .map_err(|error| input_error(&part, &error))?;
         let (sender, events) = mpsc::channel(QUEUED);
+        self.sampler
+            .call_once(|| self.context.spawn(Arc::clone(self).sample()));
         let follower = Counted::new(&self.followers);
         self.context.spawn(async move {
             let _follower = follower;
@@ -162,6 +219,8 @@ impl Parts {
                 () = obey(&part, requests, chunks) => Ok(()),
                 result = store_input(&part, unstored) => result,
                 () = send_input_offsets(&part, &sender) => Ok(()),
+                () = send_mpi_status(&part, &sender) => Ok(()),
+                never = warn_of_mpi(&part, lacks_mpi, &sender) => match never {},
                 result = send_tasks(&part, offsets, &sender) => result,
             };
             if let Err(status) = result {
@@ -238,6 +297,7 @@ async fn send(sender: &Sender, kind: Kind, input_read: u64) -> bool {
     let event = StepPartEvent {
         event: Some(StepEvent { kind: Some(kind) }),
         input_read,
+        knows_mpi: true,
     };
     sender.send(Ok(event)).await.is_ok()
 }
@@ -260,6 +320,37 @@ async fn send_input_offsets(part: &Part, sender: &Sender) {
     }
 }
 
+async fn warn_of_mpi(
+    part: &Part,
+    lacks_mpi: Option<impl Future<Output = bool>>,
+    sender: &Sender,
+) -> std::convert::Infallible {
+    until(&part.state, |state| !state.is_starting).await;
+    if let Some(lacks_mpi) = lacks_mpi
+        && lacks_mpi.await
+    {
+        send(sender, Kind::Warning(mpi_missing::WARNING.to_owned()), 0).await;
+    }
+    std::future::pending().await
+}
+
+/// Reports what the tasks do with MPI for as long as the receiver listens.
+async fn send_mpi_status(part: &Part, sender: &Sender) {
+    until(&part.state, |state| !state.is_starting).await;
+    let status = || Some(part.mpi.notes().as_ref()?.status.clone());
+    let mut writes = status().and_then(|_| part.mpi.subscribe());
+    let mut sent = StepMpiStatus::default();
+    while let Some(status) = status() {
+        if status != sent && !send(sender, Kind::Mpi(status.clone()), 0).await {
+            return;
+        }
+        sent = status;
+        tokio::time::sleep(NOTES_PAUSE).await;
+        changed(&mut writes).await;
+    }
+    std::future::pending().await
+}
+
 /// Sends the output and the exit of each task.
 async fn send_tasks(
     part: &Arc<Part>,
@@ -267,6 +358,14 @@ async fn send_tasks(
     sender: &Sender,
 ) -> Result<(), Status> {
     until(&part.state, |state| !state.is_starting).await;
+    let warning = part
+        .mpi
+        .notes()
+        .as_mut()
+        .and_then(|notes| notes.warning.take());
+    if let Some(warning) = warning {
+        send(sender, Kind::Warning(warning), 0).await;
+    }
     let mut tasks = JoinSet::new();
     for offsets in offsets {
         tasks.spawn(send_task(Arc::clone(part), offsets, sender.clone()));
@@ -299,7 +398,15 @@ async fn send_task(
         }
         match exit {
             _ if !is_drained => {}
-            Some(exit) => {
+            Some(mut exit) => {
+                let status = part.mpi.notes().as_ref().map(|notes| {
+                    notes.complete(&mut exit);
+                    notes.status.clone()
+                });
+                // The client must learn of an abort before the exit that it has caused.
+                if let Some(status) = status {
+                    send(&sender, Kind::Mpi(status), 0).await;
+                }
                 send(&sender, Kind::Exit(exit), 0).await;
                 return Ok(());
             }

@@ -1,11 +1,13 @@
 //! Chooses the nodes and GPUs of a step. Pure.
 //!
-//! Steps share CPUs instead of waiting for each other. Ranks keep the job's order of nodes.
+//! A step gets nodes on which it need not wait, and among those the least busy. Ranks keep the job's order of nodes.
 
 use prost::Message;
 use trainyard_proto::v1::{Assignment, StepGpus, StepPlan, StepStart};
 use trainyard_shared::job::slurm_tasks::{split_evenly, task_count};
 
+use super::binding;
+use super::claims::{self, Amount, loads};
 use crate::layout::last_segment;
 
 /// Maximum number of tasks of a step.
@@ -17,24 +19,28 @@ const NODE_BYTES_MAX: usize = 128 << 20;
 /// Memory that an argument or an environment variable needs in addition to its text.
 pub(super) const WORD_BYTES: usize = 48;
 
-/// What the running steps use on a node.
-#[derive(Debug, Clone, Default)]
-struct Load {
-    cpus: u64,
-    /// For each of the job's GPUs, the steps that requested it.
-    gpus: Vec<u32>,
+/// Where a step would run.
+#[derive(Debug)]
+pub(super) struct Placed {
+    pub(super) plan: StepPlan,
+    /// The name of a resource that it must wait for.
+    pub(super) lacks: Option<&'static str>,
 }
 
-/// Places a step. `cpus` has the job's CPUs on each node. The error is a sentence for the user.
+/// Places a step. `totals` has the job's resources on each node. The error is a sentence for the user.
 pub(super) fn place<'a>(
     assignment: &Assignment,
-    cpus: &[u32],
+    totals: &[Amount],
     start: &StepStart,
-    running: impl Iterator<Item = &'a StepPlan>,
-) -> Result<StepPlan, String> {
+    running: impl Iterator<Item = &'a StepPlan> + Clone,
+) -> Result<Placed, String> {
     let job = assignment.spec.as_ref();
     let job = job.and_then(|spec| spec.slurm_settings.as_deref());
-    let loads = loads(assignment, running);
+    let claim = start.claim.unwrap_or_default();
+    let rivals = running
+        .clone()
+        .filter(|plan| !plan.overlap && plan.parent == claim.parent);
+    let (held, loads) = (loads(totals, rivals), loads(totals, running));
     let (named, mut others) = candidates(assignment, start)?;
     let available = named.len() + others.len();
     if start.node_count as usize > available {
@@ -77,11 +83,38 @@ pub(super) fn place<'a>(
     let node_count = node_count.min(tasks as usize).max(1);
 
     let gpus_wanted = |tasks| gpus_wanted(start, tasks).or(default_gpus);
-    let busy = |index: &usize| {
-        let load = &loads[*index];
-        let free = load.gpus.iter().filter(|users| **users == 0).count();
-        let wanted = gpus_wanted(tasks.div_ceil(node_count as u32)).unwrap_or(0);
-        (free < wanted as usize, load.cpus)
+    let cpus_per_task = match start.cpus_per_task {
+        0 => job.map_or(1, |job| job.cpus_per_task.max(1)),
+        count => count,
+    };
+    // A job with whole nodes has not requested their GPUs, unless it has `default_gpus`.
+    let has_own_gpus = assignment
+        .spec
+        .iter()
+        .any(|spec| spec.resources_per_node.is_some());
+    let holds_all_gpus = claim.inherit_gpus && has_own_gpus && gpus_wanted(1).is_none();
+    let needed = |index: usize, tasks: u32| {
+        let inherited = if holds_all_gpus {
+            totals[index].gpus
+        } else {
+            0
+        };
+        let cpus = u64::from(tasks) * u64::from(cpus_per_task);
+        claims::needed(
+            start,
+            cpus,
+            gpus_wanted(tasks).unwrap_or(inherited),
+            totals[index],
+        )
+    };
+    let lacks = |index: usize, tasks| held[index].lacks(start, needed(index, tasks), totals[index]);
+    let busy = |&index: &usize| {
+        let (load, tasks) = (&loads[index], tasks.div_ceil(node_count as u32));
+        (
+            lacks(index, tasks).is_some(),
+            load.free_gpus() < needed(index, tasks).gpus,
+            load.cpus,
+        )
     };
     let mut nodes = named;
     nodes.sort_by_key(busy);
@@ -103,21 +136,34 @@ pub(super) fn place<'a>(
             "a step with a command and an environment of this size can have at most {fitting} tasks on a node; put long values into files"
         ));
     }
-    let cpus_per_task = match start.cpus_per_task {
-        0 => job.map_or(1, |job| job.cpus_per_task.max(1)),
-        count => count,
-    };
     if !start.overcommit {
-        check_cpus(cpus, tasks, cpus_per_task)?;
+        check_cpus(totals, tasks, cpus_per_task)?;
     }
     let mut plan = StepPlan {
         cpus_per_task,
         task_nodes: ranks(&nodes, &counts, start.cyclic),
+        overlap: claim.overlap,
+        parent: claim.parent,
+        holds_all_gpus,
         ..StepPlan::default()
     };
     for (&index, &count) in nodes.iter().zip(&counts) {
+        let (memory, total) = (needed(index, count).memory_mib, totals[index]);
+        if memory > total.memory_mib {
+            return Err(format!(
+                "the step needs {memory} MiB of memory on a node, but the job has {}; request less for the step, or more for the job",
+                total.memory_mib
+            ));
+        }
+        plan.memory_mib
+            .extend((memory > 0).then_some((index as u32, memory)));
+        binding::check(
+            start,
+            count,
+            gpus_wanted(count).unwrap_or(u32::MAX).min(total.gpus),
+        )?;
         let Some(wanted) = gpus_wanted(count) else {
-            break;
+            continue;
         };
         let users = &loads[index].gpus;
         if wanted as usize > users.len() && (!start.overcommit || users.is_empty()) {
@@ -128,24 +174,16 @@ pub(super) fn place<'a>(
             ));
         }
         let mut positions: Vec<u32> = (0..users.len() as u32).collect();
-        positions.sort_by_key(|position| users[*position as usize]);
+        positions.sort_by_key(|&at| (held[index].gpus[at as usize], users[at as usize]));
         positions.truncate(wanted as usize);
         positions.sort_unstable();
         plan.gpus.insert(index as u32, StepGpus { positions });
     }
-    Ok(plan)
-}
-
-/// Whether two steps have requested the same GPU.
-pub(super) fn share_gpus(one: &StepPlan, other: &StepPlan) -> bool {
-    one.gpus.iter().any(|(node, own)| {
-        let mut others = other
-            .gpus
-            .get(node)
-            .into_iter()
-            .flat_map(|it| &it.positions);
-        others.any(|it| own.positions.contains(it))
-    })
+    let lacks = nodes
+        .iter()
+        .zip(&counts)
+        .find_map(|(index, count)| lacks(*index, *count));
+    Ok(Placed { plan, lacks })
 }
 
 /// The nodes that the step names, and the others that it may use. There is at least one.
@@ -188,36 +226,12 @@ fn candidates(
     Ok((named, others))
 }
 
-fn loads<'a>(assignment: &Assignment, running: impl Iterator<Item = &'a StepPlan>) -> Vec<Load> {
-    let idle = assignment.nodes.iter().map(|node| Load {
-        cpus: 0,
-        gpus: vec![0; node.gpus.len()],
-    });
-    let mut loads: Vec<Load> = idle.collect();
-    for plan in running {
-        for node in &plan.task_nodes {
-            if let Some(load) = loads.get_mut(*node as usize) {
-                load.cpus += u64::from(plan.cpus_per_task);
-            }
-        }
-        for (node, gpus) in &plan.gpus {
-            for position in &gpus.positions {
-                let load = loads.get_mut(*node as usize);
-                if let Some(users) = load.and_then(|load| load.gpus.get_mut(*position as usize)) {
-                    *users += 1;
-                }
-            }
-        }
-    }
-    loads
-}
-
 /// The limit is the whole job's, so that a step on one node can keep the job's number of tasks.
-fn check_cpus(cpus: &[u32], tasks: u32, cpus_per_task: u32) -> Result<(), String> {
+fn check_cpus(totals: &[Amount], tasks: u32, cpus_per_task: u32) -> Result<(), String> {
     let needed = u64::from(tasks) * u64::from(cpus_per_task);
-    let total: u64 = cpus.iter().copied().map(u64::from).sum();
-    let largest = cpus.iter().copied().max().unwrap_or(0);
-    if cpus_per_task > largest {
+    let total: u64 = totals.iter().map(|total| total.cpus).sum();
+    let largest = totals.iter().map(|total| total.cpus).max().unwrap_or(0);
+    if u64::from(cpus_per_task) > largest {
         return Err(format!(
             "each task needs {cpus_per_task} CPUs, but the job has {largest} on a node; request fewer CPUs, or use --overcommit"
         ));
@@ -253,23 +267,18 @@ fn gpus_wanted(start: &StepStart, tasks: u32) -> Option<u32> {
     of_tasks.max(start.gpus_per_node)
 }
 
-/// The GPUs of a node's task with this local rank, among the step's GPUs there.
-pub(crate) fn task_gpus(start: &StepStart, of_step: &[u32], local_rank: usize) -> Vec<u32> {
-    let (first, count) = match (start.gpus_per_task as usize, start.tasks_per_gpu as usize) {
-        (0, 0) => return of_step.to_vec(),
-        (0, sharing) => (local_rank / sharing, 1),
-        (each, _) => (local_rank.saturating_mul(each), each),
-    };
-    // An overcommitted step starts again with the first GPU.
-    let gpus = of_step.iter().cycle().skip(first % of_step.len().max(1));
-    gpus.take(count.min(of_step.len())).copied().collect()
-}
-
 #[cfg(test)]
 mod tests {
     use trainyard_proto::v1::{AttemptNode, JobSpec, SlurmSettings};
 
+    use super::binding::task_gpus;
     use super::*;
+
+    const TOTALS: [Amount; 3] = [Amount {
+        cpus: 4,
+        memory_mib: 1000,
+        gpus: 4,
+    }; 3];
 
     /// The nodes `c`, `a` and `b` in that order, each with 4 GPUs and 4 CPUs.
     fn job(task_count: u32) -> Assignment {
@@ -287,6 +296,7 @@ mod tests {
             nodes: ["c", "a", "b"].map(node).into(),
             spec: Some(JobSpec {
                 slurm_settings: Some(Box::new(settings)),
+                resources_per_node: Some(Default::default()),
                 ..JobSpec::default()
             }),
             ..Assignment::default()
@@ -297,7 +307,14 @@ mod tests {
         let mut start = StepStart::default();
         for option in options.split_whitespace() {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
+            let claim = start.claim.get_or_insert_default();
             match name {
+                "exact" => claim.wait_for_cpus = true,
+                "overlap" => claim.overlap = true,
+                "inherit" => (claim.inherit_gpus, start.wait_for_gpus) = (true, true),
+                "mem" => claim.memory_mib = value.parse().unwrap(),
+                "mem-per-cpu" => claim.memory_mib_per_cpu = value.parse().unwrap(),
+                "parent" => claim.parent = value.parse().ok(),
                 "n" => start.task_count = value.parse().unwrap(),
                 "N" => start.node_count = value.parse().unwrap(),
                 "c" => start.cpus_per_task = value.parse().unwrap(),
@@ -316,7 +333,45 @@ mod tests {
     }
 
     fn plan(tasks: u32, options: &str, running: &[StepPlan]) -> Result<StepPlan, String> {
-        place(&job(tasks), &[4; 3], &start(options), running.iter())
+        place(&job(tasks), &TOTALS, &start(options), running.iter()).map(|placed| placed.plan)
+    }
+
+    fn lacks(options: &str, running: &[StepPlan]) -> Option<&'static str> {
+        place(&job(0), &TOTALS, &start(options), running.iter())
+            .unwrap()
+            .lacks
+    }
+
+    #[test]
+    fn as_many_steps_start_as_fit() {
+        for (options, count, resource) in [
+            ("n=1 exact", 12, "CPUs"),
+            ("n=1 c=3 exact", 3, "CPUs"),
+            ("n=8 N=1 exact", 3, "CPUs"),
+            ("n=1 exact parent=3 w=a", 4, "CPUs"),
+            ("n=1 mem=400", 6, "memory"),
+            ("n=1 c=2 mem-per-cpu=300", 3, "memory"),
+            ("n=1 inherit", 3, "GPUs"),
+            ("n=1 inherit gpus-per-task=2", 6, "GPUs"),
+        ] {
+            let mut running = Vec::new();
+            for _ in 0..count {
+                assert_eq!(lacks(options, &running), None, "{options}");
+                running.push(plan(0, options, &running).unwrap());
+            }
+            assert_eq!(lacks(options, &running), Some(resource), "{options}");
+        }
+    }
+
+    #[test]
+    fn steps_that_overlap_or_are_nested_neither_wait_nor_block() {
+        let all = "n=12 exact inherit mem=1000";
+        let running = |options: &str| [plan(0, options, &[]).unwrap()];
+        for other in [format!("{all} overlap"), format!("{all} parent=0")] {
+            assert_eq!(lacks(&other, &running(all)), None);
+            assert_eq!(lacks(all, &running(&other)), None);
+        }
+        assert_eq!(lacks("inherit gpus=0", &running(all)), None);
     }
 
     #[test]
@@ -349,6 +404,7 @@ mod tests {
         for (options, reason) in [
             ("n=13", "needs 13 CPUs, but the job has 12"),
             ("n=1 c=5", "each task needs 5 CPUs"),
+            ("mem=1001 overlap", "needs 1001 MiB"),
             ("N=4", "needs 4 nodes"),
             ("N=3 x=a", "only 2"),
             ("w=d", "d is not a node of this job; its nodes are c,a,b"),
@@ -370,7 +426,7 @@ mod tests {
             environment: vec![vec![b'a'; 1 << 20]],
             ..start("N=1 n=200 overcommit")
         };
-        let error = place(&job(0), &[4; 3], &start, std::iter::empty()).unwrap_err();
+        let error = place(&job(0), &TOTALS, &start, std::iter::empty()).unwrap_err();
         assert!(error.contains("at most 127 tasks"), "{error}");
     }
 
@@ -386,7 +442,8 @@ mod tests {
             running.push(plan(0, "w=b gpus=2", &running).unwrap());
             assert_eq!(running.last().unwrap().gpus[&2].positions, positions);
         }
-        assert!(!share_gpus(&running[4], &running[5]) && share_gpus(&running[4], &running[6]));
+        assert_eq!(lacks("w=b gpus=2 inherit", &running[..5]), None);
+        assert_eq!(lacks("w=b gpus=2 inherit", &running[..6]), Some("GPUs"));
         // Free GPUs count before free CPUs.
         let running = ["w=c gpus=4", "w=a n=3", "w=b n=2"].map(|it| plan(0, it, &[]).unwrap());
         assert_eq!(plan(0, "n=1 gpus=1", &running).unwrap().task_nodes, [2]);

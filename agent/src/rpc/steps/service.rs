@@ -7,12 +7,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use trainyard_proto::v1::node_step_service_server::NodeStepService;
 use trainyard_proto::v1::{
-    AttemptNodePhase, EndStepPartRequest, HoldAllocationResponse, NodeHoldAllocationRequest,
-    NodeStepRequest, StepEvent, StepPartEvent, StepPartRequest, StepTaskExit, step_request::Kind,
+    AttemptNodePhase, EndStepPartRequest, HoldAllocationResponse, NodeControlStepsRequest,
+    NodeGatherRequest, NodeHoldAllocationRequest, NodeStepRequest, RunningSteps, StepEvent,
+    StepGathered, StepPartEvent, StepPartRequest, StepTaskExit, step_request::Kind,
 };
 
 use super::attempt::Steps;
-use super::session;
+use super::{control, session};
 use crate::node::host::Host;
 use crate::rpc::callers::{admit_member, admit_node};
 use crate::supervisor::reconcile::AttemptKey;
@@ -107,8 +108,50 @@ impl NodeStepService for StepService {
             ));
         }
         let requests = requests.map_while(|message| message.ok()?.request);
-        let events = session::open(&steps.0, start, node.is_some(), requests).await?;
+        let events = session::open(&steps.0, start, node.is_some(), requests)?;
         Ok(Response::new(ReceiverStream::new(events)))
+    }
+
+    async fn control_steps_here(
+        &self,
+        request: Request<NodeControlStepsRequest>,
+    ) -> Result<Response<RunningSteps>, Status> {
+        let node = admit_node(&request, &self.cluster_id, SERVICE).ok();
+        if node.is_none() {
+            admit_member(&request, &self.cluster_id, SERVICE)?;
+        }
+        let NodeControlStepsRequest { target, signal } = request.into_inner();
+        let target = target.unwrap_or_default();
+        let steps = self
+            .find(&target.uid, target.attempt, node.as_deref())
+            .await?;
+        Ok(Response::new(match node {
+            Some(_) => control::on_this_node(&steps.0.parts, signal).await,
+            None => control::on_all_nodes(&steps.0, signal).await?,
+        }))
+    }
+
+    async fn gather_here(
+        &self,
+        request: Request<NodeGatherRequest>,
+    ) -> Result<Response<StepGathered>, Status> {
+        let caller = admit_node(&request, &self.cluster_id, SERVICE)?;
+        let request = request.into_inner();
+        let target = request.target.unwrap_or_default();
+        let steps = self
+            .find(&target.uid, target.attempt, Some(&caller))
+            .await?;
+        let assignment = steps.0.context.assignment();
+        let node = assignment
+            .nodes
+            .iter()
+            .take_while(|member| member.node != caller)
+            .count() as u32;
+        let contribution = request.contribution.unwrap_or_default();
+        tokio::select! {
+            result = steps.0.parts.gathers.gather(request.number, node, contribution) => result.map(Response::new),
+            () = steps.0.context.until_removed() => Err(Status::unavailable("the job or the agent has stopped")),
+        }
     }
 
     async fn hold_allocation_here(

@@ -3,6 +3,7 @@
 //! A session keeps nothing that a client cannot send again. Its end never ends the step; only `done` does.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use prost::Message;
 use tokio::sync::{mpsc, watch};
@@ -10,14 +11,16 @@ use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 use trainyard_proto::v1::{
-    StepBegin, StepEvent, StepReceived, StepRequest, StepStart, step_event::Kind, step_request,
+    StepBegin, StepEvent, StepRequest, StepStart, step_event::Kind, step_request,
 };
 use trainyard_shared::limits::MAX_PATH_BYTES;
 
 use super::client_state::ClientState;
 use super::context::{Counted, QUEUED, until};
-use super::lifetime::{Attendance, Coordinator};
+use super::lifetime::{Admission, Admitted, Attendance, Coordinator};
 use super::link::{Link, Progress, Shared};
+use super::part::is_fatal;
+use super::placement::NODE_TASKS_MAX;
 use crate::supervisor::reconcile::can_name_a_directory;
 
 /// Maximum size of a step's command, environment and options. The kernel accepts about as much.
@@ -27,14 +30,15 @@ const NODE_NAMES_MAX: usize = 16_384;
 /// Maximum number of a step's arguments and environment variables. An empty one is small in the request, but not in memory.
 const WORDS_MAX: usize = 131_072;
 
+type Sender = mpsc::Sender<Result<StepEvent, Status>>;
 pub(super) type Events = mpsc::Receiver<Result<StepEvent, Status>>;
 
 /// Starts or resumes a step. `is_forwarded`: whether the client is on another node of the job.
-pub(super) async fn open(
+pub(super) fn open(
     coordinator: &Arc<Coordinator>,
     start: StepStart,
     is_forwarded: bool,
-    requests: impl Stream<Item = StepRequest> + Send + Unpin + 'static,
+    mut requests: impl Stream<Item = StepRequest> + Send + Unpin + 'static,
 ) -> Result<Events, Status> {
     check(&start)?;
     let context = &coordinator.context;
@@ -43,12 +47,73 @@ pub(super) async fn open(
             "the step has ended, because the job was restarted",
         ));
     }
-    let (record, attendance) = coordinator.admit(&start, is_forwarded).await?;
-    let mut client = ClientState::default();
-    let offsets = start.offsets.clone();
-    let received = step_request::Kind::Received(StepReceived { offsets });
-    client.take(received, record.step.task_count)?;
     let (sender, events) = mpsc::channel(QUEUED);
+    let mut client = ClientState::default();
+    match coordinator.try_admit(&start, is_forwarded)? {
+        Admission::Admitted(admitted) => {
+            serve(coordinator, *admitted, start, client, requests, sender)
+        }
+        Admission::Waiting(reason) => {
+            let coordinator = Arc::clone(coordinator);
+            context.spawn(async move {
+                let admitted = tokio::select! {
+                    biased;
+                    status = wait(&start, reason, &mut client, &mut requests, &sender) => Err(status),
+                    admitted = coordinator.admit(&start, is_forwarded) => admitted,
+                };
+                match admitted {
+                    Ok(admitted) => serve(&coordinator, admitted, start, client, requests, sender),
+                    Err(status) => drop(sender.send(Err(status)).await),
+                }
+            });
+        }
+    }
+    Ok(events)
+}
+
+/// Serves the client of a step that cannot start yet. Returns why the step is given up.
+async fn wait(
+    start: &StepStart,
+    reason: String,
+    client: &mut ClientState,
+    requests: &mut (impl Stream<Item = StepRequest> + Unpin),
+    sender: &Sender,
+) -> Status {
+    let kind = Some(Kind::Waiting(reason.clone()));
+    let _ = sender.send(Ok(StepEvent { kind })).await;
+    let seconds = start.claim.unwrap_or_default().max_wait_seconds;
+    let mut limit = std::pin::pin!(tokio::time::sleep(Duration::from_secs(seconds.into())));
+    loop {
+        let request = tokio::select! {
+            Some(request) = requests.next() => request,
+            () = sender.closed() => break,
+            () = &mut limit, if seconds > 0 => return Status::failed_precondition(reason),
+        };
+        match request.kind {
+            Some(step_request::Kind::Done(true)) => break,
+            Some(step_request::Kind::Signal(signal)) if is_fatal(&signal) => break,
+            Some(kind) => {
+                if let Err(status) = client.take(kind, 0) {
+                    return status;
+                }
+            }
+            None => {}
+        }
+    }
+    Status::failed_precondition("it was cancelled while it waited for other steps")
+}
+
+/// Serves the client of an admitted step in the background.
+fn serve(
+    coordinator: &Arc<Coordinator>,
+    (record, attendance): Admitted,
+    start: StepStart,
+    mut client: ClientState,
+    requests: impl Stream<Item = StepRequest> + Send + Unpin + 'static,
+    sender: Sender,
+) {
+    let context = &coordinator.context;
+    client.confirm_output(&start.offsets, record.step.task_count);
     let shared = Arc::new(Shared {
         context: Arc::clone(context),
         parts: Arc::clone(&coordinator.parts),
@@ -79,7 +144,6 @@ pub(super) async fn open(
             let _ = shared.events.send(Err(status)).await;
         }
     });
-    Ok(events)
 }
 
 fn check(start: &StepStart) -> Result<(), Status> {
@@ -100,6 +164,12 @@ fn check(start: &StepStart) -> Result<(), Status> {
         "directory: must be an absolute path"
     } else if start.nodes.len() + start.exclude_nodes.len() > NODE_NAMES_MAX {
         "nodes, exclude_nodes: must not have more than 16384 names"
+    } else if start
+        .gpu_binding
+        .iter()
+        .any(|binding| binding.masks.len() > NODE_TASKS_MAX as usize)
+    {
+        "gpu_binding: must not have more than 1024 masks"
     } else {
         return Ok(());
     };
@@ -139,6 +209,7 @@ async fn send_events(coordinator: &Arc<Coordinator>, shared: &Arc<Shared>, sessi
         attempt: assignment.attempt,
         number: record.plan.number,
         task_nodes: record.plan.task_nodes.iter().map(name).collect(),
+        knows_claims: true,
     };
     send(shared, Kind::Begin(begin)).await;
     let mut links = JoinSet::new();

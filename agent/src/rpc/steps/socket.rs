@@ -11,8 +11,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 use trainyard_proto::v1::node_step_service_client::NodeStepServiceClient;
 use trainyard_proto::v1::{
-    InsideTarget, NodeStepRequest, StepError, StepEvent, StepRequest, StepStart, step_event,
-    step_request::Kind,
+    NodeStepRequest, StepError, StepEvent, StepRequest, StepStart, step_event, step_request::Kind,
 };
 use trainyard_shared::client::step_socket::OTHER_JOB;
 use trainyard_shared::rpc::frame;
@@ -82,7 +81,7 @@ pub(crate) async fn serve(registry: &Registry, budget: &Budget, key: &AttemptKey
     let mut read = std::pin::pin!(read);
     let opened = tokio::select! {
         biased;
-        // The first node may be waiting for other steps to finish.
+        // The first node may be unreachable.
         opened = open(&steps, caller.start, caller.job_number, requests, &mut writer) => opened,
         () = &mut read => return,
     };
@@ -129,7 +128,7 @@ async fn open(
     }
     let requests = ReceiverStream::new(requests);
     if assignment.node_index == 0 {
-        let events = session::open(&steps.0, start, false, requests).await?;
+        let events = session::open(&steps.0, start, false, requests)?;
         return Ok(Box::new(ReceiverStream::new(events)));
     }
     let target = Target {
@@ -144,12 +143,7 @@ async fn open(
     let connect = || context.connect(0);
     context.monitor.reach(target, connect, warn).await?;
     let first = NodeStepRequest {
-        target: Some(InsideTarget {
-            user: String::new(),
-            job: assignment.job.clone(),
-            uid: assignment.uid.clone(),
-            attempt: assignment.attempt,
-        }),
+        target: Some(context.target()),
         request: Some(StepRequest {
             kind: Some(Kind::Start(start)),
         }),

@@ -6,6 +6,7 @@ pub(crate) mod environment;
 mod options;
 mod shape;
 pub(crate) mod spec;
+mod step_defaults;
 mod table;
 pub(crate) mod update;
 
@@ -20,7 +21,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::client::{MAX_MESSAGE_BYTES, new_request_id};
 
-pub(crate) use options::JobOptions;
+pub(crate) use options::{JobOptions, Memory};
 pub(crate) use table::{FILE_OPTIONS, OPTIONS};
 
 use crate::error::Error;
@@ -110,6 +111,7 @@ pub(crate) async fn submit_with_environment(
         &mut warnings,
     )?;
     warnings.into_iter().for_each(output::warn);
+    step_defaults::add(&mut spec, &target.default_mpi);
     let found = jobs::find(site, &options.dependencies.ids()).await?;
     let indexes = options.array.as_ref().map(|array| &array.indexes);
     let parameters;

@@ -11,6 +11,7 @@ use super::dependencies::Dependencies;
 use super::environment::Export;
 use crate::error::Error;
 use crate::getopt::{Given, Parsed};
+use crate::gpu_bind::GpuBind;
 use crate::times::Clock;
 use crate::values::{self, Gpus};
 
@@ -83,6 +84,7 @@ pub(crate) struct JobOptions {
     pub(crate) gpus: Option<Gpus>,
     pub(crate) gpus_per_node: Option<Gpus>,
     pub(crate) gpus_per_task: Option<Gpus>,
+    pub(crate) gpu_bind: Option<GpuBind>,
     pub(crate) exclusive: bool,
     pub(crate) constraint: Option<String>,
     /// The options whose values only the aliases of the site can explain.
@@ -160,6 +162,7 @@ impl JobOptions {
             gpus: gpus("gpus")?,
             gpus_per_node: gpus("gpus-per-node")?,
             gpus_per_task: gpus("gpus-per-task")?,
+            gpu_bind: parse(get("gpu-bind"), GpuBind::parse)?,
             exclusive: parse(get("exclusive"), exclusive)?.is_some(),
             constraint: text("constraint")?,
             node_list: get("nodelist")

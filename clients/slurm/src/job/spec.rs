@@ -223,6 +223,7 @@ fn variables(options: &JobOptions) -> BTreeMap<String, String> {
         ),
         ("MEM_PER_CPU", per_cpu.map(|mib| mib.to_string())),
         ("MEM_PER_GPU", per_gpu.map(|mib| mib.to_string())),
+        ("GPU_BIND", options.gpu_bind.clone().map(|bind| bind.typed)),
         ("OVERCOMMIT", options.overcommit.then(|| "1".to_owned())),
         ("DISTRIBUTION", options.cyclic.then(|| "cyclic".to_owned())),
         ("OPEN_MODE", options.append.then(|| "a".to_owned())),

@@ -63,6 +63,7 @@ pub(crate) struct Target {
     pub(crate) partition: String,
     pub(crate) qos: String,
     pub(crate) cluster_name: String,
+    pub(crate) default_mpi: String,
     pub(crate) priority: SchedulingPriority,
     /// For `NodeSelector`.
     pub(crate) labels: Vec<String>,
@@ -133,6 +134,7 @@ impl Partitions {
             },
             qos: wanted.qos.unwrap_or("normal").to_owned(),
             cluster_name: self.cluster_name().to_owned(),
+            default_mpi: self.config.default_mpi.clone(),
             priority: wanted.qos.map(|qos| self.priority(qos)).unwrap_or_default(),
             max_time: limits()
                 .filter_map(|it| it.max_time)

@@ -32,6 +32,7 @@ pub(crate) fn viewer() -> Viewer {
         caller: "ann".into(),
         login: "login".into(),
         convert: true,
+        unit: None,
         cluster_name: "site".into(),
         accounts: std::cell::RefCell::new(
             [("ann".into(), Some(account)), ("bob".into(), None)].into(),

@@ -25,6 +25,8 @@ pub(crate) struct Viewer {
     pub(super) login: String,
     /// Whether memory is shown in the largest whole unit.
     pub(super) convert: bool,
+    /// `--units`.
+    pub(crate) unit: Option<char>,
     /// Empty unless the command shows it.
     pub(crate) cluster_name: String,
     /// By name in Trainyard. A lookup may ask a directory server, so it is done once.
@@ -39,6 +41,7 @@ impl Viewer {
             caller: listing.caller.clone(),
             login: login.map_or_else(|| listing.caller.clone(), |user| user.name),
             convert,
+            unit: None,
             cluster_name: String::new(),
             accounts: RefCell::default(),
         }
@@ -72,6 +75,17 @@ impl Viewer {
     }
 
     pub(crate) fn memory(&self, mib: u64) -> String {
-        columns::memory(mib, self.convert)
+        match self.unit {
+            Some(unit) if mib > 0 => columns::in_unit(mib.saturating_mul(1 << 20), unit),
+            _ => columns::memory(mib, self.convert),
+        }
+    }
+
+    /// Measured memory.
+    pub(crate) fn bytes(&self, bytes: u64) -> String {
+        match self.unit {
+            None if !self.convert => bytes.to_string(),
+            unit => columns::in_unit(bytes, unit.unwrap_or('K')),
+        }
     }
 }

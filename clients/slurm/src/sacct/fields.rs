@@ -1,11 +1,15 @@
 //! The fields of `sacct`, and its table.
 
+use trainyard_proto::v1::TaskUsage;
 use trainyard_shared::text::escape;
 
 use crate::columns::Width;
+use crate::error::Error;
+use crate::getopt::Parsed;
 use crate::job_state::{self, State};
 use crate::record::{Record, Stream};
 use crate::times::long_duration;
+use crate::usage;
 
 type Read = fn(&Record<'_>) -> String;
 
@@ -28,6 +32,22 @@ pub(super) struct Columns(Vec<(&'static Field, Width)>);
 pub(super) enum Layout {
     Aligned,
     Delimited { delimiter: String, trailing: bool },
+}
+
+impl Layout {
+    pub(super) fn of(given: &Parsed) -> Result<Layout, Error> {
+        let Some(option) = given
+            .options
+            .iter()
+            .rfind(|it| it.name.starts_with("parsable"))
+        else {
+            return Ok(Layout::Aligned);
+        };
+        Ok(Layout::Delimited {
+            delimiter: given.text("delimiter")?.unwrap_or("|").to_owned(),
+            trailing: option.name == "parsable",
+        })
+    }
 }
 
 impl Columns {
@@ -202,14 +222,33 @@ fn cpu_seconds(record: &Record<'_>) -> u64 {
     record.elapsed().saturating_mul(record.cpus().into())
 }
 
-/// Memory is measured for the whole attempt, so the first step's row has it.
 fn peak_memory(record: &Record<'_>) -> String {
-    let attempt = record
-        .attempt
-        .filter(|attempt| record.is_first_step() && attempt.peak_memory_bytes > 0);
-    attempt.map_or_else(String::new, |attempt| {
-        format!("{}K", attempt.peak_memory_bytes / 1024)
-    })
+    usage::peak_memory(record)
+        .map(|bytes| record.viewer.bytes(bytes))
+        .unwrap_or_default()
+}
+
+/// As in Slurm, zero until tasks have exited.
+fn cpu_time(record: &Record<'_>, ms: fn(&TaskUsage) -> u64) -> String {
+    usage::cpu_time(usage::of(record).as_ref().map_or(0, ms))
+}
+
+/// The CPU time and the memory of a step, divided among this many tasks.
+fn divided(record: &Record<'_>, tasks: u32) -> Option<(String, String)> {
+    let (used, tasks) = (
+        usage::of(record).filter(|_| !record.is_job())?,
+        u64::from(tasks.max(1)),
+    );
+    Some((
+        long_duration(usage::cpu_ms(&used) / tasks / 1000),
+        record.viewer.bytes(used.total_memory_bytes / tasks),
+    ))
+}
+
+fn tres_usage(record: &Record<'_>, tasks: u32) -> String {
+    divided(record, tasks)
+        .map(|(cpu, memory)| format!("cpu={cpu},mem={memory}"))
+        .unwrap_or_default()
 }
 
 fn or_unlimited(limit: Option<String>) -> String {
@@ -266,11 +305,19 @@ const FIELDS: &[Field] = &[
     job("StdOut", 20, |it| it.file(Stream::Output)),
     job("StdErr", 20, |it| it.file(Stream::Error)),
     job("StdIn", 20, |it| it.file(Stream::Input)),
-    blank("TotalCPU", 10), blank("UserCPU", 10), blank("SystemCPU", 10), blank("AveCPU", 10), blank("MinCPU", 10),
-    blank("AveRSS", 10), blank("MaxRSSNode", 10), blank("MaxRSSTask", 10), blank("MaxVMSize", 10), blank("AveVMSize", 10),
+    any("TotalCPU", 10, |it| cpu_time(it, usage::cpu_ms)),
+    any("UserCPU", 10, |it| cpu_time(it, |used| used.user_ms)),
+    any("SystemCPU", 10, |it| cpu_time(it, |used| used.system_ms)),
+    any("AveCPU", 10, |it| divided(it, it.tasks()).unwrap_or_default().0),
+    any("AveRSS", 10, |it| divided(it, it.tasks()).unwrap_or_default().1),
+    any("TRESUsageInAve", 14, |it| tres_usage(it, it.tasks())),
+    any("TRESUsageInTot", 14, |it| tres_usage(it, 1)),
+    any("TRESUsageInMax", 14, |it| usage::peak_memory(it).map(|_| format!("mem={}", peak_memory(it))).unwrap_or_default()),
+    blank("MinCPU", 10), blank("MinCPUNode", 10), blank("MinCPUTask", 10), blank("AveCPUFreq", 10), blank("AvePages", 10),
+    blank("MaxRSSNode", 10), blank("MaxRSSTask", 10), blank("MaxVMSize", 10), blank("AveVMSize", 10),
     blank("MaxPages", 8), blank("MaxDiskRead", 12), blank("MaxDiskWrite", 12), blank("AveDiskRead", 14), blank("AveDiskWrite", 14),
-    blank("ConsumedEnergy", 14), blank("ConsumedEnergyRaw", 17), blank("TRESUsageInAve", 14), blank("TRESUsageInMax", 14),
-    blank("TRESUsageInTot", 14), blank("WCKey", 10), blank("Reservation", 20), blank("AdminComment", 14), blank("SubmitLine", 20),
+    blank("ConsumedEnergy", 14), blank("ConsumedEnergyRaw", 17), blank("TRESUsageOutAve", 15), blank("TRESUsageOutMax", 15),
+    blank("TRESUsageOutTot", 15), blank("WCKey", 10), blank("Reservation", 20), blank("AdminComment", 14), blank("SubmitLine", 20),
 ];
 
 /// The fields that read `JobSummary.details`.

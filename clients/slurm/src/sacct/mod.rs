@@ -1,12 +1,14 @@
 //! `sacct`: lists jobs of any age with their steps and earlier attempts, for as long as the workspace's retention keeps them.
 
 mod fields;
+pub(crate) mod sstat;
 
 use std::ffi::OsString;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::ListJobSummariesRequest;
 
+use crate::columns::UNITS;
 use crate::error::Error;
 use crate::getopt::{Command, Opt, Parsed};
 use crate::job_filter::{self, Filter};
@@ -47,8 +49,8 @@ const OPTIONS: &[Opt] = &[
     Opt::flag("parsable").short('p').works("End each value with |"),
     Opt::flag("parsable2").short('P').works("Separate values by |"),
     Opt::value("delimiter", "TEXT").works("Use this text instead of |"),
-    Opt::flag("noconvert").works("Show memory in MiB"),
-    Opt::value("units", "UNIT").warns("memory keeps its unit, which is the last character of each value"),
+    Opt::flag("noconvert").works("Show requested memory in MiB, and measured memory in bytes"),
+    Opt::value("units", "K|M|G|T|P").works("Show memory in this unit"),
     Opt::value("clusters", "NAMES").short('M').no_effect(),
     Opt::flag("allclusters").short('L').no_effect(),
     Opt::flag("local").no_effect(),
@@ -81,6 +83,16 @@ struct Query {
     end: Option<i64>,
     columns: Columns,
     layout: Layout,
+    unit: Option<char>,
+}
+
+fn unit(text: &str) -> Result<char, String> {
+    let unit = text
+        .to_ascii_uppercase()
+        .chars()
+        .next()
+        .filter(|unit| UNITS.contains(*unit));
+    unit.ok_or_else(|| "expected K, M, G, T or P".to_owned())
 }
 
 impl Query {
@@ -126,24 +138,14 @@ impl Query {
         if names.is_empty() {
             names.push(variables.text("format")?.unwrap_or(DEFAULT_FIELDS));
         }
-        let layout = match given
-            .options
-            .iter()
-            .rfind(|it| it.name.starts_with("parsable"))
-        {
-            Some(option) => Layout::Delimited {
-                delimiter: given.text("delimiter")?.unwrap_or("|").to_owned(),
-                trailing: option.name == "parsable",
-            },
-            None => Layout::Aligned,
-        };
         Ok(Query {
             filter,
             states: states.transpose()?,
             start,
             end,
             columns: Columns::parse(&names.join(",")).map_err(Error::failure)?,
-            layout,
+            layout: Layout::of(&given)?,
+            unit: given.last("units").map(|it| it.parse(unit)).transpose()?,
             given,
         })
     }
@@ -237,6 +239,7 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     query.filter.resolve(&site).await?;
     let listing = jobs::list(&site, query.request(nix::unistd::getuid().is_root())).await?;
     let mut viewer = Viewer::local(&listing, !query.given.has("noconvert"));
+    viewer.unit = query.unit;
     if query.columns.has("Cluster") {
         viewer.cluster_name = site.partitions().await?.cluster_name().to_owned();
     }
@@ -335,6 +338,7 @@ mod tests {
             ("-o JobID,Colour", "Invalid field requested: \"Colour\""),
             ("-o State%x", "not a number"),
             ("-o %3", "Invalid field"),
+            ("--units=X", "--units"),
             ("-S soon", "--starttime"),
             ("-S noon -E 11:00", "before the start"),
             ("--json", "--parsable2"),
@@ -343,5 +347,34 @@ mod tests {
             assert!(error.message.contains(wanted), "{error:?}");
         }
         crate::getopt::assert_documented("sacct", OPTIONS);
+    }
+
+    #[test]
+    fn usage_is_in_the_row_of_its_step_and_the_job_has_the_sum() {
+        use trainyard_proto::v1::{TaskTotals, TaskUsage};
+        let used = |user_ms, mib: u64| {
+            Some(TaskUsage {
+                user_ms,
+                system_ms: 500,
+                max_memory_bytes: mib << 20,
+                total_memory_bytes: mib << 20,
+            })
+        };
+        let (mut listing, mut viewer) = (examples::listing(), examples::viewer());
+        let attempt = listing.jobs[1].attempt.as_mut().unwrap();
+        attempt.steps[0].usage = used(61_000, 1536);
+        // With steps that are no longer listed.
+        attempt.task_totals = Some(TaskTotals {
+            script: used(0, 1024),
+            steps: used(3_600_000, 1536),
+        });
+        viewer.unit = Some('G');
+        let table = query("-nP -s R -o TotalCPU,MaxRSS")
+            .unwrap()
+            .table(&listing, &viewer);
+        assert_eq!(
+            table,
+            "01:00:01|\n00:00.500|1G\n01:01.500|1.50G\n00:00:00|\n"
+        );
     }
 }

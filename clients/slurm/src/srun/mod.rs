@@ -3,6 +3,7 @@
 //! [`shape`], [`lines`], [`policy`] and [`resume`] make the decisions, and [`session`] connects them to the process and the stream. Only the
 //! output of tasks goes to stdout. In a job, `srun` needs only its node's agent.
 
+mod claim;
 mod input;
 mod lines;
 mod link;
@@ -32,6 +33,7 @@ use crate::job::{self, JobOptions, Payload};
 use crate::signals::Signals;
 use crate::site::{Site, through_outage};
 use crate::{container, output};
+use claim::Caller;
 use session::Step;
 use sinks::{Destination, Plan};
 use target::Target;
@@ -80,6 +82,15 @@ async fn run_in_job(parsed: &Parsed, number: u32, is_current: bool) -> Result<u8
         is_current.then_some(&inherited),
         &target,
     )?;
+    let caller = match std::env::var("SLURM_STEP_ID")
+        .ok()
+        .and_then(|id| id.parse().ok())
+    {
+        _ if !is_current => Caller::Visitor,
+        Some(step) => Caller::Task(step),
+        None => Caller::Script,
+    };
+    claim::apply(&mut step.start, parsed, &typed, caller)?;
     session::run(target, step, &mut Signals::listen()?).await
 }
 
@@ -219,6 +230,7 @@ fn describe(parsed: &Parsed, options: &JobOptions, is_current: bool) -> Result<S
             output,
             error,
             append: options.append,
+            mpi: options::mpi(parsed)?.into(),
             ..StepStart::default()
         },
         rules: options::rules(parsed, options.time.flatten())?,
@@ -246,21 +258,13 @@ fn place(
         job_nodes: &target.nodes,
     }
     .apply(start)?;
-    // A step that a task starts would wait for its own parent.
-    let is_of_script = matches!(target.route, link::Route::Socket { .. })
-        && std::env::var_os("SLURM_STEP_ID").is_none();
-    let requests = [
-        &typed.gres,
-        &typed.gpus,
-        &typed.gpus_per_node,
-        &typed.gpus_per_task,
-    ];
-    start.wait_for_gpus =
-        is_of_script && requests.iter().any(|it| it.is_some()) && !parsed.has("overlap");
-    if start.wait_for_gpus && parsed.has("immediate") {
-        output::warn(
-            "--immediate is ignored: a step waits for its GPUs; add --overlap to share them",
-        );
+    let bind = typed
+        .gpu_bind
+        .as_ref()
+        .or(inherited.and_then(|job| job.gpu_bind.as_ref()));
+    if let Some(bind) = bind.filter(|_| !claim::is_launcher(parsed)) {
+        bind.warnings().for_each(output::warn);
+        start.gpu_binding.clone_from(&bind.binding);
     }
     // The limits of a login node would not suit a task: its limit of locked memory breaks RDMA.
     if matches!(target.route, link::Route::Socket { .. }) {
@@ -342,6 +346,10 @@ fn environment(options: &JobOptions, is_current: bool) -> Vec<Vec<u8>> {
     let count = |count: Option<u32>| count.map(|count| count.to_string());
     for (name, value) in [
         ("SLURM_UMASK", Some(format!("{:04o}", job::current_umask()))),
+        (
+            "SLURM_GPU_BIND",
+            options.gpu_bind.clone().map(|bind| bind.typed),
+        ),
         ("SLURM_JOB_NAME", options.name.clone()),
         ("SLURM_CPUS_PER_TASK", count(options.cpus_per_task)),
         ("SLURM_NTASKS_PER_NODE", count(options.tasks_per_node)),

@@ -3,6 +3,10 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use trainyard_proto::v1::StepMpi;
+use trainyard_shared::job::steps::mpi_named;
+
+use super::claim::is_launcher;
 use super::policy::Rules;
 use crate::error::Error;
 use crate::getopt::{Command, Given, Opt, Parsed};
@@ -10,6 +14,7 @@ use crate::{container, job, output};
 
 const HETEROGENEOUS: &str =
     "there are no heterogeneous jobs; start one srun for each part, in the background";
+const CRAY: &str = "cray_shasta";
 const SHARED_DIRECTORY: &str = "put the program in a directory that the nodes share";
 const AROUND_SRUN: &str = "run that program before or after srun";
 const AROUND_TASK: &str = "start the task with a script that runs that program";
@@ -17,26 +22,26 @@ const AROUND_TASK: &str = "start the task with a script that runs that program";
 #[rustfmt::skip]
 const OPTIONS: &[Opt] = &[
     Opt::value("jobid", "JOB").works("Start a step in this running job"),
-    Opt::optional("immediate", "SECONDS").short('I').works("Give up if the job has not started after this time; default 1"),
+    Opt::optional("immediate", "SECONDS").short('I').works("Give up if the job or step has not started after this time; default 1"),
     Opt::flag("test-only").works("Check the request, and run nothing"),
     Opt::value("relative", "N").short('r').works("Start the step at this node of the job, counted from 0"),
     Opt::optional("kill-on-bad-exit", "0|1").short('K').works("Terminate all tasks when one fails"),
     Opt::value("wait", "SECONDS").short('W').works("Terminate all tasks this long after the first has exited; 0 means never"),
     Opt::flag("label").short('l').works("Start each line of output with the task's rank"),
     Opt::flag("unbuffered").short('u').works("Pass output on at once, without waiting for the end of a line"),
-    Opt::optional("overlap", "force").works("Share the requested GPUs with running steps, instead of waiting for them"),
+    Opt::optional("overlap", "force").works("Share CPUs, memory and GPUs with other steps, and never wait"),
+    Opt::flag("exact").works("Wait until the step's CPUs are free; in a job, --exclusive does the same"),
+    Opt::flag("external-launcher").works("Same as --overlap --mpi=none"),
     Opt::flag("pty").works("Run rank 0 in a terminal"),
     Opt::flag("disable-status").short('X').aliases(&["quit-on-interrupt"]).works("Send the first Ctrl-C to the tasks"),
     Opt::flag("verbose").short('v').works("Print where the step runs"),
-    Opt::value("mpi", "none").works("Other values cause a warning; start MPI programs with mpirun"),
+    Opt::value("mpi", "none|pmi2|pmix|list").works("How MPI programs find their other ranks"),
     Opt::value("cpu-bind", "none").aliases(&["cpu_bind"]).works("Other values cause a warning; tasks share the job's CPUs"),
 
     Opt::value("accel-bind", "").no_effect(),
     Opt::optional("auto-resume", "").no_effect(),
     Opt::value("bcast-exclude", "").no_effect(),
     Opt::optional("compress", "").no_effect(),
-    Opt::flag("exact").no_effect(),
-    Opt::flag("external-launcher").no_effect(),
     Opt::flag("interactive").no_effect(),
     Opt::value("msg-timeout", "").no_effect(),
     Opt::optional("send-libs", "").no_effect(),
@@ -73,6 +78,7 @@ const SETTINGS: Command = Command {
         Opt::value("cpu-bind", "").env(&["SLURM_CPU_BIND"]),
         Opt::flag("disable-status").env(&["SLURM_DISABLE_STATUS"]),
         Opt::value("error", "").env(&["SLURM_STDERRMODE", "SRUN_ERROR"]),
+        Opt::flag("exact").env(&["SLURM_EXACT", "SLURM_EXCLUSIVE"]),
         Opt::value("export", "").env(&["SLURM_EXPORT_ENV", "SRUN_EXPORT_ENV"]),
         Opt::value("immediate", "").env(&["SLURM_IMMEDIATE"]),
         Opt::value("input", "").env(&["SLURM_STDINMODE", "SRUN_INPUT"]),
@@ -81,6 +87,7 @@ const SETTINGS: Command = Command {
         Opt::value("mpi", "").env(&["SLURM_MPI_TYPE"]),
         Opt::value("open-mode", "").env(&["SLURM_OPEN_MODE"]),
         Opt::value("output", "").env(&["SLURM_STDOUTMODE", "SRUN_OUTPUT"]),
+        Opt::flag("overlap").env(&["SLURM_OVERLAP"]),
         Opt::flag("unbuffered").env(&["SLURM_UNBUFFEREDIO"]),
         Opt::value("wait", "").env(&["SLURM_WAIT"]),
     ]],
@@ -93,6 +100,7 @@ const TASKS: Command = Command {
     options: &[&[
         Opt::value("cpus-per-task", "").env(&["SLURM_CPUS_PER_TASK", "SRUN_CPUS_PER_TASK"]),
         Opt::value("distribution", "").env(&["SLURM_DISTRIBUTION"]),
+        Opt::value("gpu-bind", "").env(&["SLURM_GPU_BIND"]),
         Opt::value("gpus-per-task", "").env(&["SLURM_GPUS_PER_TASK"]),
         Opt::value("nodes", "").env(&["SLURM_JOB_NUM_NODES", "SLURM_NNODES"]),
         Opt::value("ntasks", "").env(&["SLURM_NPROCS", "SLURM_NTASKS"]),
@@ -120,15 +128,16 @@ pub(super) fn task_variables(get: impl Fn(&str) -> Option<OsString>) -> Result<P
 /// Returns the warnings.
 fn check(parsed: &Parsed) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
-    if let Some(given) = parsed.last("mpi") {
-        match given.text()? {
-            "none" | "openmpi" => {}
-            "list" => return Err(Error::finished("MPI plugin types are...\n\tnone")),
-            kind if kind.starts_with("pmi") || kind == "cray_shasta" => warnings.push(format!(
-                "--mpi={kind} is ignored: there is no PMI server, so start MPI programs with mpirun; other programs are not affected"
-            )),
-            _ => return Err(given.invalid("expected none, pmix or pmi2")),
+    match parsed.text("mpi")? {
+        Some("list") => {
+            return Err(Error::finished(
+                "MPI plugin types are...\n\tnone\n\tpmi2\n\tpmix",
+            ));
         }
+        Some(CRAY) => warnings.push(format!(
+            "--mpi={CRAY} is ignored: use pmi2 or pmix for MPI programs"
+        )),
+        _ => _ = mpi(parsed)?,
     }
     let binding = parsed.text("cpu-bind")?.unwrap_or_default();
     if binding
@@ -149,6 +158,17 @@ fn check(parsed: &Parsed) -> Result<Vec<String>, Error> {
         return Err(Error::failure(message));
     }
     Ok(warnings)
+}
+
+/// The daemons of `mpirun` serve their ranks themselves, whatever the default is.
+pub(super) fn mpi(parsed: &Parsed) -> Result<StepMpi, Error> {
+    match parsed.last("mpi") {
+        _ if is_launcher(parsed) => Ok(StepMpi::None),
+        Some(given) if given.text()? != CRAY => {
+            mpi_named(given.text()?).ok_or_else(|| given.invalid("expected none, pmix or pmi2"))
+        }
+        _ => Ok(StepMpi::Unspecified),
+    }
 }
 
 /// `time_limit` is in minutes.
@@ -180,6 +200,7 @@ mod tests {
     fn the_command_lines_of_tools_are_accepted_in_silence() {
         for line in [
             "--ntasks-per-node=1 --kill-on-bad-exit --mpi=none --cpu-bind=none --external-launcher --nodes=1 --nodelist=b --ntasks=1 orted",
+            "--mpi=pmix_v4 --gpu-bind=none a",
             "-N 2 -n 2 --input none hydra_pmi_proxy --control-port a:1",
             "-p gpu --job-name=a --cpus-per-task=5 --gres=gpu:8 --ntasks=8 --ntasks-per-node=8 --kill-on-bad-exit=1 python",
             "-n 2 --nodelist a,b --nodes 2 --gpus 2 --comment c --account a --export=ALL,K=V python -u",
@@ -192,7 +213,7 @@ mod tests {
 
     #[test]
     fn what_does_not_work_is_named() {
-        assert!(checked("--mpi=pmix_v4 a").unwrap()[0].contains("mpirun"));
+        assert!(checked("--mpi=cray_shasta a").unwrap()[0].contains("pmix"));
         assert!(
             checked("--cpu-bind=v,cores a").unwrap()[0]
                 .starts_with("--cpu-bind=v,cores is ignored")

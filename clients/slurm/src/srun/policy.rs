@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use trainyard_proto::v1::{StepBegin, StepTaskExit};
+use trainyard_proto::v1::{StepBegin, StepMpiStatus, StepTaskExit};
 
 use crate::signals::exit_status;
 
@@ -55,6 +55,12 @@ pub(super) struct Policy {
     has_forwarded_interrupt: bool,
     aborted_at: Option<Instant>,
     has_lost_output: bool,
+    /// The most MPI programs that a task has started.
+    mpi_starts: u32,
+    /// The fewest that a task had started when it exited, with its rank and status.
+    fewest_mpi_starts: Option<(u32, u32, i32)>,
+    /// The status of the task that ended an MPI step.
+    mpi_status: Option<u8>,
 }
 
 impl Policy {
@@ -83,6 +89,51 @@ impl Policy {
         if self.exited.len() == 1 {
             self.wait_until = self.rules.wait.and_then(|wait| now.checked_add(wait));
         }
+        let mut actions = self.report(exit, now);
+        let own = (exit.mpi_starts, exit.rank, exit.exit_code);
+        self.fewest_mpi_starts.take_if(|fewest| own.0 < fewest.0);
+        self.fewest_mpi_starts.get_or_insert(own);
+        if exit.mpi_unfinished && exit.exit_code != 0 {
+            let reason = format!("task {} failed before MPI_Finalize", exit.rank);
+            actions.extend(self.end_mpi(&reason, exit.exit_code, now + GRACE));
+        }
+        actions.extend(self.check_mpi_start(now));
+        actions
+    }
+
+    /// A node reports what its tasks have done with MPI.
+    pub(super) fn mpi(&mut self, status: &StepMpiStatus, now: Instant) -> Vec<Action> {
+        self.mpi_starts = self.mpi_starts.max(status.starts);
+        if status.abort_reason.is_empty() {
+            return self.check_mpi_start(now);
+        }
+        self.end_mpi(&status.abort_reason, status.abort_status, now + SHORT_GRACE)
+    }
+
+    /// Tasks in `MPI_Init` would wait without end for one that has exited.
+    fn check_mpi_start(&mut self, now: Instant) -> Vec<Action> {
+        match self.fewest_mpi_starts {
+            Some((starts, rank, status)) if starts < self.mpi_starts => {
+                let reason =
+                    format!("task {rank} has exited, and the others wait for it in MPI_Init");
+                self.end_mpi(&reason, status.max(1), now + SHORT_GRACE)
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn end_mpi(&mut self, reason: &str, status: i32, kill_at: Instant) -> Vec<Action> {
+        if self.is_terminating || self.has_lost_output {
+            return Vec::new();
+        }
+        let actions = self.terminate(reason, kill_at);
+        // A status of 256 must not become a success.
+        let status = (status as u8).max((status != 0).into());
+        self.mpi_status = (!actions.is_empty()).then_some(status);
+        actions
+    }
+
+    fn report(&mut self, exit: &StepTaskExit, now: Instant) -> Vec<Action> {
         // A task that succeeded may still have lost input or output.
         let is_quiet = exit.exit_code == 0 && exit.message.is_empty();
         if is_quiet || (self.has_lost_output && exit.signal == Signal::SIGKILL as i32) {
@@ -114,7 +165,7 @@ impl Policy {
     pub(super) fn status(&self) -> u8 {
         match self.has_lost_output && self.highest == exit_status(Signal::SIGKILL) {
             true => exit_status(Signal::SIGPIPE),
-            false => self.highest,
+            false => self.mpi_status.unwrap_or(self.highest),
         }
     }
 
@@ -239,6 +290,7 @@ mod tests {
                 attempt: 1,
                 number: 2,
                 task_nodes,
+                knows_claims: true,
             },
             now,
         );
@@ -374,5 +426,50 @@ mod tests {
         assert_eq!(policy.lose_output(), [Stop(Signal::SIGKILL)]);
         assert_eq!(policy.exit(&exit(0, 137), at(0)), []);
         assert_eq!(policy.status(), 141);
+    }
+
+    #[test]
+    fn an_early_exit_ends_the_step_only_when_another_task_starts_mpi() {
+        let (mut policy, at) = started(Rules::default());
+        assert_eq!(policy.exit(&exit(2, 0), at(0)), []);
+        let mut status = StepMpiStatus::default();
+        assert_eq!(policy.mpi(&status, at(0)), []);
+        status.starts = 1;
+        assert_eq!(policy.mpi(&status, at(0))[1], Stop(Signal::SIGTERM));
+        assert_eq!(policy.mpi(&status, at(0)), []);
+        assert_eq!(policy.status(), 1);
+    }
+
+    #[test]
+    fn only_a_failure_before_mpi_finalize_ends_the_step() {
+        for (exit_code, mpi_unfinished, ends) in
+            [(0, true, false), (3, false, false), (3, true, true)]
+        {
+            let (mut policy, at) = started(Rules::default());
+            let exit = StepTaskExit {
+                mpi_starts: 1,
+                mpi_unfinished,
+                ..exit(0, exit_code)
+            };
+            assert_eq!(
+                policy.exit(&exit, at(0)).contains(&Stop(Signal::SIGTERM)),
+                ends
+            );
+        }
+    }
+
+    #[test]
+    fn an_abort_gives_srun_its_status() {
+        for (abort_status, wanted) in [(7, 7), (-1, 255), (256, 1)] {
+            let (mut policy, at) = started(Rules::default());
+            let status = StepMpiStatus {
+                starts: 1,
+                abort_reason: "abort".into(),
+                abort_status,
+            };
+            assert_eq!(policy.mpi(&status, at(0))[1], Stop(Signal::SIGTERM));
+            policy.exit(&exit(0, 143), at(0));
+            assert_eq!(policy.status(), wanted);
+        }
     }
 }

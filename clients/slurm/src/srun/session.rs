@@ -15,6 +15,7 @@ use trainyard_shared::client::step_socket::OTHER_JOB;
 use trainyard_shared::client::terminal::{self, RawMode};
 use trainyard_shared::rpc::backoff::Backoff;
 
+use super::claim::needs_new_release;
 use super::input;
 use super::lines::Stream;
 use super::link::{Link, Route, is_temporary};
@@ -72,6 +73,8 @@ struct Session {
     has_terminal: bool,
     raw: Option<RawMode>,
     has_started: bool,
+    has_waited: bool,
+    needs_new_release: bool,
     has_write_error: bool,
     broken: Option<Break>,
     backoff: Backoff,
@@ -88,6 +91,8 @@ pub(super) async fn run(target: Target, step: Step, signals: &mut Signals) -> Re
         last_event: Instant::now(),
         target,
         has_terminal: step.start.terminal.is_some(),
+        has_waited: false,
+        needs_new_release: needs_new_release(&step.start),
         resume: Resume::new(step.start),
         policy: Policy::new(step.rules),
         sinks: Sinks::new(step.plan).map_err(cannot_start)?,
@@ -228,6 +233,12 @@ impl Session {
             Kind::Warning(text) => self
                 .sinks
                 .remark(&format!("warning: {text}"), self.raw.is_some()),
+            Kind::Waiting(reason) => {
+                if !std::mem::replace(&mut self.has_waited, true) {
+                    self.note(&format!("waiting: {reason}"));
+                }
+            }
+            Kind::Mpi(status) => return Ok(self.policy.mpi(&status, Instant::now())),
             Kind::Begin(_) | Kind::End(_) | Kind::Error(_) => {}
         }
         Ok(Vec::new())
@@ -239,6 +250,10 @@ impl Session {
         self.policy.start(self.target.number, begin, Instant::now());
         self.sinks
             .open(&self.target.fields(Some(begin.number)), &begin.task_nodes)?;
+        if self.needs_new_release && !begin.knows_claims {
+            let warning = "warning: --exclusive, --exact, --mem, --gpu-bind and --mpi are ignored in steps until the agents and schedulers are upgraded";
+            self.sinks.remark(warning, false);
+        }
         if self.verbose {
             let (job, step) = (self.target.number, begin.number);
             for (rank, node) in begin.task_nodes.iter().enumerate() {
@@ -307,7 +322,10 @@ impl Session {
         let must_report =
             duration >= REPORT_AFTER && !std::mem::replace(&mut broken.is_reported, true);
         if (self.policy.is_aborted() && duration >= KILL_TIMEOUT)
-            || (!self.has_started && !broken.is_outage && duration >= START_TIMEOUT)
+            || (!self.has_started
+                && !self.has_waited
+                && !broken.is_outage
+                && duration >= START_TIMEOUT)
         {
             return Err(self.failure(&reason));
         }

@@ -14,6 +14,7 @@ mod members;
 mod requests;
 mod slurm;
 mod stalls;
+mod steps;
 mod usage;
 mod user_limits;
 
@@ -138,6 +139,10 @@ impl Level {
     pub const JOB_ACCOUNTS: Self = Self::SUBTASKS;
     /// Nodes report the failures of steps and commands, and a node without a task of its own is shown as running.
     pub const SUBTASKS: Self = Self(14);
+    /// Nodes report the CPU time and memory of scripts and steps.
+    pub const STEP_USAGE: Self = Self(14);
+    /// The site has a default for `srun --mpi`.
+    pub const MPI_DEFAULT: Self = Self(14);
     /// Failures in a row of unrelated jobs are evidence against a node or a single GPU.
     pub const FAILURE_SERIES: Self = Self(14);
     /// A full queue of notifications makes room with a summary.
@@ -272,6 +277,8 @@ pub fn level_of(kind: &Kind) -> Level {
         _ if stalls::has_evidence_or_signal(kind) => Level::PROVEN_HANGS,
         Kind::ReportAttempts(it) if it.attempts.iter().any(has_subtasks) => Level::SUBTASKS,
         Kind::RegisterNode(it) if reports_subtasks(it.hello.as_ref()) => Level::SUBTASKS,
+        _ if steps::has_usage(kind) => Level::STEP_USAGE,
+        Kind::UpdateSlurmConfig(it) if !it.default_mpi.is_empty() => Level::MPI_DEFAULT,
         _ if usage::reports(kind, usage::is_partly_idle) => Level::PARTLY_IDLE_GPUS,
         _ if usage::reports(kind, usage::may_have_saved) => Level::UNKNOWN_GOODPUT,
         Kind::CreateSubscription(_)

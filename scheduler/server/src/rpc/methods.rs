@@ -328,6 +328,8 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
         &[
             ("RunStep", STEP.needs(Need::AnyRole, "")),
             ("HoldAllocation", ENTER.needs(Need::EnterJob, "job")),
+            ("SignalStep", ENTER.needs(Need::EnterJob, "job")),
+            ("ListRunningSteps", ENTER.needs(Need::EnterJob, "job")),
         ],
     ),
     (
@@ -434,6 +436,7 @@ impl Method {
             _ if name == "TestSubscription" => Audited::AtStart,
             // Its service records the request that finishes the job.
             _ if name == "HoldAllocation" => Audited::Denied,
+            _ if name == "ListRunningSteps" => Audited::Denied,
             Some(RequestClass::Write) => Audited::Command,
             Some(RequestClass::Inside | RequestClass::Steps) => Audited::AtStart,
             // Changes of the membership, and backups, which hold everything.

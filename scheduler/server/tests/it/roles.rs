@@ -133,7 +133,9 @@ SlurmSiteService/GetSlurmConfig rcoROA
 SlurmSiteService/ListPartitions rcoROA
 SlurmSiteService/UpdateSlurmConfig A
 StepService/HoldAllocation OA
+StepService/ListRunningSteps OA
 StepService/RunStep rcoROA
+StepService/SignalStep OA
 StorageService/ChangeStorage rcoROA
 StorageService/ReadStorage rcoROA
 SummaryService/GetClusterSchedule rcoROA

@@ -506,6 +506,10 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
         if group < Level::JOB_ACCOUNTS || status.account.len() > 256 {
             status.account.clear();
         }
+        if group < Level::STEP_USAGE {
+            status.task_totals = None;
+            status.steps.iter_mut().for_each(|step| step.usage = None);
+        }
         if group < Level::SLURM {
             (status.steps, status.exit_signal) = (Vec::new(), 0);
         }

@@ -7,6 +7,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::accessors::{
     self, JOB_TERMINATED, SINGLETON_SUFFIX, has_ended, is_cancelled,
 };
+use trainyard_shared::job::steps::add_totals;
 use trainyard_shared::job::{shapes, slurm_tasks};
 
 use crate::model::capacity::{self, count};
@@ -121,7 +122,18 @@ fn attempt(state: &State, spec: &JobSpec, attempt: &Attempt, with_steps: bool) -
             .max()
             .unwrap_or(0),
         steps: steps.cloned().collect(),
+        task_totals: statuses()
+            .filter_map(|status| status.task_totals.as_deref().copied())
+            .reduce(add_totals),
+        sampled_cpu_ms: sampled_cpu_ms(attempt),
     }
+}
+
+fn sampled_cpu_ms(attempt: &Attempt) -> u64 {
+    let curves = attempt.usage.iter().flat_map(|usage| &usage.curve);
+    let points = curves.flat_map(|curve| &curve.points);
+    let seconds = points.map(|point| f64::from(point.cpus * point.sampled_seconds));
+    (seconds.sum::<f64>() * 1e3) as u64
 }
 
 fn details(state: &State, job: &Job, spec: &JobSpec) -> JobSummaryDetails {

@@ -169,3 +169,46 @@ fn failures_of_unrelated_scripts_are_not_blamed_on_a_node() {
     }
     assert_eq!(w.state.node("nodes/n1").unwrap().quarantine, None);
 }
+
+#[test]
+fn the_usage_of_steps_and_the_default_for_mpi_wait_for_their_level() {
+    use trainyard_core::levels::level_of;
+    let step = Step {
+        usage: Some(Default::default()),
+        ..Default::default()
+    };
+    for (steps, task_totals) in [(vec![step], None), (Vec::new(), Some(Box::default()))] {
+        let status = Some(AttemptNodeStatus {
+            steps,
+            task_totals,
+            ..status(Running)
+        });
+        for level in [Level::SLURM, Level::STEP_USAGE] {
+            let attempts = vec![ObservedAttempt {
+                status: status.clone(),
+                ..Default::default()
+            }];
+            let mut observed = Observed {
+                attempts,
+                ..Default::default()
+            };
+            trainyard_core::sessions::leave_out_news(&mut observed, level);
+            let report = store::ReportAttempts {
+                attempts: observed.attempts,
+                ..Default::default()
+            };
+            assert_eq!(
+                level_of(&Kind::ReportAttempts(report)).max(Level::SLURM),
+                level
+            );
+        }
+    }
+    let config = SlurmConfig {
+        default_mpi: "pmix".into(),
+        ..Default::default()
+    };
+    assert_eq!(
+        level_of(&Kind::UpdateSlurmConfig(config)),
+        Level::MPI_DEFAULT
+    );
+}

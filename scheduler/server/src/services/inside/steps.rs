@@ -10,8 +10,9 @@ use tonic::{Request, Response, Status, Streaming};
 use trainyard_proto::v1::node_step_service_client::NodeStepServiceClient;
 use trainyard_proto::v1::step_service_server::StepService;
 use trainyard_proto::v1::{
-    HoldAllocationRequest, HoldAllocationResponse, NodeHoldAllocationRequest, NodeStepRequest,
-    StepEvent, StepRequest, step_request,
+    HoldAllocationRequest, HoldAllocationResponse, ListRunningStepsRequest,
+    NodeControlStepsRequest, NodeHoldAllocationRequest, NodeStepRequest, RunningSteps,
+    SignalStepRequest, StepEvent, StepRequest, step_request,
 };
 
 use super::locate::{self, Target};
@@ -19,8 +20,8 @@ use super::{Inside, Relayed, explain, first, no_start};
 use crate::auth::{self, audit};
 use crate::rpc::router::client_name;
 
-/// How long an agent may take to respond to `HoldAllocationHere`. It may have to start the attempt first.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an agent may take to respond to a single request. It may have to start the attempt first.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tonic::async_trait]
 impl StepService for Inside {
@@ -67,7 +68,7 @@ impl StepService for Inside {
             target: Some(place.target(user)),
             request: Some(request),
         });
-        let response = tokio::time::timeout(HOLD_TIMEOUT, call).await;
+        let response = tokio::time::timeout(AGENT_TIMEOUT, call).await;
         let response = response
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")))
             .map_err(|error| explain(&self.0, &place, error))?;
@@ -80,9 +81,46 @@ impl StepService for Inside {
         }
         Ok(Response::new(response.into_inner()))
     }
+
+    async fn signal_step(
+        &self,
+        request: Request<SignalStepRequest>,
+    ) -> Result<Response<RunningSteps>, Status> {
+        let signal = request.get_ref();
+        self.control_steps(&request, &signal.job, Some(signal.clone()))
+            .await
+    }
+
+    async fn list_running_steps(
+        &self,
+        request: Request<ListRunningStepsRequest>,
+    ) -> Result<Response<RunningSteps>, Status> {
+        self.control_steps(&request, &request.get_ref().job, None)
+            .await
+    }
 }
 
 impl Inside {
+    async fn control_steps<T>(
+        &self,
+        request: &Request<T>,
+        job: &str,
+        signal: Option<SignalStepRequest>,
+    ) -> Result<Response<RunningSteps>, Status> {
+        let place = self.first_node(request.metadata(), job, 0).await?;
+        let mut agent =
+            NodeStepServiceClient::new(self.0.channels.agent(&place.node, &place.address)?);
+        let call = agent.control_steps_here(NodeControlStepsRequest {
+            target: Some(place.target(client_name(request))),
+            signal,
+        });
+        let response = tokio::time::timeout(AGENT_TIMEOUT, call).await;
+        let response = response
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")))
+            .map_err(|error| explain(&self.0, &place, error))?;
+        Ok(Response::new(response.into_inner()))
+    }
+
     async fn first_node(
         &self,
         metadata: &MetadataMap,

@@ -27,14 +27,14 @@ fn count_containers(image: &Image) -> usize {
     all.lines().filter(|line| *line == image.0).count()
 }
 
-fn assert_contains(text: &str, parts: &[&str]) {
+pub(super) fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is missing in\n{text}");
     }
 }
 
 /// Runs a script that must succeed, and returns its output.
-fn run_job(site: &Site, options: &str, script: &str) -> String {
+pub(super) fn run_job(site: &Site, options: &str, script: &str) -> String {
     let job = site.submit(&format!("-o job.out {options}"), script);
     assert_eq!(site.wait(&job), "COMPLETED|0:0", "{}", site.read("job.out"));
     site.read("job.out")

@@ -2,15 +2,18 @@
 
 mod containers;
 mod faults;
+mod mpi;
 mod outages;
 mod queue;
 mod requests;
 mod sbatch;
 mod script;
+mod sharing;
 mod site;
 mod srun;
 mod steps;
 mod tools;
+mod usage;
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -21,7 +24,8 @@ use std::time::Duration;
 use trainyard_e2e::cluster::{Binary, Cluster, Finished, Following, WORKSPACE, binary};
 use trainyard_e2e::wait_until;
 
-const COMMANDS: &str = "sbatch srun salloc squeue scancel sacct sinfo scontrol sacctmgr sshare";
+const COMMANDS: &str =
+    "sbatch srun salloc squeue scancel sacct sinfo scontrol sacctmgr sshare seff sstat";
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster, and a working directory that its nodes share.

@@ -1,0 +1,48 @@
+//! The exits of tasks, as a step reports them. Pure.
+
+use nix::sys::signal::Signal;
+use trainyard_proto::v1::StepTaskExit;
+use trainyard_shared::job::steps::total_usage;
+
+use crate::attempt::ending::{Ended, Ending};
+
+/// The exit with the higher status, with the usage of both.
+pub(super) fn combine(one: StepTaskExit, other: StepTaskExit) -> StepTaskExit {
+    StepTaskExit {
+        usage: total_usage([one.usage, other.usage]),
+        ..if other.exit_code > one.exit_code {
+            other
+        } else {
+            one
+        }
+    }
+}
+
+/// `sampled_bytes`: the most memory that the task was seen to have.
+pub(super) fn exit_of(rank: u32, ended: &Ended, sampled_bytes: u64) -> StepTaskExit {
+    let record = ended.end.as_ref().ok().filter(|it| it.exit_code >= 0);
+    let signal = record.and_then(|record| record.signal).unwrap_or(0);
+    let message = match (ended.ending, record) {
+        (Ending::Succeeded | Ending::Cancelled | Ending::Exited(_), Some(record)) => {
+            if record.out_of_memory && signal == Signal::SIGKILL as i32 {
+                "out of memory"
+            } else {
+                record.share_error.as_deref().unwrap_or_default()
+            }
+        }
+        _ => ended.message(),
+    };
+    let node_failure = ended.ending.is_node_failure();
+    let least = i32::from(node_failure);
+    StepTaskExit {
+        rank,
+        exit_code: record.map_or(1, |record| record.subtask_status().max(least)),
+        signal,
+        message: message.to_owned(),
+        node_failure,
+        usage: record
+            .and_then(|record| record.usage)
+            .map(|usage| usage.with_peak(sampled_bytes)),
+        ..StepTaskExit::default()
+    }
+}

@@ -1,0 +1,48 @@
+//! Requests about the running steps of a job.
+
+use tonic::Status;
+use trainyard_proto::v1::step_service_client::StepServiceClient;
+use trainyard_proto::v1::{JobSummary, ListRunningStepsRequest, RunningSteps, SignalStepRequest};
+
+use crate::site::Site;
+
+/// Returns whether the step was running.
+pub(crate) async fn signal(
+    site: &Site,
+    job: &JobSummary,
+    number: u32,
+    signal: i32,
+) -> Result<bool, Status> {
+    let call = site.client.unary(|channel| {
+        let request = SignalStepRequest {
+            job: job.name.clone(),
+            number,
+            signal,
+        };
+        async move { StepServiceClient::new(channel).signal_step(request).await }
+    });
+    Ok(!call.await.map_err(explain)?.steps.is_empty())
+}
+
+pub(crate) async fn running(site: &Site, job: &JobSummary) -> Result<RunningSteps, Status> {
+    let call = site.client.unary(|channel| {
+        let request = ListRunningStepsRequest {
+            job: job.name.clone(),
+        };
+        async move {
+            StepServiceClient::new(channel)
+                .list_running_steps(request)
+                .await
+        }
+    });
+    call.await.map_err(explain)
+}
+
+fn explain(status: Status) -> Status {
+    if status.code() == tonic::Code::Unimplemented {
+        return Status::failed_precondition(
+            "the schedulers are too old for this request; ask an administrator to upgrade them",
+        );
+    }
+    status
+}

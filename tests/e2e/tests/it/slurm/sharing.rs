@@ -1,0 +1,44 @@
+//! How steps share their job: waiting for each other, and the GPUs that each task sees.
+
+use super::Site;
+use super::containers::run_job;
+
+#[test]
+fn a_step_waits_for_what_other_steps_hold() {
+    let site = Site::start(2);
+    let script = r#"
+        hold() { srun -n1 "${@:2}" sh -c "touch $1; until [ -e go ]; do sleep .05; done" & until [ -e $1 ]; do sleep .05; done; }
+        waits() { srun -n1 "${@:2}" sh -c "test -e go && echo $1" 2>$1.err & until grep -qs "hold the $1" $1.err; do sleep .05; done; }
+        hold first --exclusive --mem=300M
+        hold second --exact --mem=300M
+        waits CPUs --exact --gres=none
+        kill $!; wait $! || echo cancelled; rm CPUs.err
+        srun -n1 --immediate true 2>/dev/null || echo busy
+        srun -n1 --exact --overlap echo overlaps
+        srun -n1 --mem=501M true 2>&1 | grep -c 'the job has 500'
+        { waits GPUs; waits CPUs --exclusive --gres=none; waits memory --mem=300M --gres=none; touch go; wait; } | sort
+        srun -n1 --exact srun --exact -w $SLURMD_NODENAME echo nested"#;
+    assert_eq!(
+        run_job(&site, "-N2 --gpus-per-node=2 --mem=500M", script),
+        "cancelled\nbusy\noverlaps\n1\nCPUs\nGPUs\nmemory\nnested\n"
+    );
+}
+
+#[test]
+fn tasks_see_the_gpus_of_their_binding() {
+    let site = Site::start(2);
+    let script = r#"
+        show() { srun -l "$@" printenv CUDA_VISIBLE_DEVICES | sort | cut -d' ' -f2 | xargs; }
+        show
+        SLURM_GPU_BIND=map_gpu:1,0 show
+        show --gpus-per-task=1 --gpu-bind=none
+        show --gpu-bind=map_gpu:2 2>&1 | grep -c 'needs 3 GPUs'"#;
+    assert_eq!(
+        run_job(
+            &site,
+            "-N2 -n4 --gpus-per-node=2 --gpu-bind=single:1",
+            script
+        ),
+        "0 1 0 1\n1 0 1 0\n0,1 0,1 0,1 0,1\n1\n"
+    );
+}

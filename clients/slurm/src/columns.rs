@@ -73,10 +73,14 @@ impl Width {
 }
 
 impl<F> Format<F> {
-    /// Reads fields of the form `%[[.]WIDTH]LETTER`. Other characters are copied.
+    /// Reads fields of the form `%[[.]WIDTH]LETTER`. Other characters are copied. `%all` means every letter.
     pub(crate) fn letters(text: &str, find: impl Fn(char) -> Option<F>) -> Result<Self, String> {
-        if text == "%all" {
-            return Err("%all is not supported; name the fields".to_owned());
+        if text.eq_ignore_ascii_case("%all") {
+            let letters = ('a'..='z')
+                .chain('A'..='Z')
+                .filter(|letter| find(*letter).is_some());
+            let fields: Vec<_> = letters.map(|letter| format!("%{letter}")).collect();
+            return Self::letters(&fields.join("|"), find);
         }
         let mut format = Format {
             prefix: String::new(),

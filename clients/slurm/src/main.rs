@@ -17,6 +17,7 @@ mod job_filter;
 mod job_id;
 mod job_state;
 mod jobs;
+mod json;
 mod links;
 mod node;
 mod output;

@@ -2,6 +2,7 @@
 
 use trainyard_proto::v1::{NodeAvailability, NodeShape, Partition, PartitionNode};
 
+use crate::columns::memory;
 use crate::partitions::features;
 
 /// Long and short names of the states that a node can show.
@@ -144,6 +145,14 @@ impl<'a> Node<'a> {
         self.shape.gpus.values().sum()
     }
 
+    pub(crate) fn allocated_tres(self) -> String {
+        tres(
+            self.status.allocated_cpus.into(),
+            self.allocated_memory_mib(),
+            self.status.allocated_gpus.into(),
+        )
+    }
+
     pub(crate) fn features(self) -> String {
         or_null(features::of_shape(self.shape).join(","))
     }
@@ -165,6 +174,51 @@ impl<'a> Node<'a> {
             _ => gres("", self.status.allocated_gpus),
         }
     }
+}
+
+/// Allocated, idle, other and total. `amounts` returns the allocated and the total amount of a node.
+fn counts(nodes: &[Node<'_>], amounts: fn(Node<'_>) -> (u32, u32)) -> [u64; 4] {
+    let mut sums = [0; 4];
+    for &node in nodes {
+        let (allocated, total) = amounts(node);
+        sums[0] += u64::from(allocated);
+        sums[if node.is_in_service() { 1 } else { 2 }] +=
+            u64::from(total.saturating_sub(allocated));
+        sums[3] += u64::from(total);
+    }
+    sums
+}
+
+pub(crate) fn node_counts(nodes: &[Node<'_>]) -> [u64; 4] {
+    counts(nodes, |node| (node.status.jobs.min(1), 1))
+}
+
+pub(crate) fn cpu_counts(nodes: &[Node<'_>]) -> [u64; 4] {
+    counts(nodes, |node| (node.status.allocated_cpus, node.shape.cpus))
+}
+
+/// Such as `cpu=8,mem=64G,gres/gpu=4`.
+pub(crate) fn total_tres(nodes: &[Node<'_>]) -> String {
+    let sum = |amount: fn(Node<'_>) -> u64| nodes.iter().copied().map(amount).sum();
+    tres(
+        sum(|node| node.shape.cpus.into()),
+        sum(|node| node.memory_mib()),
+        sum(|node| node.gpus().into()),
+    )
+}
+
+fn tres(cpus: u64, memory_mib: u64, gpus: u64) -> String {
+    let parts = [
+        (cpus, format!("cpu={cpus}")),
+        (memory_mib, format!("mem={}", memory(memory_mib, true))),
+        (gpus, format!("gres/gpu={gpus}")),
+    ];
+    parts
+        .into_iter()
+        .filter(|part| part.0 > 0)
+        .map(|part| part.1)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 fn gres(model: &str, count: u32) -> String {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use trainyard_proto::v1::ListJobSummariesRequest;
+use trainyard_proto::v1::{AllocatedGpus, ListJobSummariesRequest};
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::escape;
 
 use crate::error::Error;
 use crate::job_id::{self, JobId};
+use crate::json::{self, Syntax};
 use crate::partitions::features::gpu_type;
 use crate::record::{Record, Stream, Viewer};
 use crate::site::Site;
@@ -15,7 +16,12 @@ use crate::times::long_duration;
 use crate::{job_state, jobs, output};
 
 /// Without IDs, shows all jobs that `squeue -t all` lists.
-pub(crate) async fn run(ids: &[&str], one_line: bool, details: bool) -> Result<u8, Error> {
+pub(crate) async fn run(
+    ids: &[&str],
+    one_line: bool,
+    details: bool,
+    syntax: Option<Syntax>,
+) -> Result<u8, Error> {
     let ids = JobId::list(&ids.join(",")).map_err(Error::failure)?;
     let site = Site::connect()?;
     let request = ListJobSummariesRequest {
@@ -25,16 +31,25 @@ pub(crate) async fn run(ids: &[&str], one_line: bool, details: bool) -> Result<u
         include_reasons: true,
         include_estimates: true,
         include_details: true,
+        include_steps: syntax.is_some(),
         ..Default::default()
     };
     let listing = jobs::list(&site, request).await?;
-    if listing.jobs.is_empty() {
-        return match ids.is_empty() {
-            true => output::print("No jobs in the system\n").map(|()| 0),
-            false => Err(jobs::not_recent()),
-        };
+    if listing.jobs.is_empty() && !ids.is_empty() {
+        return Err(jobs::not_recent());
     }
-    let viewer = Viewer::local(&listing, true);
+    let mut viewer = Viewer::local(&listing, true);
+    if let Some(syntax) = syntax {
+        viewer.cluster_name = site.partitions().await?.cluster_name().to_owned();
+        let jobs = listing
+            .jobs
+            .iter()
+            .map(|job| json::queue::job(&Record::new(job, &viewer)));
+        return syntax.print("jobs", jobs, &viewer.cluster_name, listing.now);
+    }
+    if listing.jobs.is_empty() {
+        return output::print("No jobs in the system\n").map(|()| 0);
+    }
     let text: String = listing
         .jobs
         .iter()
@@ -50,6 +65,18 @@ fn describe(record: &Record<'_>, one_line: bool, details: bool) -> String {
         true => lines.join(" ") + "\n",
         false => lines.join("\n   ") + "\n\n",
     }
+}
+
+fn gres_name(gpus: &AllocatedGpus) -> String {
+    format!("gpu:{}", gpu_type(&gpus.model))
+        .trim_end_matches(':')
+        .to_owned()
+}
+
+/// Such as `gpu:a100:2(IDX:0-1)`.
+pub(crate) fn gres_detail(gpus: &AllocatedGpus) -> Option<String> {
+    let (count, indexes) = (gpus.indexes.len(), job_id::ranges(&gpus.indexes, 0));
+    (count > 0).then(|| format!("{}:{count}(IDX:{indexes})", gres_name(gpus)))
 }
 
 /// What a running job holds, in all and on each node.
@@ -68,16 +95,9 @@ fn allocation(record: &Record<'_>) -> Vec<String> {
             last_segment(node),
             record.memory_per_node()
         );
-        if !gpus.indexes.is_empty() {
-            let kind = format!("gpu:{}", gpu_type(&gpus.model))
-                .trim_end_matches(':')
-                .to_owned();
-            line += &format!(
-                "{kind}:{}(IDX:{})",
-                gpus.indexes.len(),
-                job_id::ranges(&gpus.indexes, 0)
-            );
-            *totals.entry(kind).or_default() += gpus.indexes.len();
+        if let Some(detail) = gres_detail(gpus) {
+            line += &detail;
+            *totals.entry(gres_name(gpus)).or_default() += gpus.indexes.len();
         }
         lines.push(line);
     }
@@ -153,11 +173,7 @@ fn lines(record: &Record<'_>, with_nodes: bool) -> Vec<String> {
         format!(
             "SubmitTime={} EligibleTime={}",
             time(record.submit()),
-            time(
-                record
-                    .submit()
-                    .max(details.begin_time.map(|begin| begin.seconds))
-            )
+            time(record.eligible())
         ),
         format!(
             "StartTime={} EndTime={} Deadline=N/A",

@@ -85,6 +85,13 @@ pub(crate) struct Target {
 /// A partition under one of its names.
 pub(crate) type Named<'a> = (String, &'a Partition);
 
+/// The workspaces that can use a partition, with commas.
+pub(crate) fn allowed_accounts(partition: &Partition) -> String {
+    let shared = partition.shared_with.iter().map(String::as_str);
+    let workspaces = [owner(partition)].into_iter().chain(shared);
+    workspaces.map(last_segment).collect::<Vec<_>>().join(",")
+}
+
 impl Partitions {
     pub(crate) fn new(response: ListPartitionsResponse, defaults: UserDefaults) -> Partitions {
         Partitions {

@@ -137,6 +137,11 @@ impl<'a> Record<'a> {
         job_id::shown(self.job) + &self.step_suffix()
     }
 
+    /// With the job's own number, also in an array.
+    pub(crate) fn raw_id(&self) -> String {
+        format!("{}{}", self.job.number, self.step_suffix())
+    }
+
     /// The job's own number. A row of several jobs has the number of their array.
     pub(crate) fn number(&self) -> u32 {
         if self.job.array_indexes.len() > 1 {
@@ -258,6 +263,12 @@ impl<'a> Record<'a> {
         }
     }
 
+    /// The highest exit code of the steps.
+    pub(crate) fn derived_exit_code(&self) -> (i32, i32) {
+        let steps = self.steps().filter(|step| step.step().is_some());
+        steps.map(|step| step.exit_code()).max().unwrap_or_default()
+    }
+
     /// Names in order of rank.
     pub(crate) fn nodes(&self) -> Vec<&'a str> {
         let all = self.attempt.map_or(&[][..], |attempt| &attempt.nodes);
@@ -336,7 +347,7 @@ impl<'a> Record<'a> {
             .saturating_mul(self.node_count().into())
     }
 
-    fn gpus_per_node(&self) -> u32 {
+    pub(crate) fn gpus_per_node(&self) -> u32 {
         let requested = self
             .job
             .resources_per_node
@@ -346,18 +357,22 @@ impl<'a> Record<'a> {
         })
     }
 
+    pub(crate) fn gpus(&self) -> u32 {
+        match (self.part, self.attempt) {
+            (Part::Job, Some(attempt)) => attempt.gpus,
+            _ => self.gpus_per_node().saturating_mul(self.node_count()),
+        }
+    }
+
     pub(crate) fn gres(&self) -> Option<String> {
         Some(self.gpus_per_node())
             .filter(|gpus| *gpus > 0)
-            .map(|gpus| format!("gres:gpu:{gpus}"))
+            .map(|gpus| format!("gres/gpu:{gpus}"))
     }
 
     /// Such as `cpu=8,gres/gpu=4,mem=8G,node=2`.
     pub(crate) fn tres(&self) -> String {
-        let gpus = match (self.part, self.attempt) {
-            (Part::Job, Some(attempt)) => attempt.gpus,
-            _ => self.gpus_per_node().saturating_mul(self.node_count()),
-        };
+        let gpus = self.gpus();
         let parts = [
             Some(format!("cpu={}", self.cpus())),
             (gpus > 0).then(|| format!("gres/gpu={gpus}")),
@@ -367,17 +382,14 @@ impl<'a> Record<'a> {
         parts.into_iter().flatten().collect::<Vec<_>>().join(",")
     }
 
-    /// `NO` for a job that takes whole nodes.
-    pub(crate) fn oversubscribe(&self) -> &'static str {
-        if self
-            .job
+    pub(crate) fn has_whole_nodes(&self) -> bool {
+        self.job
             .resources_per_node
-            .is_some_and(|resources| resources.gpus.is_some())
-        {
-            "OK"
-        } else {
-            "NO"
-        }
+            .is_none_or(|resources| resources.gpus.is_none())
+    }
+
+    pub(crate) fn oversubscribe(&self) -> &'static str {
+        if self.has_whole_nodes() { "NO" } else { "OK" }
     }
 
     fn within_period(&self, time: Option<i64>) -> Option<i64> {
@@ -389,6 +401,11 @@ impl<'a> Record<'a> {
 
     pub(crate) fn submit(&self) -> Option<i64> {
         seconds(self.job.creation_time)
+    }
+
+    /// The time of the submission, or of `--begin`.
+    pub(crate) fn eligible(&self) -> Option<i64> {
+        self.submit().max(seconds(self.details().begin_time))
     }
 
     pub(crate) fn start(&self) -> Option<i64> {

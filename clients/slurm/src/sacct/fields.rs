@@ -222,6 +222,10 @@ fn cpu_seconds(record: &Record<'_>) -> u64 {
     record.elapsed().saturating_mul(record.cpus().into())
 }
 
+fn waited_cpu_seconds(record: &Record<'_>) -> u64 {
+    record.waited().saturating_mul(record.cpus().into())
+}
+
 fn peak_memory(record: &Record<'_>) -> String {
     usage::peak_memory(record)
         .map(|bytes| record.viewer.bytes(bytes))
@@ -258,7 +262,7 @@ fn or_unlimited(limit: Option<String>) -> String {
 #[rustfmt::skip]
 const FIELDS: &[Field] = &[
     any("JobID", -12, |it| it.id()),
-    any("JobIDRaw", -12, |it| format!("{}{}", it.job.number, it.step_suffix())),
+    any("JobIDRaw", -12, |row| row.raw_id()),
     any("JobName", 10, |it| it.name().to_owned()),
     job("Partition", 10, |it| it.partition().into_owned()),
     any("Account", 10, |it| it.account().to_owned()),
@@ -270,7 +274,7 @@ const FIELDS: &[Field] = &[
     job("GID", 6, |it| it.viewer.account(&it.job.user).map(|user| user.gid.to_string()).unwrap_or_default()),
     any("State", 10, state),
     any("ExitCode", 8, |it| pair(it.exit_code())),
-    job("DerivedExitCode", 15, |it| pair(it.steps().filter(|step| step.step().is_some()).map(|step| step.exit_code()).max().unwrap_or_default())),
+    job("DerivedExitCode", 15, |row| pair(row.derived_exit_code())),
     job("Reason", 22, |it| job_state::reason(it.job).to_owned()),
     job("Priority", 10, |it| it.priority().to_string()),
     job("Restarts", 8, |it| it.restarts().to_string()),
@@ -287,13 +291,18 @@ const FIELDS: &[Field] = &[
     job("ReqMem", 10, |it| it.viewer.memory(it.memory())),
     any("MaxRSS", 10, peak_memory),
     any("Submit", 19, |it| time(it, if it.is_job() { it.submit() } else { it.start() })),
-    any("Eligible", 19, |it| time(it, if it.is_job() { it.submit() } else { it.start() })),
+    any("Eligible", 19, |row| time(row, if row.is_job() { row.eligible() } else { row.start() })),
     any("Start", 19, |it| time(it, it.start())),
     any("End", 19, |it| time(it, it.end())),
     any("Elapsed", 10, |it| long_duration(it.elapsed())),
     any("ElapsedRaw", 10, |it| it.elapsed().to_string()),
     job("Planned", 10, |it| long_duration(it.waited())),
     job("Reserved", 10, |it| long_duration(it.waited())),
+    job("PlannedCPU", 10, |row| long_duration(waited_cpu_seconds(row))),
+    job("PlannedCPURAW", 13, |row| waited_cpu_seconds(row).to_string()),
+    job("ResvCPU", 10, |row| long_duration(waited_cpu_seconds(row))),
+    job("ResvCPURAW", 10, |row| waited_cpu_seconds(row).to_string()),
+    job("QOSREQ", 10, |row| row.job.qos.clone()),
     any("Suspended", 10, |_| long_duration(0)),
     any("CPUTime", 10, |it| long_duration(cpu_seconds(it))),
     any("CPUTimeRAW", 10, |it| cpu_seconds(it).to_string()),
@@ -318,10 +327,19 @@ const FIELDS: &[Field] = &[
     blank("MaxPages", 8), blank("MaxDiskRead", 12), blank("MaxDiskWrite", 12), blank("AveDiskRead", 14), blank("AveDiskWrite", 14),
     blank("ConsumedEnergy", 14), blank("ConsumedEnergyRaw", 17), blank("TRESUsageOutAve", 15), blank("TRESUsageOutMax", 15),
     blank("TRESUsageOutTot", 15), blank("WCKey", 10), blank("Reservation", 20), blank("AdminComment", 14), blank("SubmitLine", 20),
+    blank("AssocID", 10), blank("BlockID", 10), blank("Container", 10), blank("DBIndex", 10), blank("Extra", 10), blank("FailedNode", 10),
+    blank("Flags", 10), blank("Layout", 10), blank("Licenses", 10), blank("McsLabel", 10), blank("Pids", 10), blank("QOSRAW", 10),
+    blank("ReqCPUFreq", 10), blank("ReqCPUFreqGov", 13), blank("ReqCPUFreqMax", 13), blank("ReqCPUFreqMin", 13), blank("ReservationId", 13),
+    blank("SystemComment", 13), blank("WCKeyID", 10), blank("TRESUsageInMin", 14), blank("TRESUsageOutMin", 15), blank("MaxDiskReadNode", 15),
+    blank("MaxDiskReadTask", 15), blank("MaxDiskWriteNode", 16), blank("MaxDiskWriteTask", 16), blank("MaxPagesNode", 12), blank("MaxPagesTask", 12),
+    blank("MaxVMSizeNode", 13), blank("MaxVMSizeTask", 13), blank("TRESUsageInMaxNode", 18), blank("TRESUsageInMaxTask", 18),
+    blank("TRESUsageInMinNode", 18), blank("TRESUsageInMinTask", 18), blank("TRESUsageOutMaxNode", 19), blank("TRESUsageOutMaxTask", 19),
+    blank("TRESUsageOutMinNode", 19), blank("TRESUsageOutMinTask", 19),
 ];
 
 /// The fields that read `JobSummary.details`.
-pub(super) const DETAILED: [&str; 6] = [
+pub(super) const DETAILED: [&str; 7] = [
+    "Eligible",
     "WorkDir",
     "Comment",
     "Constraints",

@@ -14,6 +14,7 @@ use crate::getopt::{Command, Opt, Parsed};
 use crate::job_filter::{self, Filter};
 use crate::job_state::State;
 use crate::jobs::{self, Listing};
+use crate::json::{self, Syntax};
 use crate::output;
 use crate::record::{Record, Viewer};
 use crate::site::Site;
@@ -61,14 +62,12 @@ const OPTIONS: &[Opt] = &[
     Opt::value("wckeys", "KEYS").short('W').refused("select jobs with --name or --account"),
     Opt::flag("batch-script").short('B').refused("a script is stored like a secret; `scontrol show job` has its path"),
     Opt::flag("env-vars").refused("a job's environment is stored like a secret"),
-    Opt::optional("json", "VERSION").refused("use --parsable2, or `trainyard job list -o json`"),
-    Opt::optional("yaml", "VERSION").refused("use --parsable2, or `trainyard job list -o json`"),
 ];
 
 const COMMAND: Command = Command {
     usage: "sacct [OPTIONS]",
     about: "Lists current and past jobs with their steps.",
-    options: &[OPTIONS],
+    options: &[OPTIONS, json::OPTIONS],
     permute: true,
 };
 
@@ -83,6 +82,7 @@ struct Query {
     end: Option<i64>,
     columns: Columns,
     layout: Layout,
+    syntax: Option<Syntax>,
     unit: Option<char>,
 }
 
@@ -135,7 +135,11 @@ impl Query {
                 _ => {}
             }
         }
-        if names.is_empty() {
+        let syntax = Syntax::of(&given)?;
+        if syntax.is_some() {
+            // The columns decide which data is requested.
+            names = vec!["ALL"];
+        } else if names.is_empty() {
             names.push(variables.text("format")?.unwrap_or(DEFAULT_FIELDS));
         }
         Ok(Query {
@@ -144,6 +148,7 @@ impl Query {
             start,
             end,
             columns: Columns::parse(&names.join(",")).map_err(Error::failure)?,
+            syntax,
             layout: Layout::of(&given)?,
             unit: given.last("units").map(|it| it.parse(unit)).transpose()?,
             given,
@@ -204,25 +209,41 @@ impl Query {
                 .is_none_or(|states| states.iter().any(was_in))
     }
 
+    fn runs<'a>(
+        &self,
+        listing: &'a Listing,
+        viewer: &'a Viewer,
+    ) -> impl Iterator<Item = Record<'a>> {
+        let period = self
+            .given
+            .has("truncate")
+            .then_some((self.start, self.end.unwrap_or(listing.now)));
+        // Jobs that finished before there were numbers have no ID.
+        let jobs = listing.jobs.iter().filter(|job| job.number != 0);
+        let runs = jobs.flat_map(|job| Record::new(job, viewer).runs());
+        runs.filter(|run| self.filter.matches(run) && self.selects(run))
+            .map(move |mut run| {
+                run.period = period;
+                run
+            })
+    }
+
+    fn steps<'a>(&self, run: Record<'a>) -> impl Iterator<Item = Record<'a>> {
+        run.steps()
+            .filter(|step| !self.given.has("allocations") && self.filter.matches_step(step))
+    }
+
     fn table(&self, listing: &Listing, viewer: &Viewer) -> String {
         let mut text = String::new();
         if !self.given.has("noheader") {
             self.columns.write_header(&mut text, &self.layout);
         }
-        // Jobs that finished before there were numbers have no ID.
-        let jobs = listing.jobs.iter().filter(|job| job.number != 0);
-        let runs = jobs.flat_map(|job| Record::new(job, viewer).runs());
-        for mut run in runs.filter(|run| self.filter.matches(run) && self.selects(run)) {
-            if self.given.has("truncate") {
-                run.period = Some((self.start, self.end.unwrap_or(listing.now)));
-            }
+        for run in self.runs(listing, viewer) {
             if self.filter.matches_step(&run) || self.given.has("allocations") {
                 self.columns.write_row(&mut text, &self.layout, &run);
             }
-            if !self.given.has("allocations") {
-                let steps = run.steps().filter(|step| self.filter.matches_step(step));
-                steps.for_each(|step| self.columns.write_row(&mut text, &self.layout, &step));
-            }
+            self.steps(run)
+                .for_each(|step| self.columns.write_row(&mut text, &self.layout, &step));
         }
         text
     }
@@ -242,6 +263,12 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     viewer.unit = query.unit;
     if query.columns.has("Cluster") {
         viewer.cluster_name = site.partitions().await?.cluster_name().to_owned();
+    }
+    if let Some(syntax) = query.syntax {
+        let jobs = query
+            .runs(&listing, &viewer)
+            .map(|run| json::accounting::job(&run, query.steps(run)));
+        return syntax.print("jobs", jobs, &viewer.cluster_name, listing.now);
     }
     output::print(&query.table(&listing, &viewer)).map(|()| 0)
 }
@@ -310,6 +337,10 @@ mod tests {
             lines("-nX -s CA -o state%-18,exitcode%4"),
             ["CANCELLED by 1000   0:0 "]
         );
+        assert_eq!(
+            lines("-nXP -s R -o PlannedCPURAW,MaxPagesNode,Flags"),
+            ["43200||"]
+        );
         assert_eq!(lines("-P -o all").len(), 7);
     }
 
@@ -341,7 +372,7 @@ mod tests {
             ("--units=X", "--units"),
             ("-S soon", "--starttime"),
             ("-S noon -E 11:00", "before the start"),
-            ("--json", "--parsable2"),
+            ("--yaml=v1", "v0.0.42"),
         ] {
             let error = query(line).unwrap_err();
             assert!(error.message.contains(wanted), "{error:?}");

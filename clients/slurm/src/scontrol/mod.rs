@@ -7,6 +7,7 @@ use std::ffi::OsString;
 
 use crate::error::Error;
 use crate::getopt::{Command, Opt};
+use crate::json::{self, Syntax};
 use crate::site::Site;
 use crate::times::Clock;
 use crate::{job_control, output, show_job};
@@ -25,8 +26,6 @@ const OPTIONS: &[Opt] = &[
     Opt::flag("sibling").no_effect(),
     Opt::flag("verbose").short('v').no_effect(),
     Opt::value("uid", "USER").short('u').refused("run the command as that user"),
-    Opt::optional("json", "VERSION").refused("use --oneliner, or the `trainyard` command with `-o json`"),
-    Opt::optional("yaml", "VERSION").refused("use --oneliner, or the `trainyard` command with `-o yaml`"),
 ];
 
 const COMMAND: Command = Command {
@@ -38,7 +37,7 @@ const COMMAND: Command = Command {
         hold | release | requeue | requeuehold IDS\n  \
         update JobId=ID KEY=VALUE...\n  \
         ping | version",
-    options: &[OPTIONS],
+    options: &[OPTIONS, json::OPTIONS],
     permute: true,
 };
 
@@ -57,7 +56,7 @@ const VERBS: &[Keyword] = &[
     ("suspend", 2, Some("use `scontrol requeuehold`, or `scancel --signal=STOP`")),
     ("resume", 3, Some("use `scontrol release`, or `scancel --signal=CONT`")),
     ("top", 3, Some("raise the job's priority with `scontrol update JobId=ID QOS=high`")),
-    ("write", 5, Some("a job's script is stored like a secret; `trainyard export` prints the site's settings")),
+    ("write", 5, Some("a job's script is stored like a secret, which even its owner cannot read; `scontrol show job` has the script's path, and `trainyard export` prints the site's settings")),
     ("listpids", 5, Some("use `trainyard job exec` to run `ps` in the job")),
     ("token", 3, Some("use `trainyard token create`")),
 ];
@@ -97,11 +96,16 @@ fn entity<'a>(words: &[&'a str]) -> Result<(&'static str, Vec<&'a str>), Error> 
     Ok((name, first.chain(words.iter().skip(1).copied()).collect()))
 }
 
-async fn show(words: &[&str], one_line: bool, details: bool) -> Result<u8, Error> {
+async fn show(
+    words: &[&str],
+    one_line: bool,
+    details: bool,
+    syntax: Option<Syntax>,
+) -> Result<u8, Error> {
     let (entity, values) = entity(words)?;
     let list = values.join(",");
     let text = match entity {
-        "jobs" | "jobid" => return show_job::run(&values, one_line, details).await,
+        "jobs" | "jobid" => return show_job::run(&values, one_line, details, syntax).await,
         "hostnames" => {
             let of_job = || {
                 ["SLURM_JOB_NODELIST", "SLURM_NODELIST"]
@@ -134,12 +138,15 @@ async fn show(words: &[&str], one_line: bool, details: bool) -> Result<u8, Error
             &Site::connect()?.partitions_with_nodes().await?,
             &list,
             one_line,
+            syntax,
             &Clock::system(),
         )?,
         _ => show_site::partitions(
             &Site::connect()?.partitions_with_nodes().await?,
             &list,
             one_line,
+            syntax,
+            &Clock::system(),
         )?,
     };
     output::print(&text).map(|()| 0)
@@ -178,8 +185,15 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     if given.has("clusters") {
         Site::connect()?.check_installation(&given).await?;
     }
-    match find(VERBS, "scontrol", verb)? {
-        "show" => show(words, given.has("oneliner"), given.has("details")).await,
+    let (verb, syntax) = (find(VERBS, "scontrol", verb)?, Syntax::of(&given)?);
+    let is_text = |entity: &str| entity == "config" || entity.starts_with("host");
+    if syntax.is_some() && (verb != "show" || is_text(entity(words)?.0)) {
+        return Err(Error::usage(
+            "--json and --yaml work only with show job, show node and show partition",
+        ));
+    }
+    match verb {
+        "show" => show(words, given.has("oneliner"), given.has("details"), syntax).await,
         "ping" => ping().await,
         option @ ("help" | "version") => {
             COMMAND.parse(vec![format!("--{option}").into()]).map(|_| 0)

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use trainyard_shared::limits::MAX_ARRAY_JOBS;
-use trainyard_shared::names::{host_list, last_segment};
+use trainyard_shared::names::host_list;
 use trainyard_shared::text::escape;
 
 use super::host_lists;
-use crate::columns::memory;
 use crate::error::Error;
 use crate::getopt::VERSION;
 use crate::jobs::RECENT_SECONDS;
-use crate::node::Node;
+use crate::json::{self, Syntax};
+use crate::node::{self, Node};
 use crate::partitions::{self, Named, Partitions};
 use crate::times::{Clock, long_duration};
 
@@ -23,25 +23,12 @@ fn record(lines: &[String], one_line: bool) -> String {
     }
 }
 
-fn resources(cpus: u64, memory_mib: u64, gpus: u64) -> String {
-    let parts = [
-        (cpus, format!("cpu={cpus}")),
-        (memory_mib, format!("mem={}", memory(memory_mib, true))),
-        (gpus, format!("gres/gpu={gpus}")),
-    ];
-    parts
-        .into_iter()
-        .filter(|part| part.0 > 0)
-        .map(|part| part.1)
-        .collect::<Vec<_>>()
-        .join(",")
-}
-
 /// The nodes of a list, or all nodes.
 pub(super) fn nodes(
     site: &Partitions,
     list: &str,
     one_line: bool,
+    syntax: Option<Syntax>,
     clock: &Clock,
 ) -> Result<String, Error> {
     let partitions = site.names();
@@ -69,6 +56,14 @@ pub(super) fn nodes(
             .iter()
             .map(find)
             .collect::<Result<_, _>>()?;
+    }
+    if let Some(syntax) = syntax {
+        let records = shown
+            .iter()
+            .map(|(node, partitions)| json::site::node(*node, partitions));
+        return Ok(syntax
+            .document("nodes", records, site.cluster_name(), clock.now)
+            .collect());
     }
     Ok(shown
         .into_iter()
@@ -99,18 +94,8 @@ fn node_lines(node: Node<'_>, partitions: &[&str], clock: &Clock) -> Vec<String>
             node.complete_state().to_ascii_uppercase()
         ),
         format!("Partitions={}", partitions.join(",")),
-        format!(
-            "CfgTRES={}",
-            resources(cpus.into(), node.memory_mib(), node.gpus().into())
-        ),
-        format!(
-            "AllocTRES={}",
-            resources(
-                status.allocated_cpus.into(),
-                node.allocated_memory_mib(),
-                status.allocated_gpus.into()
-            )
-        ),
+        format!("CfgTRES={}", node::total_tres(&[node])),
+        format!("AllocTRES={}", node.allocated_tres()),
     ];
     if !status.reason.is_empty() {
         let user = if status.reason_user.is_empty() {
@@ -131,13 +116,27 @@ fn node_lines(node: Node<'_>, partitions: &[&str], clock: &Clock) -> Vec<String>
 }
 
 /// The partition of this name, or all partitions.
-pub(super) fn partitions(site: &Partitions, name: &str, one_line: bool) -> Result<String, Error> {
+pub(super) fn partitions(
+    site: &Partitions,
+    name: &str,
+    one_line: bool,
+    syntax: Option<Syntax>,
+    clock: &Clock,
+) -> Result<String, Error> {
     let mut shown = site.names();
     shown.retain(|it| name.is_empty() || it.0 == name);
     if shown.is_empty() && !name.is_empty() {
         return Err(Error::failure(format!(
             "Partition {name} not found; `sinfo -s` lists your partitions"
         )));
+    }
+    if let Some(syntax) = syntax {
+        let records = shown
+            .iter()
+            .map(|named| json::site::partition(named, site.cluster_name()));
+        return Ok(syntax
+            .document("partitions", records, site.cluster_name(), clock.now)
+            .collect());
     }
     let default = site.default_name();
     Ok(shown
@@ -153,17 +152,14 @@ fn partition_lines((name, partition): &Named<'_>, is_default: bool) -> Vec<Strin
             long_duration(it.seconds.unsigned_abs())
         })
     };
-    let sum = |amount: fn(Node<'_>) -> u64| Node::all(partition).map(amount).sum::<u64>();
-    let cpus = sum(|node| node.shape.cpus.into());
-    let workspaces = [partitions::owner(partition)]
-        .into_iter()
-        .chain(partition.shared_with.iter().map(String::as_str));
+    let all: Vec<_> = Node::all(partition).collect();
+    let [.., cpus] = node::cpu_counts(&all);
     let nodes = host_list::compress(partition.nodes.iter().map(|node| node.name.as_str()));
     vec![
         format!("PartitionName={name}"),
         format!(
             "AllowGroups=ALL AllowAccounts={} AllowQos=ALL",
-            workspaces.map(last_segment).collect::<Vec<_>>().join(",")
+            partitions::allowed_accounts(partition)
         ),
         format!(
             "Default={} Hidden=NO",
@@ -184,14 +180,7 @@ fn partition_lines((name, partition): &Named<'_>, is_default: bool) -> Vec<Strin
             partition.nodes.len()
         ),
         "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
-        format!(
-            "TRES={}",
-            resources(
-                cpus,
-                sum(|node| node.memory_mib()),
-                sum(|node| node.gpus().into())
-            )
-        ),
+        format!("TRES={}", node::total_tres(&all)),
     ]
 }
 
@@ -208,7 +197,13 @@ pub(super) fn config(site: &Partitions, clock: &Clock) -> String {
         ("KillWait", "30 sec".to_owned()),
         ("MaxArraySize", MAX_ARRAY_JOBS.to_string()),
         ("MinJobAge", format!("{RECENT_SECONDS} sec")),
-        ("MpiDefault", "none".to_owned()),
+        (
+            "MpiDefault",
+            match site.config.default_mpi.as_str() {
+                "" => "none".to_owned(),
+                name => name.to_owned(),
+            },
+        ),
         ("SelectType", "select/cons_tres".to_owned()),
         (
             "SLURM_VERSION",
@@ -240,34 +235,34 @@ mod tests {
                 )
             })
         };
-        let text = nodes(&site, "h1,g12", true, &clock).unwrap();
+        let text = nodes(&site, "h1,g12", true, None, &clock).unwrap();
         assert_eq!(text.lines().count(), 2);
         has(
             &text,
             "NodeName=h1 State=ALLOCATED Partitions=batch,big CfgTRES=cpu=8,mem=64G,gres/gpu=4 State=IDLE+DRAIN Reason=fans",
         );
         assert_eq!(
-            nodes(&site, "", false, &clock)
+            nodes(&site, "", false, None, &clock)
                 .unwrap()
                 .matches("\n\n")
                 .count(),
             6
         );
         assert!(
-            nodes(&site, "g1", true, &clock)
+            nodes(&site, "g1", true, None, &clock)
                 .unwrap_err()
                 .message
                 .starts_with("Node g1 not found")
         );
         has(
-            &partitions(&site, "batch", false).unwrap(),
+            &partitions(&site, "batch", false, None, &clock).unwrap(),
             "AllowAccounts=it,speech Default=NO MaxTime=1-00:00:00 Nodes=h1",
         );
         has(
-            &partitions(&site, "gpu", true).unwrap(),
+            &partitions(&site, "gpu", true, None, &clock).unwrap(),
             "Default=YES MaxTime=UNLIMITED Nodes=g[9-13] TotalCPUs=40",
         );
-        assert!(partitions(&site, "x", true).is_err());
+        assert!(partitions(&site, "x", true, None, &clock).is_err());
         assert!(config(&site, &clock).contains("\nMinJobAge               = 300 sec\n"));
     }
 }

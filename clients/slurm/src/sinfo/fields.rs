@@ -2,7 +2,8 @@
 
 use trainyard_shared::names::host_list;
 
-use crate::node::Node;
+use crate::getopt::VERSION;
+use crate::node::{Node, cpu_counts, node_counts};
 use crate::partitions::Named;
 use crate::times::{Clock, short_duration};
 use Value::{Fixed, Least, OfNode, OfPartition, Total};
@@ -75,7 +76,7 @@ const FIELDS: &[Field] = &[
     field('N', "nodelist", "NODELIST", Total(|nodes| host_list::compress(nodes.iter().map(|node| node.status.name.as_str())))),
     field('A', "nodeai", "NODES(A/I)", Total(|nodes| joined(&node_counts(nodes)[..2]))),
     field('F', "nodeaiot", "NODES(A/I/O/T)", Total(|nodes| joined(&node_counts(nodes)))),
-    field('C', "cpusstate", "CPUS(A/I/O/T)", Total(|nodes| joined(&counts(nodes, |node| (node.status.allocated_cpus, node.shape.cpus))))),
+    field('C', "cpusstate", "CPUS(A/I/O/T)", Total(|nodes| joined(&cpu_counts(nodes)))),
     field('a', "available", "AVAIL", Fixed("up")),
     field('s', "size", "JOB_SIZE", Fixed("1-infinite")),
     field('r', "root", "ROOT", Fixed("no")),
@@ -88,6 +89,15 @@ const FIELDS: &[Field] = &[
     field('w', "weight", "WEIGHT", Fixed("1")),
     field('e', "freemem", "FREE_MEM", Fixed("N/A")),
     field('O', "cpusload", "CPU_LOAD", Fixed("N/A")),
+    field('M', "preemptmode", "PREEMPT_MODE", Fixed("N/A")),
+    field(' ', "port", "PORT", Fixed("N/A")),
+    field('B', "maxcpuspernode", "MAX_CPUS_PER_NODE", Fixed("UNLIMITED")),
+    field('I', "priorityjobfactor", "PRIO_JOB_FACTOR", Fixed("1")),
+    field('p', "prioritytier", "PRIO_TIER", Fixed("1")),
+    field('S', "allocnodes", "ALLOCNODES", Fixed("all")),
+    field(' ', "comment", "COMMENT", Fixed("(null)")),
+    field(' ', "extra", "EXTRA", Fixed("(null)")),
+    field('v', "version", "VERSION", OfNode(|_, _| VERSION.replace("slurm ", ""))),
 ];
 
 pub(super) fn by_letter(letter: char) -> Option<&'static Field> {
@@ -108,23 +118,6 @@ fn duration(time: Option<prost_types::Duration>, default: &str) -> String {
     time.map_or(default.to_owned(), |time| {
         short_duration(time.seconds.unsigned_abs())
     })
-}
-
-/// Allocated, idle, other and total. `amounts` returns the allocated and the total amount of a node.
-fn counts(nodes: &[Node<'_>], amounts: fn(Node<'_>) -> (u32, u32)) -> [u64; 4] {
-    let mut sums = [0; 4];
-    for &node in nodes {
-        let (allocated, total) = amounts(node);
-        sums[0] += u64::from(allocated);
-        sums[if node.is_in_service() { 1 } else { 2 }] +=
-            u64::from(total.saturating_sub(allocated));
-        sums[3] += u64::from(total);
-    }
-    sums
-}
-
-fn node_counts(nodes: &[Node<'_>]) -> [u64; 4] {
-    counts(nodes, |node| (node.status.jobs.min(1), 1))
 }
 
 fn joined(numbers: &[u64]) -> String {

@@ -10,6 +10,7 @@ use trainyard_shared::names::host_list;
 use crate::columns::Format;
 use crate::error::Error;
 use crate::getopt::{Command, Opt, Parsed};
+use crate::json::{self, Syntax};
 use crate::node::{self, Node};
 use crate::output;
 use crate::partitions::{Named, Partitions};
@@ -43,14 +44,12 @@ const OPTIONS: &[Opt] = &[
     Opt::flag("verbose").short('v').no_effect(),
     Opt::value("iterate", "SECONDS").short('i').refused("use `watch sinfo`"),
     Opt::flag("reservation").short('T').refused("`trainyard node show` lists the reservations of a node"),
-    Opt::optional("json", "VERSION").refused("use --format, or `trainyard node list -o json`"),
-    Opt::optional("yaml", "VERSION").refused("use --format, or `trainyard node list -o yaml`"),
 ];
 
 const COMMAND: Command = Command {
     usage: "sinfo [OPTIONS]",
     about: "Lists partitions and the state of their nodes.",
-    options: &[OPTIONS],
+    options: &[OPTIONS, json::OPTIONS],
     permute: true,
 };
 
@@ -103,6 +102,12 @@ fn format(
         .rfind(|it| it.name.eq_ignore_ascii_case("format"));
     let has = |name| given.has(name);
     let standard = match chosen {
+        _ if Syntax::of(given)?.is_some() => {
+            return Format::names(json::site::ROW_FIELDS, fields::by_name).map_err(Error::failure);
+        }
+        Some(option) if option.name == "Format" && option.text()?.eq_ignore_ascii_case("all") => {
+            "%all"
+        }
         Some(option) if option.name == "Format" => {
             return option.parse(|text| Format::names(text, fields::by_name));
         }
@@ -276,6 +281,18 @@ fn table(given: &Parsed, site: &Partitions, clock: &Clock) -> Result<String, Err
     if let Some(order) = given.last("sort") {
         order.parse(|order| sort(&mut rows, order, &context))?;
     }
+    if let Some(syntax) = Syntax::of(given)? {
+        let mut described = HashMap::new();
+        let records = rows.iter().map(|row| {
+            let partition = described
+                .entry(&row.partition.0)
+                .or_insert_with(|| json::site::partition(row.partition, site.cluster_name()));
+            json::site::row(partition, &row.nodes)
+        });
+        return Ok(syntax
+            .document("sinfo", records, site.cluster_name(), clock.now)
+            .collect());
+    }
     let mut text = String::new();
     if !given.has("noheader") {
         if given.has("long") {
@@ -361,6 +378,8 @@ mod tests {
             assert_eq!(lines(line).unwrap().join(" "), wanted, "{line}");
         }
         for (line, count) in [
+            ("-o %all", 8),
+            ("-O All", 8),
             ("-s", 7),
             ("-l", 11),
             ("-N", 8),
@@ -384,5 +403,16 @@ mod tests {
             assert!(lines(line).unwrap_err().message.contains(wanted), "{line}");
         }
         crate::getopt::assert_documented("sinfo", OPTIONS);
+    }
+
+    #[test]
+    fn json_separates_nodes_with_different_memory_or_state() {
+        let text = lines("--json -p gpu -n g[9-11]").unwrap().concat();
+        let rows = &serde_json::from_str::<serde_json::Value>(&text).unwrap()["sinfo"];
+        assert_eq!(rows[0]["nodes"]["nodes"].to_string(), r#"["g9"]"#);
+        assert_eq!(rows[0]["cpus"]["idle"], 8);
+        assert_eq!(rows[0]["partition"]["maximums"]["time"]["infinite"], true);
+        assert_eq!(rows[2]["gres"]["used"], "gpu:a100:1");
+        assert!(rows[3].is_null());
     }
 }

@@ -43,6 +43,7 @@ enum Needs {
     Reasons,
     Estimates,
     Details,
+    Steps,
 }
 
 type Read = for<'a> fn(&Record<'a>) -> Value<'a>;
@@ -65,6 +66,7 @@ impl Field {
             Needs::Reasons => request.include_reasons = true,
             Needs::Estimates => request.include_estimates = true,
             Needs::Details => request.include_details = true,
+            Needs::Steps => request.include_steps = true,
         }
     }
 }
@@ -149,14 +151,27 @@ fn nodes_or_reason<'a>(record: &Record<'a>) -> Value<'a> {
     }
 }
 
-fn exit_code<'a>(record: &Record<'a>) -> Value<'a> {
-    let (status, signal) = record.exit_code();
+fn exit_code<'a>((status, signal): (i32, i32)) -> Value<'a> {
     text(format!("{status}:{signal}"))
 }
 
+/// A setting that jobs do not have, or that their summaries omit.
+const fn unset(
+    letters: &'static str,
+    names: &'static str,
+    title: &'static str,
+    read: Read,
+) -> Field {
+    field(letters, names, title, Nothing, read)
+}
+
+const NULL: Read = |_| Value::Missing("(null)");
+const NONE: Read = |_| NOT_AVAILABLE;
+const ZERO: Read = |_| Value::Number(0);
+const ANY: Read = |_| Value::Missing("*");
 const NOT_AVAILABLE: Value<'static> = Value::Missing("N/A");
 
-use Needs::{Details, Estimates, Nothing, Reasons};
+use Needs::{Details, Estimates, Nothing, Reasons, Steps};
 
 /// With `--steps`, these take precedence.
 const STEP_FIELDS: &[Field] = &[
@@ -178,7 +193,7 @@ const FIELDS: &[Field] = &[
     field("a", "account", "ACCOUNT", Nothing, |it| text(it.account())),
     field("P", "partition", "PARTITION", Nothing, |it| text(it.partition())),
     field("q", "qos", "QOS", Nothing, |it| text(it.qos())),
-    field("T", "state", "STATE", Nothing, |it| text(it.state().name())),
+    field("T", "state stepstate", "STATE", Nothing, |it| text(it.state().name())),
     field("t", "statecompact", "ST", Nothing, |it| text(it.state().short())),
     field("r", "reason", "REASON", Reasons, |it| text(job_state::long_reason(it.job))),
     field("R", "reasonlist", "NODELIST(REASON)", Reasons, nodes_or_reason),
@@ -190,15 +205,17 @@ const FIELDS: &[Field] = &[
     field("C", "numcpus", "CPUS", Nothing, |it| number(it.cpus())),
     field("c", "mincpus", "MIN_CPUS", Nothing, |it| number(it.cpus_per_node())),
     field("", "numtasks", "TASKS", Details, |it| number(it.tasks())),
-    field("", "cpus-per-task", "CPUS_PER_TASK", Details, |it| number(it.details().cpus_per_task.max(1))),
+    field("", "cpus-per-task cpuspertask", "CPUS_PER_TASK", Details, |it| number(it.details().cpus_per_task.max(1))),
     field("m", "minmemory", "MIN_MEMORY", Nothing, |it| Value::Memory(it.memory_per_node())),
     field("b", "tres-per-node gres", "TRES_PER_NODE", Nothing, |it| it.gres().map_or(NOT_AVAILABLE, text)),
+    field("", "tres-per-job", "TRES_PER_JOB", Nothing, |row| if row.gpus() == 0 { NOT_AVAILABLE } else { text(format!("gres/gpu:{}", row.gpus())) }),
     field("", "tres-alloc tres", "TRES_ALLOC", Nothing, |it| text(it.tres())),
     field("M", "timeused", "TIME", Nothing, |it| Value::Duration(it.elapsed())),
     field("l", "timelimit", "TIME_LIMIT", Nothing, |it| limit(it.time_limit())),
     field("L", "timeleft", "TIME_LEFT", Nothing, |it| limit(it.time_limit().map(|limit| limit.saturating_sub(it.elapsed())))),
     field("V", "submittime", "SUBMIT_TIME", Nothing, |it| time(it.submit())),
-    field("", "eligibletime", "ELIGIBLE_TIME", Nothing, |it| time(it.submit())),
+    field("", "eligibletime", "ELIGIBLE_TIME", Details, |row| time(row.eligible())),
+    field("", "accruetime", "ACCRUE_TIME", Details, |row| time(row.eligible())),
     field("", "pendingtime", "PENDING_TIME", Nothing, |it| number(it.waited())),
     field("S", "starttime", "START_TIME", Estimates, |it| time(it.expected_start())),
     field("e", "endtime", "END_TIME", Estimates, |it| time(it.expected_end())),
@@ -216,14 +233,33 @@ const FIELDS: &[Field] = &[
     field("", "requeue", "REQUEUE", Details, |it| number(!it.details().no_requeue)),
     field("", "restartcnt", "RESTART_COUNT", Nothing, |it| number(it.job.restart_count)),
     field("", "batchflag", "BATCH_FLAG", Nothing, |it| number(it.job.has_script)),
-    field("", "exit_code", "EXIT_CODE", Nothing, exit_code),
+    field("", "exit_code", "EXIT_CODE", Nothing, |row| exit_code(row.exit_code())),
+    field("", "derivedec", "DERIVED_EC", Steps, |row| exit_code(row.derived_exit_code())),
     field("", "cluster", "CLUSTER", Nothing, |it| text(&it.viewer.cluster_name)),
-    field("h", "oversubscribe", "OVER_SUBSCRIBE", Nothing, |it| text(it.oversubscribe())),
-    // Settings that no job can have.
-    field("Y", "schednodes", "SCHEDNODES", Nothing, |_| or_null("")),
-    field("v", "reservation", "RESERVATION", Nothing, |_| or_null("")),
-    field("w", "wckey", "WCKEY", Nothing, |_| or_null("")),
-    field("W", "licenses", "LICENSES", Nothing, |_| or_null("")),
-    field("y", "nice", "NICE", Nothing, |_| Value::Number(0)),
-    field("d", "mintmpdisk", "MIN_TMP_DISK", Nothing, |_| Value::Number(0)),
+    field("h", "oversubscribe shared", "OVER_SUBSCRIBE", Nothing, |it| text(it.oversubscribe())),
+    unset("Y", "schednodes", "SCHEDNODES", NULL), unset("v", "reservation", "RESERVATION", NULL), unset("w", "wckey", "WCKEY", NULL),
+    unset("W", "licenses", "LICENSES", NULL), unset("", "admin_comment", "ADMIN_COMMENT", NULL), unset("", "system_comment", "SYSTEM_COMMENT", NULL),
+    unset("", "burstbuffer", "BURST_BUFFER", NULL), unset("", "burstbufferstate", "BURST_BUFFER_STATE", NULL),
+    unset("", "clusterfeature", "CLUSTER_FEATURES", NULL), unset("", "container", "CONTAINER", NULL), unset("", "containerid", "CONTAINER_ID", NULL),
+    unset("", "mcslabel", "MCSLABEL", NULL), unset("", "network", "NETWORK", NULL), unset("", "prefer", "PREFER", NULL),
+    unset("", "profile", "PROFILE", NULL), unset("", "resvport resvports", "RESERVED_PORTS", NULL), unset("", "selectjobinfo", "SELECTJOBINFO", NULL),
+    unset("X", "corespec", "CORE_SPEC", NONE), unset("", "cpufreq", "CPU_FREQ", NONE), unset("", "cpus-per-tres", "CPUS_PER_TRES", NONE),
+    unset("", "mem-per-tres", "MEM_PER_TRES", NONE), unset("", "tres-bind", "TRES_BIND", NONE), unset("", "tres-freq", "TRES_FREQ", NONE),
+    unset("", "tres-per-socket", "TRES_PER_SOCKET", NONE), unset("", "tres-per-step", "TRES_PER_STEP", NONE),
+    unset("", "tres-per-task", "TRES_PER_TASK", NONE), unset("", "deadline", "DEADLINE", NONE), unset("", "delayboot", "DELAY_BOOT", NONE),
+    unset("", "hetjobid packjobid", "HET_JOB_ID", NONE), unset("", "hetjobidset packjobidset", "HET_JOB_ID_SET", NONE),
+    unset("", "hetjoboffset packjoboffset", "HET_JOB_OFFSET", NONE), unset("", "lastschedeval", "LAST_SCHED_EVAL", NONE),
+    unset("", "maxcpus", "MAX_CPUS", NONE), unset("", "maxnodes", "MAX_NODES", NONE), unset("", "mintime", "TIME_MIN", NONE),
+    unset("", "ntperboard", "NTASKS_PER_BOARD", NONE), unset("", "ntpercore", "NTASKS_PER_CORE", NONE),
+    unset("", "ntpernode", "NTASKS_PER_NODE", NONE), unset("", "ntpersocket", "NTASKS_PER_SOCKET", NONE), unset("", "origin", "ORIGIN", NONE),
+    unset("", "originraw", "ORIGIN_RAW", NONE), unset("", "preempttime", "PREEMPT_TIME", NONE), unset("", "resizetime", "RESIZE_TIME", NONE),
+    unset("", "siblingsactive", "ACTIVE_SIBLINGS", NONE), unset("", "siblingsactiveraw", "ACTIVE_SIBLINGS_RAW", NONE),
+    unset("", "siblingsviable", "VIABLE_SIBLINGS", NONE), unset("", "siblingsviableraw", "VIABLE_SIBLINGS_RAW", NONE),
+    unset("", "cronjob", "CRON_JOB", NONE),
+    unset("y", "nice", "NICE", ZERO), unset("d", "mintmpdisk", "MIN_TMP_DISK", ZERO), unset("O", "contiguous", "CONTIGUOUS", ZERO),
+    unset("", "allocsid", "ALLOC_SID", ZERO), unset("", "associd", "ASSOC_ID", ZERO), unset("", "boardspernode", "BOARDS_PER_NODE", ZERO),
+    unset("", "sperboard", "SOCKETS_PER_BOARD", ZERO), unset("", "reboot", "REBOOT", ZERO), unset("", "reqswitch", "REQ_SWITCH", ZERO),
+    unset("", "wait4switch", "WAIT4SWITCH", ZERO),
+    unset("H", "sockets", "SOCKETS_PER_NODE", ANY), unset("I", "cores", "CORES_PER_SOCKET", ANY), unset("J", "threads", "THREADS_PER_CORE", ANY),
+    unset("z", "sct", "S:C:T", |_| text("*:*:*")),
 ];

@@ -15,6 +15,7 @@ use crate::job_filter::{self, Filter};
 use crate::job_id::JobId;
 use crate::job_state::State;
 use crate::jobs::{self, Listing};
+use crate::json::{self, Syntax};
 use crate::output;
 use crate::record::{Record, Viewer};
 use crate::site::Site;
@@ -58,14 +59,12 @@ const OPTIONS: &[Opt] = &[
     Opt::flag("priority").short('P').warns("a job has one row, even if it is queued in several partitions"),
     Opt::value("licenses", "NAMES").short('L').refused("jobs have no licences"),
     Opt::value("reservation", "NAME").short('R').refused("select the reserved nodes with --nodelist"),
-    Opt::optional("json", "VERSION").refused("use --format, or `trainyard job list -o json`"),
-    Opt::optional("yaml", "VERSION").refused("use --format, or `trainyard job list -o json`"),
 ];
 
 const COMMAND: Command = Command {
     usage: "squeue [OPTIONS]",
     about: "Lists queued and running jobs.",
-    options: &[OPTIONS],
+    options: &[OPTIONS, json::OPTIONS],
     permute: true,
 };
 
@@ -80,6 +79,7 @@ struct Query {
     order: Vec<(&'static Field, bool)>,
     /// Without the filter.
     request: ListJobSummariesRequest,
+    syntax: Option<Syntax>,
     header: bool,
     /// Whether the date precedes the header.
     dated: bool,
@@ -141,7 +141,12 @@ impl Query {
         };
         let fields = format.fields().chain(order.iter().map(|(field, _)| field));
         fields.for_each(|field| field.extend(&mut request));
+        let syntax = Syntax::of(&given)?;
+        if syntax.is_some() {
+            json::queue::extend(&mut request);
+        }
         Ok(Query {
+            syntax,
             filter,
             states,
             steps,
@@ -167,7 +172,8 @@ impl Query {
         Ok(listing)
     }
 
-    fn table(&self, listing: &Listing, viewer: &Viewer) -> String {
+    /// The selected jobs or steps, sorted.
+    fn rows<'a>(&self, listing: &'a Listing, viewer: &'a Viewer) -> Vec<Record<'a>> {
         let jobs = listing.jobs.iter().map(|job| Record::new(job, viewer));
         let jobs =
             jobs.filter(|job| self.states.contains(&job.state()) && self.filter.matches(job));
@@ -200,7 +206,28 @@ impl Query {
                 .find(|order| order.is_ne())
                 .unwrap_or(Ordering::Equal)
         });
+        rows.into_iter().map(|(_, record)| *record).collect()
+    }
 
+    fn document<'a>(
+        &self,
+        syntax: Syntax,
+        listing: &'a Listing,
+        viewer: &'a Viewer,
+    ) -> impl Iterator<Item = String> {
+        let (key, describe): (_, fn(&Record<'_>) -> _) = if self.steps {
+            ("steps", json::queue::step)
+        } else {
+            ("jobs", json::queue::job)
+        };
+        let records = self
+            .rows(listing, viewer)
+            .into_iter()
+            .map(move |row| describe(&row));
+        syntax.document(key, records, &viewer.cluster_name, listing.now)
+    }
+
+    fn table(&self, listing: &Listing, viewer: &Viewer) -> String {
         let mut text = String::new();
         if self.header {
             if self.dated {
@@ -211,7 +238,7 @@ impl Query {
             }
             self.format.write_row(&mut text, |field| field.title);
         }
-        for (_, record) in rows {
+        for record in &self.rows(listing, viewer) {
             self.format
                 .write_row(&mut text, |field| (field.read)(record).text(record));
         }
@@ -251,10 +278,19 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     loop {
         let listing = query.fetch(&site).await?;
         let mut viewer = Viewer::local(&listing, convert);
-        if query.format.fields().any(|field| field.title == "CLUSTER") {
+        if query.syntax.is_some() || query.format.fields().any(|field| field.title == "CLUSTER") {
             viewer.cluster_name = site.partitions().await?.cluster_name().to_owned();
         }
-        let table = query.table(&listing, &viewer);
+        let table = match query.syntax {
+            Some(syntax) if interval.is_none() => {
+                let mut pieces = query.document(syntax, &listing, &viewer);
+                return pieces
+                    .try_for_each(|piece| output::print(&piece))
+                    .map(|()| 0);
+            }
+            Some(syntax) => query.document(syntax, &listing, &viewer).collect(),
+            None => query.table(&listing, &viewer),
+        };
         let Some(seconds) = interval else {
             return output::print(&table).map(|()| 0);
         };
@@ -314,7 +350,7 @@ mod tests {
                 "%A %F %K %a %q %B %C %m %b %l %L %S %e %Z %k"
             ]),
             [
-                "10001 10001 N/A lab normal n2 8 4G gres:gpu:2 2:00:00 30:00 2031-05-17T10:30:00 2031-05-17T12:30:00 /home/ann (null)"
+                "10001 10001 N/A lab normal n2 8 4G gres/gpu:2 2:00:00 30:00 2031-05-17T10:30:00 2031-05-17T12:30:00 /home/ann (null)"
             ]
         );
         assert_eq!(
@@ -353,11 +389,39 @@ mod tests {
             (&["-t", "busy"], "Invalid job state specified: busy"),
             (&["-j", "abc"], "Invalid job id"),
             (&["10001"], "--jobs"),
-            (&["--json"], "trainyard job list"),
+            (&["--json=v0.0.39"], "v0.0.42"),
         ] {
             let error = query(words, None).unwrap_err();
             assert!(error.message.contains(wanted), "{error:?}");
         }
         crate::getopt::assert_documented("squeue", OPTIONS);
+    }
+
+    #[test]
+    fn all_letters_and_unset_fields_have_values() {
+        let all = lines(&["-tR", "-o", "%all"]);
+        assert!(all[0].starts_with("ACCOUNT|TRES_PER_NODE|MIN_CPUS|"));
+        assert!(all.iter().all(|line| line.split('|').count() == 51));
+        assert_eq!(
+            lines(&[
+                "-htR",
+                "-O",
+                "tres-per-job:|,mem-per-tres:|,DerivedEC:|,SCT:"
+            ]),
+            ["gres/gpu:4|N/A|3:0|*:*:*"]
+        );
+    }
+
+    #[test]
+    fn json_has_only_the_selected_jobs() {
+        let query = query(&["--json=v0.0.42", "-tPD"], None).unwrap();
+        let text: String = query
+            .document(
+                query.syntax.unwrap(),
+                &examples::listing(),
+                &examples::viewer(),
+            )
+            .collect();
+        assert!(query.request.include_details && text.contains("10002") && !text.contains("10001"));
     }
 }

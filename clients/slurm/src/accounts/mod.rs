@@ -1,5 +1,7 @@
 //! `sacctmgr` and `sshare`, as far as tools use them to check an account: they list the caller's own accounts, and change nothing.
 
+mod limits;
+
 use std::ffi::OsString;
 
 use nix::unistd::{User, getuid};
@@ -10,6 +12,7 @@ use crate::getopt::{Command, Opt, Parsed};
 use crate::output;
 use crate::partitions::Partitions;
 use crate::site::Site;
+use limits::Quotas;
 
 #[rustfmt::skip]
 const LAYOUT: &[Opt] = &[
@@ -58,21 +61,15 @@ const SSHARE: Command = Command {
     permute: true,
 };
 
-/// The titles of all fields. Any prefix selects one.
-const FIELDS: [&str; 12] = [
-    "Account",
-    "User",
-    "Cluster",
-    "Name",
-    "Partition",
-    "QOS",
-    "DefaultAccount",
-    "DefaultQOS",
-    "Share",
-    "RawShares",
-    "Priority",
-    "Description",
-];
+/// The fields of both commands. Any prefix selects one.
+const FIELDS: &str = "Account User Cluster Name Partition QOS DefaultAccount DefaultQOS Share RawShares Priority Description";
+/// The other fields of `sacctmgr`, besides [`limits::FIELDS`]. All but the first two are empty.
+const OTHER_FIELDS: &str = "Fairshare QOSLevel AdminLevel Comment Coordinators DefaultWCKey Flags GraceTime GrpCPUs GrpCPUMins GrpJobsAccrue GrpMemory \
+    GrpNodes GrpTRESRunMins GrpWall ID LFT LimitFactor Lineage MaxCPUs MaxCPUMins MaxCPUsPU MaxCPUsPerUser MaxJobsAccrue MaxJobsAccruePA \
+    MaxJobsAccruePU MaxJobsAccruePerAccount MaxJobsAccruePerUser MaxNodes MaxNodesPU MaxNodesPerUser MaxTRES MaxTRESMins MaxTRESMinsPerJob \
+    MaxTRESPerJob MaxTRESPerNode MaxTRESPJ MaxTRESPN MaxTRESRunMinsPA MaxTRESRunMinsPU MaxTRESRunMinsPerAccount MaxTRESRunMinsPerUser MaxWall \
+    MaxWallDurationPerJob MinPrioThreshold MinTRES MinTRESPerJob Organization ParentID ParentName Preempt PreemptExemptTime PreemptMode QOSRaw \
+    RGT UsageFactor UsageThreshold";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Entity {
@@ -86,6 +83,8 @@ enum Entity {
 struct Query {
     entity: Entity,
     fields: String,
+    /// The command's fields, separated by spaces.
+    known: &'static [&'static str],
     users: Vec<String>,
     /// Names of accounts or, for [`Entity::Qos`], of QOS.
     names: Vec<String>,
@@ -116,10 +115,14 @@ impl Query {
             (
                 "associations",
                 Entity::Association,
-                "Cluster,Account,User,Partition,Share,QOS%30",
+                "Cluster,Account,User,Partition,Share,QOS%30,GrpJobs,GrpTRES,MaxJobs,MaxSubmit",
             ),
             ("accounts", Entity::Association, "Account,Description%20"),
-            ("qos", Entity::Qos, "Name,Priority"),
+            (
+                "qos",
+                Entity::Qos,
+                "Name,Priority,MaxTRESPU,MaxJobsPU,MaxSubmitPU,MaxTRESPA,MaxJobsPA,MaxSubmitPA",
+            ),
             ("clusters", Entity::Cluster, "Cluster"),
         ];
         let found = nouns.into_iter().find(|it| is_prefix(noun, it.0));
@@ -129,6 +132,7 @@ impl Query {
         let mut query = Query {
             entity,
             fields: String::new(),
+            known: &[FIELDS, limits::FIELDS, OTHER_FIELDS],
             users: Vec::new(),
             names: Vec::new(),
         };
@@ -186,6 +190,7 @@ impl Query {
                 .text("format")?
                 .unwrap_or("Account%-20,User,RawShares")
                 .to_owned(),
+            known: &[FIELDS],
             users: given.list("users")?,
             names: given.list("accounts")?,
         })
@@ -193,14 +198,21 @@ impl Query {
 
     fn columns(&self) -> Result<Vec<(&'static str, Width)>, Error> {
         let column = |item: &str| {
-            let (name, width) = item.split_once('%').unwrap_or((item, "10"));
-            let title = FIELDS.into_iter().find(|title| is_prefix(name, title));
+            let name = item.split('%').next().unwrap_or_default();
+            let titles = self.known.iter().flat_map(|titles| titles.split(' '));
+            let title = titles
+                .filter(|title| is_prefix(name, title))
+                .min_by_key(|title| title.len() != name.len());
             let title = title.ok_or_else(|| {
-                format!(
-                    "the field {name} is not supported: use {}; `trainyard usage` reports usage",
-                    FIELDS.join(", ")
-                )
-            })?;
+format!("the field {name} is not supported: use fields such as {}; `trainyard usage` reports usage", FIELDS.replace(' ', ", "))
+})?;
+            let default = title
+                .len()
+                .max(if title.contains("TRES") { 17 } else { 10 })
+                .to_string();
+            let width = item
+                .split_once('%')
+                .map_or(default.as_str(), |(_, width)| width);
             match Width::read(width.trim_start_matches('-'))? {
                 (Width { characters, .. }, "") => Ok((
                     title,
@@ -225,6 +237,7 @@ impl Query {
         &self,
         given: &Parsed,
         site: &Partitions,
+        quotas: &Quotas,
         login: Option<&str>,
     ) -> Result<String, Error> {
         let columns = self.columns()?;
@@ -267,15 +280,21 @@ impl Query {
                     .map_or(login.unwrap_or(&site.user), String::as_str)
                     .to_owned(),
                 ("Cluster", _) => site.cluster_name().to_owned(),
-                ("QOS", _) => site.qos_names().join(","),
+                ("QOS" | "QOSLevel", _) => site.qos_names().join(","),
                 ("DefaultAccount", _) => default_account.clone(),
                 ("DefaultQOS", _) => "normal".to_owned(),
-                ("Share" | "RawShares", Some(account)) => account.weight.to_string(),
+                ("Share" | "RawShares" | "Fairshare", Some(account)) => account.weight.to_string(),
                 ("Description", Some(account)) => account.workspace.clone(),
                 ("Priority", _) if self.entity == Entity::Qos => {
                     i32::from(site.priority(name)).to_string()
                 }
-                _ => String::new(),
+                _ => {
+                    let account = account.or_else(|| site.account(&default_account));
+                    let workspace = account.map_or("", |account| &account.workspace);
+                    quotas
+                        .value(title, workspace, &site.user)
+                        .unwrap_or_default()
+                }
             }
         };
         let (trailing, is_parsable) = (
@@ -317,7 +336,20 @@ impl Query {
     }
 
     async fn print(&self, given: &Parsed) -> Result<u8, Error> {
-        let site = Site::connect()?.partitions().await?;
+        let (columns, connection) = (self.columns()?, Site::connect()?);
+        let site = connection.partitions().await?;
+        let mut quotas = Quotas::default();
+        if limits::FIELDS
+            .split(' ')
+            .any(|limit| columns.iter().any(|(title, _)| *title == limit))
+        {
+            let accounts = site.accounts.iter().filter(|account| account.can_submit);
+            quotas = Quotas::fetch(
+                &connection,
+                accounts.map(|account| account.workspace.as_str()),
+            )
+            .await?;
+        }
         let mut logins = User::from_uid(getuid())
             .ok()
             .flatten()
@@ -326,7 +358,8 @@ impl Query {
             .chain(std::env::var("USER"))
             .collect::<Vec<_>>();
         logins.retain(|login| self.users.is_empty() || self.users.contains(login));
-        output::print(&self.table(given, &site, logins.first().map(String::as_str))?).map(|()| 0)
+        output::print(&self.table(given, &site, &quotas, logins.first().map(String::as_str))?)
+            .map(|()| 0)
     }
 }
 
@@ -342,8 +375,36 @@ pub(crate) async fn sshare(args: Vec<OsString>) -> Result<u8, Error> {
 
 #[cfg(test)]
 mod tests {
+    use trainyard_proto::v1::{Quota, UserLimits};
+
     use super::*;
     use crate::partitions::tests::site;
+
+    fn quotas() -> Quotas {
+        let user = |gpus, running_jobs| UserLimits {
+            gpus,
+            running_jobs,
+            ..Default::default()
+        };
+        let speech = Quota {
+            gpus: Some(16),
+            gpu_hours: Some(1.5),
+            each_user: Some(user(Some(2), Some(5))),
+            users: [("ann".into(), user(Some(4), None))].into(),
+            ..Default::default()
+        };
+        let site = Quota {
+            each_user: Some(user(Some(8), Some(3))),
+            ..Default::default()
+        };
+        Quotas(
+            [
+                ("workspaces/speech/quota".into(), speech),
+                ("quota".into(), site),
+            ]
+            .into(),
+        )
+    }
 
     fn words(line: &str) -> String {
         let table = || {
@@ -359,7 +420,7 @@ mod tests {
             } else {
                 Query::of_sacctmgr(&given)?
             };
-            query.table(&given, &site(), Some("a.smith"))
+            query.table(&given, &site(), &quotas(), Some("a.smith"))
         };
         table()
             .unwrap_or_else(|error| error.message)
@@ -407,5 +468,19 @@ mod tests {
         }
         crate::getopt::assert_documented("sacctmgr", SACCTMGR_OPTIONS);
         crate::getopt::assert_documented("sshare", SSHARE_OPTIONS);
+    }
+
+    #[test]
+    fn limits_are_the_lowest_that_apply_to_the_caller() {
+        assert_eq!(
+            words(
+                "sacctmgr -nP show assoc speech,vision format=GrpTRES,GrpTRESMins,MaxJobs,MaxTRES"
+            ),
+            "gres/gpu=16|gres/gpu=90|3| ||3|"
+        );
+        assert_eq!(
+            words("sacctmgr -nP show qos low format=MaxTRESPerUser,MaxTRESPA,MaxWall"),
+            "gres/gpu=4|gres/gpu=16|"
+        );
     }
 }

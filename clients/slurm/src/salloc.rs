@@ -22,10 +22,9 @@ use crate::{container, output, values};
 const OPTIONS: &[Opt] = &[
     Opt::optional("immediate", "SECONDS").short('I').env(&["IMMEDIATE"]).works("Give up if the job has not started after this time; default 1"),
     Opt::optional("kill-command", "SIGNAL").short('K').env(&["KILL_CMD"]).works("Signal the command if the job ends first; default TERM, or HUP for a shell"),
+    Opt::flag("no-shell").works("Exit once the job has its nodes, and keep them until scancel or the time limit"),
     Opt::flag("no-bell").no_effect(),
     Opt::flag("bell").warns("start the command with printf '\\a'"),
-    Opt::optional("x11", "").warns("X11 is not forwarded; use trainyard job forward for a web interface"),
-    Opt::flag("no-shell").refused("submit sbatch --wrap 'sleep infinity', and start steps with srun --jobid"),
 ];
 
 const COMMAND: Command = Command {
@@ -38,7 +37,7 @@ const COMMAND: Command = Command {
 pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     let parsed = COMMAND.parse(args)?;
     let variables = COMMAND.read_variables("SALLOC_", |name| std::env::var_os(name))?;
-    let options = JobOptions::from_layers(&[&variables, &parsed])?;
+    let mut options = JobOptions::from_layers(&[&variables, &parsed])?;
     let settings = Parsed {
         options: [&variables.options[..], &parsed.options].concat(),
         ..Default::default()
@@ -66,7 +65,7 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
             .map_or(Ok(default_signal), |_| given.parse(parse_signal))
     };
     let on_revoke = settings.last("kill-command").map(signal).transpose()?;
-    let payload = Payload {
+    let mut payload = Payload {
         default_name: "interactive".to_owned(),
         settings: SlurmSettings {
             allocation: true,
@@ -76,6 +75,13 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
         },
         test_only: false,
     };
+    let is_detached = parsed.has("no-shell");
+    if is_detached {
+        if !parsed.words.is_empty() {
+            output::warn("the command is ignored: with --no-shell, start it with srun --jobid");
+        }
+        detach(&mut options, &mut payload);
+    }
     let (site, mut signals) = (Site::connect()?, Signals::listen()?);
     let remarks = if options.quiet {
         Remarks::None
@@ -97,6 +103,10 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
             output::note(format!("{what} job allocation {number}"));
         }
     };
+    if is_detached {
+        note("Granted");
+        return Ok(0);
+    }
     let result = match allocation.variables().await {
         Ok(variables) => {
             note("Granted");
@@ -121,6 +131,20 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     note("Relinquishing");
     allocation.finish(&result, &mut signals).await;
     result
+}
+
+/// An allocation ends without its client, so an idle script holds the nodes of `--no-shell`.
+fn detach(options: &mut JobOptions, payload: &mut Payload) {
+    "no-shell".clone_into(&mut payload.default_name);
+    payload.settings = SlurmSettings {
+        script: b"#!/bin/sh\nPATH=$PATH:/usr/bin:/bin\nexec sleep 2147483647\n".to_vec(),
+        container: payload.settings.container.take(),
+        ..SlurmSettings::default()
+    };
+    options.output = Some("/dev/null".to_owned());
+    // The nodes need not have the caller's directory.
+    options.directory = Some("/".to_owned());
+    options.no_requeue = true;
 }
 
 /// When `salloc` runs in a job or in another `salloc`, that job's variables would become defaults of `srun`.

@@ -82,6 +82,7 @@ pub(crate) fn signal(text: &str) -> Result<&'static str, String> {
 /// `MIN` or `MIN-MAX`.
 pub(crate) fn node_range(text: &str) -> Result<(u32, u32), String> {
     let (min, max) = text.split_once('-').unwrap_or((text, text));
+    let min = if min.is_empty() { "1" } else { min };
     match (count(min), count(max)) {
         (Ok(min), Ok(max)) if min <= max => Ok((min, max)),
         _ => Err("expected a number of nodes, or a range such as 2-4".to_owned()),

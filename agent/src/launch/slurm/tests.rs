@@ -176,7 +176,7 @@ fn a_task_describes_its_step_and_inherits_no_default_of_another_node() {
     check(
         &step_of(&second, &script, &[0, 1, 0, 1, 0], 3),
         "SLURM_STEP_ID=4 SLURM_PROCID=3 SLURM_LOCALID=1 SLURM_NODEID=1 SLURM_GTIDS=1,3 SLURM_NTASKS=5 SLURM_TASKS_PER_NODE=3,2 PATH=/bin
-         SLURM_JOB_NAME=renamed SLURM_STEP_GPUS=0,1 CUDA_VISIBLE_DEVICES=1 A=1 GLOO_SOCKET_IFNAME=eth7 NCCL_SOCKET_IFNAME=mine",
+         SLURM_JOB_NAME=renamed SLURM_STEP_GPUS=1 CUDA_VISIBLE_DEVICES=1 A=1 GLOO_SOCKET_IFNAME=eth7 NCCL_SOCKET_IFNAME=mine",
     );
     let alone = step_of(&second, &script, &[1], 0);
     check(

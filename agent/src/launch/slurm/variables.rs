@@ -219,6 +219,9 @@ impl Job<'_> {
         all.set(&["CPUS_ON_NODE"], cpus);
         all.set(&["JOB_USER"], self.user_name());
         all.set(&["JOB_UID"], self.layout.user.credentials.uid);
+        all.set(&["JOB_GID"], self.layout.user.credentials.gid);
+        all.set(&["TOPOLOGY_ADDR"], self.node_name(index));
+        all.set(&["TOPOLOGY_ADDR_PATTERN"], "node");
         if let Some((start, end)) = self.times {
             all.set_default("JOB_START_TIME", start);
             all.set_default("JOB_END_TIME", end);
@@ -273,7 +276,10 @@ impl Job<'_> {
         let ranks: Vec<String> = position.ranks.iter().map(u32::to_string).collect();
         all.set(&["GTIDS"], ranks.join(","));
         let first = self.assignment.nodes.first();
-        all.set(&["LAUNCH_NODE_IPADDR"], first.map_or("", |it| &it.address));
+        all.set(
+            &["LAUNCH_NODE_IPADDR", "SRUN_COMM_HOST"],
+            first.map_or("", |it| &it.address),
+        );
         if step.start.cpus_per_task > 0 {
             all.set(&["CPUS_PER_TASK"], step.start.cpus_per_task);
             let cpus = ranks.len() as u64 * u64::from(step.start.cpus_per_task);
@@ -284,7 +290,7 @@ impl Job<'_> {
         all.fixed.remove("SLURM_GPUS_ON_NODE");
         if !step_gpus.is_empty() {
             all.set(&["GPUS_ON_NODE"], step_gpus.len());
-            all.set(&["STEP_GPUS"], self.on_node(step_gpus));
+            all.set(&["STEP_GPUS"], self.on_node(gpus));
         }
         all
     }

@@ -19,6 +19,8 @@ pub(crate) struct Dependencies {
     /// `aftercorr`.
     corresponding: Vec<JobId>,
     pub(crate) singleton: bool,
+    /// The value as it was typed.
+    pub(super) typed: Option<String>,
 }
 
 impl Dependencies {
@@ -28,7 +30,10 @@ impl Dependencies {
             return Err(given
                 .unsupported("a job waits for all its dependencies; separate them with commas"));
         }
-        let mut all = Dependencies::default();
+        let mut all = Dependencies {
+            typed: Some(text.to_owned()),
+            ..Dependencies::default()
+        };
         for item in text.split(',').filter(|item| !item.is_empty()) {
             let (kind, ids) = item.split_once(':').unwrap_or(("afterany", item));
             let condition = match kind.to_ascii_lowercase().as_str() {

@@ -14,6 +14,8 @@ const NOT_INHERITED: [&str; 8] = [
     "AZ_BATCH_",
     "AZ_BATCHAI_",
 ];
+/// Settings of the user, unlike the other `PMIX_` variables.
+const PMIX_SETTINGS: &str = "PMIX_MCA_";
 /// Tells the agent which variables the calling job's node added, so that it removes them too.
 const DEFAULTS_OF_NODE: &str = "TRAINYARD_DEFAULTS";
 /// What a step gets whatever `--export` says.
@@ -139,7 +141,10 @@ pub(crate) fn for_job(
 ) -> Vec<Vec<u8>> {
     let is_named = |name: &OsStr| export.items.iter().any(|item| item == name.as_bytes());
     let is_inherited = |name: &OsStr| {
-        name == DEFAULTS_OF_NODE || is_named(name) || !has_prefix(name, &NOT_INHERITED)
+        name == DEFAULTS_OF_NODE
+            || is_named(name)
+            || has_prefix(name, &[PMIX_SETTINGS])
+            || !has_prefix(name, &NOT_INHERITED)
     };
     export.apply(caller.into_iter().filter(|(name, _)| is_inherited(name)))
 }

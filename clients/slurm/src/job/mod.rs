@@ -3,6 +3,7 @@
 mod aliases;
 mod dependencies;
 pub(crate) mod environment;
+mod limits;
 mod options;
 mod shape;
 pub(crate) mod spec;
@@ -21,6 +22,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::client::{MAX_MESSAGE_BYTES, new_request_id};
 
+pub(crate) use limits::Propagate;
 pub(crate) use options::{JobOptions, Memory};
 pub(crate) use table::{FILE_OPTIONS, OPTIONS};
 
@@ -102,6 +104,8 @@ pub(crate) async fn submit_with_environment(
     settings
         .environment
         .push(format!("SLURM_UMASK={:04o}", current_umask()).into_bytes());
+    let limits = options.propagate.clone().unwrap_or_default();
+    settings.environment.extend(limits.variables());
     let mut warnings = Vec::new();
     let mut spec = spec::build(
         options,

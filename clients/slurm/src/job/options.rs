@@ -9,6 +9,7 @@ use trainyard_shared::names::host_list;
 
 use super::dependencies::Dependencies;
 use super::environment::Export;
+use super::limits::Propagate;
 use crate::error::Error;
 use crate::getopt::{Given, Parsed};
 use crate::gpu_bind::GpuBind;
@@ -68,6 +69,7 @@ pub(crate) struct JobOptions {
     pub(crate) time: Option<Option<u64>>,
     pub(crate) directory: Option<String>,
     pub(crate) export: Export,
+    pub(crate) propagate: Option<Propagate>,
     /// Minimum and maximum.
     pub(crate) nodes: Option<(u32, u32)>,
     pub(crate) use_min_nodes: bool,
@@ -144,6 +146,7 @@ impl JobOptions {
                 .and_then(|given| given.value.as_deref())
                 .map(Export::parse)
                 .unwrap_or_default(),
+            propagate: parse(get("propagate"), Propagate::parse)?,
             nodes: parse(get("nodes"), values::node_range)?,
             use_min_nodes: all.has("use-min-nodes"),
             tasks: count("ntasks")?,
@@ -446,6 +449,7 @@ mod tests {
 
     #[test]
     fn values_are_read() {
+        assert_eq!(read("--nodes=-4").nodes, Some((1, 4)));
         assert_eq!(read("-w n[08-09],m").node_list, ["n08", "n09", "m"]);
         let warning = |line| {
             read(line)

@@ -166,6 +166,9 @@ impl Shape {
             Some(per_gpu) if tasks > 0 => tasks_here.div_ceil(per_gpu),
             _ => tasks_here.saturating_mul(count(options.gpus_per_task.as_ref())),
         };
+        if (1..for_tasks).contains(&stated_gpus) {
+            return None;
+        }
         let gpus = stated_gpus.max(share_of_gpus).max(for_tasks);
         let mut cpus = tasks_here.saturating_mul(options.cpus_per_task.unwrap_or(1));
         if options.overcommit {
@@ -353,6 +356,7 @@ pub(super) mod tests {
             ("--gpus=2 --ntasks-per-gpu=2", [1, 4, 4, 2, 0]),
             ("-n12 --ntasks-per-gpu=2", [2, 12, 6, 3, 0]),
             ("-N2 --gres=gpu:2 --ntasks-per-gpu=3", [2, 12, 6, 2, 0]),
+            ("-n4 --gpus-per-task=1 --gres=gpu:2", [2, 4, 2, 2, 0]),
             ("-n8 --gpus-per-task=1", [2, 8, 4, 4, 0]),
             ("-G2 --cpus-per-gpu=6 --mem-per-gpu=10G", [1, 0, 12, 2, 22]),
             ("-n4 --mem-per-cpu=20G", [2, 4, 2, 0, 43]),

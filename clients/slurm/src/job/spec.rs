@@ -7,7 +7,7 @@ use trainyard_proto::v1::{
     JobConstraints, JobShape, JobSpec, NodeSelector, ResourceId, SignalAudience, SlurmSettings,
 };
 use trainyard_shared::job::accessors::set_clusters;
-use trainyard_shared::limits::UNLIMITED_TIME_S;
+use trainyard_shared::limits::{MAX_PATH_BYTES, UNLIMITED_TIME_S};
 use trainyard_shared::names::host_list;
 
 use super::options::{JobOptions, Memory};
@@ -73,23 +73,15 @@ pub(super) fn build(
         )));
     }
     let shape = Shape::choose(options, target, warnings)?;
+    let file = |name: &Option<String>| match name.as_deref().filter(|_| !settings.allocation) {
+        Some(name) if name.eq_ignore_ascii_case("none") => "/dev/null".to_owned(),
+        name => name.unwrap_or_default().to_owned(),
+    };
     let settings = SlurmSettings {
         login_environment: options.export.needs_login() || settings.login_environment,
-        output: options
-            .output
-            .clone()
-            .filter(|_| !settings.allocation)
-            .unwrap_or_default(),
-        error: options
-            .error
-            .clone()
-            .filter(|_| !settings.allocation)
-            .unwrap_or_default(),
-        input: options
-            .input
-            .clone()
-            .filter(|_| !settings.allocation)
-            .unwrap_or_default(),
+        output: file(&options.output),
+        error: file(&options.error),
+        input: file(&options.input),
         append: options.append,
         directory: absolute(
             &settings.submit_directory,
@@ -203,7 +195,13 @@ fn variables(options: &JobOptions) -> BTreeMap<String, String> {
         Some(Memory::Gpu(mib)) => (None, Some(mib)),
         _ => (None, None),
     };
+    // The API limits the size of a variable, which must not limit the number of dependencies.
+    let fits = |text: &String| "SLURM_JOB_DEPENDENCY".len() + text.len() <= MAX_PATH_BYTES;
     let all = [
+        (
+            "JOB_DEPENDENCY",
+            options.dependencies.typed.clone().filter(fits),
+        ),
         ("GPUS", options.gpus.clone().map(|gpus| gpus.typed)),
         (
             "GPUS_PER_NODE",
@@ -341,6 +339,7 @@ pub(crate) mod tests {
 
     #[test]
     fn limits_paths_and_node_lists() {
+        assert_eq!(spec("-o none").slurm_settings.unwrap().output, "/dev/null");
         assert_eq!(
             spec("-t0").constraints.unwrap().max_wall_clock_time,
             Some(seconds(86_400))

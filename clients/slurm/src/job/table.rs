@@ -22,6 +22,7 @@ pub(crate) const OPTIONS: &[Opt] = &[
     Opt::value("time", "TIME").short('t').env(&["TIMELIMIT"]).works("Time limit: MINUTES, HH:MM:SS, DAYS-HH or UNLIMITED"),
     Opt::value("chdir", "PATH").short('D').works("Working directory"),
     Opt::value("export", "ALL|NONE|NAME[=VALUE],...").env(&["EXPORT", "EXPORT_ENV"]).works("Environment variables to pass on"),
+    Opt::optional("propagate", "LIMIT,...").works("Soft resource limits to pass on: ALL, NONE, STACK, NOFILE, ..."),
     Opt::value("nodes", "N[-MAX]").short('N').works("Number of nodes"),
     Opt::flag("use-min-nodes").works("Prefer the fewest nodes of a range to the most"),
     Opt::value("ntasks", "N").short('n').works("Number of tasks"),
@@ -97,7 +98,7 @@ pub(crate) const OPTIONS: &[Opt] = &[
     Opt::value("priority", "").warns(USE_QOS),
     Opt::optional("no-kill", "").short('k').warns("a job that loses a node is stopped"),
     Opt::optional("oom-kill-step", "").warns("use srun --kill-on-bad-exit"),
-    Opt::optional("propagate", "").warns("resource limits come from the node; call ulimit in the script, which also applies to its steps"),
+    Opt::optional("x11", "").warns("X11 is not forwarded; use trainyard job forward for a web interface"),
     Opt::value("profile", "").warns("usage is always recorded; see trainyard job metrics"),
 
     Opt::value("deadline", "").refused("use --time, and cancel the job if it starts too late"),

@@ -21,7 +21,6 @@ use std::io::IsTerminal;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use nix::sys::resource::{Resource, getrlimit};
 use trainyard_proto::v1::{SlurmSettings, StepStart};
 use trainyard_shared::client::{new_request_id, terminal};
 use trainyard_shared::job::file_pattern;
@@ -29,7 +28,7 @@ use trainyard_shared::job::file_pattern;
 use crate::allocation::{Allocation, Remarks, immediate};
 use crate::error::Error;
 use crate::getopt::{Given, Parsed};
-use crate::job::{self, JobOptions, Payload};
+use crate::job::{self, JobOptions, Payload, Propagate};
 use crate::signals::Signals;
 use crate::site::{Site, through_outage};
 use crate::{container, output};
@@ -66,8 +65,10 @@ async fn run_in_job(parsed: &Parsed, number: u32, is_current: bool) -> Result<u8
         ));
     }
     let variables = options::task_variables(|name| std::env::var_os(name).filter(|_| is_current))?;
-    let inherited = JobOptions::from_layers(&[&variables])?;
+    let mut inherited = JobOptions::from_layers(&[&variables])?;
     let mut typed = JobOptions::from_layers(&[parsed])?;
+    let job_cpus = std::env::var("SLURM_JOB_CPUS_PER_NODE").unwrap_or_default();
+    shape::fill_cpus(&typed, &mut inherited, &job_cpus);
     typed.cyclic |= inherited.cyclic && !parsed.has("distribution");
     let target = match Target::on_this_node(number).filter(|_| is_current) {
         Some(target) => target,
@@ -266,10 +267,14 @@ fn place(
         bind.warnings().for_each(output::warn);
         start.gpu_binding.clone_from(&bind.binding);
     }
-    // The limits of a login node would not suit a task: its limit of locked memory breaks RDMA.
-    if matches!(target.route, link::Route::Socket { .. }) {
-        start.environment.extend(resource_limits());
-    }
+    let limits = typed
+        .propagate
+        .clone()
+        .unwrap_or_else(|| match target.route {
+            link::Route::Socket { .. } => Propagate::all(),
+            _ => Propagate::default(),
+        });
+    start.environment.extend(limits.variables());
     let source = match start.terminal {
         Some(_) => Destination::Rank(0),
         None => typed
@@ -302,25 +307,6 @@ fn place(
     };
     start.input = step.input.is_some();
     Ok(())
-}
-
-/// This process's soft limits, which the agent applies to the tasks.
-fn resource_limits() -> impl Iterator<Item = Vec<u8>> {
-    let limits = [
-        ("AS", Resource::RLIMIT_AS),
-        ("CORE", Resource::RLIMIT_CORE),
-        ("CPU", Resource::RLIMIT_CPU),
-        ("DATA", Resource::RLIMIT_DATA),
-        ("FSIZE", Resource::RLIMIT_FSIZE),
-        ("MEMLOCK", Resource::RLIMIT_MEMLOCK),
-        ("NOFILE", Resource::RLIMIT_NOFILE),
-        ("NPROC", Resource::RLIMIT_NPROC),
-        ("STACK", Resource::RLIMIT_STACK),
-    ];
-    limits.into_iter().filter_map(|(name, resource)| {
-        let (soft, _) = getrlimit(resource).ok()?;
-        Some(format!("SLURM_RLIMIT_{name}={soft}").into_bytes())
-    })
 }
 
 /// The variables that `--export` selects, and those that repeat an option. The agent adds the ones that describe the job and the task.

@@ -51,7 +51,6 @@ const OPTIONS: &[Opt] = &[
 
     Opt::flag("preserve-env").short('E').warns("SLURM_NTASKS and SLURM_NNODES always describe the step"),
     Opt::flag("wait-for-children").warns("a task has finished when its first process exits; end its script with wait"),
-    Opt::optional("x11", "").warns("X11 is not forwarded; use trainyard job forward for a web interface"),
 
     Opt::optional("bcast", "").refused(SHARED_DIRECTORY),
     Opt::value("het-group", "").aliases(&["pack-group"]).refused(HETEROGENEOUS),

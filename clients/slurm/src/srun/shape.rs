@@ -3,6 +3,7 @@
 //! An option that was typed always takes precedence: an inherited count that contradicts it is adjusted. The agent places the tasks.
 
 use trainyard_proto::v1::StepStart;
+use trainyard_shared::text::plural;
 
 use crate::error::Error;
 use crate::job::JobOptions;
@@ -46,7 +47,8 @@ impl Request<'_> {
                 .map_or(length(&typed.node_list), |(minimum, _)| minimum);
             if typed.tasks.is_some() && task_count < minimum && typed.node_list.is_empty() {
                 output::warn(format!(
-                    "{task_count} tasks cannot use {minimum} nodes; using {task_count}"
+                    "{} cannot use {minimum} nodes; using {task_count}",
+                    plural::count(task_count.into(), "task")
                 ));
             }
             let task_count = if typed.tasks.is_some() {
@@ -144,6 +146,22 @@ impl Request<'_> {
     }
 }
 
+/// `srun -c` without any number of tasks starts as many as fit on the job's CPUs, which are written as in `8(x2),4`.
+pub(super) fn fill_cpus(typed: &JobOptions, inherited: &mut JobOptions, job_cpus: &str) {
+    let limits_tasks = |options: &JobOptions| {
+        options.tasks.or(options.tasks_per_node).is_some() || options.gpus_per_task.is_some()
+    };
+    let counts = job_cpus
+        .split(',')
+        .filter_map(|run| run.split('(').next()?.parse::<u32>().ok());
+    if let Some((cpus, each)) = counts.min().zip(typed.cpus_per_task)
+        && !limits_tasks(typed)
+        && !limits_tasks(inherited)
+    {
+        inherited.tasks_per_node = Some((cpus / each).max(1));
+    }
+}
+
 fn length(nodes: &[String]) -> u32 {
     u32::try_from(nodes.len()).unwrap_or(u32::MAX)
 }
@@ -162,9 +180,11 @@ mod tests {
                 .map(|(_, value)| value.into())
         };
         let parsed = COMMAND.read_line(line)?;
-        let inherited = JobOptions::from_layers(&[&task_variables(get)?])?;
+        let mut inherited = JobOptions::from_layers(&[&task_variables(get)?])?;
+        let typed = JobOptions::from_layers(&[&parsed])?;
+        fill_cpus(&typed, &mut inherited, "8(x2)");
         let request = Request {
-            typed: &JobOptions::from_layers(&[&parsed])?,
+            typed: &typed,
             inherited: (!variables.is_empty()).then_some(&inherited),
             first_node: parsed.last("relative").map(|given| given.number().unwrap()),
             job_nodes: &["a".into(), "b".into()],
@@ -186,6 +206,8 @@ mod tests {
             (FOUR, "-N2 -n1", (1, 1, 2)),
             (FOUR, "-N1-8", (2, 4, 2)),
             ("NNODES=2", "", (2, 2, 0)),
+            ("NNODES=2", "-c3", (2, 4, 2)),
+            ("NNODES=2", "-c3 -n1", (1, 1, 0)),
             ("NNODES=2", "-N1", (1, 1, 0)),
             ("NNODES=2 NTASKS_PER_NODE=3", "", (2, 6, 3)),
             ("NNODES=2 NPROCS=4 NTASKS=1", "", (1, 1, 0)),

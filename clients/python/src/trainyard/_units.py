@@ -57,23 +57,27 @@ def duration(value: object, key: str, *, slurm: bool = False) -> timedelta:
     return timedelta(seconds=seconds)
 
 
-def moment(value: object, key: str) -> datetime:
-    """Converts a `datetime`, or a date and time in ISO 8601. Without an offset, text is in UTC and a `datetime` is local."""
+def moment(value: object, key: str, *, local: bool = False) -> datetime:
+    """Converts a `datetime`, or a date and time in ISO 8601. Without an offset, a `datetime` is local, and text is in UTC unless `local`."""
     if isinstance(value, datetime):
         return value.astimezone(timezone.utc)
     try:
         parsed = datetime.fromisoformat(str(value).strip().replace("Z", "+00:00"))
     except ValueError:
         raise invalid(key, f"{value!r:.40} is not a time; write a date and time such as 2031-05-17T08:30:00Z") from None
-    return parsed if parsed.tzinfo else parsed.replace(tzinfo=timezone.utc)
+    return parsed.astimezone(timezone.utc) if parsed.tzinfo or local else parsed.replace(tzinfo=timezone.utc)
 
 
 def begin_time(value: object, key: str) -> datetime:
-    """Converts a time, or a delay such as `2h` or `now+2h`."""
+    """Converts a local time such as `22:00` or `2031-05-17T22:00`, or a delay such as `2h` or `now+2h`."""
+    if isinstance(value, str) and (clock := re.fullmatch("([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?", value)):
+        now = datetime.now()
+        today = now.replace(hour=int(clock[1]), minute=int(clock[2]), second=int(clock[3] or 0), microsecond=0)
+        value = today + timedelta(days=1) if today < now else today
     if isinstance(value, str) and re.fullmatch(".*[a-yA-Y]", value):
         value = 0 if value == "now" else duration(value.removeprefix("now+"), key)
     if not isinstance(value, (timedelta, numbers.Real)):
-        return moment(value, key)
+        return moment(value, key, local=True)
     try:
         return (datetime.now(timezone.utc) + duration(value, key)).replace(microsecond=0)
     except OverflowError:

@@ -3,6 +3,7 @@
 
 mod applied;
 mod array_dependencies;
+mod begin;
 mod command_checks;
 mod env_file;
 mod environment;

@@ -1,10 +1,10 @@
-//! Applies the flags for nodes, GPUs, CPUs, memory, priority and time to a job. Only the parser of `--begin` reads the clock.
+//! Applies the flags for nodes, GPUs, CPUs, memory, priority and time to a job. Pure.
 
 use clap::{Args, ValueEnum};
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{JobSpec, SchedulingPriority};
 use trainyard_shared::job::memory::set_mib;
-use trainyard_shared::text::{duration, size, time};
+use trainyard_shared::text::{duration, size};
 
 use super::applied::Applied;
 use crate::error::Error;
@@ -24,8 +24,8 @@ pub(super) struct ResourceArgs {
     /// Memory to reserve on each node: a size such as 16G, rounded up to whole gigabytes, an exact one such as 1500MiB, or all; without --gpus, the job is CPU-only
     #[arg(long, alias = "mem", value_name = "SIZE", value_parser = memory)]
     memory: Option<Memory>,
-    /// Start no earlier than after a delay such as 2h, or at a time such as 2031-05-17T22:00:00+02:00 (UTC without an offset)
-    #[arg(long, value_name = "TIME", value_parser = begin)]
+    /// Start no earlier than after a delay such as 2h, or at a local time such as 22:00 or 2031-05-17T22:00
+    #[arg(long, value_name = "TIME", value_parser = super::begin::parse)]
     begin: Option<Timestamp>,
     /// Time limit for each attempt, such as 2h, 90m or 1-12:00:00. As in Slurm, a plain number means minutes
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_slurm, conflicts_with = "max_wall_clock_time")]
@@ -83,27 +83,6 @@ fn gpus(text: &str) -> Result<Gpus, String> {
     };
     let model = model.map(str::to_owned);
     Ok(Gpus { model, count })
-}
-
-/// Parses a time, or a delay with or without Slurm's `now+`.
-fn begin(text: &str) -> Result<Timestamp, String> {
-    time::parse(text).or_else(|error| {
-        let delay = if text == "now" {
-            "0s"
-        } else {
-            text.strip_prefix("now+").unwrap_or(text)
-        };
-        // `22:00:00` is more likely a time of day than a delay.
-        let delay = duration::parse(delay)
-            .ok()
-            .filter(|_| delay.ends_with(char::is_alphabetic));
-        let delay = delay.ok_or_else(|| format!("{error}, or a delay such as 2h"))?;
-        let now = Timestamp::from(std::time::SystemTime::now());
-        Ok(Timestamp {
-            seconds: now.seconds.saturating_add(delay.seconds),
-            nanos: 0,
-        })
-    })
 }
 
 /// The value of `--memory`.
@@ -232,17 +211,6 @@ mod tests {
         assert_eq!(memory("16000MiB"), Ok(Memory::Mib(16_000)));
         assert_eq!(memory("0MiB"), Ok(Memory::Gigabytes(0)));
         assert!(memory("16000").unwrap_err().contains("16000M or 16000G"));
-    }
-
-    #[test]
-    fn a_begin_time_is_a_date_or_a_delay_with_a_unit() {
-        let now = begin("now").unwrap().seconds;
-        for text in ["2h", "now+2hours"] {
-            assert!(begin(text).unwrap().seconds >= now + 7200, "{text}");
-        }
-        for text in ["22:00:00", "30", "12-24", "soon"] {
-            assert!(begin(text).is_err(), "{text}");
-        }
     }
 
     #[test]

@@ -344,7 +344,10 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
                 .to_string(),
         )
         .add("Time limit", time_limit(job))
-        .add("Stall timeout", super::stacks::stall_timeout(job))
+        .add(
+            "Stall timeout",
+            super::stacks::stall_timeout(job, explained.progress.as_ref()),
+        )
         .add("Progress signal", super::stacks::progress_signal(job))
         .add("User", &job.user)
         .add("Array", array(job))

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use trainyard_proto::v1::{
-    Attempt, AttemptPhase, GetJobRequest, GetJobStacksRequest, Job, StreamLogsRequest,
+    Attempt, AttemptPhase, GetJobRequest, GetJobStacksRequest, Job, JobProgress, StreamLogsRequest,
 };
 use trainyard_shared::job::stall::{JOB_STALLED, report, stacks_file};
 use trainyard_shared::text::json::to_json;
@@ -83,12 +83,15 @@ fn saved(job: &Job, wanted: Option<u32>) -> Result<Option<u32>, Error> {
 }
 
 /// The job's own stall timeout, for `job show`.
-pub(super) fn stall_timeout(job: &Job) -> String {
+pub(super) fn stall_timeout(job: &Job, progress: Option<&JobProgress>) -> String {
     let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
     match constraints.and_then(|it| it.stall_timeout) {
         Some(timeout) if timeout.seconds == 0 => "none".to_owned(),
         Some(timeout) => duration::length(timeout.seconds.unsigned_abs()),
-        None => String::new(),
+        None => match progress.map_or(0, |progress| progress.stall_timeout_seconds) {
+            0 => String::new(),
+            seconds => format!("{}, set by the cluster", duration::length(seconds.into())),
+        },
     }
 }
 

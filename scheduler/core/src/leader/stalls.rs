@@ -457,6 +457,7 @@ fn summary(watched: &Watched, progress: &Progress<'_>) -> JobProgress {
     JobProgress {
         cause: sentence(cause),
         age_seconds: seconds(age_ms),
+        stall_timeout_seconds: seconds(watched.timeout_ms.unwrap_or(0)),
         limitation: signal
             .into_iter()
             .chain(limitation)

@@ -26,6 +26,10 @@ const WORKER_VARIABLE: &str = "TORCHELASTIC_RUN_ID";
 const NODE_VARIABLE: &str = "NODE_RANK";
 /// Stand for the rank in a step with several tasks, unless a launcher has named ranks.
 const STEP_VARIABLES: [&str; 2] = ["TRAINYARD_STEP_RANK", "TRAINYARD_STEP_TASKS"];
+/// Steps that run at the same time each have their own ranks.
+const STEP_ID_VARIABLE: &str = "SLURM_STEP_ID";
+/// With a default for `srun --mpi`, the only task of a step has a rank that says nothing about the processes that it starts.
+const PMI_SIZE_VARIABLE: &str = "PMI_SIZE";
 /// Lightning sets this for the ranks that the first rank of a node starts.
 const LOCAL_VARIABLES: [&str; 2] = ["LOCAL_RANK", "WORLD_SIZE"];
 const PIPE_VARIABLE: &str = "TORCH_NCCL_DEBUG_INFO_PIPE_FILE";
@@ -141,7 +145,13 @@ async fn environments(processes: &[&Process]) -> String {
     if processes.is_empty() {
         return String::new();
     }
-    let single = [WORKER_VARIABLE, NODE_VARIABLE, PIPE_VARIABLE];
+    let single = [
+        WORKER_VARIABLE,
+        NODE_VARIABLE,
+        PIPE_VARIABLE,
+        STEP_ID_VARIABLE,
+        PMI_SIZE_VARIABLE,
+    ];
     let names = [
         &RANK_VARIABLES[..],
         &STEP_VARIABLES,
@@ -182,6 +192,9 @@ fn classify(processes: &[(Process, String)], variables: &Variables<'_>) -> Vec<M
             },
             rank: RANK_VARIABLES
                 .into_iter()
+                .filter(|name| {
+                    !name.starts_with("PMI") || number(process, PMI_SIZE_VARIABLE) != Some(1)
+                })
                 .find_map(|name| number(process, name)),
             is_python: program.starts_with("python"),
             pipe: variables
@@ -195,7 +208,9 @@ fn classify(processes: &[(Process, String)], variables: &Variables<'_>) -> Vec<M
     }
     let is_worker =
         |member: &Member| variables.contains_key(&(member.process.pid, WORKER_VARIABLE));
-    let ranks = main_processes(&members, is_worker);
+    let ranks = main_processes(&members, is_worker, |member| {
+        number(&member.process, STEP_ID_VARIABLE)
+    });
     let parents: BTreeMap<i32, i32> = processes
         .iter()
         .map(|(process, _)| (process.pid, process.parent))
@@ -251,7 +266,11 @@ fn number_ranks(members: &mut [Member], number: &impl Fn(&Process, &'static str)
 }
 
 /// The IDs of the main processes. `members`: the oldest first.
-fn main_processes(members: &[Member], is_worker: impl Fn(&Member) -> bool) -> BTreeSet<i32> {
+fn main_processes(
+    members: &[Member],
+    is_worker: impl Fn(&Member) -> bool,
+    step: impl Fn(&Member) -> Option<u32>,
+) -> BTreeSet<i32> {
     fn prefer(members: &mut Vec<&Member>, is_preferred: impl Fn(&Member) -> bool) {
         if members.iter().any(|member| is_preferred(member)) {
             members.retain(|member| is_preferred(member));
@@ -283,8 +302,9 @@ fn main_processes(members: &[Member], is_worker: impl Fn(&Member) -> bool) -> BT
         prefer(&mut own, |member| {
             member.is_python && member.process.ignored & INTERRUPT == 0
         });
-        let count = if rank.is_some() { 1 } else { RANKS_MAX };
-        found.extend(own.iter().take(count).map(|member| member.process.pid));
+        let mut steps = BTreeSet::new();
+        own.retain(|member| rank.is_none() || steps.insert(step(member)));
+        found.extend(own.iter().map(|member| member.process.pid));
     }
     found.into_iter().take(RANKS_MAX).collect()
 }
@@ -364,6 +384,25 @@ mod tests {
         );
         let all = roles(&[(0, "bash", ""), (1, "python&", ""), (1, "python&", "")]);
         assert_eq!(all, [(Shell, None), (Rank, None), (Rank, None)]);
+    }
+
+    #[test]
+    fn every_step_has_its_own_ranks() {
+        let found = roles(&[
+            (0, "python", "PMI_RANK=0 PMI_SIZE=2 SLURM_STEP_ID=0"),
+            (0, "python", "PMI_RANK=0 PMI_SIZE=2 SLURM_STEP_ID=0"),
+            (0, "python", "PMI_RANK=0 PMI_SIZE=2 SLURM_STEP_ID=1"),
+        ]);
+        assert_eq!(found, [(Rank, Some(0)), (Other, None), (Rank, Some(0))]);
+        let lightning = roles(&[
+            (0, "python", "PMIX_RANK=0 PMI_SIZE=1"),
+            (
+                1,
+                "python",
+                "PMIX_RANK=0 PMI_SIZE=1 LOCAL_RANK=1 WORLD_SIZE=2",
+            ),
+        ]);
+        assert_eq!(lightning, [(Rank, Some(0)), (Rank, Some(1))]);
     }
 
     #[test]

@@ -39,6 +39,8 @@ struct Loss {
     longest_interval_ms: u64,
     /// How many of its last values were not finite.
     count: u32,
+    /// Before this time the loss may still recover, whatever their number: each rank may print the same skipped batch.
+    patient_until_ms: u64,
     /// When fewer than [`NAN_VALUES`] of them are a divergence, unless a finite loss follows.
     deadline_ms: Option<u64>,
 }
@@ -82,6 +84,10 @@ impl Losses {
                 true => value.is_nan() || is_step || interval_ms != Some(0),
                 false => is_step,
             };
+            if loss.count == 0 {
+                loss.patient_until_ms =
+                    now_ms + NAN_MS.max(interval_ms.unwrap_or(0) * NAN_INTERVALS);
+            }
             if loss.was_finite || is_value {
                 loss.count = loss.count.saturating_add(1);
             }
@@ -113,7 +119,8 @@ impl Losses {
             } else {
                 NAN_VALUES
             };
-            loss.count >= needed || loss.deadline_ms.is_some_and(|at| now_ms >= at)
+            loss.count >= needed && now_ms >= loss.patient_until_ms
+                || loss.deadline_ms.is_some_and(|at| now_ms >= at)
         };
         let (name, _) = self.0.iter().find(|(_, loss)| has_diverged(loss))?;
         Some(name)
@@ -159,6 +166,20 @@ mod tests {
         }
         assert_eq!(
             [45_000, 62_000].map(|at_ms| losses.diverged(at_ms)),
+            [None, Some("loss")]
+        );
+    }
+
+    #[test]
+    fn one_skipped_batch_that_all_ranks_print_is_no_divergence() {
+        let (mut parser, mut losses) = (Parser::new(Source::Stdout), Losses::default());
+        for (line, at_ms) in [("loss=0.5", 0), ("loss=nan", 20_000)] {
+            for _ in 0..8 {
+                losses.note(line, parser.line(line), Shown::Step, at_ms);
+            }
+        }
+        assert_eq!(
+            [41_000, 60_000].map(|at_ms| losses.diverged(at_ms)),
             [None, Some("loss")]
         );
     }

@@ -187,7 +187,9 @@ mod tests {
         assert_eq!(output.losses.diverged(2_000), None);
         assert_eq!(output.losses.diverged(11_000), Some("loss"));
         append(&mut output, &path, "loss=nan\nloss=inf\n", 2_000);
-        assert_eq!(output.losses.diverged(2_000), Some("loss"));
+        assert_eq!(output.losses.diverged(2_000), None);
+        append(&mut output, &path, "aux_loss=0.1\n", 3_000);
+        assert_eq!(output.losses.diverged(11_000), Some("loss"));
     }
 
     /// The loss that has diverged a minute after these lines, of which one is printed each second.

@@ -12,6 +12,7 @@ mod waits;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use rustix::process::{Gid, Resource, Rlimit, Uid, setrlimit};
 use rustix::thread::{self, CapabilitySet, CapabilitySets};
@@ -21,6 +22,9 @@ use crate::connections::Connections;
 
 /// Most bytes of memory, whatever sizes a process claims for its objects.
 const MEMORY_MAX: u64 = 1 << 30;
+/// For how long all threads that compute are followed together, and one of them.
+const FOLLOWING_ALL: Duration = Duration::from_secs(1);
+const FOLLOWING_ONE: Duration = Duration::from_millis(150);
 
 fn main() -> ExitCode {
     let argument = std::env::args_os().nth(1).unwrap_or_default();
@@ -53,9 +57,16 @@ fn run(request: &Request) -> io::Result<()> {
         become_user(*uid, *gid, groups)?;
     }
     let connections = Connections::read();
+    let busy = request
+        .targets
+        .iter()
+        .filter(|target| is_busy(target))
+        .count();
+    let following =
+        FOLLOWING_ONE.min(FOLLOWING_ALL / u32::try_from(busy.max(1)).unwrap_or(u32::MAX));
     // Each line is written at once, so that a process that cannot be read in time loses only the lines after it.
     for target in &request.targets {
-        let line = serde_json::to_string(&sample(target, &connections))?;
+        let line = serde_json::to_string(&sample(target, &connections, following))?;
         writeln!(io::stdout(), "{line}")?;
     }
     Ok(())
@@ -79,9 +90,16 @@ fn become_user(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     Ok(thread::set_no_new_privs(true)?)
 }
 
-fn sample(target: &Target, connections: &Connections) -> Sample {
+fn is_busy(target: &Target) -> bool {
+    target.busy_threads.contains(&target.pid)
+}
+
+fn sample(target: &Target, connections: &Connections, following: Duration) -> Sample {
     let pid = target.pid;
-    let (python, error) = match target.is_python.then(|| python::read(pid)) {
+    let spinning = waits::spinning(pid, &target.busy_threads);
+    let computes = is_busy(target) && !spinning.contains_key(&pid);
+    let following = if computes { following } else { Duration::ZERO };
+    let (python, error) = match target.is_python.then(|| python::read(pid, following)) {
         Some(Ok(python)) => (Some(python), String::new()),
         Some(Err(error)) => (None, error),
         None => (None, String::new()),
@@ -93,7 +111,7 @@ fn sample(target: &Target, connections: &Connections) -> Sample {
         pid,
         python,
         error,
-        spinning: waits::spinning(pid, &target.busy_threads),
+        spinning,
         sleep: waits::sleep(pid, is_pausing),
         connections: connections.of(pid),
     }

@@ -1,6 +1,8 @@
 //! Reads the frames of a Python process with py-spy, and hashes them with their variables.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::{Duration, Instant};
 
 use py_spy::config::LockingStrategy;
 use py_spy::{Config, Frame, PythonSpy, StackTrace};
@@ -13,6 +15,9 @@ use crate::unseen;
 
 /// The process is not paused, so a read can fail while it runs.
 const TRIES: usize = 5;
+/// Further reads of a thread that computes, and the time between them.
+const FOLLOWING_READS: usize = 32;
+const FOLLOWING_PAUSE: Duration = Duration::from_millis(1);
 /// Most frames of a thread, and most threads.
 const FRAMES_MAX: usize = 256;
 const THREADS_MAX: usize = 64;
@@ -31,9 +36,11 @@ const WAITING: [&str; 7] = [
     "(python/multiprocessing/synchronize.py",
 ];
 
+/// Goes on reading the main thread for at most `following`.
+///
 /// # Errors
 /// Why the process cannot be read.
-pub(crate) fn read(pid: i32) -> Result<Python, String> {
+pub(crate) fn read(pid: i32, following: Duration) -> Result<Python, String> {
     let config = Config {
         blocking: LockingStrategy::NonBlocking,
         dump_locals: 1,
@@ -56,14 +63,7 @@ pub(crate) fn read(pid: i32) -> Result<Python, String> {
     let script = is_known
         .then(|| objects.script_variables(modules))
         .flatten();
-    let main_state = script.as_ref().map(|variables| {
-        let mut hasher = DefaultHasher::new();
-        hash_thread(objects, &main, &mut hasher);
-        for (_, value) in variables {
-            objects.hash(*value, DEPTH, &mut hasher);
-        }
-        hasher.finish()
-    });
+    let main_state = script.as_ref().map(|script| state(objects, &main, script));
     let mut others = DefaultHasher::new();
     for thread in threads.iter().take(THREADS_MAX) {
         hash_thread(objects, thread, &mut others);
@@ -77,7 +77,29 @@ pub(crate) fn read(pid: i32) -> Result<Python, String> {
         object_state: object_state(objects, &main, &script),
         other_state: others.finish(),
         rank: rank(objects, &main, &script),
+        next_states: main_state.map_or_else(Vec::new, |_| follow(&mut spy, objects, following)),
     })
+}
+
+fn state(objects: Objects, main: &StackTrace, script: &[(u64, u64)]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hash_thread(objects, main, &mut hasher);
+    for (_, value) in script {
+        objects.hash(*value, DEPTH, &mut hasher);
+    }
+    hasher.finish()
+}
+
+/// The states through which the main thread passes. Single reads would need many samples to show that a loop goes in circles.
+fn follow(spy: &mut PythonSpy, objects: Objects, time: Duration) -> Vec<u64> {
+    let (started, modules) = (Instant::now(), spy.addresses.imports_modules_address as u64);
+    let reads = (0..FOLLOWING_READS).take_while(|_| started.elapsed() < time);
+    let states = reads.filter_map(|_| {
+        std::thread::sleep(FOLLOWING_PAUSE);
+        let main = spy.get_stack_traces().ok()?.pop()?;
+        Some(state(objects, &main, &objects.script_variables(modules)?))
+    });
+    states.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Whether the main thread waits as `Event.wait` and `asyncio.sleep` do. The timeouts of other waits are limits, and not pauses.

@@ -55,6 +55,9 @@ pub struct Python {
     pub frames: Vec<String>,
     /// Hash of the main thread's frames and variables. `None`: the variables of the script cannot be read.
     pub main_state: Option<u64>,
+    /// If the main thread computes: the different values of that hash in the next moments.
+    #[serde(default)]
+    pub next_states: Vec<u64>,
     /// Hash of the attributes of the objects in the user's variables. A monitor may change them too.
     pub object_state: u64,
     /// Hash of the frames and variables of the other threads.

@@ -17,6 +17,8 @@ use crate::node::ranks::{Member, Role};
 
 /// States of a thread that are remembered. A retry loop cycles through a few.
 const STATES_MAX: usize = 64;
+/// The same for a thread that computes, which shows many states in each sample.
+const PASSED_MAX: usize = 256;
 /// A single sleep is waited for if it lasts at most this many stall timeouts. A longer one is the hang.
 const SLEEP_TIMEOUTS: u64 = 10;
 /// Bytes a second on one connection that are more than polls and heartbeats.
@@ -98,6 +100,7 @@ struct Sampled {
     main: States,
     objects: States,
     others: States,
+    passed: Passed,
     /// The most bytes that one of its connections has carried since the sample before.
     transferred: u64,
 }
@@ -118,6 +121,27 @@ impl States {
         if self.seen.len() > STATES_MAX {
             self.seen.pop_front();
         }
+    }
+}
+
+/// The states through which a main thread has passed while it computed.
+#[derive(Debug, Default)]
+struct Passed {
+    seen: VecDeque<u64>,
+    /// Whether it is where it was in an earlier sample. A loop that advances never is, whatever else changes.
+    has_returned: bool,
+}
+
+impl Passed {
+    fn add(&mut self, states: &[u64]) {
+        let (known, new): (Vec<u64>, Vec<u64>) = states
+            .iter()
+            .take(PASSED_MAX)
+            .partition(|state| self.seen.contains(state));
+        self.has_returned = !known.is_empty();
+        self.seen.extend(new);
+        self.seen
+            .drain(..self.seen.len().saturating_sub(PASSED_MAX));
     }
 }
 
@@ -171,6 +195,13 @@ impl View<'_> {
     fn spins(&self, thread: &Thread) -> bool {
         self.sampled
             .is_some_and(|sampled| sampled.last.spinning.contains_key(&thread.id()))
+    }
+
+    fn goes_in_circles(&self, thread: &Thread) -> bool {
+        thread.is_main()
+            && self
+                .sampled
+                .is_some_and(|sampled| sampled.passed.has_returned)
     }
 
     fn has_moved(&self, thread: &Thread) -> Option<bool> {
@@ -319,6 +350,9 @@ impl Ranks {
                 .objects
                 .add(python.map(|python| python.object_state));
             sampled.others.add(python.map(|python| python.other_state));
+            sampled
+                .passed
+                .add(python.map_or(&[], |python| &python.next_states));
             self.sampled.insert(key, sampled);
         }
     }
@@ -423,6 +457,7 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
     };
     let running = match view.has_moved(main) {
         _ if !main.has_run => Evidence::Still,
+        Some(true) if view.goes_in_circles(main) => Evidence::Work(view.say("uses the CPU")),
         Some(true) if main.is_busy => Evidence::Progress("a change in the variables of a rank"),
         Some(true) => slow_movement(view, job),
         _ if main.is_busy && !view.spins(main) => Evidence::Work(view.say("uses the CPU")),
@@ -475,7 +510,8 @@ fn other_thread(
     let has_moved = view.has_moved(thread);
     let is_awaited = is_leading && view.delegates();
     if thread.stays_busy && !view.spins(thread) {
-        return if has_moved == Some(true) && (thread.is_main() || is_awaited) {
+        let advances = has_moved == Some(true) && !view.goes_in_circles(thread);
+        return if advances && (thread.is_main() || is_awaited) {
             Evidence::Progress("a change in the variables of a worker")
         } else {
             Evidence::Work(view.say("has a thread that uses the CPU"))

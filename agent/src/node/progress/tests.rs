@@ -44,6 +44,8 @@ enum Does {
     Spin,
     /// Uses a CPU with other variables.
     Advance,
+    /// The same, but returns to earlier values.
+    Circle,
 }
 
 #[derive(Debug, PartialEq)]
@@ -104,7 +106,7 @@ impl Scripted {
             Counters {
                 pid,
                 id,
-                ticks: 100 * seconds(matches!(does, Compute | Spin | Advance)),
+                ticks: 100 * seconds(matches!(does, Compute | Spin | Advance | Circle)),
                 switches: trained * u64::from(*does != Wake)
                     + seconds(!matches!(does, Block | Does::Sleep(_))),
                 written: trained * u64::from(is_trainer) + seconds(matches!(does, Print(_))),
@@ -117,11 +119,9 @@ impl Scripted {
     fn sample(&self, pid: i32, second: u64) -> Sample {
         let state = |threads: &[(Does, bool)]| {
             second
-                * u64::from(
-                    threads
-                        .iter()
-                        .any(|(does, _)| matches!(does, Tick | Store | Wake | Print(_) | Advance)),
-                )
+                * u64::from(threads.iter().any(|(does, _)| {
+                    matches!(does, Tick | Store | Wake | Print(_) | Advance | Circle)
+                }))
         };
         let spinning = (pid..)
             .zip(&self.threads)
@@ -131,6 +131,11 @@ impl Scripted {
             python: self.is_python.then(|| Python {
                 frames: vec![self.frame.to_owned()],
                 main_state: Some(state(&self.threads[..1])),
+                next_states: match self.threads[0].0 {
+                    Advance => vec![second],
+                    Circle => vec![0, second],
+                    _ => Vec::new(),
+                },
                 object_state: second * u64::from(self.threads[0].0 == Mutate),
                 unseen: match self.threads[0].0 {
                     Loop(unseen) => Some(unseen),
@@ -297,6 +302,11 @@ fn one_rank_or_worker_that_advances_is_progress() {
 #[test]
 fn what_may_be_work_is_never_a_proof() {
     assert_eq!(outcome(&[rank(Block), rank(Compute)]), Patient);
+    assert_eq!(outcome(&[rank(Block), rank(Circle)]), Patient);
+    assert_eq!(
+        outcome(&[rank(Block), python(Role::Child, Circle)]),
+        Patient
+    );
     assert_eq!(outcome(&[rank(Block).with(Compute, true)]), Patient);
     assert_eq!(outcome(&[rank(Block).with(Tick, false)]), Patient);
     assert_eq!(outcome(&[rank(Tick)]), Patient);

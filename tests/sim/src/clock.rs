@@ -14,7 +14,7 @@ pub(crate) const MS: Nanos = 1_000_000;
 pub(crate) const SECOND: Nanos = 1_000 * MS;
 
 /// When the histories begin, by a wall clock that is right.
-const EPOCH_S: i64 = 1_790_000_000;
+pub(crate) const EPOCH_S: i64 = 1_790_000_000;
 
 /// The clocks of one simulated machine.
 #[derive(Debug, Clone)]

@@ -113,6 +113,22 @@ impl Numbers {
     }
 }
 
+/// Whether a job runs although its begin time has not come, or on a number of nodes that is not its current shape.
+pub(crate) fn wrongly_started(job: &Job) -> Option<String> {
+    let (spec, attempt) = (job.spec.as_ref()?, job.attempts.last()?);
+    let has_other_shape =
+        !spec.shapes.is_empty() && attempt.nodes.len() != spec.node_count as usize;
+    let begin = spec
+        .constraints
+        .as_ref()
+        .and_then(|limits| limits.begin_time);
+    let is_early = begin
+        .zip(job.execution_state_transition_time)
+        .is_some_and(|(begin, now)| now.seconds < begin.seconds);
+    (attempt.phase() == AttemptPhase::Run && (has_other_shape || is_early))
+        .then(|| format!("{} runs too early or in a wrong shape", job.name))
+}
+
 /// Whether a job with `no_requeue` has run again after it lost its nodes.
 pub(crate) fn wrongly_requeued(job: &Job) -> Option<String> {
     let (_, earlier) = job.attempts.split_last()?;

@@ -1,10 +1,11 @@
 //! The jobs that clients submit, and how their tasks behave.
 
 use trainyard_proto::v1::{
-    CustomToolkitSettings, JobConstraints, JobSpec, ResourceId, ResourcesPerNode,
+    CustomToolkitSettings, JobConstraints, JobShape, JobSpec, ResourceId, ResourcesPerNode,
     SchedulingPriority, TorchrunSettings,
 };
 
+use crate::clock::{EPOCH_S, SECOND};
 use crate::conditions::pick;
 use crate::env::Env;
 
@@ -114,7 +115,29 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
         })),
         ..job(run_ms, status)
     };
-    with_step(env, spec)
+    let spec = with_step(env, spec);
+    with_choices(env, spec, run_ms)
+}
+
+/// Lets some gangs also run on one node, and delays some short jobs. Only histories with shared nodes have the feature level for that.
+fn with_choices(env: &Env, mut spec: JobSpec, run_ms: u64) -> JobSpec {
+    if !env.conditions.shared {
+        return spec;
+    }
+    if spec.node_count > 1 && spec.torchrun_settings.is_none() && spec.comment.is_empty() {
+        let shape = |node_count| JobShape {
+            node_count,
+            ..JobShape::default()
+        };
+        spec.shapes = vec![shape(spec.node_count), shape(1)];
+    }
+    // A leader whose clock is far behind would rightly wait beyond the end of the history.
+    if run_ms == 10 && env.conditions.wall_jumps == 0 {
+        let seconds = EPOCH_S.saturating_add_unsigned(env.now / SECOND + 5);
+        spec.constraints.get_or_insert_default().begin_time =
+            Some(prost_types::Timestamp { seconds, nanos: 0 });
+    }
+    spec
 }
 
 fn script_line(run_ms: u64, status: i32) -> String {

@@ -260,7 +260,7 @@ impl Chaos {
                 job: Some(Job {
                     name: job(a, b),
                     uid,
-                    spec: Some(spec(s)),
+                    spec: Some(spec(s, &self.after(0))),
                     user: format!("u{}", d % 2),
                     held: c % 16 == 9,
                     ..Job::default()
@@ -274,7 +274,7 @@ impl Chaos {
                 job: Some(Job {
                     name: format!("{}/jobs/array", experiment(a, b)),
                     uid,
-                    spec: Some(spec(s)),
+                    spec: Some(spec(s, &self.after(0))),
                     ..Job::default()
                 }),
                 sweep: Some(ParameterSweep {

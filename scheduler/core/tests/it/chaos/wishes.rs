@@ -125,7 +125,38 @@ pub(super) fn new_server(s: &Step, uid: String) -> FileServer {
     }
 }
 
-pub(super) fn spec(s: &Step) -> JobSpec {
+/// Some jobs have a second shape, exact memory or a begin time.
+pub(super) fn spec(s: &Step, now: &Timestamp) -> JobSpec {
+    let mut spec = fixed_spec(s);
+    if s.a % 5 == 1 && spec.torchrun_settings.is_none() {
+        let halved = |part: ResourcesPerNode| ResourcesPerNode {
+            gpus: part.gpus.map(|gpus| gpus.div_ceil(2)),
+            ..part
+        };
+        let shape = |node_count, resources_per_node| JobShape {
+            node_count,
+            resources_per_node,
+            task_count: 0,
+        };
+        spec.shapes = vec![
+            shape(spec.node_count, None),
+            shape(spec.node_count + 1, spec.resources_per_node.map(halved)),
+        ];
+        spec.shapes.rotate_left(usize::from(s.b % 2));
+    }
+    if let Some(part) = spec.resources_per_node.as_mut().filter(|_| s.a % 7 == 1) {
+        trainyard_shared::job::memory::set_mib(part, u32::from(s.b % 3) * 1_000);
+    }
+    if s.a % 7 == 2 {
+        spec.constraints.get_or_insert_default().begin_time = Some(Timestamp {
+            seconds: now.seconds + i64::from(s.b),
+            nanos: 0,
+        });
+    }
+    spec
+}
+
+fn fixed_spec(s: &Step) -> JobSpec {
     JobSpec {
         cluster: Some(ResourceId {
             id: cluster_id(s.c).to_owned(),
@@ -409,6 +440,24 @@ impl Chaos {
         let names = self.jobs().into_iter().map(|job| job.name);
         let chosen = names.filter(|name| s.a.is_multiple_of(2) || *name == one);
         let prefix = format!("{experiment}/jobs/");
+        let is_update = i32::from(s.d % 9) == i32::from(JobAction::Update);
+        let JobSpec {
+            depends_on,
+            singleton,
+            ..
+        } = fixed_spec(s);
+        let request = RequestChange {
+            dependencies: (s.b % 2 == 1).then_some(DependencyList {
+                depends_on,
+                singleton,
+            }),
+            exclude_nodes: Some(NodeList {
+                names: vec![node(s.b)],
+            }),
+            memory_mib: (s.b % 5 == 1).then_some(u32::from(s.a % 3)),
+            node_count: (s.b % 5 == 2).then_some(2),
+            nodes: None,
+        };
         store::ChangeJobs {
             experiment: experiment.to_owned(),
             job_ids: chosen
@@ -422,6 +471,9 @@ impl Chaos {
                     nanos: 0,
                 }),
                 signal: "SIGUSR1".to_owned(),
+                begin_time: (is_update && s.c % 4 == 1).then(|| self.after(s.a.into())),
+                max_running_jobs: (is_update && s.c % 4 == 2).then_some(u32::from(s.a % 3)),
+                request: (is_update && s.c % 4 == 3).then(|| Box::new(request)),
                 ..JobChange::default()
             }),
         }
@@ -432,7 +484,7 @@ impl Chaos {
             job: Some(Job {
                 name: self.job_in(ExecutionState::Queued, s),
                 held: s.b.is_multiple_of(2),
-                spec: Some(spec(s)),
+                spec: Some(spec(s, &self.after(0))),
                 ..Job::default()
             }),
             update_mask: mask(match s.d % 6 {

@@ -137,7 +137,7 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
 fn detach(options: &mut JobOptions, payload: &mut Payload) {
     "no-shell".clone_into(&mut payload.default_name);
     payload.settings = SlurmSettings {
-        script: b"#!/bin/sh\nPATH=$PATH:/usr/bin:/bin\nexec sleep 2147483647\n".to_vec(),
+        script: b"#!/bin/sh\nexec sleep 2147483647\n".to_vec(),
         container: payload.settings.container.take(),
         ..SlurmSettings::default()
     };

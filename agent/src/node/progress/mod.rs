@@ -187,6 +187,7 @@ impl Watcher {
             })
         };
         let (mut this, (mut seen, processes, now_ms)) = read.await.ok()?;
+        seen.is_interactive |= host.steps.waits_for_user(key);
         let identity = |process: &Process| (process.pid, process.start, process.name);
         let known = this
             .monitor

@@ -85,6 +85,11 @@ impl Registry {
         self.0.send_if_modified(|all| all.remove(key).is_some());
     }
 
+    pub(crate) fn waits_for_user(&self, key: &AttemptKey) -> bool {
+        let steps = self.0.borrow().get(key).cloned();
+        steps.is_some_and(|steps| steps.waits_for_user())
+    }
+
     /// Waits a moment for an attempt: other nodes may launch it earlier.
     pub(super) async fn find(&self, key: &AttemptKey) -> Option<Steps> {
         let opened = until(&self.0, |all| all.contains_key(key));

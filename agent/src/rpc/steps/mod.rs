@@ -17,6 +17,7 @@ mod context;
 mod control;
 mod exits;
 mod gather;
+mod idle;
 mod input;
 mod ledger;
 mod lifetime;

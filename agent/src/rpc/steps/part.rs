@@ -124,7 +124,7 @@ pub(super) struct Part {
     pub(super) state: watch::Sender<State>,
     pub(super) input: OnceLock<Input>,
     pub(super) mpi: Arc<MpiServer>,
-    terminal: std::sync::Mutex<Option<Arc<Terminal>>>,
+    pub(super) terminal: std::sync::Mutex<Option<Arc<Terminal>>>,
 }
 
 impl Part {

@@ -90,6 +90,10 @@ impl Parts {
         lock(&self.table).parts.values().cloned().collect()
     }
 
+    pub(super) fn has_terminal(&self) -> bool {
+        self.all().iter().any(|part| lock(&part.terminal).is_some())
+    }
+
     pub(super) fn is_stopping(&self) -> bool {
         self.context.is_stopping() || lock(&self.table).order.is_some()
     }

@@ -42,3 +42,23 @@ fn tasks_see_the_gpus_of_their_binding() {
         "0 1 0 1\n1 0 1 0\n0,1 0,1 0,1 0,1\n1\n"
     );
 }
+
+#[test]
+fn nightly_nodes_that_are_held_for_a_user_do_not_stall() {
+    let site = Site::start(3);
+    site.run("trainyard cluster policy -n $(sinfo -ho %R) --stall-timeout 4s");
+    site.submit("-J held --no-requeue", "sleep infinity");
+    site.run("salloc -J held --no-shell");
+    let _allocation = site.background("salloc -J held sleep 300");
+    let _shell = site.background("sleep 300 | script -qc 'srun -J held --pty sh' /dev/null");
+    let running = || site.run("squeue -h -t R -n held").lines().count();
+    site.until("they run", || running() == 4);
+    let hung = site.submit(
+        "--no-requeue",
+        "for n in $(seq 9); do echo step $n; sleep 1; done\nsleep 600",
+    );
+    assert_eq!(site.wait(&hung), "FAILED|1:0");
+    assert_eq!(running(), 4);
+    let jobs = site.run("trainyard job list -e slurm");
+    assert!(!jobs.contains(" stalled "), "{jobs}");
+}

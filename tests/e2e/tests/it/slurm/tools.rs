@@ -91,6 +91,57 @@ fn nightly_dask_computes_on_workers_and_cancels_them() {
     site.until("the workers are gone", || site.run("squeue -h").is_empty());
 }
 
+/// Runs a job with one CPU, one GPU and 1 GiB, whose step holds 100 MiB and computes for three seconds.
+fn measured_job(site: &Site) -> String {
+    site.write(
+        "task.py",
+        "import time\nheld = b'x' * (100 << 20)\nwhile time.process_time() < 3.1: pass\n",
+    );
+    let job = site.submit("--mem=1G --gres=gpu:1", "srun /usr/bin/python3 task.py");
+    assert_completed(site, &job);
+    job
+}
+
+#[test]
+fn nightly_reportseff_rates_cpu_time_and_memory() {
+    let site = site(Some("slurm-tools"));
+    let job = measured_job(&site);
+    let report = site.run(&format!(
+        "reportseff --parsable --format CPUEff,MemEff,ElapsedRaw {job}"
+    ));
+    let cells = report.trim().lines().last().unwrap().split('|');
+    let values: Vec<f64> = cells.map(|cell| cell.parse().expect(&report)).collect();
+    let (cpu_seconds, memory_percent) = (values[0] / 100.0 * values[2], values[1]);
+    assert!((2.9..5.0).contains(&cpu_seconds), "{report}");
+    assert!((9.7..15.0).contains(&memory_percent), "{report}");
+}
+
+#[test]
+fn nightly_slurm2sql_imports_a_job_with_its_usage() {
+    let site = site(Some("slurm-tools"));
+    let job = measured_job(&site);
+    site.run(&format!("slurm2sql jobs.db -- -j {job}"));
+    let query = "select JobID, State, NGpus, MemReq, cpu_s_used between 3 and 5, MemEff between 0.097 and 0.15 from eff";
+    let program = format!("import sqlite3; print(*sqlite3.connect('jobs.db').execute('{query}'))");
+    assert_eq!(
+        site.run(&format!("python -c \"{program}\"")),
+        format!("('{job}', 'COMPLETED', 1.0, 1073741824.0, 1, 1)\n")
+    );
+}
+
+#[test]
+fn nightly_slurm_gpustat_counts_the_gpus_of_running_jobs() {
+    let site = site(Some("slurm-tools"));
+    site.submit("--hold --gres=gpu:2", "true");
+    site.submit("-N2 --gres=gpu:1", "echo yes >started; sleep 600");
+    site.until("the job runs", || !site.read("started").is_empty());
+    let report = site.run("slurm_gpustat --color 0");
+    let words = report.split_whitespace().collect::<Vec<_>>().join(" ");
+    // All, online and available GPUs of the model, then the GPUs of the user.
+    assert!(words.contains("declared 4 4 2"), "{report}");
+    assert!(words.ends_with(" 2 declared: 2"), "{report}");
+}
+
 #[test]
 #[ignore = "needs tests/setup-frameworks"]
 fn lightning_requeues_itself_and_resumes_on_two_nodes() {

@@ -97,7 +97,7 @@ impl Runner {
             // The job preparation does not pass through `evaluate`.
             self.left.extend(&record.leftover);
         }
-        if plan.name == SCRIPT && record.reason == ExitReason::Exited {
+        if plan.name == SCRIPT {
             self.progress.status.exit_signal = record.signal.unwrap_or_default();
         }
         self.warned |=

@@ -165,7 +165,8 @@ pub(crate) fn exit_code_of(state: State, attempt: Option<&AttemptSummary>) -> (i
     let (status, signal) =
         attempt.map_or((0, 0), |attempt| (attempt.exit_code(), attempt.exit_signal));
     match state {
-        State::Failed if signal != 0 => (0, signal),
+        // A script that Trainyard has stopped has a signal, but no status.
+        State::Failed if signal != 0 && status != 0 => (0, signal),
         // A failure to launch has no status.
         State::Failed => (status.max(1), 0),
         // Slurm's own mark for this state.

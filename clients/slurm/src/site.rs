@@ -1,8 +1,9 @@
 //! The connection to the schedulers. It is found as the `trainyard` command finds it, except that a job prefers its own credential: a job
 //! inherits the submitter's environment, which may name files that do not exist on the node.
 
-use trainyard_proto::v1::ListPartitionsRequest;
+use trainyard_proto::v1::cluster_service_client::ClusterServiceClient;
 use trainyard_proto::v1::slurm_site_service_client::SlurmSiteServiceClient;
+use trainyard_proto::v1::{GetClusterRequest, ListPartitionsRequest};
 use trainyard_shared::client::discovery::{self, DEFAULTS_FILE, Overrides};
 use trainyard_shared::client::{Client, ConfigError, MAX_MESSAGE_BYTES, local};
 
@@ -89,6 +90,26 @@ impl Site {
     /// As [`Self::partitions`], with the state of every node.
     pub(crate) async fn partitions_with_nodes(&self) -> Result<Partitions, Error> {
         self.list_partitions(true).await
+    }
+
+    /// Whether the clusters are known to keep their nodes. An auto-scaling cluster exchanges them for those that its jobs need.
+    pub(crate) async fn have_fixed_nodes(&self, clusters: &[String]) -> bool {
+        for name in clusters {
+            let cluster = self.client.unary(|channel| async move {
+                ClusterServiceClient::new(channel)
+                    .get_cluster(GetClusterRequest { name: name.clone() })
+                    .await
+            });
+            if cluster
+                .await
+                .ok()
+                .and_then(|cluster| cluster.scale_settings?.manual)
+                .is_none()
+            {
+                return false;
+            }
+        }
+        true
     }
 
     async fn list_partitions(&self, with_nodes: bool) -> Result<Partitions, Error> {

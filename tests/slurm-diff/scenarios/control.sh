@@ -120,7 +120,6 @@ submit -H --wrap true; scancel $J; outcome end $J
 
 ### cancel-running
 script <<<'touch up; exec sleep 999'; await up; scancel $J; outcome end $J; accounted $J State ExitCode; tried told grep 'CANCELLED AT' slurm-$J.out
-#: listed ExitCode: Exit codes
 
 ### cancel-runs-trap
 script <<<'. words.sh; trap "say trapped TERM; exit" TERM; touch up; while :; do sleep 0.1; done'; await up; scancel $J; outcome end $J
@@ -170,7 +169,6 @@ job <<<'[ -n "$SLURM_RESTART_COUNT" ] && touch again'; scontrol requeue $J && aw
 
 ### slow-time-limit
 job -t1 <<<'exec sleep 999'; outcome end $J; accounted $J State ExitCode; tried told grep 'DUE TO TIME LIMIT' slurm-$J.out
-#: listed ExitCode: Exit codes
 
 ### slow-warning-for-script
 job -t3 --signal=B:USR1@135 <<<'. words.sh; catch script USR1'; outcome end $J

@@ -149,8 +149,6 @@ tried gpus sbatch -N1 -n4 --gpus-per-task=1 --gres=gpu:2 --wrap true
 tried feature sbatch -N3 -C big --wrap true
 tried both sbatch -C 'big&fast' --wrap true
 tried excluded sbatch -N4 -x n1 --wrap true
-#: warned feature: needs 3 nodes with label big
-#: warned excluded: needs 4 nodes with a name other than n1
 
 ### waits-for-cpus
 occupy -w n1 -c6

@@ -27,6 +27,7 @@ pub(crate) use options::{JobOptions, Memory};
 pub(crate) use table::{FILE_OPTIONS, OPTIONS};
 
 use crate::error::Error;
+use crate::partitions::Target;
 use crate::site::Site;
 use crate::{jobs, output};
 
@@ -91,7 +92,10 @@ pub(crate) async fn submit_with_environment(
     let partitions = site.partitions().await?;
     let constraint = aliases::constraint(options, &partitions.config)?;
     wanted.constraint = constraint.as_deref();
-    let target = partitions.resolve(&wanted)?;
+    let mut target = partitions.resolve(&wanted)?;
+    if may_lack_nodes(options, &target) && site.have_fixed_nodes(&target.clusters).await {
+        target = site.partitions_with_nodes().await?.resolve(&wanted)?;
+    }
     let mut settings = SlurmSettings {
         submit_directory: current_directory()?,
         submit_host: nix::unistd::gethostname()
@@ -145,6 +149,17 @@ pub(crate) async fn submit_with_environment(
             }
         }
     }
+}
+
+/// Whether it matters how many nodes suit the job. The list of nodes can be long, so other jobs do without it.
+fn may_lack_nodes(options: &JobOptions, target: &Target) -> bool {
+    let may_need_several = options.nodes.is_some_and(|(min, _)| min > 1)
+        || options.tasks > Some(1)
+        || options.gpus.is_some();
+    let is_selective =
+        target.shapes.len() > 1 || !target.labels.is_empty() || !target.gpu_models.is_empty();
+    !options.exclude.is_empty()
+        || is_selective && (may_need_several || !options.node_list.is_empty())
 }
 
 /// The node creates a missing directory, and one that is literally named `~` or `$HOME` is dangerous to remove.

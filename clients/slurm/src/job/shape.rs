@@ -71,6 +71,24 @@ impl Shape {
                 shape.nodes, target.max_nodes
             )));
         }
+        let suitable = |shape: Shape| {
+            target.suitable_nodes(|name, node| {
+                let is_in = |list: &[String]| list.iter().any(|listed| listed == name);
+                shape.fits(node)
+                    && !is_in(&options.exclude)
+                    && (options.node_list.is_empty() || is_in(&options.node_list))
+            })
+        };
+        let mut possible = all().take_while(|shape| shape.nodes <= target.max_nodes);
+        let shape = match suitable(shape).filter(|nodes| *nodes < shape.nodes) {
+            None => shape,
+            Some(nodes) => possible.find(|other| suitable(*other) >= Some(other.nodes)).ok_or_else(|| {
+                Error::failure(format!(
+                    "Requested node configuration is not available: the job needs {}, and the partition has {nodes} with its size, features and names; request less, or see sinfo -Nl",
+                    counted(shape.nodes, "node")
+                ))
+            })?,
+        };
         if shape.all_memory && !target.accepts_shapes && !options.exclusive {
             warnings.push(
                 "--mem=0 is ignored until all schedulers are upgraded: use --exclusive".to_owned(),
@@ -432,6 +450,50 @@ pub(super) mod tests {
         assert_eq!(
             (many.len(), many[0].nodes, many[MAX_SHAPES - 1].nodes),
             (MAX_SHAPES, 40, 2)
+        );
+    }
+
+    #[test]
+    fn only_suitable_nodes_count() {
+        let small = NodeShape {
+            cpus: 8,
+            ..hardware().remove(0)
+        };
+        let nodes = [
+            ("a", hardware().remove(0)),
+            ("b", small.clone()),
+            ("c", small),
+        ];
+        let target = Target {
+            shapes: nodes.iter().map(|(_, node)| node.clone()).collect(),
+            nodes: Some(vec![
+                nodes.map(|(name, node)| (name.to_owned(), node)).into(),
+            ]),
+            max_nodes: 3,
+            ..Target::default()
+        };
+        let nodes = |line| {
+            Some(
+                Shape::choose(
+                    &JobOptions::from_line(line).unwrap(),
+                    &target,
+                    &mut Vec::new(),
+                )
+                .ok()?
+                .nodes,
+            )
+        };
+        assert_eq!(
+            [
+                "-n16",
+                "-n16 -x a",
+                "-n24",
+                "-N2 -c9",
+                "-N3 -x b",
+                "-w b -c9"
+            ]
+            .map(nodes),
+            [Some(1), Some(2), Some(3), None, None, None]
         );
     }
 

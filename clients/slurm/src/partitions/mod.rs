@@ -70,6 +70,8 @@ pub(crate) struct Target {
     pub(crate) gpu_models: Vec<String>,
     /// The hardware of the nodes that have the features. Empty if no such node has registered yet.
     pub(crate) shapes: Vec<NodeShape>,
+    /// For each cluster, those nodes by name. `None` if they were not listed, or a cluster can still get others.
+    pub(crate) nodes: Option<Vec<Vec<(String, NodeShape)>>>,
     /// The shortest maximum time of the clusters.
     pub(crate) max_time: Option<Duration>,
     /// The time limit of a job that sets none: the shortest default or maximum time of the clusters.
@@ -90,6 +92,32 @@ pub(crate) fn allowed_accounts(partition: &Partition) -> String {
     let shared = partition.shared_with.iter().map(String::as_str);
     let workspaces = [owner(partition)].into_iter().chain(shared);
     workspaces.map(last_segment).collect::<Vec<_>>().join(",")
+}
+
+impl Target {
+    /// The most nodes of one cluster that pass the test, if that is known.
+    pub(crate) fn suitable_nodes(&self, suits: impl Fn(&str, &NodeShape) -> bool) -> Option<u32> {
+        let clusters = self.nodes.as_ref()?.iter();
+        let counts = clusters.map(|nodes| {
+            nodes
+                .iter()
+                .filter(|(name, node)| suits(name, node))
+                .count()
+        });
+        counts.max()?.try_into().ok()
+    }
+}
+
+/// See [`Target::nodes`].
+fn fixed_nodes(partition: &Partition, wanted: &[NodeShape]) -> Option<Vec<(String, NodeShape)>> {
+    let nodes = partition.nodes.iter().filter_map(|node| {
+        Some((
+            node.name.clone(),
+            partition.shapes.get(node.shape as usize)?.clone(),
+        ))
+    });
+    let is_full = (1..=partition.nodes.len()).contains(&(partition.max_nodes as usize));
+    is_full.then(|| nodes.filter(|(_, shape)| wanted.contains(shape)).collect())
 }
 
 impl Partitions {
@@ -160,6 +188,11 @@ impl Partitions {
                 .max()
                 .unwrap_or(0),
             accepts_shapes: self.accepts_shapes,
+            nodes: fit
+                .partitions
+                .iter()
+                .map(|(_, partition)| fixed_nodes(partition, &fit.shapes))
+                .collect(),
             labels: fit.labels,
             gpu_models: fit.gpu_models,
             shapes: fit.shapes,

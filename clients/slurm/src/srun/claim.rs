@@ -34,18 +34,15 @@ pub(super) fn apply(
     start: &mut StepStart,
     parsed: &Parsed,
     typed: &JobOptions,
-    job_tasks: Option<u32>,
     caller: Caller,
 ) -> Result<(), Error> {
     let is_exclusive = typed.exclusive || parsed.has("exact");
     let overlap =
         parsed.has("overlap") || is_launcher(parsed) || (caller != Caller::Script && !is_exclusive);
-    // A loop of `srun -n1 ... &` relies on the job's number of tasks as its limit.
-    let takes_a_share = typed.tasks.is_some() && typed.tasks < job_tasks;
     let mut claim = StepClaim {
         overlap,
         // As in Slurm, --cpus-per-task implies --exact.
-        wait_for_cpus: is_exclusive || takes_a_share || typed.cpus_per_task.is_some(),
+        wait_for_cpus: is_exclusive || typed.cpus_per_task.is_some(),
         inherit_gpus: true,
         max_wait_seconds: immediate(parsed)?.map_or(0, |time| time.as_secs() as u32),
         ..StepClaim::default()
@@ -86,8 +83,6 @@ mod tests {
         for (line, caller, waits_for_cpus_and_gpus) in [
             ("a", Caller::Script, (false, true)),
             ("--exclusive a", Caller::Script, (true, true)),
-            ("-n1 a", Caller::Script, (true, true)),
-            ("-n2 a", Caller::Script, (false, true)),
             ("-c2 a", Caller::Script, (true, true)),
             ("--exact --overlap a", Caller::Script, (false, false)),
             ("/usr/bin/hydra_pmi_proxy", Caller::Script, (false, false)),
@@ -100,7 +95,6 @@ mod tests {
                 &mut start,
                 &parsed,
                 &JobOptions::from_layers(&[&parsed]).unwrap(),
-                Some(2),
                 caller,
             )
             .unwrap();

@@ -91,7 +91,7 @@ async fn run_in_job(parsed: &Parsed, number: u32, is_current: bool) -> Result<u8
         Some(step) => Caller::Task(step),
         None => Caller::Script,
     };
-    claim::apply(&mut step.start, parsed, &typed, inherited.tasks, caller)?;
+    claim::apply(&mut step.start, parsed, &typed, caller)?;
     session::run(target, step, &mut Signals::listen()?).await
 }
 

@@ -36,7 +36,7 @@ const WAITING: [&str; 7] = [
     "(python/multiprocessing/synchronize.py",
 ];
 
-/// Goes on reading the main thread for at most `following`.
+/// Keeps reading the main thread for at most `following`.
 ///
 /// # Errors
 /// Why the process cannot be read.

@@ -16,6 +16,7 @@ use crate::layout::{Layout, last_segment};
 use crate::os::file::replace;
 use crate::os::{clock, network};
 use crate::process::shim::TaskSpec;
+use crate::rpc::steps::note_script;
 
 /// Longest wait for the addresses of nodes that are known by a host name.
 const RESOLVE_MAX: Duration = Duration::from_secs(10);
@@ -86,7 +87,9 @@ impl Runner {
             let message = "the schedulers no longer have the job's script; submit the job again";
             return Err(Problem::launch(&self.assignment, message.to_owned()).into());
         }
-        let written = layout.write_script(&settings.script);
+        let written = layout
+            .write_script(&settings.script)
+            .and_then(|()| note_script(&layout.state_dir, &settings.script));
         written.map_err(|error| Problem::node(&self.assignment, "the job's script", &error))?;
         let (task, env) = self.slurm_job(layout).script(settings);
         (spec.slurm, spec.env) = (Some(Box::new(task)), env);

@@ -39,6 +39,7 @@ pub use attempt::Registry;
 pub(crate) use attempt::Steps;
 pub(crate) use binding::task_gpus;
 pub(crate) use context::{Context, DIRECTORY};
+pub(crate) use idle::note_script;
 pub(crate) use mpi_plan::plan_mpi;
 pub(crate) use part::Order;
 pub(crate) use task_names::task_name;

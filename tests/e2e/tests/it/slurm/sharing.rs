@@ -61,4 +61,6 @@ fn nightly_nodes_that_are_held_for_a_user_do_not_stall() {
     assert_eq!(running(), 4);
     let jobs = site.run("trainyard job list -e slurm");
     assert!(!jobs.contains(" stalled "), "{jobs}");
+    site.run("scancel -n held");
+    site.until("they have ended", || site.run("squeue -h").is_empty());
 }

@@ -23,7 +23,7 @@ const COLLECTIVES: [&str; 9] = [
     "torch/distributed/",
     "deepspeed/comm/",
     "horovod/",
-    "mpi4py",
+    "mpi4py/",
     "multihost_utils.py",
 ];
 /// Parts of the kernel functions in which a process may wait for other ranks, or spin.
@@ -306,6 +306,7 @@ mod tests {
     fn the_rank_that_the_others_wait_for_is_odd() {
         assert_eq!(odd(&[REDUCE, LOAD]), [1]);
         assert_eq!(odd(&[LOAD, REDUCE]), [0]);
+        assert_eq!(odd(&[REDUCE, "main (train_mpi4py.py:3)"]), [1]);
         assert_eq!(
             odd(&[
                 &format!("spinning: MPI|{ITEM}"),

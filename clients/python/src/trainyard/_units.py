@@ -58,7 +58,7 @@ def duration(value: object, key: str, *, slurm: bool = False) -> timedelta:
 
 
 def moment(value: object, key: str, *, local: bool = False) -> datetime:
-    """Converts a `datetime`, or a date and time in ISO 8601. Without an offset, a `datetime` is local, and text is in UTC unless `local`."""
+    """Converts a `datetime` or ISO 8601 text. Without an offset, a `datetime` is local, and text is in UTC unless `local`."""
     if isinstance(value, datetime):
         return value.astimezone(timezone.utc)
     try:

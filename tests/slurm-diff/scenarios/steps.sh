@@ -78,7 +78,7 @@ job -c6 <<<'crowd steps 3 -n1 -c3'
 
 ### plain-steps
 job -n2 <<<'crowd steps 3 -n1'
-#: listed steps.together: Steps
+#: warned steps.together: other steps hold its CPUs
 
 ### overlapping-steps
 job --gres=gpu:1 <<<'crowd steps 3 --overlap'

@@ -35,22 +35,24 @@ impl Load {
         total: Amount,
     ) -> Option<&'static str> {
         let claim = start.claim.unwrap_or_default();
-        let exceeds = |held: u64, needed: u64, total| {
-            held > 0 && needed > 0 && held.saturating_add(needed) > total
-        };
         if claim.overlap {
             None
         } else if start.wait_for_gpus && needed.gpus.min(total.gpus) > self.free_gpus() {
             Some("GPUs")
-        } else if claim.wait_for_cpus
-            && !start.overcommit
-            && exceeds(self.cpus, needed.cpus, total.cpus)
-        {
+        } else if claim.wait_for_cpus && self.lacks_cpus(start, needed, total) {
             Some("CPUs")
         } else {
             exceeds(self.memory_mib, needed.memory_mib, total.memory_mib).then_some("memory")
         }
     }
+
+    pub(super) fn lacks_cpus(&self, start: &StepStart, needed: Amount, total: Amount) -> bool {
+        !start.overcommit && exceeds(self.cpus, needed.cpus, total.cpus)
+    }
+}
+
+fn exceeds(held: u64, needed: u64, total: u64) -> bool {
+    held > 0 && needed > 0 && held.saturating_add(needed) > total
 }
 
 /// What a step with these CPUs and GPUs on a node needs there.

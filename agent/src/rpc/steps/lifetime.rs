@@ -1,7 +1,7 @@
 //! The life of steps on the first node: admits and places them, reports them, and closes them when their clients are done or gone.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -64,6 +64,8 @@ pub(super) struct Coordinator {
     is_report_due: Mutex<Option<bool>>,
     /// Clients that have not received the end of their step.
     pub(super) sessions: watch::Sender<usize>,
+    /// The ID of the first step that took the CPUs of other steps. Only its client is warned.
+    pub(super) first_sharing: OnceLock<String>,
 }
 
 impl Coordinator {
@@ -75,6 +77,7 @@ impl Coordinator {
             open: watch::Sender::default(),
             is_report_due: Mutex::default(),
             sessions: watch::Sender::default(),
+            first_sharing: OnceLock::new(),
         })
     }
 
@@ -132,8 +135,11 @@ impl Coordinator {
         let assignment = self.context.assignment();
         let running = ledger.running().map(|record| &record.plan);
         let totals = claims::totals(&assignment, &self.context.cpus, *HOST_MIB);
-        let Placed { mut plan, lacks } =
-            place(&assignment, &totals, start, running).map_err(Status::failed_precondition)?;
+        let Placed {
+            mut plan,
+            lacks,
+            shares_cpus,
+        } = place(&assignment, &totals, start, running).map_err(Status::failed_precondition)?;
         if let Some(resource) = lacks {
             return Ok(Admission::Waiting(format!(
                 "other steps hold the {resource} that this step needs, and --overlap was not given"
@@ -176,6 +182,9 @@ impl Coordinator {
             self.context.monitor.fault(None, message.clone());
             Status::failed_precondition(message)
         })?;
+        if shares_cpus {
+            self.first_sharing.get_or_init(|| start.id.clone());
+        }
         self.report();
         Ok(Admission::Admitted(Box::new((
             record.clone(),

@@ -25,6 +25,8 @@ pub(super) struct Placed {
     pub(super) plan: StepPlan,
     /// The name of a resource that it must wait for.
     pub(super) lacks: Option<&'static str>,
+    /// It takes CPUs that other steps hold, and has not asked for that.
+    pub(super) shares_cpus: bool,
 }
 
 /// Places a step. `totals` has the job's resources on each node. The error is a sentence for the user.
@@ -183,7 +185,15 @@ pub(super) fn place<'a>(
         .iter()
         .zip(&counts)
         .find_map(|(index, count)| lacks(*index, *count));
-    Ok(Placed { plan, lacks })
+    let shares_cpus = start.claim.is_some_and(|claim| !claim.overlap)
+        && nodes.iter().zip(&counts).any(|(&index, &count)| {
+            held[index].lacks_cpus(start, needed(index, count), totals[index])
+        });
+    Ok(Placed {
+        plan,
+        lacks,
+        shares_cpus,
+    })
 }
 
 /// The nodes that the step names, and the others that it may use. There is at least one.

@@ -29,6 +29,7 @@ const START_MAX: usize = 2 << 20;
 const NODE_NAMES_MAX: usize = 16_384;
 /// Maximum number of a step's arguments and environment variables. An empty one is small in the request, but not in memory.
 const WORDS_MAX: usize = 131_072;
+const SHARED_CPUS: &str = "this step starts although other steps hold its CPUs, where Slurm would wait; add --exact to wait, or --overlap to share them";
 
 type Sender = mpsc::Sender<Result<StepEvent, Status>>;
 pub(super) type Events = mpsc::Receiver<Result<StepEvent, Status>>;
@@ -212,6 +213,9 @@ async fn send_events(coordinator: &Arc<Coordinator>, shared: &Arc<Shared>, sessi
         knows_claims: true,
     };
     send(shared, Kind::Begin(begin)).await;
+    if shared.start.attempt == 0 && coordinator.first_sharing.get() == Some(&record.id) {
+        send(shared, Kind::Warning(SHARED_CPUS.to_owned())).await;
+    }
     let mut links = JoinSet::new();
     for node in record.allocations.keys() {
         links.spawn(Link::new(Arc::clone(shared), *node).run());

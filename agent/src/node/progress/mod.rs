@@ -6,6 +6,7 @@
 
 mod evidence;
 mod files;
+mod holding;
 mod interactive;
 mod lines;
 mod losses;
@@ -182,12 +183,14 @@ impl Watcher {
         let read = {
             let (host, key, state_dir) = (Arc::clone(host), key.clone(), state_dir.clone());
             spawn_blocking(move || {
-                let found = self.read(&state_dir, open(&host, &key));
+                let mut found = self.read(&state_dir, open(&host, &key));
+                let (seen, processes, _) = &mut found;
+                let only_holds = !self.monitor.pace.has_steps && holding::only_holds(processes);
+                seen.is_interactive |= host.steps.waits_for_user(&key, only_holds);
                 (self, found)
             })
         };
         let (mut this, (mut seen, processes, now_ms)) = read.await.ok()?;
-        seen.is_interactive |= host.steps.waits_for_user(key);
         let identity = |process: &Process| (process.pid, process.start, process.name);
         let known = this
             .monitor

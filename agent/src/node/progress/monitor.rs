@@ -81,7 +81,7 @@ impl Monitor {
             return Evidence::Progress("a new step in its output");
         }
         if seen.is_interactive {
-            return Evidence::Progress("a session or a notebook");
+            return Evidence::Progress("waiting for its user");
         }
         if self.dump_until_ms.is_some() {
             return Evidence::Still;

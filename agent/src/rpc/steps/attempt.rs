@@ -85,9 +85,10 @@ impl Registry {
         self.0.send_if_modified(|all| all.remove(key).is_some());
     }
 
-    pub(crate) fn waits_for_user(&self, key: &AttemptKey) -> bool {
+    /// `only_holds`: the job's last command on this node only holds the node.
+    pub(crate) fn waits_for_user(&self, key: &AttemptKey, only_holds: bool) -> bool {
         let steps = self.0.borrow().get(key).cloned();
-        steps.is_some_and(|steps| steps.waits_for_user())
+        steps.is_some_and(|steps| steps.waits_for_user(only_holds))
     }
 
     /// Waits a moment for an attempt: other nodes may launch it earlier.

@@ -1,4 +1,4 @@
-//! Recognises a Slurm job that holds its nodes for a user, so that its silence is no stall.
+//! Recognises a job that holds its nodes for a user, so that its silence is no stall.
 
 use std::io;
 use std::path::Path;
@@ -22,9 +22,11 @@ pub(crate) fn note_script(state_dir: &Path, script: &[u8]) -> io::Result<()> {
 
 impl Steps {
     /// Whether the script only sleeps, or the job is an allocation with a terminal or between two steps.
-    pub(super) fn waits_for_user(&self) -> bool {
+    pub(super) fn waits_for_user(&self, only_holds: bool) -> bool {
         let assignment = self.0.context.assignment();
         match settings_of(&assignment) {
+            // The other nodes of a job often sleep while the first one starts their ranks.
+            _ if only_holds && assignment.node_index == 0 => true,
             Some(settings) if settings.allocation => {
                 self.0.parts.has_terminal()
                     || assignment.node_index == 0 && self.0.running().is_empty()

@@ -25,6 +25,18 @@ fn a_step_waits_for_what_other_steps_hold() {
 }
 
 #[test]
+fn plain_steps_that_exceed_the_cpus_of_their_job_cause_one_warning() {
+    let site = Site::start(1);
+    let script = r#"
+        for n in 1 2 3 4; do
+            srun -n1 sh -c "echo up >&2; until [ -e go ]; do sleep .05; done" 2>$n.err &
+            until grep -qsx up $n.err; do sleep .05; done
+        done
+        touch go; wait; grep -l 'warning: .*--exact' ?.err"#;
+    assert_eq!(run_job(&site, "-n2", script), "3.err\n");
+}
+
+#[test]
 fn tasks_see_the_gpus_of_their_binding() {
     let site = Site::start(2);
     let script = r#"
@@ -45,20 +57,22 @@ fn tasks_see_the_gpus_of_their_binding() {
 
 #[test]
 fn nightly_nodes_that_are_held_for_a_user_do_not_stall() {
-    let site = Site::start(3);
+    let site = Site::start(4);
     site.run("trainyard cluster policy -n $(sinfo -ho %R) --stall-timeout 4s");
     site.submit("-J held --no-requeue", "sleep infinity");
+    site.submit("-J held --no-requeue", "hostname\nsrun sleep 8h");
+    site.submit("-J held --no-requeue", "sleep 900 &\ntail -f /dev/null");
     site.run("salloc -J held --no-shell");
     let _allocation = site.background("salloc -J held sleep 300");
     let _shell = site.background("sleep 300 | script -qc 'srun -J held --pty sh' /dev/null");
     let running = || site.run("squeue -h -t R -n held").lines().count();
-    site.until("they run", || running() == 4);
+    site.until("they run", || running() == 6);
     let hung = site.submit(
         "--no-requeue",
         "for n in $(seq 9); do echo step $n; sleep 1; done\nsleep 600",
     );
     assert_eq!(site.wait(&hung), "FAILED|1:0");
-    assert_eq!(running(), 4);
+    assert_eq!(running(), 6);
     let jobs = site.run("trainyard job list -e slurm");
     assert!(!jobs.contains(" stalled "), "{jobs}");
     site.run("scancel -n held");

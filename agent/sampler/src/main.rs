@@ -7,6 +7,7 @@ mod connections;
 mod memory;
 mod objects;
 mod python;
+mod reach;
 mod unseen;
 mod waits;
 
@@ -99,7 +100,10 @@ fn sample(target: &Target, connections: &Connections, following: Duration) -> Sa
     let spinning = waits::spinning(pid, &target.busy_threads);
     let computes = is_busy(target) && !spinning.contains_key(&pid);
     let following = if computes { following } else { Duration::ZERO };
-    let (python, error) = match target.is_python.then(|| python::read(pid, following)) {
+    let (python, error) = match target
+        .is_python
+        .then(|| python::read(pid, spinning.contains_key(&pid), following))
+    {
         Some(Ok(python)) => (Some(python), String::new()),
         Some(Err(error)) => (None, error),
         None => (None, String::new()),

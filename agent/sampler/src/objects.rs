@@ -26,9 +26,23 @@ const LIST: u64 = 1 << 25;
 const TUPLE: u64 = 1 << 26;
 const STRING: u64 = 1 << 28;
 const DICT: u64 = 1 << 29;
+const CLASS: u64 = 1 << 31;
 /// Most variables of a script or an object, and most items of a container.
 const VARIABLES_MAX: u64 = 1_024;
 const ITEMS_MAX: u64 = 16;
+/// Starts of the names of built-in types that advance without a change in any variable.
+const ITERATORS: [&str; 10] = [
+    "generator",
+    "coroutine",
+    "itertools.",
+    "enumerate",
+    "zip\0",
+    "map\0",
+    "list_iter",
+    "tuple_iter",
+    "range_iter",
+    "dict_",
+];
 
 /// The objects of one interpreter.
 #[derive(Debug, Clone, Copy)]
@@ -109,7 +123,7 @@ impl Objects {
                 object.hash(hasher);
                 return Some(());
             }
-            for item in self.items(object, flags)? {
+            for item in self.items(object, flags, ITEMS_MAX)? {
                 self.hash(item, depth - 1, hasher);
             }
         } else {
@@ -118,10 +132,21 @@ impl Objects {
         Some(())
     }
 
-    /// Whether the class of the object is written in Python.
-    pub(crate) fn is_instance(self, object: u64) -> bool {
-        self.flags(object)
-            .is_some_and(|flags| flags & HEAP_TYPE != 0)
+    /// The first items of a container, or the attributes of an instance. `None`: the object has a state that cannot be read.
+    pub(crate) fn parts(self, object: u64, most: u64) -> Option<Vec<u64>> {
+        // An attribute that is not set has no object.
+        let flags = self.flags(object).unwrap_or(0);
+        if flags & (LIST | TUPLE | DICT) != 0 {
+            self.items(object, flags, most)
+        } else if self.has_type(object, &ITERATORS) {
+            None
+        } else if flags & (HEAP_TYPE | CLASS) != HEAP_TYPE
+            || self.has_type(object, &["_thread.", "_io.", "collections."])
+        {
+            Some(Vec::new())
+        } else {
+            self.attributes(object)
+        }
     }
 
     /// The values of the attributes of an instance.
@@ -186,10 +211,10 @@ impl Objects {
     }
 
     /// The first items of a list or a tuple, or the first values of a dictionary.
-    fn items(self, object: u64, flags: u64) -> Option<Vec<u64>> {
+    fn items(self, object: u64, flags: u64, most: u64) -> Option<Vec<u64>> {
         if flags & DICT != 0 {
             return Some(
-                self.entries(object, ITEMS_MAX)?
+                self.entries(object, most)?
                     .into_iter()
                     .map(|(_, value)| value)
                     .collect(),
@@ -201,7 +226,7 @@ impl Objects {
             (_, 14..) => object.checked_add(32)?,
             _ => object.checked_add(24)?,
         };
-        self.words(first, self.memory.word(object, SIZE)?.min(ITEMS_MAX))
+        self.words(first, self.memory.word(object, SIZE)?.min(most))
     }
 
     /// The first keys and values of a dictionary.

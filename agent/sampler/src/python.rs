@@ -7,10 +7,13 @@ use std::time::{Duration, Instant};
 use py_spy::config::LockingStrategy;
 use py_spy::{Config, Frame, PythonSpy, StackTrace};
 use trainyard_shared::job::samples::{Python, frame};
-use trainyard_shared::job::stall::{is_user_frame, library_frames};
+use trainyard_shared::job::stall::{
+    DATA_LOADER_FRAME, WORKER_FRAME, is_user_frame, library_frames,
+};
 
 use crate::memory::Memory;
 use crate::objects::Objects;
+use crate::reach::Reach;
 use crate::unseen;
 
 /// The process is not paused, so a read can fail while it runs.
@@ -21,8 +24,6 @@ const FOLLOWING_PAUSE: Duration = Duration::from_millis(1);
 /// Most frames of a thread, and most threads.
 const FRAMES_MAX: usize = 256;
 const THREADS_MAX: usize = 64;
-/// Most attributes of all objects in the user's variables.
-const ATTRIBUTES_MAX: usize = 4_096;
 /// Levels of containers whose items are hashed.
 const DEPTH: u8 = 1;
 /// The files of the standard library that implement waiting. Their variables are deadlines, which change while nothing happens.
@@ -36,11 +37,11 @@ const WAITING: [&str; 7] = [
     "(python/multiprocessing/synchronize.py",
 ];
 
-/// Keeps reading the main thread for at most `following`.
+/// `spins`: the main thread polls for a GPU or for other ranks. Keeps reading the main thread for at most `following`.
 ///
 /// # Errors
 /// Why the process cannot be read.
-pub(crate) fn read(pid: i32, following: Duration) -> Result<Python, String> {
+pub(crate) fn read(pid: i32, spins: bool, following: Duration) -> Result<Python, String> {
     let config = Config {
         blocking: LockingStrategy::NonBlocking,
         dump_locals: 1,
@@ -70,11 +71,22 @@ pub(crate) fn read(pid: i32, following: Duration) -> Result<Python, String> {
     }
     let script = script.unwrap_or_default();
     let frames: Vec<String> = main.frames.iter().take(FRAMES_MAX).map(shown).collect();
+    // The objects matter only for a loop that sleeps, and a node can have a hundred workers.
+    let loads_data = frames
+        .iter()
+        .any(|frame| frame.contains(DATA_LOADER_FRAME) || frame.starts_with(WORKER_FRAME));
+    let reach = if spins || loads_data && !is_own_loop(&frames) {
+        Reach::default()
+    } else {
+        Reach::of(objects, variables(&main, &frames, &script))
+    };
     Ok(Python {
-        unseen: unseen::among(objects, &loop_variables(&main, &frames, &script)),
+        unseen: is_own_loop(&frames)
+            .then(|| unseen::among(objects, &reach, &frames))
+            .flatten(),
         frames,
         main_state,
-        object_state: object_state(objects, &main, &script),
+        object_state: reach.state,
         other_state: others.finish(),
         rank: rank(objects, &main, &script),
         next_states: main_state.map_or_else(Vec::new, |_| follow(&mut spy, objects, following)),
@@ -111,42 +123,30 @@ pub(crate) fn is_pausing(frames: &[String]) -> bool {
     }
 }
 
-/// The variables of the innermost function of the user's code, and those of the script. None if the thread waits inside a library.
-fn loop_variables(main: &StackTrace, frames: &[String], script: &[(u64, u64)]) -> Vec<u64> {
-    let depth = library_frames(frames).len();
-    let Some(frame) = main
-        .frames
-        .get(depth)
-        .filter(|_| depth == 0 || is_pausing(frames))
-    else {
-        return Vec::new();
-    };
-    let locals = frame
-        .locals
-        .iter()
-        .flatten()
-        .map(|variable| variable.addr as u64);
-    locals
-        .chain(script.iter().map(|(_, value)| *value))
-        .collect()
+/// Whether the main thread is in the user's code or pauses for it, as opposed to waiting inside a library.
+fn is_own_loop(frames: &[String]) -> bool {
+    library_frames(frames).is_empty() || is_pausing(frames)
 }
 
-fn object_state(objects: Objects, main: &StackTrace, script: &[(u64, u64)]) -> u64 {
-    let own = main
+/// The variables of the user's code, innermost first, and the objects whose methods it has called.
+fn variables(main: &StackTrace, frames: &[String], script: &[(u64, u64)]) -> Vec<u64> {
+    let depth = library_frames(frames).len();
+    let locals = main
         .frames
         .iter()
-        .filter(|frame| is_user_frame(&shown(frame)));
-    let locals = own.flat_map(|frame| frame.locals.iter().flatten());
-    let values = locals
+        .zip(frames)
+        .enumerate()
+        .flat_map(|(at, (frame, text))| {
+            let is_called = at < depth && !WAITING.iter().any(|file| text.contains(file));
+            let locals = frame.locals.iter().flatten();
+            locals
+                .filter(move |variable| is_user_frame(text) || is_called && variable.name == "self")
+        });
+    let globals = script.iter().map(|(_, value)| *value);
+    locals
         .map(|variable| variable.addr as u64)
-        .chain(script.iter().map(|(_, value)| *value));
-    let instances = values.filter(|value| objects.is_instance(*value));
-    let attributes = instances.filter_map(|instance| objects.attributes(instance));
-    let mut hasher = DefaultHasher::new();
-    for attribute in attributes.flatten().take(ATTRIBUTES_MAX) {
-        objects.hash(attribute, 0, &mut hasher);
-    }
-    hasher.finish()
+        .chain(globals)
+        .collect()
 }
 
 fn shown(of: &Frame) -> String {

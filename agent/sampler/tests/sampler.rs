@@ -266,12 +266,48 @@ fn a_loop_may_advance_by_a_time_or_an_array() {
         ("datetime.datetime.now()", Some(Unseen::Time)),
         ("bytearray(8)", Some(Unseen::Array)),
         ("0.25", None),
+        ("{'limits': [time.time() + 900]}", Some(Unseen::Deadline)),
+        ("(n for n in range(9))", Some(Unseen::Hidden)),
+        ("list(range(9999))", Some(Unseen::Hidden)),
+        (
+            "type('Native', (), {'__slots__': ['count']})()",
+            Some(Unseen::Hidden),
+        ),
+        ("__import__('threading').Event()", None),
     ] {
         let text = format!(
             "import datetime, time\ndef wait(value): print(); time.sleep(500)\nwait({value})"
         );
-        let script = Script::start("/usr/bin/python3", &text);
-        script.settle();
-        assert_eq!(script.sample().python.unwrap().unseen, expected, "{value}");
+        for python in pythons() {
+            let script = Script::start(&python, &text);
+            script.settle();
+            assert_eq!(
+                script.sample().python.unwrap().unseen,
+                expected,
+                "{python}: {value}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_change_deep_inside_an_object_is_seen() {
+    let text = "
+class Wrapper:
+    def __init__(self, inner): self.inner, self.own = inner, self
+env = Wrapper(Wrapper([{'step': 1000}]))
+while True: print(); input(); env.inner.inner[0]['step'] += 1";
+    for python in pythons() {
+        let mut script = Script::start(&python, text);
+        let states = (0..4).map(|_| {
+            script.resume();
+            script.settle();
+            script.sample().python.unwrap().object_state
+        });
+        assert_eq!(
+            states.collect::<std::collections::BTreeSet<_>>().len(),
+            4,
+            "{python}"
+        );
     }
 }

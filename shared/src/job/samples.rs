@@ -58,7 +58,7 @@ pub struct Python {
     /// If the main thread computes: the different values of that hash in the next moments.
     #[serde(default)]
     pub next_states: Vec<u64>,
-    /// Hash of the attributes of the objects in the user's variables. A monitor may change them too.
+    /// Hash of the objects to which the user's variables lead. A monitor may change them too.
     pub object_state: u64,
     /// Hash of the frames and variables of the other threads.
     pub other_state: u64,
@@ -71,6 +71,8 @@ pub struct Python {
 /// A variable by which a loop may end although its hash stays the same, in ascending order of weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Unseen {
+    /// An object or a module whose state has not been read.
+    Hidden,
     /// An array, which may change in place.
     Array,
     /// A time, which the loop may compare with the clock.

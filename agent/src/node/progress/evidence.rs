@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use trainyard_shared::job::samples::{Sample, Sleep, Target, Unseen};
 use trainyard_shared::job::stall::{DATA_LOADER_FRAME, WORKER_FRAME, library_frames};
 
+use super::frames::{DELEGATING, EVENT_LOOPS, JOINING, RENDEZVOUS, SERVING};
 use super::threads::{Thread, Threads};
 use super::work::READ_BYTES;
 use crate::node::ranks::{Member, Role};
@@ -23,30 +24,6 @@ const PASSED_MAX: usize = 256;
 const SLEEP_TIMEOUTS: u64 = 10;
 /// Bytes a second on one connection that are more than polls and heartbeats.
 const TRANSFER_BYTES: u64 = 4 << 10;
-/// Parts of the frames in which a process waits for its own threads or processes.
-const DELEGATING: [&str; 9] = [
-    "join (",
-    "_shutdown (python/threading.py",
-    "(python/queue.py",
-    "(python/concurrent/",
-    "(python/multiprocessing/pool.py",
-    "(python/multiprocessing/queues.py",
-    "recv (python/multiprocessing/",
-    "(python/subprocess.py",
-    "(joblib/",
-];
-/// The same where it waits for the end of its threads' work.
-const JOINING: [&str; 2] = ["join (python/threading.py", "join (python/queue.py"];
-/// Parts of the frames in which a server waits for requests.
-const SERVING: [&str; 7] = [
-    "serve_forever (",
-    "wait_for_termination (",
-    "run_app (",
-    "block_thread (",
-    "(uvicorn/",
-    "(tornado/platform/",
-    "(gunicorn/",
-];
 
 /// What a sample shows, in ascending order, with words for the user.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -218,7 +195,14 @@ impl View<'_> {
     fn say(&self, predicate: &str) -> String {
         match self.member.rank.filter(|_| self.member.role == Role::Rank) {
             Some(rank) => format!("rank {rank} {predicate}"),
-            None => format!("process {} {predicate}", self.member.process.pid),
+            None => {
+                let process = &self.member.process;
+                format!(
+                    "process {} ({}) {predicate}",
+                    process.pid,
+                    process.name.as_str()
+                )
+            }
         }
     }
 }
@@ -235,6 +219,14 @@ impl Ranks {
         self.members
             .iter()
             .filter(|member| member.role == Role::Rank)
+    }
+
+    /// Whether the job's script waits for this process and not for its ranks, which may be idle services.
+    fn is_awaited_by_script(&self, member: &Member) -> bool {
+        member.role == Role::Other
+            && member.is_in_foreground()
+            && (member.process.name.as_str() == "sleep"
+                || !self.ranks().any(Member::is_in_foreground))
     }
 
     /// Whether the main thread of any rank has run since the last sample.
@@ -303,6 +295,7 @@ impl Ranks {
             };
             let is_wanted = target.is_python
                 || !target.busy_threads.is_empty()
+                || self.is_awaited_by_script(member)
                 || matches!(member.role, Role::Rank | Role::Child);
             let may_differ = self
                 .view(member)
@@ -396,7 +389,14 @@ impl Ranks {
             (BTreeSet::new(), BTreeSet::new(), false);
         for view in &views {
             let process = &view.member.process;
+            let main = |pid| self.threads.main(pid);
+            let is_awaited = view.member.role == Role::Child
+                && leading.contains(&process.parent)
+                && main(process.parent).is_some_and(Thread::awaits_process)
+                && !main(process.pid).is_some_and(Thread::is_established);
             if matches!(view.member.role, Role::Rank | Role::Shell)
+                || is_awaited
+                || self.is_awaited_by_script(view.member)
                 || delegating.contains(&process.parent)
             {
                 leading.insert(process.pid);
@@ -406,9 +406,7 @@ impl Ranks {
                     delegating.insert(process.pid);
                 }
                 let polls = |main| view.polls(main);
-                may_await |= is_unknown
-                    || view.delegates()
-                    || self.threads.main(process.pid).is_some_and(polls);
+                may_await |= is_unknown || view.delegates() || main(process.pid).is_some_and(polls);
             }
         }
         let of_thread = |view: &View<'_>, thread: &Thread| {
@@ -474,6 +472,7 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
 
 /// A main thread runs with the same variables. That is a retry loop, unless something else may end the loop.
 fn unchanged_loop(view: &View<'_>) -> Evidence {
+    let has_transferred = view.sampled.is_some_and(|sampled| sampled.transferred > 0);
     let objects_change = view
         .sampled
         .is_some_and(|sampled| sampled.objects.has_moved == Some(true));
@@ -484,6 +483,13 @@ fn unchanged_loop(view: &View<'_>) -> Evidence {
         Some(Unseen::Deadline) => Evidence::Work(view.say("runs a loop with a deadline")),
         Some(Unseen::Time) => Evidence::Doubt(view.say("runs a loop that may wait for a time")),
         Some(Unseen::Array) => Evidence::Doubt(view.say("runs a loop that may change an array")),
+        Some(Unseen::Hidden) => {
+            Evidence::Doubt(view.say("runs a loop whose state cannot all be read"))
+        }
+        None if view.is_in(&EVENT_LOOPS) => Evidence::Doubt(view.say("runs an event loop")),
+        None if has_transferred && !view.is_in(&[RENDEZVOUS]) => {
+            Evidence::Doubt(view.say("polls a server"))
+        }
         None if objects_change => Evidence::Doubt(view.say("runs, and its objects change")),
         None => Evidence::Still,
     }
@@ -521,13 +527,21 @@ fn other_thread(
     let is_starter = matches!(role, Role::Launcher | Role::Forwarder | Role::Shell);
     // A monitor may start a short program for each measurement.
     let is_short = thread.is_new && !is_leading;
-    if !thread.has_run || has_moved == Some(false) || is_starter || is_short {
+    if !thread.has_run || is_starter || is_short {
         return Evidence::Still;
+    }
+    let moves = || view.say("has a thread that still runs");
+    if has_moved == Some(false) {
+        // Only the local variables of other threads are read.
+        return if is_awaited && !thread.is_established() {
+            Evidence::Doubt(moves())
+        } else {
+            Evidence::Still
+        };
     }
     if thread.is_main() && has_moved == Some(true) && view.is_loader_worker() {
         return Evidence::Work(view.say("is a worker of a DataLoader whose variables change"));
     }
-    let moves = || view.say("has a thread that still runs");
     if !thread.is_established() {
         return match has_moved {
             Some(_) if is_awaited => slow_movement(view, job),
@@ -536,7 +550,8 @@ fn other_thread(
             _ => Evidence::Work(moves()),
         };
     }
-    let is_script = view.member.is_python && role == Role::Other && thread.is_main();
+    // A rank can wait for another process through a socket, a file or shared memory.
+    let is_script = view.member.is_python && thread.is_main();
     if is_leading && view.is_in(&JOINING) {
         Evidence::Work(view.say("waits for its threads, of which one still runs"))
     } else if is_script || may_await && (view.member.is_python || is_leading) {

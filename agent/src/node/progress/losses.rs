@@ -14,7 +14,7 @@ const NAN_VALUES: u32 = 3;
 /// The same for a loss that has only ever been 0, beside a gradient norm that is not finite. Some objectives start at 0, and mixed
 /// precision may overflow in as many steps while it finds its scale.
 const ZERO_VALUES: u32 = 17;
-/// Fewer suffice if no finite loss follows for this long, and for this many times the job's longest interval between two values.
+/// Fewer suffice if the job does nothing, and no finite loss follows for this long, and for this many times the job's longest interval between two values.
 const NAN_MS: u64 = 10_000;
 const NAN_INTERVALS: u64 = 2;
 /// Most losses that are remembered.
@@ -39,6 +39,8 @@ struct Loss {
     longest_interval_ms: u64,
     /// How many of its last values were not finite.
     count: u32,
+    /// When the first of them was printed.
+    first_ms: u64,
     /// Before this time the loss may still recover, whatever their number: each rank may print the same skipped batch.
     patient_until_ms: u64,
     /// When fewer than [`NAN_VALUES`] of them are a divergence, unless a finite loss follows.
@@ -85,6 +87,7 @@ impl Losses {
                 false => is_step,
             };
             if loss.count == 0 {
+                loss.first_ms = now_ms;
                 loss.patient_until_ms =
                     now_ms + NAN_MS.max(interval_ms.unwrap_or(0) * NAN_INTERVALS);
             }
@@ -111,16 +114,21 @@ impl Losses {
         self.0.is_empty()
     }
 
-    /// The name of a loss that has diverged.
-    pub(super) fn diverged(&self, now_ms: u64) -> Option<&str> {
+    /// The name of a loss that has diverged. `still_ms`: for how long the job has done nothing. A job that does something, such as an
+    /// evaluation after a skipped batch, will print its loss again.
+    pub(super) fn diverged(&self, now_ms: u64, still_ms: u64) -> Option<&str> {
         let has_diverged = |loss: &Loss| {
             let needed = if loss.is_inferred && !loss.was_nonzero {
                 ZERO_VALUES
             } else {
                 NAN_VALUES
             };
-            loss.count >= needed && now_ms >= loss.patient_until_ms
-                || loss.deadline_ms.is_some_and(|at| now_ms >= at)
+            let (is_still, persists) = (
+                still_ms >= NAN_MS,
+                loss.printed_ms >= Some(loss.first_ms + NAN_MS),
+            );
+            loss.count >= needed && now_ms >= loss.patient_until_ms && (persists || is_still)
+                || is_still && loss.deadline_ms.is_some_and(|at| now_ms >= at)
         };
         let (name, _) = self.0.iter().find(|(_, loss)| has_diverged(loss))?;
         Some(name)
@@ -144,7 +152,7 @@ mod tests {
         for (line, second) in lines.iter().zip(1..) {
             losses.note(line, parser.line(line), Shown::default(), second * 1_000);
         }
-        losses.diverged(600_000).map(str::to_owned)
+        losses.diverged(600_000, u64::MAX).map(str::to_owned)
     }
 
     #[test]
@@ -165,7 +173,7 @@ mod tests {
             losses.note(line, parser.line(line), Shown::Step, at_ms);
         }
         assert_eq!(
-            [45_000, 62_000].map(|at_ms| losses.diverged(at_ms)),
+            [45_000, 62_000].map(|at_ms| losses.diverged(at_ms, u64::MAX)),
             [None, Some("loss")]
         );
     }
@@ -179,9 +187,20 @@ mod tests {
             }
         }
         assert_eq!(
-            [41_000, 60_000].map(|at_ms| losses.diverged(at_ms)),
+            [41_000, 60_000].map(|at_ms| losses.diverged(at_ms, u64::MAX)),
             [None, Some("loss")]
         );
+    }
+
+    #[test]
+    fn a_job_that_works_has_diverged_only_if_it_keeps_printing_nan() {
+        let (mut parser, mut losses) = (Parser::new(Source::Stdout), Losses::default());
+        for line in ["loss=0.5", "loss=nan", "loss=nan", "loss=nan"] {
+            losses.note(line, parser.line(line), Shown::Step, 0);
+        }
+        assert_eq!(losses.diverged(600_000, 0), None);
+        losses.note("loss=nan", parser.line("loss=nan"), Shown::Step, 600_000);
+        assert_eq!(losses.diverged(600_000, 0), Some("loss"));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 mod evidence;
 mod files;
+mod frames;
 mod holding;
 mod interactive;
 mod lines;
@@ -339,7 +340,7 @@ impl Watcher {
         let losses = &self.output.losses;
         AttemptProgress {
             nan_loss: losses
-                .diverged(self.monitor.sampled_ms)
+                .diverged(self.monitor.sampled_ms, self.monitor.still_ms())
                 .unwrap_or_default()
                 .to_owned(),
             has_loss: !losses.is_empty(),

@@ -232,9 +232,15 @@ impl Monitor {
         self.ranks.note_progress();
     }
 
+    /// For how long nothing has spoken against a hang.
+    pub(super) fn still_ms(&self) -> u64 {
+        let doubt_ms = self.doubt.as_ref().map_or(0, |(at_ms, _)| *at_ms);
+        self.sampled_ms - doubt_ms.max(self.progress_ms())
+    }
+
     pub(super) fn report(&self, watch: &ProgressWatch) -> AttemptProgress {
         let age = |at_ms: u64| self.sampled_ms - at_ms;
-        let (doubt_ms, doubt) = self.doubt.clone().unwrap_or_default();
+        let (_, doubt) = self.doubt.clone().unwrap_or_default();
         let is_proven = self.still_samples >= STILL_SAMPLES;
         AttemptProgress {
             uid: watch.uid.clone(),
@@ -250,11 +256,7 @@ impl Monitor {
             is_interactive: self.is_interactive,
             ranks: Some(RankActivity {
                 last_progress: self.progress.map_or("", |(_, cause)| cause).to_owned(),
-                still_ms: if is_proven {
-                    age(doubt_ms.max(self.progress_ms()))
-                } else {
-                    0
-                },
+                still_ms: if is_proven { self.still_ms() } else { 0 },
                 doubt,
                 has_ranks: self.ranks.ranks().next().is_some(),
                 limitation: self

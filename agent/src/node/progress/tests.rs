@@ -22,6 +22,8 @@ const LOADER: &str = "_next_data (torch/utils/data/dataloader.py:1)";
 #[derive(Clone, Copy, PartialEq)]
 enum Does {
     Block,
+    /// Blocks until a child exits.
+    Reap,
     Sleep(u64),
     /// Wakes up with the same variables.
     Poll,
@@ -60,6 +62,7 @@ enum Outcome {
 struct Scripted {
     role: Role,
     is_python: bool,
+    is_in_background: bool,
     frame: &'static str,
     /// The main thread first. With each, whether it already ran during the training.
     threads: Vec<(Does, bool)>,
@@ -69,6 +72,7 @@ fn python(role: Role, main: Does) -> Scripted {
     Scripted {
         role,
         is_python: true,
+        is_in_background: false,
         frame: "main (train.py:1)",
         threads: vec![(main, true)],
     }
@@ -106,9 +110,10 @@ impl Scripted {
             Counters {
                 pid,
                 id,
+                awaits_process: *does == Reap,
                 ticks: 100 * seconds(matches!(does, Compute | Spin | Advance | Circle)),
                 switches: trained * u64::from(*does != Wake)
-                    + seconds(!matches!(does, Block | Does::Sleep(_))),
+                    + seconds(!matches!(does, Block | Reap | Does::Sleep(_))),
                 written: trained * u64::from(is_trainer) + seconds(matches!(does, Print(_))),
                 ..Counters::default()
             }
@@ -173,6 +178,11 @@ fn outcome_with(job: &[Scripted], gpus: &[GpuLoad], has_sampler: bool) -> Outcom
         process: Process {
             pid,
             parent: if scripted.role == Role::Child { 100 } else { 1 },
+            ignored: if scripted.is_in_background {
+                u32::MAX
+            } else {
+                0
+            },
             ..own
         },
         role: scripted.role,
@@ -272,7 +282,7 @@ fn monitors_hide_no_hang() {
         );
         assert_eq!(
             outcome(&[rank(Block), python(Role::Child, monitor)]),
-            Proven
+            Suspected
         );
         assert_eq!(
             outcome(&[rank(Block), python(Role::Other, monitor).native()]),
@@ -347,7 +357,11 @@ fn what_may_be_work_is_never_a_proof() {
 fn a_transfer_is_work_but_a_poll_over_the_network_is_not() {
     assert_eq!(outcome(&[rank(Upload(1 << 20))]), Healthy);
     assert_eq!(outcome(&[rank(Upload(8 << 10))]), Patient);
-    assert_eq!(outcome(&[rank(Upload(500))]), Proven);
+    assert_eq!(outcome(&[rank(Upload(500))]), Suspected);
+    assert_eq!(
+        outcome(&[rank(Upload(500)).at("_create_c10d_store (torch/distributed/rendezvous.py:1)")]),
+        Proven
+    );
 }
 
 #[test]
@@ -361,8 +375,37 @@ fn slow_work_outside_the_variables_of_a_rank_prevents_a_proof() {
     assert_eq!(outcome(&[rank(Loop(Unseen::Deadline))]), Patient);
     assert_eq!(outcome(&[rank(Loop(Unseen::Time))]), Suspected);
     assert_eq!(outcome(&[rank(Loop(Unseen::Array))]), Suspected);
+    assert_eq!(outcome(&[rank(Loop(Unseen::Hidden))]), Suspected);
+    assert_eq!(
+        outcome(&[rank(Poll).at("run (python/asyncio/runners.py:1)")]),
+        Suspected
+    );
+    assert_eq!(
+        outcome(&[rank(Block).at(JOIN).with(Poll, false)]),
+        Suspected
+    );
+    let pause = || Scripted {
+        threads: vec![(Does::Sleep(60), false)],
+        ..python(Role::Child, Block).native()
+    };
+    assert_eq!(outcome(&[rank(Reap), pause()]), Patient);
+    assert_eq!(outcome(&[rank(Block), pause()]), Proven);
     assert_eq!(outcome(&[rank(Mutate)]), Suspected);
     assert_eq!(outcome(&[rank(Mutate).at(LOADER)]), Proven);
+}
+
+#[test]
+fn an_idle_service_is_no_hang_while_its_script_runs_something_else() {
+    for (command, expected) in [(Does::Sleep(60), Patient), (Tick, Patient), (Block, Proven)] {
+        let service = Scripted {
+            is_in_background: true,
+            ..rank(Block)
+        };
+        assert_eq!(
+            outcome(&[service, python(Role::Other, command).native()]),
+            expected
+        );
+    }
 }
 
 #[test]

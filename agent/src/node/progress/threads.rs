@@ -19,6 +19,8 @@ pub(super) struct Counters {
     pub(super) id: i32,
     pub(super) start: u64,
     pub(super) is_runnable: bool,
+    /// It is a main thread, and waits for the exit of a child or on a pipe.
+    pub(super) awaits_process: bool,
     pub(super) ticks: u64,
     pub(super) switches: u64,
     pub(super) read: u64,
@@ -47,6 +49,8 @@ pub(super) fn read(pid: i32) -> Vec<Counters> {
             id,
             start: field(22)?,
             is_runnable: fields.first() == Some(&"R"),
+            awaits_process: id == pid
+                && file("wchan").is_some_and(|name| name == "do_wait" || name.contains("pipe_")),
             ticks: field(14)? + field(15)?,
             switches: count("voluntary_ctxt_switches:") + count("nonvoluntary_ctxt_switches:"),
             read: count("rchar:"),
@@ -91,6 +95,10 @@ impl Thread {
 
     pub(super) fn is_main(&self) -> bool {
         self.counters.id == self.counters.pid
+    }
+
+    pub(super) fn awaits_process(&self) -> bool {
+        self.counters.awaits_process
     }
 
     pub(super) fn has_written(&self) -> bool {

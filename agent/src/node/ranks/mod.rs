@@ -79,6 +79,13 @@ pub(crate) struct Member {
     pub(crate) pipe: Option<String>,
 }
 
+impl Member {
+    /// Also true for a command in the background that handles SIGINT itself.
+    pub(crate) fn is_in_foreground(&self) -> bool {
+        self.process.ignored & INTERRUPT == 0
+    }
+}
+
 /// The variables above, by process and name.
 type Variables<'a> = BTreeMap<(i32, &'a str), &'a str>;
 
@@ -300,7 +307,7 @@ fn main_processes(
             }
         });
         prefer(&mut own, |member| {
-            member.is_python && member.process.ignored & INTERRUPT == 0
+            member.is_python && member.is_in_foreground()
         });
         let mut steps = BTreeSet::new();
         own.retain(|member| rank.is_none() || steps.insert(step(member)));

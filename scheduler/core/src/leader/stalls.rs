@@ -26,6 +26,8 @@ use crate::model::levels::Level;
 use crate::model::time;
 use crate::state::State;
 
+/// For how long a stored loss must not be finite. Nodes store its last value once a minute, which may be that of a skipped batch.
+const STORED_NAN_MS: u64 = 150_000;
 /// Shortest time without progress that is reported, unless the cluster sets another.
 const WARNING_MS: u64 = 300_000;
 /// Ranks are sampled after this part of the shorter of the two times, and after this long at the latest.
@@ -103,6 +105,8 @@ struct Poll {
     nodes: usize,
     is_pending: bool,
     has_signal: bool,
+    /// Since when a stored loss has not been finite.
+    stored_nan_ms: Option<u64>,
     /// At the last poll that all nodes answered.
     progress: Option<JobProgress>,
 }
@@ -128,6 +132,7 @@ impl Stalls {
                 nodes,
                 is_pending: false,
                 has_signal: false,
+                stored_nan_ms: None,
                 progress: None,
             });
             poll.was_suspended |= state.suspension(attempt).is_some();
@@ -184,7 +189,14 @@ impl Stalls {
             stall,
             error,
         };
-        if let Some(loss) = nan_loss(watched, reports) {
+        poll.stored_nan_ms = watched
+            .stored_nan
+            .as_ref()
+            .map(|_| poll.stored_nan_ms.unwrap_or(now_ms));
+        let has_lasted = poll
+            .stored_nan_ms
+            .is_some_and(|since_ms| now_ms >= since_ms + STORED_NAN_MS);
+        if let Some(loss) = nan_loss(watched, reports, has_lasted) {
             return Verdict::Write(write(None, Some(nan_error(loss))));
         }
         let limits = progress.limits(watched.warning_ms, watched.timeout_ms);
@@ -312,7 +324,7 @@ pub fn timed_out(
         cause => format!(" after {cause},"),
     };
     let mut message = format!(
-        "The job made no progress for {timeout}{last} and was stopped. {}",
+        "The job made no progress for at least {timeout}{last} and was stopped. {}",
         stacks.summary
     );
     let odd = stacks.groups.iter().filter(|group| group.odd);
@@ -470,10 +482,15 @@ fn sentence(from_node: &str) -> String {
     escape::bounded(from_node, SENTENCE_BYTES)
 }
 
-fn nan_loss<'a>(watched: &'a Watched, reports: &'a [AttemptProgress]) -> Option<&'a str> {
+/// `has_lasted`: see [`STORED_NAN_MS`].
+fn nan_loss<'a>(
+    watched: &'a Watched,
+    reports: &'a [AttemptProgress],
+    has_lasted: bool,
+) -> Option<&'a str> {
     let mut printed = reports.iter().map(|it| it.nan_loss.as_str());
     let stored = watched.stored_nan.as_deref();
-    let stored = stored.filter(|_| !reports.iter().any(|it| it.has_loss));
+    let stored = stored.filter(|_| has_lasted && !reports.iter().any(|it| it.has_loss));
     let found = printed.find(|name| !name.is_empty()).or(stored);
     found.filter(|_| watched.fails_on_nan)
 }

@@ -400,3 +400,33 @@ fn a_nan_loss_fails_only_a_job_that_asks_for_it() {
         }
     }
 }
+
+#[test]
+fn a_nan_in_an_event_file_must_last() {
+    let mut site = Site::new(JobConstraints {
+        fail_on_nan: true,
+        ..JobConstraints::default()
+    });
+    for (last, until_s, stops) in [
+        (f64::INFINITY, 120, 0),
+        (0.5, 180, 0),
+        (f64::INFINITY, 300, 0),
+        (f64::INFINITY, 400, 1),
+    ] {
+        let metrics = vec![PrintedMetric {
+            name: "loss".to_owned(),
+            last,
+            ..PrintedMetric::default()
+        }];
+        site.w.report_status(
+            "n1",
+            "j",
+            AttemptNodeStatus {
+                metrics,
+                ..world::status(Running)
+            },
+        );
+        let written = site.run(until_s, |now| vec![stepped(now, now), silent(now)]);
+        assert_eq!(written.len(), stops, "until {until_s}");
+    }
+}

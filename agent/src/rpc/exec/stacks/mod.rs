@@ -116,7 +116,7 @@ fn group(members: &[Member], samples: &BTreeMap<i32, Sample>) -> NodeStacks {
     let children = |parent: i32| {
         members
             .iter()
-            .filter(move |member| member.process.parent == parent)
+            .filter(move |member| member.process.parent == parent && member.role == Role::Child)
             .filter(runs_script)
     };
     let mut ranks = Vec::new();

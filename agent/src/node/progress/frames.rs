@@ -1,0 +1,30 @@
+//! Parts of Python frames that say what a main thread waits for.
+
+/// Parts of the frames in which a process waits for its own threads or processes.
+pub(super) const DELEGATING: [&str; 9] = [
+    "join (",
+    "_shutdown (python/threading.py",
+    "(python/queue.py",
+    "(python/concurrent/",
+    "(python/multiprocessing/pool.py",
+    "(python/multiprocessing/queues.py",
+    "recv (python/multiprocessing/",
+    "(python/subprocess.py",
+    "(joblib/",
+];
+/// The same where it waits for the end of its threads' work.
+pub(super) const JOINING: [&str; 2] = ["join (python/threading.py", "join (python/queue.py"];
+/// Parts of the frames in which a server waits for requests.
+pub(super) const SERVING: [&str; 7] = [
+    "serve_forever (",
+    "wait_for_termination (",
+    "run_app (",
+    "block_thread (",
+    "(uvicorn/",
+    "(tornado/platform/",
+    "(gunicorn/",
+];
+/// Parts of the frames of event loops. The variables of their suspended tasks cannot be read.
+pub(super) const EVENT_LOOPS: [&str; 4] = ["(python/asyncio/", "(trio/", "(gevent/", "(twisted/"];
+/// Part of the frames in which a rank asks its store for the other ranks.
+pub(super) const RENDEZVOUS: &str = "(torch/distributed/";

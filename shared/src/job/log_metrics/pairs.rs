@@ -19,6 +19,8 @@ const QUALIFIERS: &str = "train training lm avg average mean learning grad top-1
 /// Words that make a label mean something other than the job's own result, as in `Target accuracy: 0.9`. The name starts with them.
 const OTHER_SUBJECTS: &str = "target goal expected desired required threshold baseline chance reference previous prev std delta \
                               change improvement";
+/// The same for any form of a pair, as in `stop when loss=0.01`.
+const CONDITIONS: &str = "when if until unless";
 
 /// How a pair is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -291,7 +293,12 @@ impl<'a> Scanner<'a> {
             .iter()
             .enumerate()
             .position(changes_subject)
-            .filter(|_| form != Form::Explicit);
+            .filter(|_| form != Form::Explicit)
+            .or_else(|| {
+                self.words
+                    .iter()
+                    .position(|word| is_among(word, CONDITIONS))
+            });
         let count = match form {
             Form::Loose if is_cell => self.words.len(),
             _ if COUNTERS.iter().any(|it| it.eq_ignore_ascii_case(word)) => 0,

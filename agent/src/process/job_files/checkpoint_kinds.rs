@@ -102,7 +102,7 @@ fn classify_text(stem: &str, is_with_checkpoints: bool) -> Kind {
     }
 }
 
-fn says_checkpoint(text: &str) -> bool {
+pub(super) fn says_checkpoint(text: &str) -> bool {
     text.contains("checkpoint") || text.contains("ckpt")
 }
 

@@ -14,7 +14,7 @@ use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{SFlag, fstatat};
 use serde::{Deserialize, Serialize};
 
-use super::checkpoint_kinds::{Content, Kind, classify};
+use super::checkpoint_kinds::{Content, Kind, classify, says_checkpoint};
 use crate::isolation::paths::{AsUser, UserPath};
 
 /// Entries that are examined below one root, and in one directory.
@@ -27,7 +27,13 @@ const CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// Bytes that show whether a file is text.
 const START_BYTES: u64 = 512;
 /// Directories without checkpoints.
-const SKIPPED: [&str; 4] = ["site-packages", "node_modules", "__pycache__", "wandb"];
+const SKIPPED: [&str; 5] = [
+    ".ipynb_checkpoints",
+    "site-packages",
+    "node_modules",
+    "__pycache__",
+    "wandb",
+];
 
 /// Where to search.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -163,7 +169,9 @@ fn list(root: &OwnedFd) -> (Vec<Entry>, bool) {
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         let mut names: Vec<String> = names.collect();
         is_complete &= names.len() < DIRECTORY_ENTRIES_MAX;
-        names.retain(|name| !name.starts_with('.') && !SKIPPED.contains(&name.as_str()));
+        names.retain(|name| {
+            (!name.starts_with('.') || says_checkpoint(name)) && !SKIPPED.contains(&name.as_str())
+        });
         for name in names {
             if left == 0 || Instant::now() >= deadline {
                 return (found, false);
@@ -218,9 +226,11 @@ mod tests {
     fn logs_links_and_other_jobs_files_are_not_checkpoints() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("out/checkpoint-2")).unwrap();
+        std::fs::create_dir(dir.path().join(".ckpt")).unwrap();
         for (name, content, seconds) in [
             ("earlier.pt", "", 1),
-            ("model.pt", "\0", 10),
+            (".ckpt/model.pt", "\0", 10),
+            (".hidden.pt", "\0", 25),
             ("out/checkpoint-2/state.json", "{  }", 20),
             ("run.dat", "\0", 30),
             ("train_log.txt", "step 1", 40),

@@ -1,7 +1,7 @@
 //! Recognises a command that uses MPI. Without a server, MPICH runs each task as rank 0 of 1 and reports no error.
 //!
 //! It only reads files, as the job's user: a `PMI_*` variable in every step would change what other programs do. It follows the words of
-//! the command and of shell scripts, so it misses a library that is loaded indirectly.
+//! the command and of shell scripts, and the imports of local Python modules, so it misses a library that is loaded indirectly.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
@@ -32,7 +32,7 @@ pub(crate) fn mpi_program(
     let path = variable("PATH").unwrap_or_default();
     let mut texts: VecDeque<String> =
         [String::from_utf8_lossy(&argv.join(&b' ')).into_owned()].into();
-    let mut seen = BTreeSet::new();
+    let (mut seen, mut directory, mut follows_cd) = (BTreeSet::new(), PathBuf::from("."), false);
     while let Some(text) = texts.pop_front() {
         for word in words(&text) {
             let word = expand(word, &variable);
@@ -43,14 +43,22 @@ pub(crate) fn mpi_program(
             if word.split('.').next() == Some("mpi4py") {
                 return Some(word);
             }
-            if !seen.insert(word.clone()) {
+            if std::mem::replace(&mut follows_cd, ["cd", "pushd"].contains(&name))
+                && seen.insert(directory.join(&word))
+                && directory.join(&word).is_dir()
+            {
+                directory.push(word);
                 continue;
             }
-            match read(&word, &path) {
+            if !seen.insert(directory.join(&word)) {
+                continue;
+            }
+            match read(&word, &path, &directory) {
                 Some(content) if uses_mpi(&content) => return Some(word),
                 Some(content) if is_shell_script(&word, &content) => {
                     texts.push_back(String::from_utf8_lossy(&content).into_owned())
                 }
+                Some(content) if word.ends_with(".py") => texts.extend(imports(&word, &content)),
                 _ => {}
             }
         }
@@ -84,11 +92,11 @@ fn expand(word: &str, variable: impl Fn(&str) -> Option<String>) -> String {
 }
 
 /// The start of the program or script that a word names.
-fn read(word: &str, path: &str) -> Option<Vec<u8>> {
+fn read(word: &str, path: &str, current: &Path) -> Option<Vec<u8>> {
     let directories = path.split(':').filter(|_| !word.contains('/'));
     let mut candidates = directories
         .chain(["."])
-        .map(|directory| Path::new(directory).join(word));
+        .map(|directory| current.join(directory).join(word));
     let is_script = word.ends_with(".py") || word.ends_with(".sh");
     let is_program = |path: &PathBuf| {
         path.metadata().is_ok_and(|file| {
@@ -98,6 +106,27 @@ fn read(word: &str, path: &str) -> Option<Vec<u8>> {
     let (file, mut content) = (File::open(candidates.find(is_program)?).ok()?, Vec::new());
     file.take(READ_MAX).read_to_end(&mut content).ok()?;
     Some(content)
+}
+
+/// The files that a Python script imports, if they are beside it.
+fn imports(script: &str, content: &[u8]) -> Vec<String> {
+    let directory = script
+        .rsplit_once('/')
+        .map_or(".", |(directory, _)| directory);
+    let file = |line: &str| {
+        let names = line
+            .strip_prefix("import ")
+            .or(line.strip_prefix("from "))?;
+        Some(format!(
+            "{directory}/{}.py",
+            names.split([' ', ',']).next()?.replace('.', "/")
+        ))
+    };
+    String::from_utf8_lossy(content)
+        .lines()
+        .filter_map(file)
+        .take(WORDS_MAX)
+        .collect()
 }
 
 fn uses_mpi(content: &[u8]) -> bool {
@@ -150,6 +179,7 @@ mod tests {
                 "#!/bin/bash -e\n# no mpirun\nexec \"${BIN}/solver\"\n",
             ),
             ("loop", "#!/bin/sh\nloop\n"),
+            ("main.py", "import os\nfrom sum import total\n"),
             ("sum.py", "from mpi4py import MPI\n"),
         ] {
             std::fs::write(dir.path().join(name), content).unwrap();
@@ -167,6 +197,8 @@ mod tests {
             "plain -x solver",
             "wrapper",
             "python sum.py",
+            "python $BIN/main.py",
+            "cd $BIN && time ./solver",
             "python -m mpi4py.bench",
         ] {
             assert!(is_found(command), "{command}");

@@ -123,7 +123,12 @@ impl Server {
             format!("PMI_SIZE={}", self.world.size()),
             format!("PMI_JOBID={}", self.world.name),
         ]);
-        let _ = task.write_all(&frame::encode(&Welcome { variables }));
+        // A descriptor serves only one program, and Python closes it in child processes. MPICH needs none to run alone.
+        let without_pmi = self.world.has_pmix && self.world.size() == 1;
+        let _ = task.write_all(&frame::encode(&Welcome {
+            variables,
+            without_pmi,
+        }));
         self.tasks.insert(rank, task);
     }
 

@@ -39,6 +39,9 @@ pub(super) struct Welcome {
     /// As `NAME=VALUE`.
     #[prost(string, repeated, tag = "1")]
     pub(super) variables: Vec<String>,
+    /// The task gets no `PMI_FD`.
+    #[prost(bool, tag = "2")]
+    pub(super) without_pmi: bool,
 }
 
 /// Leaves the connection open for the program, and adds the server's variables to its environment.
@@ -46,9 +49,14 @@ pub(crate) fn connect(socket: &Path, rank: u32, environment: &mut Vec<Vec<u8>>) 
     let (short, _directory) = frame::shorten(socket)?;
     let mut server = UnixStream::connect(short)?;
     server.write_all(&frame::encode(&rank))?;
-    let Welcome { mut variables } = frame::receive_blocking(&mut server)?;
-    let descriptor = fcntl(&server, FcntlArg::F_DUPFD(LOWEST_DESCRIPTOR))?;
-    variables.push(format!("PMI_FD={descriptor}"));
+    let Welcome {
+        mut variables,
+        without_pmi,
+    } = frame::receive_blocking(&mut server)?;
+    if !without_pmi {
+        let descriptor = fcntl(&server, FcntlArg::F_DUPFD(LOWEST_DESCRIPTOR))?;
+        variables.push(format!("PMI_FD={descriptor}"));
+    }
     for variable in variables {
         let name = variable.split_inclusive('=').next().unwrap_or_default();
         environment.retain(|entry| !entry.starts_with(name.as_bytes()));

@@ -107,6 +107,11 @@ fn nightly_a_plain_srun_warns_until_the_site_has_a_default_for_mpi() {
             ("./mpich", "0 5"),
             ("./openmpi", "0 5"),
             ("--mpi=none ./mpich", "0 0"),
+            ("-n1 sh -c './mpich && ./mpich && ./openmpi'", "0 0"),
+            (
+                "-n1 python3 -c 'import subprocess; subprocess.check_call(\"./mpich\")'",
+                "0 0",
+            ),
             ("-n1 srun -n2 --mpi=none printenv PMI_FD", "1 0"),
         ],
     );

@@ -1,6 +1,7 @@
 //! Reads `--gpu-bind`. Pure.
 
 use trainyard_proto::v1::StepGpuBinding;
+use trainyard_shared::job::steps::gpus_of_binding;
 
 use crate::values;
 
@@ -41,6 +42,13 @@ impl GpuBind {
             binding: (kind != "verbose").then_some(binding),
             typed: typed.to_owned(),
         })
+    }
+
+    /// The GPUs that it needs on a node with this many tasks.
+    pub(crate) fn gpus(&self, tasks: u32) -> u32 {
+        self.binding
+            .as_ref()
+            .map_or(0, |binding| gpus_of_binding(binding, tasks))
     }
 
     /// The parts of the value that do not work.

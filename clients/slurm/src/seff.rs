@@ -88,10 +88,18 @@ fn efficiency(job: &Record<'_>, cpu_ms: u64) -> [String; 5] {
     let of_steps = job
         .steps()
         .filter_map(|step| Some(usage::of(&step)?.total_memory_bytes));
-    let memory = of_steps
-        .chain(job.attempt.map(|attempt| attempt.peak_memory_bytes))
-        .max()
-        .unwrap_or(0);
+    // Every node must have room for that peak.
+    let of_nodes = job.attempt.map(|attempt| {
+        attempt
+            .peak_memory_bytes
+            .saturating_mul(job.node_count().into())
+    });
+    let memory = of_steps.chain(of_nodes).max().unwrap_or(0);
+    let remark = if job.node_count() > 1 {
+        " (estimated maximum)"
+    } else {
+        ""
+    };
     let percent = |part: u64, whole: u64| {
         if whole == 0 {
             0.0
@@ -110,7 +118,7 @@ fn efficiency(job: &Record<'_>, cpu_ms: u64) -> [String; 5] {
             long_duration(allocated)
         ),
         format!("Job Wall-clock time: {}", long_duration(job.elapsed())),
-        format!("Memory Utilized: {}", size(memory)),
+        format!("Memory Utilized: {}{remark}", size(memory)),
         match job.memory().saturating_mul(1 << 20) {
             0 => "Memory Efficiency: unknown, because the job requested no amount of memory"
                 .to_owned(),
@@ -143,6 +151,6 @@ mod tests {
         assert!(!report(&job).contains("Efficiency:"));
         let lines = efficiency(&job, 3 * 3_600_000);
         assert_eq!(lines[1], "CPU Efficiency: 25.00% of 12:00:00 core-walltime");
-        assert_eq!(lines[4], "Memory Efficiency: 0.02% of 8.00 GB");
+        assert_eq!(lines[4], "Memory Efficiency: 0.05% of 8.00 GB");
     }
 }

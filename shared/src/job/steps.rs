@@ -1,6 +1,6 @@
-//! What clients, schedulers and agents agree on about steps: the names of MPI interfaces, and how usage adds up. Pure.
+//! What clients, schedulers and agents agree on about steps: the names of MPI interfaces, what a GPU binding needs, and how usage adds up. Pure.
 
-use trainyard_proto::v1::{StepMpi, TaskTotals, TaskUsage};
+use trainyard_proto::v1::{StepGpuBinding, StepMpi, TaskTotals, TaskUsage};
 
 /// The entry of `SlurmSettings.variables` with the default of `StepStart.mpi`.
 pub const MPI_DEFAULT_VARIABLE: &str = "SLURM_MPI_DEFAULT";
@@ -17,6 +17,15 @@ pub fn mpi_named(name: &str) -> Option<StepMpi> {
     }
 }
 
+/// The GPUs that a binding needs on a node with this many tasks.
+#[must_use]
+pub fn gpus_of_binding(binding: &StepGpuBinding, tasks: u32) -> u32 {
+    let masks = binding.masks.iter().take(tasks as usize);
+    masks
+        .map(|mask| u64::BITS - mask.leading_zeros())
+        .fold(binding.gpus_per_task, u32::max)
+}
+
 /// The usage of several tasks or sets of tasks together. `None` if none is known.
 pub fn total_usage(parts: impl IntoIterator<Item = Option<TaskUsage>>) -> Option<TaskUsage> {
     parts.into_iter().flatten().reduce(|sum, part| TaskUsage {
@@ -26,6 +35,7 @@ pub fn total_usage(parts: impl IntoIterator<Item = Option<TaskUsage>>) -> Option
         total_memory_bytes: sum
             .total_memory_bytes
             .saturating_add(part.total_memory_bytes),
+        out_of_memory: sum.out_of_memory || part.out_of_memory,
     })
 }
 

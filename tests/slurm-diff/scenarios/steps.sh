@@ -245,3 +245,21 @@ job -N2 --ntasks-per-node=2 <<<'sorted ranks mpirun.mpich reduce-mpich'
 
 ### mpirun-of-open-mpi
 job --gpus=2 --cpus-per-gpu=2 <<<'sorted ranks mpirun.openmpi --bind-to none printenv OMPI_COMM_WORLD_RANK'
+
+### step-takes-the-free-cpus
+job -N2 --ntasks-per-node=2 <<'END'
+srun --exact -N1 -n1 sh -c 'touch up; await go' & await up
+sorted tasks srun -I2 --exact -n3 sh -c 'echo $SLURM_PROCID $SLURMD_NODENAME $SLURM_LOCALID $SLURM_STEP_TASKS_PER_NODE'
+sorted ranks srun --exact -n3 --mpi=pmi2 reduce-mpich
+touch go; wait
+END
+
+### step-takes-the-free-nodes
+job -N2 --ntasks-per-node=2 <<'END'
+srun --exact -N1 -n2 sh -c 'touch up; await go' & await up
+sorted tasks srun -I2 --exact -N1-2 -n2 printenv SLURMD_NODENAME
+touch go; wait
+END
+
+### one-task-runs-several-mpi-programs
+sorted ranks srun --mpi=pmix sh -c 'reduce-mpich && reduce-mpich'

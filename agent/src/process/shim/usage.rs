@@ -32,6 +32,7 @@ impl Usage {
             system_ms: self.system_ms,
             max_memory_bytes: peak,
             total_memory_bytes: peak,
+            ..TaskUsage::default()
         }
     }
 }

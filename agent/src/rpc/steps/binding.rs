@@ -1,6 +1,7 @@
 //! Which of a step's GPUs on a node each task sees. Pure.
 
 use trainyard_proto::v1::StepStart;
+use trainyard_shared::job::steps::gpus_of_binding;
 
 /// The GPUs of a node's task with this local rank, among the step's GPUs there.
 pub(crate) fn task_gpus(start: &StepStart, of_step: &[u32], local_rank: usize) -> Vec<u32> {
@@ -30,10 +31,7 @@ pub(super) fn check(start: &StepStart, tasks: u32, gpus: u32) -> Result<(), Stri
     let Some(binding) = start.gpu_binding.as_ref().filter(|_| gpus > 0) else {
         return Ok(());
     };
-    let masks = binding.masks.iter().take(tasks as usize);
-    let needed = masks
-        .map(|mask| u64::BITS - mask.leading_zeros())
-        .fold(binding.gpus_per_task, u32::max);
+    let needed = gpus_of_binding(binding, tasks);
     if needed > gpus {
         return Err(format!(
             "the GPU binding needs {needed} GPUs on a node, but the step has {gpus}; request more GPUs, or change --gpu-bind"

@@ -22,6 +22,12 @@ pub(super) struct Amount {
     pub(super) gpus: u32,
 }
 
+impl Amount {
+    pub(super) fn is_within(self, total: Self) -> bool {
+        self.cpus <= total.cpus && self.memory_mib <= total.memory_mib && self.gpus <= total.gpus
+    }
+}
+
 impl Load {
     pub(super) fn free_gpus(&self) -> u32 {
         self.gpus.iter().filter(|users| **users == 0).count() as u32

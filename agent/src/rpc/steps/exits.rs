@@ -1,7 +1,7 @@
 //! The exits of tasks, as a step reports them. Pure.
 
 use nix::sys::signal::Signal;
-use trainyard_proto::v1::StepTaskExit;
+use trainyard_proto::v1::{StepTaskExit, TaskUsage};
 use trainyard_shared::job::steps::total_usage;
 
 use crate::attempt::ending::{Ended, Ending};
@@ -22,9 +22,13 @@ pub(super) fn combine(one: StepTaskExit, other: StepTaskExit) -> StepTaskExit {
 pub(super) fn exit_of(rank: u32, ended: &Ended, sampled_bytes: u64) -> StepTaskExit {
     let record = ended.end.as_ref().ok().filter(|it| it.exit_code >= 0);
     let signal = record.and_then(|record| record.signal).unwrap_or(0);
+    // A shell reports the signal that killed its command as a status.
+    let out_of_memory = record.is_some_and(|record| {
+        record.out_of_memory && record.subtask_status() == 128 + Signal::SIGKILL as i32
+    });
     let message = match (ended.ending, record) {
         (Ending::Succeeded | Ending::Cancelled | Ending::Exited(_), Some(record)) => {
-            if record.out_of_memory && signal == Signal::SIGKILL as i32 {
+            if out_of_memory {
                 "out of memory"
             } else {
                 record.share_error.as_deref().unwrap_or_default()
@@ -42,7 +46,10 @@ pub(super) fn exit_of(rank: u32, ended: &Ended, sampled_bytes: u64) -> StepTaskE
         node_failure,
         usage: record
             .and_then(|record| record.usage)
-            .map(|usage| usage.with_peak(sampled_bytes)),
+            .map(|usage| TaskUsage {
+                out_of_memory,
+                ..usage.with_peak(sampled_bytes)
+            }),
         ..StepTaskExit::default()
     }
 }

@@ -32,6 +32,7 @@ mod placement;
 pub mod service;
 mod session;
 pub(crate) mod socket;
+mod spread;
 mod task_names;
 mod usage;
 

@@ -1,13 +1,16 @@
 //! Chooses the nodes and GPUs of a step. Pure.
 //!
-//! A step gets nodes on which it need not wait, and among those the least busy. Ranks keep the job's order of nodes.
+//! A step gets nodes on which it need not wait, and among those the least busy. Its tasks are spread evenly, unless only another
+//! layout is free. Ranks keep the job's order of nodes.
+
+use std::cmp::Reverse;
 
 use prost::Message;
 use trainyard_proto::v1::{Assignment, StepGpus, StepPlan, StepStart};
 use trainyard_shared::job::slurm_tasks::{split_evenly, task_count};
 
-use super::binding;
 use super::claims::{self, Amount, loads};
+use super::{binding, spread};
 use crate::layout::last_segment;
 
 /// Maximum number of tasks of a step.
@@ -118,14 +121,45 @@ pub(super) fn place<'a>(
             load.cpus,
         )
     };
-    let mut nodes = named;
-    nodes.sort_by_key(busy);
+    let named_count = named.len();
+    let mut all = named;
+    all.sort_by_key(busy);
     others.sort_by_key(busy);
-    nodes.append(&mut others);
-    nodes.truncate(node_count);
+    all.append(&mut others);
+    let mut nodes: Vec<usize> = all.iter().copied().take(node_count).collect();
     nodes.sort_unstable();
+    let mut counts = split_evenly(tasks, nodes.len());
 
-    let counts = split_evenly(tasks, nodes.len());
+    let shares = |index: usize, tasks| {
+        start.claim.is_some_and(|claim| !claim.overlap)
+            && held[index].lacks_cpus(start, needed(index, tasks), totals[index])
+    };
+    let is_free = |index, tasks| lacks(index, tasks).is_none() && !shares(index, tasks);
+    if !nodes
+        .iter()
+        .zip(&counts)
+        .all(|(&index, &count)| is_free(index, count))
+    {
+        let limit = match start.tasks_per_node {
+            0 => tasks.min(NODE_TASKS_MAX),
+            limit => limit.min(NODE_TASKS_MAX),
+        };
+        let with_room = |index: usize| {
+            let fits = |count: &u32| {
+                is_free(index, *count) && needed(index, *count).is_within(totals[index])
+            };
+            (index, (1..=limit).take_while(fits).count() as u32)
+        };
+        let mut rooms: Vec<_> = all.into_iter().map(with_room).collect();
+        rooms[named_count..].sort_by_key(|(_, room)| Reverse(*room));
+        let fewest = match claim.min_node_count as usize {
+            0 => node_count,
+            count => count.max(named_count),
+        };
+        let free = rooms.iter().take_while(|(_, room)| *room > 0).count();
+        rooms.truncate(free.max(fewest).min(node_count));
+        (nodes, counts) = spread::within(rooms, tasks).unwrap_or((nodes, counts));
+    }
     if counts.iter().any(|count| *count > NODE_TASKS_MAX) {
         return Err(format!(
             "a step can have at most {NODE_TASKS_MAX} tasks on a node; use more nodes or fewer tasks"
@@ -143,7 +177,7 @@ pub(super) fn place<'a>(
     }
     let mut plan = StepPlan {
         cpus_per_task,
-        task_nodes: ranks(&nodes, &counts, start.cyclic),
+        task_nodes: spread::ranks(&nodes, &counts, start.cyclic),
         overlap: claim.overlap,
         parent: claim.parent,
         holds_all_gpus,
@@ -185,10 +219,10 @@ pub(super) fn place<'a>(
         .iter()
         .zip(&counts)
         .find_map(|(index, count)| lacks(*index, *count));
-    let shares_cpus = start.claim.is_some_and(|claim| !claim.overlap)
-        && nodes.iter().zip(&counts).any(|(&index, &count)| {
-            held[index].lacks_cpus(start, needed(index, count), totals[index])
-        });
+    let shares_cpus = nodes
+        .iter()
+        .zip(&counts)
+        .any(|(&index, &count)| shares(index, count));
     Ok(Placed {
         plan,
         lacks,
@@ -254,19 +288,6 @@ fn check_cpus(totals: &[Amount], tasks: u32, cpus_per_task: u32) -> Result<(), S
     Ok(())
 }
 
-/// The node of each rank. `counts` does not ascend.
-fn ranks(nodes: &[usize], counts: &[u32], is_cyclic: bool) -> Vec<u32> {
-    let nodes = nodes.iter().map(|index| *index as u32);
-    if is_cyclic {
-        let tasks: u32 = counts.iter().sum();
-        return nodes.cycle().take(tasks as usize).collect();
-    }
-    let blocks = nodes.zip(counts);
-    blocks
-        .flat_map(|(node, count)| std::iter::repeat_n(node, *count as usize))
-        .collect()
-}
-
 /// GPUs that the step requests on a node with this many tasks. `None`: it shares all GPUs of the job.
 fn gpus_wanted(start: &StepStart, tasks: u32) -> Option<u32> {
     let of_tasks = match (start.gpus_per_task, start.tasks_per_gpu) {
@@ -324,6 +345,7 @@ mod tests {
                 "inherit" => (claim.inherit_gpus, start.wait_for_gpus) = (true, true),
                 "mem" => claim.memory_mib = value.parse().unwrap(),
                 "mem-per-cpu" => claim.memory_mib_per_cpu = value.parse().unwrap(),
+                "min-nodes" => claim.min_node_count = value.parse().unwrap(),
                 "parent" => claim.parent = value.parse().ok(),
                 "n" => start.task_count = value.parse().unwrap(),
                 "N" => start.node_count = value.parse().unwrap(),
@@ -370,6 +392,35 @@ mod tests {
                 running.push(plan(0, options, &running).unwrap());
             }
             assert_eq!(lacks(options, &running), Some(resource), "{options}");
+        }
+    }
+
+    #[test]
+    fn a_step_takes_an_uneven_layout_instead_of_waiting() {
+        let cases: [(&str, &str, Option<&[u32]>); 9] = [
+            ("n=3", "n=5 exact", Some(&[0, 1, 1, 2, 2])),
+            ("n=3", "n=6 cyclic", Some(&[0, 1, 2, 1, 2, 1])),
+            (
+                "n=1 gpus=3",
+                "n=4 inherit gpus-per-task=1",
+                Some(&[0, 1, 1, 2]),
+            ),
+            ("n=4", "n=3 exact min-nodes=1", Some(&[1, 1, 2])),
+            ("n=4", "n=3 exact", None),
+            ("n=4", "n=3 N=3 exact min-nodes=1 w=c", None),
+            ("n=3", "n=10 exact", None),
+            ("n=3", "n=6 per-node=2 exact", None),
+            ("n=3", "n=6 overlap", Some(&[0, 0, 1, 1, 2, 2])),
+        ];
+        for (first, second, nodes) in cases {
+            let running = [plan(0, &format!("w=c {first}"), &[]).unwrap()];
+            let placed = place(&job(0), &TOTALS, &start(second), running.iter()).unwrap();
+            let starts = placed.lacks.is_none() && !placed.shares_cpus;
+            assert_eq!(
+                starts.then_some(&placed.plan.task_nodes[..]),
+                nodes,
+                "{second}"
+            );
         }
     }
 

@@ -39,6 +39,7 @@ pub(super) fn measure(tasks: &Path) -> BTreeMap<String, TaskUsage> {
             system_ms: 0,
             max_memory_bytes: memory,
             total_memory_bytes: memory,
+            ..TaskUsage::default()
         };
         Some((task.name, usage))
     });

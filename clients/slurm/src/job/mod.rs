@@ -119,6 +119,9 @@ pub(crate) async fn submit_with_environment(
         &mut warnings,
     )?;
     warnings.into_iter().for_each(output::warn);
+    if let Some(bind) = &options.gpu_bind {
+        step_defaults::fit_binding(&mut spec, bind)?;
+    }
     step_defaults::add(&mut spec, &target.default_mpi);
     let found = jobs::find(site, &options.dependencies.ids()).await?;
     let indexes = options.array.as_ref().map(|array| &array.indexes);

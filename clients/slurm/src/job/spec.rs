@@ -190,6 +190,10 @@ fn constraints(options: &JobOptions, target: &Target) -> JobConstraints {
 
 /// The variables that Slurm sets only if their option was given.
 fn variables(options: &JobOptions) -> BTreeMap<String, String> {
+    let aliased = |name: &str| {
+        let given = options.aliased.iter().find(|given| given.name == name)?;
+        given.text().ok().map(str::to_owned)
+    };
     let (per_cpu, per_gpu) = match options.memory {
         Some(Memory::Cpu(mib)) => (Some(mib), None),
         Some(Memory::Gpu(mib)) => (None, Some(mib)),
@@ -222,6 +226,8 @@ fn variables(options: &JobOptions) -> BTreeMap<String, String> {
         ("MEM_PER_CPU", per_cpu.map(|mib| mib.to_string())),
         ("MEM_PER_GPU", per_gpu.map(|mib| mib.to_string())),
         ("GPU_BIND", options.gpu_bind.clone().map(|bind| bind.typed)),
+        ("JOB_RESERVATION", aliased("reservation")),
+        ("JOB_LICENSES", aliased("licenses")),
         ("OVERCOMMIT", options.overcommit.then(|| "1".to_owned())),
         ("DISTRIBUTION", options.cyclic.then(|| "cyclic".to_owned())),
         ("OPEN_MODE", options.append.then(|| "a".to_owned())),

@@ -13,7 +13,7 @@ use crate::getopt::Given;
 use crate::job_id::JobId;
 use crate::site::Site;
 use crate::times::Clock;
-use crate::{changes, jobs, values};
+use crate::{changes, jobs, output, values};
 
 /// The new values.
 #[derive(Debug, Default)]
@@ -22,6 +22,8 @@ pub(crate) struct Waiting {
     throttle: Option<u32>,
     dependencies: Option<Dependencies>,
     request: RequestChange,
+    /// The length of `ReqNodeList`.
+    named_nodes: usize,
 }
 
 impl Waiting {
@@ -53,7 +55,10 @@ impl Waiting {
             "arraytaskthrottle" if value == "0" => self.throttle = Some(0),
             "arraytaskthrottle" => self.throttle = Some(values::count(value).map_err(invalid)?),
             "excnodelist" => self.request.exclude_nodes = nodes()?,
-            "reqnodelist" => self.request.nodes = nodes()?,
+            "reqnodelist" => {
+                self.request.nodes = nodes()?;
+                self.named_nodes = host_list::expand(value).map_or(0, |names| names.len());
+            }
             "numnodes" => match values::node_range(value).map_err(invalid)? {
                 (min, max) if min == max => self.request.node_count = Some(min),
                 _ => return Err(invalid("expected one number".to_owned())),
@@ -103,6 +108,13 @@ impl Waiting {
             return Err(Error::failure(
                 "ArrayTaskThrottle applies to a whole array; give the ID of an array, without an index",
             ));
+        }
+        if found.iter().any(|job| {
+            self.named_nodes > self.request.node_count.unwrap_or(job.node_count) as usize
+        }) {
+            output::warn(
+                "ReqNodeList has more nodes than the job needs, so it may run on only some of them; set NumNodes to use all",
+            );
         }
         let mut request = self.request.clone();
         if let Some(dependencies) = &self.dependencies {

@@ -231,6 +231,9 @@ impl<'a> Record<'a> {
     pub(crate) fn state(&self) -> State {
         match (self.part, self.run_state()) {
             (Part::Job, state) => state,
+            (Part::Step(step), _) if step.usage.is_some_and(|usage| usage.out_of_memory) => {
+                State::OutOfMemory
+            }
             (Part::Step(step), _) if step.end_time.is_some() => match (step.exit_code, step.signal)
             {
                 (0, 0) => State::Completed,
@@ -255,7 +258,9 @@ impl<'a> Record<'a> {
             }
         };
         match (self.part, self.attempt, self.state()) {
-            (Part::Step(step), ..) => either(step.exit_code, step.signal),
+            (Part::Step(step), _, state) if state != State::OutOfMemory => {
+                either(step.exit_code, step.signal)
+            }
             (Part::Script, Some(attempt), State::Cancelled) => {
                 either(attempt.exit_code(), attempt.exit_signal)
             }

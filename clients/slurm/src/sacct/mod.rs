@@ -389,6 +389,7 @@ mod tests {
                 system_ms: 500,
                 max_memory_bytes: mib << 20,
                 total_memory_bytes: mib << 20,
+                ..TaskUsage::default()
             })
         };
         let (mut listing, mut viewer) = (examples::listing(), examples::viewer());

@@ -44,6 +44,11 @@ pub(super) fn apply(
         // As in Slurm, --cpus-per-task implies --exact.
         wait_for_cpus: is_exclusive || typed.cpus_per_task.is_some(),
         inherit_gpus: true,
+        // A total of GPUs has been divided among the nodes already.
+        min_node_count: typed
+            .nodes
+            .filter(|_| typed.gpus.is_none())
+            .map_or(0, |(fewest, _)| fewest),
         max_wait_seconds: immediate(parsed)?.map_or(0, |time| time.as_secs() as u32),
         ..StepClaim::default()
     };

@@ -67,6 +67,12 @@ async fn run_in_job(parsed: &Parsed, number: u32, is_current: bool) -> Result<u8
     let variables = options::task_variables(|name| std::env::var_os(name).filter(|_| is_current))?;
     let mut inherited = JobOptions::from_layers(&[&variables])?;
     let mut typed = JobOptions::from_layers(&[parsed])?;
+    for given in typed.aliased.iter().filter(|given| given.name == "gres") {
+        output::warn(format!(
+            "--gres={} is ignored: a step can request only GPUs",
+            given.text()?
+        ));
+    }
     let job_cpus = std::env::var("SLURM_JOB_CPUS_PER_NODE").unwrap_or_default();
     shape::fill_cpus(&typed, &mut inherited, &job_cpus);
     typed.cyclic |= inherited.cyclic && !parsed.has("distribution");
@@ -265,7 +271,22 @@ fn place(
         .or(inherited.and_then(|job| job.gpu_bind.as_ref()));
     if let Some(bind) = bind.filter(|_| !claim::is_launcher(parsed)) {
         bind.warnings().for_each(output::warn);
-        start.gpu_binding.clone_from(&bind.binding);
+        let tasks = start
+            .task_count
+            .div_ceil(start.node_count.max(1))
+            .max(start.tasks_per_node);
+        let gpus = start
+            .gpus_per_node
+            .unwrap_or(0)
+            .max(tasks.saturating_mul(start.gpus_per_task));
+        if typed.gpu_bind.is_none() && (1..bind.gpus(tasks)).contains(&gpus) {
+            output::warn(format!(
+                "the job's --gpu-bind={} is ignored, because this step has too few GPUs for it",
+                bind.typed
+            ));
+        } else {
+            start.gpu_binding.clone_from(&bind.binding);
+        }
     }
     let limits = typed
         .propagate

@@ -61,6 +61,9 @@ pub(super) struct Policy {
     fewest_mpi_starts: Option<(u32, u32, i32)>,
     /// The status of the task that ended an MPI step.
     mpi_status: Option<u8>,
+    /// The first task that succeeded without `MPI_Finalize`, and when to say that others may be waiting for it.
+    unfinished_rank: Option<u32>,
+    warn_at: Option<Instant>,
 }
 
 impl Policy {
@@ -96,6 +99,8 @@ impl Policy {
         if exit.mpi_unfinished && exit.exit_code != 0 {
             let reason = format!("task {} failed before MPI_Finalize", exit.rank);
             actions.extend(self.end_mpi(&reason, exit.exit_code, now + GRACE));
+        } else if exit.mpi_unfinished && self.unfinished_rank.is_none() {
+            (self.unfinished_rank, self.warn_at) = (Some(exit.rank), Some(now + SHORT_GRACE));
         }
         actions.extend(self.check_mpi_start(now));
         actions
@@ -171,7 +176,7 @@ impl Policy {
 
     /// When [`Policy::tick`] is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        [self.limit_at, self.wait_until, self.kill_at]
+        [self.limit_at, self.wait_until, self.kill_at, self.warn_at]
             .into_iter()
             .flatten()
             .min()
@@ -189,6 +194,12 @@ impl Policy {
                 &format!("its first task exited {seconds} s ago"),
                 now + SHORT_GRACE,
             )
+        } else if is_due(&mut self.warn_at) && self.running() > 0 && !self.is_terminating {
+            vec![Action::Note(format!(
+                "warning: task {} has exited without MPI_Finalize, and the others may be waiting for it; scancel {} cancels them",
+                self.unfinished_rank.unwrap_or_default(),
+                self.step
+            ))]
         } else {
             Vec::new()
         }
@@ -455,6 +466,8 @@ mod tests {
                 policy.exit(&exit, at(0)).contains(&Stop(Signal::SIGTERM)),
                 ends
             );
+            let later = policy.tick(at(0) + SHORT_GRACE);
+            assert_eq!(matches!(later[..], [Action::Note(_)]), exit_code == 0);
         }
     }
 

@@ -56,6 +56,31 @@ fn tasks_see_the_gpus_of_their_binding() {
 }
 
 #[test]
+fn a_binding_must_fit_its_job_but_not_every_step() {
+    let site = Site::start(2);
+    let refusal = site.run("! sbatch -G2 --gpu-bind=map_gpu:3 --wrap true 2>&1");
+    assert!(refusal.contains("needs 4 GPUs on a node"), "{refusal}");
+    let script = "srun -n1 --gpus=1 --gres=fpga printenv CUDA_VISIBLE_DEVICES 2>warnings; grep -c 'is ignored' warnings";
+    assert_eq!(
+        run_job(&site, "-n2 -G2 --gpu-bind=map_gpu:1,0", script),
+        "0\n2\n"
+    );
+}
+
+#[test]
+#[ignore = "needs cgroup controllers"]
+fn accounting_names_a_step_that_ran_out_of_memory() {
+    let site = Site::start(1);
+    let job = site.submit(
+        "--mem=200M",
+        "srun dd if=/dev/zero of=/dev/null bs=600M count=1\nsrun true",
+    );
+    site.wait(&job);
+    let steps = site.run(&format!("sacct -nP -j {job}.0,{job}.1 -o State,ExitCode"));
+    assert_eq!(steps, "OUT_OF_MEMORY|0:125\nCOMPLETED|0:0\n");
+}
+
+#[test]
 fn nightly_nodes_that_are_held_for_a_user_do_not_stall() {
     let site = Site::start(4);
     site.run("trainyard cluster policy -n $(sinfo -ho %R) --stall-timeout 4s");

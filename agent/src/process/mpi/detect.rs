@@ -44,11 +44,9 @@ pub(crate) fn mpi_program(
                 return Some(word);
             }
             if std::mem::replace(&mut follows_cd, ["cd", "pushd"].contains(&name))
-                && seen.insert(directory.join(&word))
                 && directory.join(&word).is_dir()
             {
-                directory.push(word);
-                continue;
+                directory.push(&word);
             }
             if !seen.insert(directory.join(&word)) {
                 continue;
@@ -96,7 +94,9 @@ fn read(word: &str, path: &str, current: &Path) -> Option<Vec<u8>> {
     let directories = path.split(':').filter(|_| !word.contains('/'));
     let mut candidates = directories
         .chain(["."])
-        .map(|directory| current.join(directory).join(word));
+        .map(|directory| current.join(directory).join(word))
+        // A script may have returned to its first directory.
+        .chain([word.into()]);
     let is_script = word.ends_with(".py") || word.ends_with(".sh");
     let is_program = |path: &PathBuf| {
         path.metadata().is_ok_and(|file| {

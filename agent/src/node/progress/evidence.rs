@@ -223,10 +223,23 @@ impl Ranks {
 
     /// Whether the job's script waits for this process and not for its ranks, which may be idle services.
     fn is_awaited_by_script(&self, member: &Member) -> bool {
-        member.role == Role::Other
-            && member.is_in_foreground()
-            && (member.process.name.as_str() == "sleep"
-                || !self.ranks().any(Member::is_in_foreground))
+        let is_sleep = member.process.name.as_str() == "sleep";
+        // In bash, the commands of a monitor's loop in the background look as if they were in the foreground.
+        let mut scripts = self
+            .members
+            .iter()
+            .enumerate()
+            .filter(|(at, script)| *at == 0 || script.role == Role::Shell);
+        match member.role {
+            // The shell has executed its last command.
+            Role::Launcher => is_sleep,
+            Role::Other => {
+                member.is_in_foreground()
+                    && (is_sleep || !self.ranks().any(Member::is_in_foreground))
+                    && scripts.any(|(_, script)| script.process.pid == member.process.parent)
+            }
+            _ => false,
+        }
     }
 
     /// Whether the main thread of any rank has run since the last sample.

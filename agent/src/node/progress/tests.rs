@@ -163,7 +163,7 @@ impl Scripted {
     }
 }
 
-/// What the leader would make of the job 30 s after its training. Every process but a rank is a child of the first.
+/// What the leader would make of the job 30 s after its training. The first process is the parent of children and, if it is a shell, of all others.
 fn outcome_with(job: &[Scripted], gpus: &[GpuLoad], has_sampler: bool) -> Outcome {
     let watch = ProgressWatch {
         sample_after_ms: 2_000,
@@ -177,7 +177,11 @@ fn outcome_with(job: &[Scripted], gpus: &[GpuLoad], has_sampler: bool) -> Outcom
     let member = |(pid, scripted): (i32, &Scripted)| Member {
         process: Process {
             pid,
-            parent: if scripted.role == Role::Child { 100 } else { 1 },
+            parent: if pid > 100 && (scripted.role == Role::Child || job[0].role == Role::Shell) {
+                100
+            } else {
+                1
+            },
             ignored: if scripted.is_in_background {
                 u32::MAX
             } else {
@@ -402,7 +406,11 @@ fn an_idle_service_is_no_hang_while_its_script_runs_something_else() {
             ..rank(Block)
         };
         assert_eq!(
-            outcome(&[service, python(Role::Other, command).native()]),
+            outcome(&[
+                python(Role::Shell, Block).native(),
+                service,
+                python(Role::Other, command).native()
+            ]),
             expected
         );
     }

@@ -154,6 +154,47 @@ fn nightly_only_a_proof_or_the_jobs_own_signal_stops_it() {
 }
 
 #[test]
+fn nightly_a_sleep_prevents_a_proof_unless_it_is_that_of_a_monitor() {
+    let cluster = Cluster::builder()
+        .schedulers(1)
+        .nodes(1)
+        .gpus(4)
+        .start()
+        .unwrap();
+    cluster.open_workspace(1).unwrap();
+    let python = |last: &str| {
+        format!(
+            "/usr/bin/python3 -uc 'import os, signal, time\nfor n in range(20): print(\"step\", n); time.sleep(.2)\n{last}'"
+        )
+    };
+    let blocks = python("signal.pause()");
+    let jobs = [
+        ("child", python("os.system(\"sleep 30\")"), 0),
+        ("script", format!("{blocks} & sleep 30; kill $!"), 0),
+        ("replaced", format!("{blocks} & exec sleep 30"), 0),
+        (
+            "monitor",
+            format!("while :; do sleep 1; done & {blocks}; exit"),
+            1,
+        ),
+    ];
+    for (name, command, _) in &jobs {
+        cluster
+            .submit(name, &shell_job(command, json!({"stallTimeout": "4s"})))
+            .unwrap();
+    }
+    for (name, _, status) in jobs {
+        assert_eq!(
+            cluster.wait(name).unwrap(),
+            status,
+            "{}",
+            job(&cluster, "show", &["-n", name])
+        );
+    }
+    assert!(job(&cluster, "show", &["-n", "monitor"]).contains("JobStalled"));
+}
+
+#[test]
 fn nightly_a_signal_before_the_first_poll_counts() {
     let cluster = Cluster::builder()
         .schedulers(1)

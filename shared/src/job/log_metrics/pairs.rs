@@ -19,7 +19,7 @@ const QUALIFIERS: &str = "train training lm avg average mean learning grad top-1
 /// Words that make a label mean something other than the job's own result, as in `Target accuracy: 0.9`. The name starts with them.
 const OTHER_SUBJECTS: &str = "target goal expected desired required threshold baseline chance reference previous prev std delta \
                               change improvement";
-/// The same for any form of a pair, as in `stop when loss=0.01`.
+/// Words after which a pair is no result and gets no name, as in `stop when loss=0.01`.
 const CONDITIONS: &str = "when if until unless";
 
 /// How a pair is written.
@@ -293,12 +293,10 @@ impl<'a> Scanner<'a> {
             .iter()
             .enumerate()
             .position(changes_subject)
-            .filter(|_| form != Form::Explicit)
-            .or_else(|| {
-                self.words
-                    .iter()
-                    .position(|word| is_among(word, CONDITIONS))
-            });
+            .filter(|_| form != Form::Explicit);
+        if self.words.iter().any(|word| is_among(word, CONDITIONS)) {
+            return String::new();
+        }
         let count = match form {
             Form::Loose if is_cell => self.words.len(),
             _ if COUNTERS.iter().any(|it| it.eq_ignore_ascii_case(word)) => 0,

@@ -128,7 +128,10 @@ fn the_notations_of_scripts_are_read() {
             ),
             ("accuracy: 0.6\nTarget accuracy: 0.99", "accuracy=0.6"),
             ("loss: 0.5\nTime to compute loss: 0.002", "loss=0.5"),
-            ("Stopping when loss = 0.001", "when_loss=0.001"),
+            (
+                "loss=0.5\nStopping when loss = 0.001, or if loss=nan",
+                "loss=0.5",
+            ),
             ("Baseline accuracy: 0.7", "baseline_accuracy=0.7"),
             ("The final loss: 0.25.", "loss=0.25"),
         ],

@@ -116,7 +116,12 @@ fn sample(target: &Target, connections: &Connections, following: Duration) -> Sa
         python,
         error,
         spinning,
-        sleep: waits::sleep(pid, is_pausing),
+        sleep: waits::sleep(pid, pid, is_pausing),
+        other_sleeps: if target.is_python {
+            waits::other_sleeps(pid)
+        } else {
+            Default::default()
+        },
         connections: connections.of(pid),
     }
 }

@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash};
 
 use crate::memory::Memory;
 
-/// The fields of every object, of a type, of a module and of a dictionary.
+/// The fields of every object, of a type, of a module, of a cell, of a method and of a dictionary.
 const TYPE: i64 = 8;
 const SIZE: i64 = 16;
 const ITEMS: i64 = 24;
@@ -15,6 +15,8 @@ const TYPE_NAME: i64 = 24;
 const TYPE_FLAGS: i64 = 168;
 const TYPE_DICT_OFFSET: i64 = 288;
 const MODULE_DICT: i64 = 16;
+const CELL_VALUE: i64 = 16;
+const METHOD_SELF: i64 = 24;
 const DICT_KEYS: i64 = 32;
 const DICT_VALUES: i64 = 40;
 /// Flags of a type.
@@ -132,16 +134,26 @@ impl Objects {
         Some(())
     }
 
-    /// The first items of a container, or the attributes of an instance. `None`: the object has a state that cannot be read.
+    /// The first items of a container, the attributes of an instance or a class, or the closure of a function.
+    /// `None`: the object has a state that cannot be read.
     pub(crate) fn parts(self, object: u64, most: u64) -> Option<Vec<u64>> {
         // An attribute that is not set has no object.
         let flags = self.flags(object).unwrap_or(0);
+        let field = |offset| Some(vec![self.memory.word(object, offset)?]);
         if flags & (LIST | TUPLE | DICT) != 0 {
             self.items(object, flags, most)
+        } else if self.has_type(object, &["function\0"]) {
+            field(if self.minor >= 10 { 72 } else { 48 })
+        } else if self.has_type(object, &["cell\0"]) {
+            field(CELL_VALUE)
+        } else if self.has_type(object, &["method\0"]) {
+            field(METHOD_SELF)
+        } else if flags & CLASS != 0 {
+            Some(self.attributes(object).unwrap_or_default())
         } else if self.has_type(object, &ITERATORS) {
             None
-        } else if flags & (HEAP_TYPE | CLASS) != HEAP_TYPE
-            || self.has_type(object, &["_thread.", "_io.", "collections."])
+        } else if flags & HEAP_TYPE == 0
+            || self.has_type(object, &["_thread.", "_io.", "_abc.", "collections."])
         {
             Some(Vec::new())
         } else {

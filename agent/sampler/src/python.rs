@@ -54,7 +54,9 @@ pub(crate) fn read(pid: i32, spins: bool, following: Duration) -> Result<Python,
     }
     let mut threads = threads.map_err(|error| format!("{error:#}"))?;
     // The main thread is the oldest, which comes last.
-    let main = threads.pop().ok_or("it runs no Python code")?;
+    let mut main = threads.pop().ok_or("it runs no Python code")?;
+    // Since 3.13, Python adds this frame to a constructor once it has been called a few times.
+    main.frames.retain(|frame| frame.filename != "__init__");
     let objects = Objects {
         memory: Memory(pid),
         minor: spy.version.minor,

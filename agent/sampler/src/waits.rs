@@ -16,8 +16,9 @@ use crate::memory::Memory;
 const LOOKS: usize = 12;
 const LOOK_INTERVAL: Duration = Duration::from_millis(3);
 const SEIZE_TRIES: usize = 50;
-/// Most threads of a process that are examined.
+/// Most threads of a process that are interrupted, and whose sleep is read.
 const THREADS_MAX: usize = 8;
+const SLEEPERS_MAX: usize = 512;
 /// Starts of the names of the libraries that spin while they wait. A thread in any other library counts as computing.
 const SPINNING: [(&str, &[&str]); 3] = [
     (
@@ -75,9 +76,21 @@ fn call(pid: i32, thread: i32) -> Option<Call> {
     })
 }
 
-/// The sleep of the main thread, as in `sleep` or `time.sleep`. `is_pausing`: a wait with a timeout is a sleep too.
-pub(crate) fn sleep(pid: i32, is_pausing: bool) -> Option<Sleep> {
-    let call = call(pid, pid)?;
+/// The sleeps of the threads other than the main thread.
+pub(crate) fn other_sleeps(pid: i32) -> BTreeMap<i32, Sleep> {
+    let entries = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten();
+    let ids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let others = ids.filter(|id| *id != pid).take(SLEEPERS_MAX);
+    others
+        .filter_map(|id| Some((id, sleep(pid, id, false)?)))
+        .collect()
+}
+
+/// The sleep of a thread, as in `sleep` or `time.sleep`. `is_pausing`: a wait with a timeout is a sleep too.
+pub(crate) fn sleep(pid: i32, thread: i32, is_pausing: bool) -> Option<Sleep> {
+    let call = call(pid, thread)?;
     let ms = |address: u64, fractions_per_ms: u64| {
         let (seconds, fraction) = (Memory(pid).word(address, 0)?, Memory(pid).word(address, 8)?);
         Some(

@@ -295,8 +295,17 @@ fn a_change_deep_inside_an_object_is_seen() {
     let text = "
 class Wrapper:
     def __init__(self, inner): self.inner, self.own = inner, self
-env = Wrapper(Wrapper([{'step': 1000}]))
-while True: print(); input(); env.inner.inner[0]['step'] += 1";
+    def step(self): self.inner.inner[0]['step'] += 1
+def counter():
+    count = 1000
+    def step(): nonlocal count; count += 1
+    return step
+def of_class(): Wrapper.count += 1
+Wrapper.count, steps = 1000, [Wrapper(Wrapper([{'step': 1000}])).step, counter(), of_class]
+while True:
+    print(); input(); steps[0]()
+    print(); input(); steps[1]()
+    print(); input(); steps[2]()";
     for python in pythons() {
         let mut script = Script::start(&python, text);
         let states = (0..4).map(|_| {
@@ -308,6 +317,22 @@ while True: print(); input(); env.inner.inner[0]['step'] += 1";
             states.collect::<std::collections::BTreeSet<_>>().len(),
             4,
             "{python}"
+        );
+    }
+}
+
+#[test]
+fn the_sleep_of_another_thread_is_read() {
+    let text = "import threading, time; threading.Thread(target=time.sleep, args=[500]).start(); print(); input()";
+    for python in pythons() {
+        let script = Script::start(&python, text);
+        let sleep = (0..100).find_map(|_| script.sample().other_sleeps.into_values().next());
+        assert!(
+            matches!(
+                sleep,
+                Some(Sleep::Length(400_000..=500_000) | Sleep::Remaining(400_000..=500_000))
+            ),
+            "{python}: {sleep:?}"
         );
     }
 }

@@ -43,6 +43,8 @@ pub struct Sample {
     pub spinning: BTreeMap<i32, String>,
     /// The timed sleep of the main thread.
     pub sleep: Option<Sleep>,
+    /// The same for the other threads of a Python process, by their IDs.
+    pub other_sleeps: BTreeMap<i32, Sleep>,
     /// The bytes that its active TCP connections have carried, by the inodes of their sockets.
     pub connections: BTreeMap<u32, u64>,
 }

@@ -6,20 +6,17 @@
 //!
 //! Nothing here reads what a job prints. The names of frames can only speak against a hang.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_shared::job::samples::{Sample, Sleep, Target, Unseen};
 use trainyard_shared::job::stall::{DATA_LOADER_FRAME, WORKER_FRAME, library_frames};
 
 use super::frames::{DELEGATING, EVENT_LOOPS, JOINING, RENDEZVOUS, SERVING};
+use super::states::{Passed, States};
 use super::threads::{Thread, Threads};
 use super::work::READ_BYTES;
 use crate::node::ranks::{Member, Role};
 
-/// States of a thread that are remembered. A retry loop cycles through a few.
-const STATES_MAX: usize = 64;
-/// The same for a thread that computes, which shows many states in each sample.
-const PASSED_MAX: usize = 256;
 /// A single sleep is waited for if it lasts at most this many stall timeouts. A longer one is the hang.
 const SLEEP_TIMEOUTS: u64 = 10;
 /// Bytes a second on one connection that are more than polls and heartbeats.
@@ -80,46 +77,8 @@ struct Sampled {
     passed: Passed,
     /// The most bytes that one of its connections has carried since the sample before.
     transferred: u64,
-}
-
-/// The states that a thread has shown.
-#[derive(Debug, Default)]
-struct States {
-    seen: VecDeque<u64>,
-    /// Whether the last one was new. `None`: it was the first, or could not be read.
-    has_moved: Option<bool>,
-}
-
-impl States {
-    fn add(&mut self, state: Option<u64>) {
-        let is_new = state.map(|state| !self.seen.contains(&state));
-        self.has_moved = is_new.filter(|_| !self.seen.is_empty());
-        self.seen.extend(state.filter(|_| is_new == Some(true)));
-        if self.seen.len() > STATES_MAX {
-            self.seen.pop_front();
-        }
-    }
-}
-
-/// The states through which a main thread has passed while it computed.
-#[derive(Debug, Default)]
-struct Passed {
-    seen: VecDeque<u64>,
-    /// Whether it is where it was in an earlier sample. A loop that advances never is, whatever else changes.
-    has_returned: bool,
-}
-
-impl Passed {
-    fn add(&mut self, states: &[u64]) {
-        let (known, new): (Vec<u64>, Vec<u64>) = states
-            .iter()
-            .take(PASSED_MAX)
-            .partition(|state| self.seen.contains(state));
-        self.has_returned = !known.is_empty();
-        self.seen.extend(new);
-        self.seen
-            .drain(..self.seen.len().saturating_sub(PASSED_MAX));
-    }
+    /// No other thread has run since then, so the main thread has made all changes.
+    has_run_alone: bool,
 }
 
 /// One process as the last sample shows it.
@@ -158,6 +117,21 @@ impl View<'_> {
     /// Whether the main thread wakes up to look for something other than a batch, a rank or a GPU.
     fn polls(&self, main: &Thread) -> bool {
         main.has_run && !self.spins(main) && !self.is_in(&[DATA_LOADER_FRAME])
+    }
+
+    /// Work, if the thread is in one sleep that will end soon enough.
+    fn pause(&self, thread: &Thread, job: Circumstances) -> Evidence {
+        let sleep = self.sampled.and_then(|Sampled { last, .. }| {
+            let of_main = last.sleep.filter(|_| thread.is_main());
+            of_main.or(last.other_sleeps.get(&thread.id()).copied())
+        });
+        let pauses = job.timeout_ms / 2..=job.timeout_ms.saturating_mul(SLEEP_TIMEOUTS);
+        match sleep {
+            Some(Sleep::Length(ms)) if pauses.contains(&ms) => {
+                Evidence::Work(self.say("is in a sleep that will end"))
+            }
+            _ => Evidence::Still,
+        }
     }
 
     fn transfer(&self, main: &Thread) -> Evidence {
@@ -234,8 +208,8 @@ impl Ranks {
             // The shell has executed its last command.
             Role::Launcher => is_sleep,
             Role::Other => {
-                member.is_in_foreground()
-                    && (is_sleep || !self.ranks().any(Member::is_in_foreground))
+                (is_sleep
+                    || member.is_in_foreground() && !self.ranks().any(Member::is_in_foreground))
                     && scripts.any(|(_, script)| script.process.pid == member.process.parent)
             }
             _ => false,
@@ -269,10 +243,26 @@ impl Ranks {
             });
             writers.max()
         };
+        // The loop of a monitor in a subshell writes through commands that have exited.
+        let has_looped = |member: &Member| {
+            let main = self
+                .threads
+                .main(member.process.pid)
+                .filter(|main| main.is_established() && main.awaits_process());
+            matches!(member.role, Role::Other | Role::Child)
+                && !member.is_python
+                && main.is_some_and(|main| main.asleep_ms <= main.elapsed_ms)
+        };
         self.members
             .iter()
             .filter_map(of_member)
             .max()
+            .or(self
+                .members
+                .iter()
+                .skip(1)
+                .any(has_looped)
+                .then_some(Writer::Established))
             .unwrap_or(Writer::Other)
     }
 
@@ -336,6 +326,10 @@ impl Ranks {
             let transferred = both.map_or(0, |(earlier, new)| transferred(&earlier.last, new));
             let mut sampled = Sampled {
                 transferred,
+                has_run_alone: self
+                    .threads
+                    .of(key.0)
+                    .all(|thread| thread.is_main() || !thread.has_run),
                 ..earlier.unwrap_or_default()
             };
             if let Some(mut sample) = new {
@@ -345,7 +339,10 @@ impl Ranks {
                     .last
                     .sleep
                     .filter(|_| is_asleep)
-                    .or(sample.sleep.map(|sleep| self.length(key.0, sleep)));
+                    .or(sample.sleep.map(|sleep| self.length(key.0, key.0, sleep)));
+                for (id, sleep) in &mut sample.other_sleeps {
+                    *sleep = self.length(key.0, *id, *sleep);
+                }
                 sampled.last = sample;
             }
             let python = sampled.last.python.as_ref();
@@ -363,9 +360,11 @@ impl Ranks {
         }
     }
 
-    fn length(&self, pid: i32, sleep: Sleep) -> Sleep {
-        match (sleep, self.threads.main(pid)) {
-            (Sleep::Remaining(ms), Some(main)) => Sleep::Length(ms.saturating_add(main.asleep_ms)),
+    fn length(&self, pid: i32, id: i32, sleep: Sleep) -> Sleep {
+        match (sleep, self.threads.get(pid, id)) {
+            (Sleep::Remaining(ms), Some(thread)) => {
+                Sleep::Length(ms.saturating_add(thread.asleep_ms))
+            }
             _ => sleep,
         }
     }
@@ -456,16 +455,6 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
             Evidence::Progress("a server that waits for requests")
         };
     }
-    let sleep = view.sampled.and_then(|sampled| sampled.last.sleep);
-    let is_pause = |ms: u64| {
-        (job.timeout_ms / 2..=job.timeout_ms.saturating_mul(SLEEP_TIMEOUTS)).contains(&ms)
-    };
-    let waiting = match sleep {
-        Some(Sleep::Length(ms)) if is_pause(ms) => {
-            Evidence::Work(view.say("is in a sleep that will end"))
-        }
-        _ => Evidence::Still,
-    };
     let running = match view.has_moved(main) {
         _ if !main.has_run => Evidence::Still,
         Some(true) if view.goes_in_circles(main) => Evidence::Work(view.say("uses the CPU")),
@@ -473,18 +462,18 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
         Some(true) => slow_movement(view, job),
         _ if main.is_busy && !view.spins(main) => Evidence::Work(view.say("uses the CPU")),
         Some(false) if main.has_read => Evidence::Doubt(view.say("still reads")),
-        Some(false) if view.polls(main) => unchanged_loop(view),
+        Some(false) if view.polls(main) => unchanged_loop(view, job),
         Some(false) => Evidence::Still,
         None if main.is_busy || job.repeats || view.frames().is_some() => {
             Evidence::Doubt(view.say("runs, and is not watched closely"))
         }
         None => Evidence::Work(view.say("runs, and is not watched closely")),
     };
-    waiting.max(running)
+    view.pause(main, job).max(running)
 }
 
 /// A main thread runs with the same variables. That is a retry loop, unless something else may end the loop.
-fn unchanged_loop(view: &View<'_>) -> Evidence {
+fn unchanged_loop(view: &View<'_>, job: Circumstances) -> Evidence {
     let has_transferred = view.sampled.is_some_and(|sampled| sampled.transferred > 0);
     let objects_change = view
         .sampled
@@ -493,6 +482,12 @@ fn unchanged_loop(view: &View<'_>) -> Evidence {
         .sampled
         .and_then(|sampled| sampled.last.python.as_ref()?.unseen)
     {
+        _ if objects_change
+            && !job.repeats
+            && view.sampled.is_some_and(|sampled| sampled.has_run_alone) =>
+        {
+            Evidence::Work(view.say("mostly sleeps, but its objects change"))
+        }
         Some(Unseen::Deadline) => Evidence::Work(view.say("runs a loop with a deadline")),
         Some(Unseen::Time) => Evidence::Doubt(view.say("runs a loop that may wait for a time")),
         Some(Unseen::Array) => Evidence::Doubt(view.say("runs a loop that may change an array")),
@@ -540,6 +535,13 @@ fn other_thread(
     let is_starter = matches!(role, Role::Launcher | Role::Forwarder | Role::Shell);
     // A monitor may start a short program for each measurement.
     let is_short = thread.is_new && !is_leading;
+    let may_work = is_awaited || view.is_loader_worker() || !thread.is_established();
+    if view.member.is_python
+        && may_work
+        && let pause @ Evidence::Work(_) = view.pause(thread, job)
+    {
+        return pause;
+    }
     if !thread.has_run || is_starter || is_short {
         return Evidence::Still;
     }

@@ -1,7 +1,9 @@
 //! Parts of Python frames that say what a main thread waits for.
 
 /// Parts of the frames in which a process waits for its own threads or processes.
-pub(super) const DELEGATING: [&str; 9] = [
+pub(super) const DELEGATING: [&str; 11] = [
+    "accept (python/socket.py",
+    "(zmq/",
     "join (",
     "_shutdown (python/threading.py",
     "(python/queue.py",

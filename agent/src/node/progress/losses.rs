@@ -114,19 +114,16 @@ impl Losses {
         self.0.is_empty()
     }
 
-    /// The name of a loss that has diverged. `still_ms`: for how long the job has done nothing. A job that does something, such as an
+    /// The name of a loss that has diverged. `is_still`: the job has long done nothing. A job that does something, such as an
     /// evaluation after a skipped batch, will print its loss again.
-    pub(super) fn diverged(&self, now_ms: u64, still_ms: u64) -> Option<&str> {
+    pub(super) fn diverged(&self, now_ms: u64, is_still: bool) -> Option<&str> {
         let has_diverged = |loss: &Loss| {
             let needed = if loss.is_inferred && !loss.was_nonzero {
                 ZERO_VALUES
             } else {
                 NAN_VALUES
             };
-            let (is_still, persists) = (
-                still_ms >= NAN_MS,
-                loss.printed_ms >= Some(loss.first_ms + NAN_MS),
-            );
+            let persists = loss.printed_ms >= Some(loss.first_ms + NAN_MS);
             loss.count >= needed && now_ms >= loss.patient_until_ms && (persists || is_still)
                 || is_still && loss.deadline_ms.is_some_and(|at| now_ms >= at)
         };
@@ -152,7 +149,7 @@ mod tests {
         for (line, second) in lines.iter().zip(1..) {
             losses.note(line, parser.line(line), Shown::default(), second * 1_000);
         }
-        losses.diverged(600_000, u64::MAX).map(str::to_owned)
+        losses.diverged(600_000, true).map(str::to_owned)
     }
 
     #[test]
@@ -173,7 +170,7 @@ mod tests {
             losses.note(line, parser.line(line), Shown::Step, at_ms);
         }
         assert_eq!(
-            [45_000, 62_000].map(|at_ms| losses.diverged(at_ms, u64::MAX)),
+            [45_000, 62_000].map(|at_ms| losses.diverged(at_ms, true)),
             [None, Some("loss")]
         );
     }
@@ -187,7 +184,7 @@ mod tests {
             }
         }
         assert_eq!(
-            [41_000, 60_000].map(|at_ms| losses.diverged(at_ms, u64::MAX)),
+            [41_000, 60_000].map(|at_ms| losses.diverged(at_ms, true)),
             [None, Some("loss")]
         );
     }
@@ -198,9 +195,9 @@ mod tests {
         for line in ["loss=0.5", "loss=nan", "loss=nan", "loss=nan"] {
             losses.note(line, parser.line(line), Shown::Step, 0);
         }
-        assert_eq!(losses.diverged(600_000, 0), None);
+        assert_eq!(losses.diverged(600_000, false), None);
         losses.note("loss=nan", parser.line("loss=nan"), Shown::Step, 600_000);
-        assert_eq!(losses.diverged(600_000, 0), Some("loss"));
+        assert_eq!(losses.diverged(600_000, false), Some("loss"));
     }
 
     #[test]

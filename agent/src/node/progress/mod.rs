@@ -13,6 +13,7 @@ mod lines;
 mod losses;
 mod monitor;
 mod output;
+mod states;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -340,7 +341,10 @@ impl Watcher {
         let losses = &self.output.losses;
         AttemptProgress {
             nan_loss: losses
-                .diverged(self.monitor.sampled_ms, self.monitor.still_ms())
+                .diverged(
+                    self.monitor.sampled_ms,
+                    self.monitor.still_ms() >= watch.timeout_ms.max(1),
+                )
                 .unwrap_or_default()
                 .to_owned(),
             has_loss: !losses.is_empty(),

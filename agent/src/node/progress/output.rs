@@ -184,12 +184,12 @@ mod tests {
         let (path, mut output) = (directory.path().join("stdout.txt"), Output::default());
         let text = "loss=nan\nloss=nan\nloss=0.5 best_loss=inf\nloss=nan\n";
         append(&mut output, &path, text, 1_000);
-        assert_eq!(output.losses.diverged(2_000, u64::MAX), None);
-        assert_eq!(output.losses.diverged(11_000, u64::MAX), Some("loss"));
+        assert_eq!(output.losses.diverged(2_000, true), None);
+        assert_eq!(output.losses.diverged(11_000, true), Some("loss"));
         append(&mut output, &path, "loss=nan\nloss=inf\n", 2_000);
-        assert_eq!(output.losses.diverged(2_000, u64::MAX), None);
+        assert_eq!(output.losses.diverged(2_000, true), None);
         append(&mut output, &path, "aux_loss=0.1\n", 3_000);
-        assert_eq!(output.losses.diverged(11_000, u64::MAX), Some("loss"));
+        assert_eq!(output.losses.diverged(11_000, true), Some("loss"));
     }
 
     /// The loss that has diverged a minute after these lines, of which one is printed each second.
@@ -199,7 +199,7 @@ mod tests {
         for (line, second) in lines.iter().zip(1..) {
             append(&mut output, &path, &format!("{line}\n"), second * 1_000);
         }
-        output.losses.diverged(60_000, u64::MAX).map(str::to_owned)
+        output.losses.diverged(60_000, true).map(str::to_owned)
     }
 
     #[test]
@@ -246,7 +246,7 @@ mod tests {
         let (path, mut output) = (directory.path().join("stdout.txt"), Output::default());
         append(&mut output, &path, "step 1 loss 0.3\n", 0);
         append(&mut output, &path, "step 2 loss nan\n", 60_000);
-        assert_eq!(output.losses.diverged(130_000, u64::MAX), None);
-        assert_eq!(output.losses.diverged(180_000, u64::MAX), Some("loss"));
+        assert_eq!(output.losses.diverged(130_000, true), None);
+        assert_eq!(output.losses.diverged(180_000, true), Some("loss"));
     }
 }

@@ -154,6 +154,14 @@ impl Scripted {
                 Does::Sleep(seconds) => Some(Sleep::Length(seconds * 1_000)),
                 _ => None,
             },
+            other_sleeps: (pid..)
+                .zip(&self.threads)
+                .skip(1)
+                .filter_map(|(id, (does, _))| match does {
+                    Does::Sleep(seconds) => Some((id, Sleep::Length(seconds * 1_000))),
+                    _ => None,
+                })
+                .collect(),
             connections: match self.threads[0].0 {
                 Upload(rate) => [(1, rate * second)].into(),
                 _ => BTreeMap::new(),
@@ -394,7 +402,17 @@ fn slow_work_outside_the_variables_of_a_rank_prevents_a_proof() {
     };
     assert_eq!(outcome(&[rank(Reap), pause()]), Patient);
     assert_eq!(outcome(&[rank(Block), pause()]), Proven);
-    assert_eq!(outcome(&[rank(Mutate)]), Suspected);
+    assert_eq!(
+        outcome(&[rank(Block).at(JOIN).with(Does::Sleep(60), true)]),
+        Patient
+    );
+    assert_eq!(outcome(&[rank(Block).with(Does::Sleep(60), true)]), Proven);
+    assert_eq!(
+        outcome(&[rank(Poll).at(LOADER), worker(Does::Sleep(60))]),
+        Patient
+    );
+    assert_eq!(outcome(&[rank(Mutate)]), Patient);
+    assert_eq!(outcome(&[rank(Mutate).with(Poll, true)]), Suspected);
     assert_eq!(outcome(&[rank(Mutate).at(LOADER)]), Proven);
 }
 

@@ -177,7 +177,11 @@ impl Threads {
     }
 
     pub(super) fn main(&self, pid: i32) -> Option<&Thread> {
-        self.0.get(&(pid, pid))
+        self.get(pid, pid)
+    }
+
+    pub(super) fn get(&self, pid: i32, id: i32) -> Option<&Thread> {
+        self.0.get(&(pid, id))
     }
 }
 

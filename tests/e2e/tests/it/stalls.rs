@@ -170,11 +170,11 @@ fn nightly_a_sleep_prevents_a_proof_unless_it_is_that_of_a_monitor() {
     let blocks = python("signal.pause()");
     let jobs = [
         ("child", python("os.system(\"sleep 30\")"), 0),
-        ("script", format!("{blocks} & sleep 30; kill $!"), 0),
+        ("script", format!("{blocks} & sleep 30 & wait $!"), 0),
         ("replaced", format!("{blocks} & exec sleep 30"), 0),
         (
             "monitor",
-            format!("while :; do sleep 1; done & {blocks}; exit"),
+            format!("while :; do expr $SECONDS + 1 >>monitor.log; sleep 1; done & {blocks}; exit"),
             1,
         ),
     ];

@@ -243,12 +243,15 @@ impl Ranks {
             });
             writers.max()
         };
-        // The loop of a monitor in a subshell writes through commands that have exited.
+        // The loop of a monitor in a subshell writes through commands that have exited. It may precede a job that hangs at its start.
         let has_looped = |member: &Member| {
+            let is_older = self
+                .ranks()
+                .all(|rank| rank.process.start >= member.process.start);
             let main = self
                 .threads
                 .main(member.process.pid)
-                .filter(|main| main.is_established() && main.awaits_process());
+                .filter(|main| (is_older || main.is_established()) && main.awaits_process());
             matches!(member.role, Role::Other | Role::Child)
                 && !member.is_python
                 && main.is_some_and(|main| main.asleep_ms <= main.elapsed_ms)

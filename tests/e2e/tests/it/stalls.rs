@@ -192,6 +192,15 @@ fn nightly_a_sleep_prevents_a_proof_unless_it_is_that_of_a_monitor() {
         );
     }
     assert!(job(&cluster, "show", &["-n", "monitor"]).contains("JobStalled"));
+    let early = "while :; do expr $SECONDS + 1 >>monitor.log; sleep 1; done & /usr/bin/python3 -c 'import signal; signal.pause()'; exit";
+    cluster
+        .submit("early", &shell_job(early, json!({"stallTimeout": "4s"})))
+        .unwrap();
+    let is_stalled = |job: &Value| job["attempts"][0]["stall"].is_object();
+    cluster
+        .wait_job("early", "has stalled", is_stalled)
+        .unwrap();
+    job(&cluster, "terminate", &["-n", "early"]);
 }
 
 #[test]

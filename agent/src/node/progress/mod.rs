@@ -339,12 +339,11 @@ impl Watcher {
 
     fn report(&self, watch: &ProgressWatch) -> AttemptProgress {
         let losses = &self.output.losses;
+        // This node's ranks also stand still while they wait for an evaluation on another node.
+        let is_still = watch.is_single_node && self.monitor.still_ms() >= watch.timeout_ms;
         AttemptProgress {
             nan_loss: losses
-                .diverged(
-                    self.monitor.sampled_ms,
-                    self.monitor.still_ms() >= watch.timeout_ms.max(1),
-                )
+                .diverged(self.monitor.sampled_ms, is_still)
                 .unwrap_or_default()
                 .to_owned(),
             has_loss: !losses.is_empty(),

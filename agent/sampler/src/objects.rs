@@ -32,6 +32,16 @@ const CLASS: u64 = 1 << 31;
 /// Most variables of a script or an object, and most items of a container.
 const VARIABLES_MAX: u64 = 1_024;
 const ITEMS_MAX: u64 = 16;
+/// Starts of the names of types that cannot be read, but are constant, or show their use in their length or the kernel's counters.
+const PASSIVE: [&str; 7] = [
+    "_thread.",
+    "_io.",
+    "_abc.",
+    "collections.",
+    "socket\0",
+    "PosixPath\0",
+    "re.Pattern",
+];
 /// Starts of the names of built-in types that advance without a change in any variable.
 const ITERATORS: [&str; 10] = [
     "generator",
@@ -152,9 +162,7 @@ impl Objects {
             Some(self.attributes(object).unwrap_or_default())
         } else if self.has_type(object, &ITERATORS) {
             None
-        } else if flags & HEAP_TYPE == 0
-            || self.has_type(object, &["_thread.", "_io.", "_abc.", "collections."])
-        {
+        } else if flags & HEAP_TYPE == 0 || self.has_type(object, &PASSIVE) {
             Some(Vec::new())
         } else {
             self.attributes(object)

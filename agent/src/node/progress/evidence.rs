@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trainyard_shared::job::samples::{Sample, Sleep, Target, Unseen};
 use trainyard_shared::job::stall::{DATA_LOADER_FRAME, WORKER_FRAME, library_frames};
 
-use super::frames::{DELEGATING, EVENT_LOOPS, JOINING, RENDEZVOUS, SERVING};
+use super::frames::{DELEGATING, EVENT_LOOPS, JOINING, SERVING};
 use super::states::{Passed, States};
 use super::threads::{Thread, Threads};
 use super::work::READ_BYTES;
@@ -498,9 +498,8 @@ fn unchanged_loop(view: &View<'_>, job: Circumstances) -> Evidence {
             Evidence::Doubt(view.say("runs a loop whose state cannot all be read"))
         }
         None if view.is_in(&EVENT_LOOPS) => Evidence::Doubt(view.say("runs an event loop")),
-        None if has_transferred && !view.is_in(&[RENDEZVOUS]) => {
-            Evidence::Doubt(view.say("polls a server"))
-        }
+        // Before their first step, ranks poll their store for each other.
+        None if has_transferred && job.has_steps => Evidence::Doubt(view.say("polls a server")),
         None if objects_change => Evidence::Doubt(view.say("runs, and its objects change")),
         None => Evidence::Still,
     }

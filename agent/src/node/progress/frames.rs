@@ -28,5 +28,3 @@ pub(super) const SERVING: [&str; 7] = [
 ];
 /// Parts of the frames of event loops. The variables of their suspended tasks cannot be read.
 pub(super) const EVENT_LOOPS: [&str; 4] = ["(python/asyncio/", "(trio/", "(gevent/", "(twisted/"];
-/// Part of the frames in which a rank asks its store for the other ranks.
-pub(super) const RENDEZVOUS: &str = "(torch/distributed/";

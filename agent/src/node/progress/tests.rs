@@ -370,10 +370,6 @@ fn a_transfer_is_work_but_a_poll_over_the_network_is_not() {
     assert_eq!(outcome(&[rank(Upload(1 << 20))]), Healthy);
     assert_eq!(outcome(&[rank(Upload(8 << 10))]), Patient);
     assert_eq!(outcome(&[rank(Upload(500))]), Suspected);
-    assert_eq!(
-        outcome(&[rank(Upload(500)).at("_create_c10d_store (torch/distributed/rendezvous.py:1)")]),
-        Proven
-    );
 }
 
 #[test]

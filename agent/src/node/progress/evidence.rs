@@ -349,13 +349,20 @@ impl Ranks {
                 sampled.last = sample;
             }
             let python = sampled.last.python.as_ref();
-            sampled
-                .main
-                .add(python.and_then(|python| python.main_state));
-            sampled
-                .objects
-                .add(python.map(|python| python.object_state));
-            sampled.others.add(python.map(|python| python.other_state));
+            // A thread may wake up after its counters were read. Its new state must still be new when they show that it has run.
+            if sampled.main.seen.is_empty()
+                || self.threads.main(key.0).is_some_and(|main| main.has_run)
+            {
+                sampled
+                    .main
+                    .add(python.and_then(|python| python.main_state));
+                sampled
+                    .objects
+                    .add(python.map(|python| python.object_state));
+            }
+            if sampled.others.seen.is_empty() || !sampled.has_run_alone {
+                sampled.others.add(python.map(|python| python.other_state));
+            }
             sampled
                 .passed
                 .add(python.map_or(&[], |python| &python.next_states));

@@ -29,6 +29,8 @@ enum Does {
     Poll,
     /// Wakes up with other variables.
     Tick,
+    /// Ticks every third second, between the reading of its counters and its sample.
+    Race,
     /// Ticks, but slept during the training.
     Wake,
     /// Polls, and changes the attributes of an object.
@@ -113,7 +115,8 @@ impl Scripted {
                 awaits_process: *does == Reap,
                 ticks: 100 * seconds(matches!(does, Compute | Spin | Advance | Circle)),
                 switches: trained * u64::from(*does != Wake)
-                    + seconds(!matches!(does, Block | Reap | Does::Sleep(_))),
+                    + seconds(*does == Race) / 3
+                    + seconds(!matches!(does, Block | Reap | Race | Does::Sleep(_))),
                 written: trained * u64::from(is_trainer) + seconds(matches!(does, Print(_))),
                 ..Counters::default()
             }
@@ -135,7 +138,10 @@ impl Scripted {
             pid,
             python: self.is_python.then(|| Python {
                 frames: vec![self.frame.to_owned()],
-                main_state: Some(state(&self.threads[..1])),
+                main_state: Some(match self.threads[0].0 {
+                    Race => (second + 1 - TRAINING_S) / 3,
+                    _ => state(&self.threads[..1]),
+                }),
                 next_states: match self.threads[0].0 {
                     Advance => vec![second],
                     Circle => vec![0, second],
@@ -163,6 +169,7 @@ impl Scripted {
                 })
                 .collect(),
             connections: match self.threads[0].0 {
+                Race => [(1, 0)].into(),
                 Upload(rate) => [(1, rate * second)].into(),
                 _ => BTreeMap::new(),
             },
@@ -332,6 +339,7 @@ fn what_may_be_work_is_never_a_proof() {
     assert_eq!(outcome(&[rank(Block).with(Compute, true)]), Patient);
     assert_eq!(outcome(&[rank(Block).with(Tick, false)]), Patient);
     assert_eq!(outcome(&[rank(Tick)]), Patient);
+    assert_eq!(outcome(&[rank(Race)]), Patient);
     assert_eq!(outcome(&[rank(Does::Sleep(60))]), Patient);
     assert_eq!(outcome(&[rank(Poll).native()]), Patient);
     assert_eq!(

@@ -45,6 +45,7 @@ pub fn router(site: Site) -> Router {
             "/ui/sign-in",
             get(auth::session::form).post(auth::session::sign_in),
         )
+        .route("/ui/link", get(auth::link::sign_in))
         .route("/ui/sign-out", post(auth::session::sign_out))
         .route(auth::form::START, get(auth::single_sign_on::start))
         .route(

@@ -1,4 +1,5 @@
-//! The HTTP port of `trainyard dev`: its addresses, and its settings for the first scheduler.
+//! The HTTP port of `trainyard dev`: its addresses, and its settings for the first scheduler. Without `--http` the system chooses a free
+//! port, because any port derived from `--port` may belong to another installation.
 //!
 //! The configuration that `trainyard-scheduler init` wrote is never changed. A copy that includes the port is written next to it at each
 //! start.
@@ -15,7 +16,7 @@ use trainyard_shared::client::new_request_id;
 use trainyard_shared::tls::write_key;
 
 use super::layout::{CLIENT, Layout};
-use super::ports;
+use super::{link, ports};
 use crate::api::Api;
 use crate::error::Error;
 
@@ -27,9 +28,13 @@ const TOKEN_REUSE: Duration = Duration::from_secs(60 * 86_400);
 /// See the head of this file.
 #[derive(Debug, Args)]
 pub(super) struct HttpArgs {
-    /// Serve the dashboard and the Azure Batch AI REST API at https://127.0.0.1:PORT and http://127.0.0.1:PORT+1
+    /// Serve the dashboard and the Azure Batch AI REST API at https://127.0.0.1:PORT and http://127.0.0.1:PORT+1 [default: the dashboard
+    /// on any free port of 127.0.0.1]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65535))]
     http: Option<u16>,
+    /// Open no HTTP port, and so serve no dashboard
+    #[arg(long, conflicts_with = "http")]
+    no_http: bool,
     /// Directory for a file share or blob container that Batch AI clients mount; created if missing. Can be repeated
     #[arg(long = "share", value_name = "NAME=DIR", value_parser = parse_share, requires = "http")]
     shares: Vec<(String, PathBuf)>,
@@ -60,7 +65,9 @@ fn parse_share(text: &str) -> Result<(String, PathBuf), String> {
 /// The port of this run.
 #[derive(Debug)]
 pub(super) struct Http {
-    port: u16,
+    plain_port: u16,
+    /// Set by `--http`, for clients of Batch AI.
+    tls_port: Option<u16>,
     /// Configuration of the first scheduler.
     pub(super) config: PathBuf,
     client: PathBuf,
@@ -69,31 +76,64 @@ pub(super) struct Http {
 impl Http {
     /// Makes what the port needs. `None`: there shall be none.
     pub(super) fn prepare(layout: &Layout, args: &HttpArgs) -> Result<Option<Self>, Error> {
-        let Some(port) = args.http else {
-            return Ok(None);
-        };
-        let addresses = [port, port + 1].map(|port| (1, format!("127.0.0.1:{port}")));
-        ports::check(&addresses, &layout.data)?;
-        for (_, dir) in &args.shares {
-            make_share(dir)?;
-        }
         let original = layout.scheduler_config(1);
         let text =
             fs::read_to_string(&original).map_err(|error| wrong("read", &original, error))?;
-        let [(_, listen), (_, plain)] = addresses;
-        let text = with_port(&text, &listen, &plain, args)
-            .map_err(|error| wrong("use", &original, error))?;
+        // An `[http]` table that the user has added stays in effect.
+        let is_configured = text
+            .parse::<Table>()
+            .is_ok_and(|config| config.contains_key("http"));
+        if args.no_http || is_configured && args.http.is_none() {
+            return Ok(None);
+        }
+        let plain_port = match args.http {
+            Some(port) => {
+                ports::check(
+                    &[port, port + 1].map(|port| (1, address(port))),
+                    &layout.data,
+                )?;
+                port + 1
+            }
+            None => ports::any_free()?,
+        };
+        for (_, dir) in &args.shares {
+            make_share(dir)?;
+        }
+        let text =
+            with_port(&text, plain_port, args).map_err(|error| wrong("use", &original, error))?;
         let config = original.with_file_name(CONFIG);
         fs::write(&config, text).map_err(|error| wrong("write", &config, error))?;
         Ok(Some(Self {
-            port,
+            plain_port,
+            tls_port: args.http,
             config,
             client: layout.data.join("clients").join(CLIENT),
         }))
     }
 
-    /// Makes an API token of the administrator, unless a recent run has, and says how to use all this.
+    /// Says how to use the ports, with a link that signs in to the dashboard.
     pub(super) async fn introduce(&self, api: &Api) -> Result<String, Error> {
+        let batch_ai = match self.tls_port {
+            Some(port) => self.introduce_batch_ai(api, port).await?,
+            None => String::new(),
+        };
+        let url = format!("http://{}", address(self.plain_port));
+        let link = async {
+            link::make_stdout_private()?;
+            link::create(api, CLIENT, &url).await
+        };
+        Ok(match link.await {
+            Ok(link) => format!(
+                "{batch_ai}dashboard (the link signs in as {CLIENT}, so keep it private):\n  {link}\n"
+            ),
+            Err(error) => format!(
+                "{batch_ai}dashboard: {url}/ui\n  sign in with a token from `trainyard token create`; there is no sign-in link: {error}\n"
+            ),
+        })
+    }
+
+    /// Creates an API token of the administrator, unless a recent run has, and says how to use it.
+    async fn introduce_batch_ai(&self, api: &Api, port: u16) -> Result<String, Error> {
         let file = self.client.join("token");
         let keep = |path: &Path, text: String| {
             write_key(path, &text).map_err(|error| Error::failure(error.to_string()))
@@ -119,7 +159,7 @@ impl Http {
         };
         let principal = self.client.join("principal");
         keep(&principal, format!("{CLIENT} {token}\n"))?;
-        let (port, plain) = (self.port, self.port + 1);
+        let plain = self.plain_port;
         let client = self.client.display();
         Ok(format!(
             "dashboard and Azure Batch AI API: https://127.0.0.1:{port}, and http://127.0.0.1:{plain} without TLS\n\
@@ -130,6 +170,10 @@ impl Http {
              \x20 az login --service-principal -u {CLIENT} -p \"$(cat {client}/token)\" --tenant adfs\n"
         ))
     }
+}
+
+fn address(port: u16) -> String {
+    format!("127.0.0.1:{port}")
 }
 
 fn wrong(what: &str, path: &Path, error: impl std::fmt::Display) -> Error {
@@ -147,16 +191,16 @@ fn make_share(dir: &Path) -> Result<(), Error> {
 }
 
 /// The configuration with the port, and with the shares as bindings of the site. Any size of a machine is any node.
-fn with_port(
-    text: &str,
-    listen: &str,
-    plain: &str,
-    args: &HttpArgs,
-) -> Result<String, toml::de::Error> {
+fn with_port(text: &str, plain_port: u16, args: &HttpArgs) -> Result<String, toml::de::Error> {
     let mut config: Table = text.parse()?;
+    let Some(tls_port) = args.http else {
+        let http = Table::from_iter([("listen".to_owned(), address(plain_port).into())]);
+        config.insert("http".to_owned(), http.into());
+        return Ok(config.to_string());
+    };
     let http = Table::from_iter([
-        ("listen".to_owned(), listen.into()),
-        ("plain_listen".to_owned(), plain.into()),
+        ("listen".to_owned(), address(tls_port).into()),
+        ("plain_listen".to_owned(), address(plain_port).into()),
         // With a certificate that the scheduler makes.
         ("tls".to_owned(), true.into()),
     ]);
@@ -189,11 +233,12 @@ mod tests {
     fn the_port_and_the_shares_are_added_to_what_there_is() {
         let args = HttpArgs {
             http: Some(8),
+            no_http: false,
             shares: vec![("data".to_owned(), PathBuf::from("/srv/data"))],
             images: vec![parse_image("pytorch/pytorch:0.4=host").unwrap()],
         };
         let text = "member_id = 1\n[[members]]\nid = 1\naddress = \"127.0.0.1:7401\"\n";
-        let text = with_port(text, "127.0.0.1:8", "127.0.0.1:9", &args);
+        let text = with_port(text, 9, &args);
         let config: Table = text.unwrap().parse().unwrap();
         assert_eq!(config["member_id"].as_integer(), Some(1));
         assert_eq!(config["members"].as_array().map(Vec::len), Some(1));

@@ -4,6 +4,7 @@
 mod daemon;
 mod http;
 mod layout;
+pub(crate) mod link;
 mod ports;
 
 use std::future::{Future, poll_fn};

@@ -19,6 +19,16 @@ pub(super) fn check(addresses: &[(u32, String)], data: &Path) -> Result<(), Erro
     Ok(())
 }
 
+/// A loopback port that is free now.
+pub(super) fn any_free() -> Result<u16, Error> {
+    let address = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+    address.map(|address| address.port()).map_err(|error| {
+        Error::failure(format!(
+            "there is no free port for the dashboard: {error}; pass `--http PORT` or `--no-http`"
+        ))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,7 @@
 
 pub(crate) mod expiry;
 pub(crate) mod form;
+pub(crate) mod link;
 pub(crate) mod rights;
 pub(crate) mod session;
 pub(crate) mod single_sign_on;

@@ -184,6 +184,7 @@ fn set_cookie(response: &mut Response, headers: &HeaderMap, token: &str, more: &
     if let Ok(cookie) = HeaderValue::from_str(&cookie) {
         response.headers_mut().insert(SET_COOKIE, cookie);
     }
+    super::link::end_session(response, headers);
 }
 
 #[cfg(test)]

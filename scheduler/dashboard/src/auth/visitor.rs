@@ -72,14 +72,22 @@ impl Visitor {
 
 /// The session in the cookie. Cookies of earlier releases hold an API token.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
-    cookies(headers, NAME).find(|token| fits(token))
+    let first = |name: &str| cookies(headers, name).find(|token| fits(token));
+    first(&link_cookie(headers)).or_else(|| first(NAME))
+}
+
+/// Name of the cookie that a sign-in link sets. Browsers share cookies between the ports of a host, so the name contains the port:
+/// installations on one host then keep their own sessions.
+pub(crate) fn link_cookie(headers: &HeaderMap) -> String {
+    let host = headers
+        .get(http::header::HOST)
+        .and_then(|host| host.to_str().ok());
+    let port = host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+    format!("{NAME}-{}", port.unwrap_or_default())
 }
 
 /// The values of the cookies with this name.
-pub(crate) fn cookies<'a>(
-    headers: &'a HeaderMap,
-    wanted: &'a str,
-) -> impl Iterator<Item = &'a str> {
+pub(crate) fn cookies<'a>(headers: &'a HeaderMap, wanted: &str) -> impl Iterator<Item = &'a str> {
     let cookies = headers.get_all(COOKIE).iter();
     cookies
         .filter_map(|cookies| cookies.to_str().ok())

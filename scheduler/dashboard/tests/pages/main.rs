@@ -266,6 +266,66 @@ async fn nobody_without_a_token_sees_anything() {
 }
 
 #[tokio::test]
+async fn a_link_signs_in_on_its_own_port_unless_a_page_sent_the_browser() {
+    let pages = Pages::open().await;
+    let get = |address: &str, host: &str, header: (&str, &str)| {
+        let request = Request::get(address)
+            .header(HOST, host)
+            .header(header.0, header.1);
+        pages.send(request.body(Body::empty()).unwrap())
+    };
+    for (token, host, from, status) in [
+        (
+            "ty_revoked",
+            "127.0.0.1:1",
+            "none",
+            StatusCode::UNAUTHORIZED,
+        ),
+        ("", "127.0.0.1:1", "none", StatusCode::UNAUTHORIZED),
+        (
+            "ty_alice",
+            "127.0.0.1:1",
+            "cross-site",
+            StatusCode::FORBIDDEN,
+        ),
+        (
+            "ty_alice",
+            "127.0.0.1:1",
+            "same-site",
+            StatusCode::FORBIDDEN,
+        ),
+    ] {
+        let answer = get(
+            &format!("/ui/link?token={token}"),
+            host,
+            ("sec-fetch-site", from),
+        )
+        .await;
+        assert_eq!(answer.status, status, "{token} {from}");
+        assert!(!answer.headers.contains_key(SET_COOKIE) && !answer.text.contains("ty_alice"));
+    }
+    for (host, is_secure) in [("127.0.0.1:1", false), ("yard:1", true)] {
+        let answer = get("/ui/link?token=ty_alice", host, ("sec-fetch-site", "none")).await;
+        assert_eq!(answer.headers[LOCATION], "/ui");
+        let cookie = answer.headers[SET_COOKIE].to_str().unwrap();
+        assert!(cookie.starts_with("trainyard-1=session-ty_alice; Path=/ui; HttpOnly"));
+        assert_eq!(cookie.contains("Secure"), is_secure);
+    }
+    let cookies = ("cookie", "trainyard=ty_revoked; trainyard-1=ty_alice");
+    assert_eq!(get("/ui", "yard:1", cookies).await.status, StatusCode::OK);
+    assert_eq!(
+        get("/ui", "yard:2", cookies).await.status,
+        StatusCode::SEE_OTHER
+    );
+    let secret = pages.secret("ty_alice").await;
+    let out = pages
+        .post("; trainyard-1=ty_alice", "/ui/sign-out", &secret)
+        .await;
+    let mut removed = out.headers.get_all(SET_COOKIE).iter();
+    assert!(removed.any(|cookie| cookie == "trainyard-1=; Path=/ui; Max-Age=0"));
+}
+
+#[tokio::test]
 async fn nobody_is_offered_what_would_be_refused() {
     let pages = Pages::open().await;
     for address in PAGES {

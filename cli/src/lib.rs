@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `commands` | the grammar, and one module for each noun |
 //! | `args` | shared flags, defaults, and the resolution of `-w -e -n` to resource names |
+//! | `help` | the examples and groups of `--help` |
 //! | `context` | the connection and output of one invocation |
 //! | `api` | typed requests to the schedulers, their errors and their clock |
 //! | `input` | job files and cluster files |
@@ -28,6 +29,7 @@ mod commands;
 mod context;
 mod context_dir;
 mod error;
+mod help;
 mod input;
 mod output;
 mod remote_exec;

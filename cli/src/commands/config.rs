@@ -1,17 +1,26 @@
 //! `trainyard config`: sets, shows and removes defaults. It must never write the client's configuration file itself.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
 use toml::Table as Toml;
+use trainyard_proto::v1::{ListExperimentsRequest, ListWorkspacesRequest};
 use trainyard_shared::daemon::atomic_file;
 use trainyard_shared::names::check_id;
 
-use crate::args::Format;
 use crate::args::defaults::{self, KEYS, Key};
+use crate::args::scope::{any_workspace, cluster_name};
+use crate::args::{Format, WorkspaceArg};
 use crate::context::Context;
 use crate::error::{Error, FAILURE};
+use crate::output::console::note;
 use crate::output::table::Table;
+use crate::output::text::{abbreviated_list, last_segment};
 use crate::output::write;
+
+/// How long `set` waits for the schedulers to confirm a name.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// See the head of this file.
 #[derive(Debug, Subcommand)]
@@ -48,13 +57,14 @@ pub(crate) struct SetArgs {
 }
 
 /// Runs the command.
-pub(crate) fn run(context: &Context, command: Command) -> Result<u8, Error> {
+pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Set(args) => {
             check(args.key.key, &args.value)?;
             let mut table = defaults::table()?;
-            table.insert(args.key.key.name().to_owned(), args.value.into());
+            table.insert(args.key.key.name().to_owned(), args.value.as_str().into());
             store(&table)?;
+            warn(context, args.key.key, &args.value).await;
         }
         Command::Unset(args) => {
             let mut table = defaults::table()?;
@@ -86,6 +96,94 @@ fn check(key: Key, value: &str) -> Result<(), Error> {
         }),
     };
     wrong.map_or(Ok(()), |wrong| Err(Error::usage(wrong)))
+}
+
+/// Says why a new default may not work. It stays stored, because scripts set defaults offline, or before they create the resources.
+async fn warn(context: &Context, key: Key, value: &str) {
+    if let Some(other) = key.of_environment().filter(|other| other != value) {
+        note(&format!(
+            "warning: {}={other} overrides this default; unset the variable",
+            key.variable()
+        ));
+    }
+    let lookup = async {
+        warn_if_missing(context, key, value).await?;
+        // The stored cluster now means a cluster of the new workspace.
+        if key == Key::Workspace
+            && let Some(cluster) = defaults::text(&defaults::table()?, Key::Cluster)
+        {
+            let _ = warn_if_missing(context, Key::Cluster, &cluster).await;
+        }
+        Ok::<(), Error>(())
+    };
+    let reason = match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "no scheduler responded".to_owned(),
+    };
+    note(&format!(
+        "warning: the default {} is now {value}, but the name could not be checked: {reason}",
+        key.name()
+    ));
+}
+
+async fn warn_if_missing(context: &Context, key: Key, value: &str) -> Result<(), Error> {
+    let within = WorkspaceArg {
+        workspace: Key::Workspace.of_environment(),
+    };
+    let names: Vec<String> = match key {
+        Key::Logs => return Ok(()),
+        Key::Workspace => {
+            let all = context
+                .api()?
+                .list(ListWorkspacesRequest::default())
+                .await?;
+            all.into_iter().map(|workspace| workspace.name).collect()
+        }
+        Key::Experiment => {
+            let request = ListExperimentsRequest {
+                parent: any_workspace(&within)?,
+                ..ListExperimentsRequest::default()
+            };
+            let all = context.api()?.list(request).await?;
+            all.into_iter().map(|experiment| experiment.name).collect()
+        }
+        Key::Cluster => {
+            let all = context
+                .api()?
+                .all_clusters(&any_workspace(&within)?)
+                .await?;
+            all.into_iter().map(|cluster| cluster.name).collect()
+        }
+    };
+    let kind = key.name();
+    for wanted in value.split(',') {
+        let full = cluster_name(&within, wanted)
+            .ok()
+            .map(|name| name.to_string());
+        if names
+            .iter()
+            .any(|name| last_segment(name) == wanted || Some(name) == full.as_ref())
+        {
+            continue;
+        }
+        let known = if names.is_empty() {
+            String::new()
+        } else {
+            format!(" (you can see {})", abbreviated_list(&names, kind))
+        };
+        note(&if key == Key::Experiment {
+            format!(
+                "trainyard: the experiment {wanted} does not exist yet{known}; `trainyard run` will create it"
+            )
+        } else {
+            format!(
+                "warning: the default {kind} {wanted} does not exist, or you have no access to it{known}; create it, set another, or run \
+                 `trainyard config unset {kind}`"
+            )
+        });
+    }
+    Ok(())
 }
 
 fn store(table: &Toml) -> Result<(), Error> {

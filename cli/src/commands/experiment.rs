@@ -36,7 +36,7 @@ pub(crate) enum Command {
     /// List the experiments of a workspace
     List(WorkspaceArg),
     /// Cancel the unfinished jobs of an experiment
-    #[command(visible_alias = "cancel", aliases = ["stop", "kill"])]
+    #[command(name = "cancel", aliases = ["terminate", "stop", "kill"])]
     Terminate(TerminateArgs),
     /// Wait until all jobs of an experiment have finished; exits with 0 if all succeeded
     Wait(NameArg),

@@ -45,6 +45,7 @@ use trainyard_shared::daemon::man_pages::{COMMANDS, ManualArgs};
 use crate::args::{GlobalArgs, bare_names, defaults};
 use crate::context::Context;
 use crate::error::Error;
+use crate::help;
 
 /// Train models on GPU machines that you own.
 #[derive(Debug, Parser)]
@@ -54,7 +55,7 @@ use crate::error::Error;
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = "Exit status: 0 success, 1 failure, 2 usage error. `run`, `job wait` and `job create --follow` exit with the job's exit \
-        code.\nNames work with or without -n: trainyard job show train\nTo try Trainyard on this machine: trainyard dev"
+        code.\nNames work with or without -n: trainyard job show train\nFor the options of a command: trainyard COMMAND --help"
 )]
 pub(crate) struct Arguments {
     #[command(flatten)]
@@ -77,8 +78,12 @@ impl Arguments {
 
     /// Parses a command line in which a name may stand without `-n`.
     fn parse_words(words: Vec<std::ffi::OsString>) -> Result<Self, clap::Error> {
-        let (mut grammar, line) = bare_names::expand(Self::command(), words);
-        let mut matches = grammar.try_get_matches_from_mut(line)?;
+        let (mut grammar, line) = bare_names::expand(Self::command(), words.clone());
+        let mut matches = grammar.try_get_matches_from_mut(line).map_err(|error| {
+            // Only a command line that ends in a message pays for the layout of the help.
+            let (grammar, line) = bare_names::expand(help::for_terminal(Self::command()), words);
+            grammar.try_get_matches_from(line).err().unwrap_or(error)
+        })?;
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut grammar))
     }
 }
@@ -211,7 +216,7 @@ async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
         Noun::Cancel(args) => job::shortcuts::cancel(context, args).await,
         Noun::SshConfig(args) => job::ssh::config(context, &args).await,
         Noun::SshProxy(args) => job::ssh::proxy(context, &args).await,
-        Noun::Config(command) => config::run(context, command),
+        Noun::Config(command) => config::run(context, command).await,
         Noun::Workspace(command) => workspace::run(context, command).await,
         Noun::Cluster(command) => cluster::run(context, command).await,
         Noun::File(command) => file::run(context, command).await,
@@ -245,7 +250,7 @@ async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
         }
         Noun::Dev(command) => dev::run(command).await,
         Noun::Manual(manual) => manual
-            .write(&Arguments::command(), COMMANDS)
+            .write(&help::for_manual(Arguments::command()), COMMANDS)
             .map_err(Error::failure)
             .map(|()| 0),
     }

@@ -52,7 +52,7 @@ pub(crate) enum Command {
     /// Delete jobs; unfinished jobs are terminated first
     Delete(delete::DeleteArgs),
     /// Cancel jobs: stop (kill) running jobs and remove queued jobs from the queue
-    #[command(visible_aliases = ["cancel", "stop", "kill"])]
+    #[command(name = "cancel", aliases = ["terminate", "stop", "kill"])]
     Terminate(terminate::TerminateArgs),
     /// Retry failed jobs with the same settings and parameters
     Retry(change::RetryArgs),

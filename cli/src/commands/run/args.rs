@@ -14,9 +14,7 @@ use crate::remote_exec::StreamArgs;
         .conflicts_with_all(["detach", "torchrun", "mpi", "each_node", "parameters", "max_retries"]),
     mut_arg("interactive", |arg| arg.short(None).help("Pass stdin to the command, and end the job when this client exits. Short: -i without \
         a value. With -it you get an interactive shell")),
-    after_help = "Examples:\n  trainyard run --gpus 1 -- python train.py --lr 0.1\n  trainyard run --nodes 2 --torchrun -- python train.py\n  \
-        trainyard run --gpus 1 -it                  # an interactive shell\n  \
-        trainyard run -- 'nvidia-smi | head'        # a single argument with spaces is run by bash\n\nThe exit status is 0 if the job \
+    after_help = "The exit status is 0 if the job \
         succeeded. Otherwise it is the job's exit code, or 1 if the job has none (for example because it was cancelled). Ctrl-C asks \
         whether to detach from the job, cancel it, or keep following it.\n\nIf the command refers to files in the current directory, \
         it runs at the same path on the nodes, so that path must be on shared storage. Any other command starts in a new directory for \

@@ -162,10 +162,12 @@ fn ask_http(cluster: &Cluster, mut on_node: Command, token: &str) -> String {
 fn below(cluster: &Cluster, command: &[String]) -> Vec<(Vec<String>, String)> {
     let asked = command.iter().map(String::as_str).chain(["--help"]);
     let help = cluster.command(asked).unwrap();
-    let Some((_, list)) = help.split_once("\nCommands:\n") else {
+    let is_group = |line: &str| line.starts_with("Usage:") && line.ends_with(" <COMMAND>");
+    if !help.lines().any(is_group) {
         return vec![(command.to_vec(), help)];
-    };
-    let lines = list.lines().take_while(|line| !line.is_empty());
+    }
+    let lines = help.lines().take_while(|line| *line != "Options:");
+    let lines = lines.filter(|line| !line.starts_with("  trainyard "));
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     let names = names.filter(|name| !name.is_empty() && *name != "help");
     let each = names.map(|name| [command, &[name.to_owned()]].concat());

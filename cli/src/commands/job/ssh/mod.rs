@@ -24,10 +24,8 @@ use crate::remote_exec::{self, ExecTarget, StreamArgs, quoted};
 use crate::wait::interruptible;
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Example:\n  trainyard ssh-config train >>~/.ssh/config\n  ssh train\n  rsync -a src/ train:src/\n\nThe job needs sshd: \
-        the package openssh-server on the node, or in the image if the job has a container."
-)]
+#[command(after_help = "The job needs sshd: \
+        the package openssh-server on the node, or in the image if the job has a container.")]
 pub(crate) struct ConfigArgs {
     #[command(flatten)]
     experiment: ExperimentArg,

@@ -1,28 +1,31 @@
 //! The client for HTTP and HTTPS requests to servers outside the installation.
 //!
-//! Every request has a deadline and a bounded response. The client never follows a redirect and uses no proxy, so a request reaches only
-//! the host that its caller has checked. Errors never contain the URL, which may be a secret.
+//! Every request has a deadline and a bounded response. The client never follows a redirect, so a request reaches only the host that its
+//! caller has checked, directly or through the configured proxy. Errors never contain the URL, which may be a secret.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::header::{HOST, PROXY_AUTHORIZATION};
+use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use trainyard_shared::daemon::proxy::{Connector, Proxy, root_cause};
+use trainyard_shared::daemon::spawn;
 
 /// See the module.
 #[derive(Debug, Clone)]
 pub struct HttpClient {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: Client<HttpsConnector<Connector>, Full<Bytes>>,
+    route: Connector,
     deadline: Duration,
 }
 
@@ -46,6 +49,7 @@ impl HttpClient {
     /// One of `extra_roots` is not a valid certificate.
     pub fn new(
         extra_roots: &[CertificateDer<'static>],
+        route: Connector,
         deadline: Duration,
     ) -> Result<Self, String> {
         let mut roots = RootCertStore::empty();
@@ -59,10 +63,17 @@ impl HttpClient {
             .with_root_certificates(roots)
             .with_no_client_auth();
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls);
-        let connector = connector.https_or_http().enable_http1().build();
+        let connector = connector
+            .https_or_http()
+            .enable_http1()
+            .wrap_connector(route.clone());
         let mut builder = Client::builder(TokioExecutor::new());
         let client = builder.pool_max_idle_per_host(0).build(connector);
-        Ok(Self { client, deadline })
+        Ok(Self {
+            client,
+            route,
+            deadline,
+        })
     }
 
     /// Sends a request, and returns the response without reading its body.
@@ -92,20 +103,49 @@ impl HttpClient {
     }
 
     async fn start(&self, request: Request<Vec<u8>>) -> Result<Response<Incoming>, String> {
-        let response = self.client.request(request.map(Full::from)).await;
-        response.map_err(|error| {
-            let mut cause: &dyn std::error::Error = &error;
-            while let Some(deeper) = cause.source() {
-                cause = deeper;
+        let request = request.map(Full::from);
+        match self.route.proxy_for(request.uri()) {
+            Some(proxy) if request.uri().scheme_str() == Some("http") => {
+                forward(proxy, request).await
             }
-            format!("the request failed: {cause}")
-        })
+            _ => self.client.request(request).await.map_err(failed),
+        }
     }
 
     async fn in_time<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
         let result = tokio::time::timeout(self.deadline, work).await;
         result.unwrap_or_else(|_| Err(format!("no response within {:?}", self.deadline)))
     }
+}
+
+/// Lets the proxy send a request without TLS. Proxies usually allow tunnels only to port 443.
+async fn forward(
+    proxy: &Proxy,
+    mut request: Request<Full<Bytes>>,
+) -> Result<Response<Incoming>, String> {
+    let host = request.uri().authority().map_or("", |host| host.as_str());
+    let host = HeaderValue::from_str(host).map_err(failed)?;
+    request.headers_mut().insert(HOST, host);
+    if let Some(value) = proxy.authorization() {
+        request
+            .headers_mut()
+            .insert(PROXY_AUTHORIZATION, value.clone());
+    }
+    let stream = proxy.connect().await.map_err(failed)?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
+        .await
+        .map_err(failed)?;
+    // It ends when the request or its response is dropped, and reports its errors through them.
+    spawn::spawn(async move { drop(connection.await) });
+    let response = sender.send_request(request).await.map_err(failed)?;
+    if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
+        return Err("the proxy requires a valid user name and password".to_owned());
+    }
+    Ok(response)
+}
+
+fn failed(error: impl std::error::Error) -> String {
+    format!("the request failed: {}", root_cause(&error))
 }
 
 #[cfg(test)]
@@ -131,15 +171,48 @@ mod tests {
     #[tokio::test]
     async fn responses_are_bounded_and_redirects_are_not_followed() {
         const FIVE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n12345";
-        let client = HttpClient::new(&[], Duration::from_secs(60)).unwrap();
+        let client = HttpClient::new(&[], Connector::default(), Duration::from_secs(60)).unwrap();
         let fetched = client.fetch(answered(FIVE).await, 5).await;
         assert_eq!(fetched.unwrap().body(), b"12345");
         assert!(client.fetch(answered(FIVE).await, 4).await.is_err());
         let moved = answered("HTTP/1.1 307 Moved\r\nlocation: /other\r\n\r\n").await;
         assert_eq!(client.send(moved).await.unwrap().status(), 307);
 
-        let client = HttpClient::new(&[], Duration::from_millis(50)).unwrap();
+        let client = HttpClient::new(&[], Connector::default(), Duration::from_millis(50)).unwrap();
         let error = client.send(answered("").await).await.unwrap_err();
         assert_eq!(error, "no response within 50ms");
+    }
+
+    #[tokio::test]
+    async fn a_proxy_forwards_http_and_sees_only_the_host_of_https() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = Proxy::try_from(format!("http://u:p@{}", listener.local_addr().unwrap()));
+        let route = Connector::new(Some(&proxy.unwrap()), &[]);
+        let client = HttpClient::new(&[], route, Duration::from_secs(60)).unwrap();
+        for (scheme, first_line) in [
+            ("http", "GET http://hooks.invalid/secret "),
+            ("https", "CONNECT hooks.invalid:443 "),
+        ] {
+            let request = Request::get(format!("{scheme}://hooks.invalid/secret"));
+            let refuse = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut head = String::new();
+                while !head.ends_with("\r\n\r\n") {
+                    head.push(stream.read_u8().await.unwrap().into());
+                }
+                stream.write_all(b"HTTP/1.1 407 No\r\n\r\n").await.unwrap();
+                head
+            };
+            let (sent, head) = tokio::join!(client.send(request.body(Vec::new()).unwrap()), refuse);
+            assert!(
+                head.starts_with(first_line) && head.contains("Basic dTpw"),
+                "{head}"
+            );
+            let error = sent.unwrap_err();
+            assert!(
+                error.contains("the proxy") && !error.contains("secret") && !error.contains("u:p"),
+                "{error}"
+            );
+        }
     }
 }

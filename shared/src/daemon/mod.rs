@@ -11,6 +11,8 @@ pub mod man_pages;
 #[cfg(feature = "program")]
 pub mod program;
 pub mod prometheus;
+#[cfg(feature = "traces")]
+pub mod proxy;
 #[cfg(feature = "settings")]
 pub mod settings;
 #[cfg(feature = "task")]

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use toml::Spanned;
+use trainyard_shared::daemon::proxy::Proxy;
 use trainyard_shared::text::duration;
 use url::{Host, Url};
 
@@ -48,6 +49,8 @@ pub struct OidcConfig {
     pub link_existing_users: bool,
     /// Certificate authorities that are trusted in addition to those of the system.
     pub ca: Option<PathBuf>,
+    /// The HTTP proxy through which the provider is reached.
+    pub proxy: Option<Proxy>,
     /// How long a sign-in and its groups are valid.
     pub session_lifetime: String,
     /// The same in seconds.
@@ -66,6 +69,7 @@ impl Default for OidcConfig {
             groups_claim: "groups".to_owned(),
             link_existing_users: false,
             ca: None,
+            proxy: None,
             session_lifetime: "12h".to_owned(),
             session_lifetime_s: DAY_S / 2,
         }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use toml::Spanned;
 use trainyard_proto::v1::NotificationChannel;
+use trainyard_shared::daemon::proxy::Proxy;
 use trainyard_shared::job::notifications::{email_domain, is_domain};
 use url::Url;
 
@@ -24,6 +25,10 @@ const WEBHOOKS_PER_HOUR: u32 = 10_000;
 pub struct NotificationsConfig {
     /// URLs at or below which webhooks may be.
     pub allowed_webhooks: Vec<String>,
+    /// The HTTP proxy through which webhooks are sent.
+    pub proxy: Option<Proxy>,
+    /// Hosts of `allowed_webhooks` that are reached without the proxy.
+    pub no_proxy: Vec<String>,
     /// Domains to which email may be sent.
     pub allowed_email_domains: Vec<String>,
     /// Completes a user's name to their default address.
@@ -96,7 +101,21 @@ impl NotificationsConfig {
         let sends_email = self.smtp_server.is_some();
         let domains = &self.allowed_email_domains;
         let default = self.default_email_domain.as_deref();
+        let is_webhook_host = |host: &String| {
+            let mut urls = self
+                .allowed_webhooks
+                .iter()
+                .filter_map(|entry| parse(entry).ok());
+            urls.any(|url| {
+                url.host_str()
+                    .is_some_and(|name| name.eq_ignore_ascii_case(host))
+            })
+        };
         let rules = [
+            (
+                self.no_proxy.iter().all(is_webhook_host),
+                "no_proxy: write hosts of allowed_webhooks, without a port or a wildcard, such as chat.example.org",
+            ),
             (
                 domains.iter().all(|it| is_domain(it)),
                 "allowed_email_domains: write plain domains, such as example.org",
@@ -264,6 +283,7 @@ mod tests {
                 "allowed_email_domains = ['lab.example']".to_owned(),
                 "smtp_server",
             ),
+            ("no_proxy = ['.example']".to_owned(), "no_proxy"),
             ("smtp_server = 'mail:25'".to_owned(), "email_from"),
             (
                 "allowed_webhooks = ['https://*.example/']".to_owned(),

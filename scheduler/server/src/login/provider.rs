@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use trainyard_proto::store::v1::{LoginFlow, ProviderAccount};
 use trainyard_proto::v1::{OidcIdentity, StartSingleSignOnResponse};
+use trainyard_shared::daemon::proxy::Connector;
 use trainyard_shared::text::{escape, token};
 use url::{Url, form_urlencoded};
 
@@ -114,7 +115,9 @@ fn text<'a>(json: &'a Value, key: &str) -> &'a str {
 impl Provider {
     pub(super) fn new(config: &OidcConfig) -> Result<Self, String> {
         let roots = config.ca.as_deref().map(read_ca).transpose();
-        let http = roots.and_then(|roots| HttpClient::new(&roots.unwrap_or_default(), DEADLINE));
+        let route = Connector::new(config.proxy.as_ref(), &[]);
+        let http =
+            roots.and_then(|roots| HttpClient::new(&roots.unwrap_or_default(), route, DEADLINE));
         let secret = config.client_secret_file.as_ref().map(|path| {
             let secret = std::fs::read_to_string(path).map(|it| token::trim(&it).to_owned());
             secret.map_err(|error| {

@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 use trainyard_core::State;
 use trainyard_proto::v1::NotificationChannel as Channel;
 use trainyard_shared::daemon::prometheus::Page;
+use trainyard_shared::daemon::proxy::Connector;
 use trainyard_shared::text::{plural, time};
 
 use crate::config::NotificationsConfig;
@@ -105,7 +106,9 @@ impl Notifier {
         let of_ca = |why: String| format!("notifications.ca: {why}");
         let roots = config.ca.as_deref().map(read_ca).transpose();
         let roots = roots.map_err(of_ca)?.unwrap_or_default();
-        let http = (!config.allowed_webhooks.is_empty()).then(|| HttpClient::new(&roots, DEADLINE));
+        let route = Connector::new(config.proxy.as_ref(), &config.no_proxy);
+        let http =
+            (!config.allowed_webhooks.is_empty()).then(|| HttpClient::new(&roots, route, DEADLINE));
         Ok(Self {
             config: config.clone(),
             http: http.transpose().map_err(of_ca)?,

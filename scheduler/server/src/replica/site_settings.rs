@@ -59,8 +59,8 @@ pub fn describe(context: &Context) -> MemberSettings {
     add("[notifications]", &(&it.allowed_webhooks, email));
     add("max_token_lifetime", &config.login.max_token_lifetime_s);
     let oidc = config.login.oidc.clone().map(|mut it| {
-        // Paths differ between hosts.
-        (it.ca, it.client_secret_file) = (None, None);
+        // Paths and proxies differ between hosts.
+        (it.ca, it.client_secret_file, it.proxy) = (None, None, None);
         it
     });
     add("[oidc]", &oidc);

@@ -455,4 +455,31 @@ mod tests {
         off.finish().await;
         assert!(!off.includes(TraceId::of("job")));
     }
+
+    #[tokio::test]
+    async fn spans_reach_the_collector_through_a_proxy() {
+        use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+        let collector = TestCollector::start("127.0.0.1:0".parse().unwrap())
+            .await
+            .unwrap();
+        let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut settings = settings("http://collector.invalid");
+        settings.proxy = Some(
+            format!("http://{}", proxy.local_addr().unwrap())
+                .try_into()
+                .unwrap(),
+        );
+        let traces = Traces::start(Some(&settings), &[]).unwrap();
+        traces.send(spans(BATCH_MAX));
+        let mut client = BufReader::new(proxy.accept().await.unwrap().0);
+        let mut head = String::new();
+        while client.read_line(&mut head).await.unwrap() > 2 {}
+        assert!(head.starts_with("CONNECT collector.invalid:80 "), "{head}");
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        let address = collector.endpoint().replace("http://", "");
+        let mut server = tokio::net::TcpStream::connect(address).await.unwrap();
+        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+        collector.wait(BATCH_MAX).await;
+    }
 }

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use tonic::metadata::{Ascii, MetadataKey, MetadataValue};
 
 use super::ids::Ratio;
+use crate::daemon::proxy::Proxy;
 
 /// The table as it is written.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -26,6 +27,8 @@ pub struct Table {
     pub certificate: Option<PathBuf>,
     /// See [`Settings::identity`].
     pub key: Option<PathBuf>,
+    /// See [`Settings::proxy`].
+    pub proxy: Option<Proxy>,
     /// See [`Settings::ratio`]. Default: all.
     #[serde(default)]
     pub ratio: Ratio,
@@ -42,6 +45,8 @@ pub struct Settings {
     pub ca: Option<PathBuf>,
     /// Certificate and key that the collector is shown.
     pub identity: Option<(PathBuf, PathBuf)>,
+    /// The HTTP proxy through which the collector is reached.
+    pub proxy: Option<Proxy>,
     /// Which traces are sent.
     pub ratio: Ratio,
     /// What is said of the daemon besides, or in place of what it says itself.
@@ -134,6 +139,7 @@ impl Table {
                 .clone()
                 .or_else(|| exporter("CERTIFICATE").map(PathBuf::from)),
             identity,
+            proxy: self.proxy.clone(),
             ratio: self.ratio,
             resource: pairs(&attributes).chain(name).collect(),
         })

@@ -14,6 +14,7 @@ use tonic_prost::ProstCodec;
 
 use super::otlp::{Export, Exported, PATH};
 use super::settings::Settings;
+use crate::daemon::proxy::Connector;
 
 /// Longest to connect, and to be answered.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -60,8 +61,9 @@ impl Collector {
                 headers.insert(name, value);
             }
         }
+        let connector = Connector::new(settings.proxy.as_ref(), &[]);
         Ok(Self {
-            calls: Grpc::new(endpoint.connect_lazy()),
+            calls: Grpc::new(endpoint.connect_with_connector_lazy(connector)),
             headers,
         })
     }

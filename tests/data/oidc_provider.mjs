@@ -45,6 +45,11 @@ provider.use(async (context, next) => {
     return;
   }
   await next();
+  // Like other providers, accept only the registered method for the secret. This one would accept both.
+  if (context.path === '/device/auth' && !context.get('authorization')) {
+    context.status = 401;
+    context.body = { error: 'invalid_client' };
+  }
   if (context.path === '/device/auth') context.body.interval = 1;
   if (context.body?.id_token && account().forged) {
     const [header, payload] = context.body.id_token.split('.');

@@ -39,6 +39,10 @@ pub struct OidcConfig {
     pub client_id: String,
     /// The file with the client's secret. `None` for a public client.
     pub client_secret_file: Option<PathBuf>,
+    /// A second client for the device flow, if the provider does not allow both flows for one client.
+    pub device_client_id: Option<String>,
+    /// The file with that client's secret.
+    pub device_client_secret_file: Option<PathBuf>,
     /// The scopes to request in addition to `openid`.
     pub scopes: Vec<String>,
     /// The claim that names a new user.
@@ -64,6 +68,8 @@ impl Default for OidcConfig {
             issuer: String::new(),
             client_id: String::new(),
             client_secret_file: None,
+            device_client_id: None,
+            device_client_secret_file: None,
             scopes: vec!["profile".to_owned(), "email".to_owned()],
             username_claim: "email".to_owned(),
             groups_claim: "groups".to_owned(),
@@ -134,6 +140,11 @@ fn checked(mut config: OidcConfig, base: &Path) -> Result<OidcConfig, String> {
             "client_id: is missing; write the ID under which Trainyard is registered at the provider",
         ),
         (
+            (config.device_client_id.as_ref())
+                .map_or(config.device_client_secret_file.is_none(), is_word),
+            "device_client_id: write the ID of the client that is registered for the device flow",
+        ),
+        (
             config.scopes.iter().all(is_word),
             "scopes: write each scope as a separate word, such as [\"profile\", \"email\", \"groups\"]",
         ),
@@ -151,9 +162,13 @@ fn checked(mut config: OidcConfig, base: &Path) -> Result<OidcConfig, String> {
     }
     config.session_lifetime_s = seconds(&config.session_lifetime, 90 * DAY_S)
         .map_err(|why| format!("session_lifetime: {why}"))?;
-    for path in [&mut config.ca, &mut config.client_secret_file]
-        .into_iter()
-        .flatten()
+    for path in [
+        &mut config.ca,
+        &mut config.client_secret_file,
+        &mut config.device_client_secret_file,
+    ]
+    .into_iter()
+    .flatten()
     {
         *path = base.join(&path);
     }

@@ -138,6 +138,16 @@ pub fn until_stopped(
     result
 }
 
+/// Reports an unsuitable identity provider before a user tries to sign in.
+async fn check_provider(context: Arc<Context>) {
+    if let Some(provider) = &context.logins.provider {
+        context
+            .stopping
+            .run_until_cancelled(provider.check_until_usable())
+            .await;
+    }
+}
+
 /// Resolves the names of the other schedulers in advance: two followers may first connect during an election.
 async fn remember_addresses(context: Arc<Context>, mut known: KnownHosts) {
     let remember = async {
@@ -246,6 +256,7 @@ impl Daemon {
         spawn::spawn(remember_addresses(Arc::clone(&context), known_hosts));
         spawn::spawn(crate::replica::peers::settle_clock(Arc::clone(&context)));
         spawn::spawn(authority::follow(Arc::clone(&context)));
+        spawn::spawn(check_provider(Arc::clone(&context)));
         let open = context.connections.clone();
         let (incoming, listening) = connections::accept(listener, max_connections(), open);
         let (server, health) = serve(&context, incoming, peers, drain.clone())?;

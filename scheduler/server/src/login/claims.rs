@@ -1,22 +1,21 @@
 //! Verifies an ID token, and reads a user's name and groups from the provider's claims. Nothing here uses the network.
 
-use std::collections::BTreeMap;
-
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use openidconnect::core::{
-    CoreGenderClaim, CoreIdTokenVerifier, CoreJsonWebKeySet, CoreJweContentEncryptionAlgorithm,
-    CoreJwsSigningAlgorithm as Algorithm,
+    CoreIdToken, CoreIdTokenVerifier, CoreJsonWebKeySet, CoreJwsSigningAlgorithm as Algorithm,
 };
 use openidconnect::{
-    AdditionalClaims, ClaimsVerificationError as Invalid, ClientId, IdToken, IssuerUrl, Nonce,
+    ClaimsVerificationError as Invalid, ClientId, IssuerUrl, JsonWebKey as _, Nonce,
+    SignatureVerificationError,
 };
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use trainyard_shared::names::check_user_id;
 
 use crate::config::login::OidcConfig;
 
 /// Only signatures with the provider's public keys are accepted.
-const ALGORITHMS: [Algorithm; 9] = [
+pub(super) const ALGORITHMS: [Algorithm; 9] = [
     Algorithm::RsaSsaPkcs1V15Sha256,
     Algorithm::RsaSsaPkcs1V15Sha384,
     Algorithm::RsaSsaPkcs1V15Sha512,
@@ -28,42 +27,82 @@ const ALGORITHMS: [Algorithm; 9] = [
     Algorithm::EdDsa,
 ];
 
-/// The claims that the standard does not define.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Others(BTreeMap<String, Value>);
+/// The claims that decide whether a token is valid.
+const DECISIVE: [&str; 7] = ["iss", "sub", "aud", "azp", "exp", "iat", "nonce"];
 
-impl AdditionalClaims for Others {}
+/// An ID token that is not verified yet.
+struct Token<'a> {
+    claims: Value,
+    /// A copy with only the [`DECISIVE`] claims. The library refuses a token in which any standard claim has an unexpected type, as
+    /// Auth0's `updated_at` has.
+    reduced: CoreIdToken,
+    /// The original header and claims.
+    signed: &'a str,
+    signature: Vec<u8>,
+}
 
-type Token = IdToken<Others, CoreGenderClaim, CoreJweContentEncryptionAlgorithm, Algorithm>;
+impl<'a> Token<'a> {
+    fn parse(text: &'a str) -> Result<Self, Box<dyn std::error::Error>> {
+        let (signed, signature) = text.rsplit_once('.').ok_or("it is not a JWT")?;
+        let (header, payload) = signed.split_once('.').ok_or("it is not a JWT")?;
+        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part.trim_end_matches('='));
+        let claims: Map<String, Value> = serde_json::from_slice(&decode(payload)?)?;
+        let mut decisive = claims.clone();
+        decisive.retain(|name, _| DECISIVE.contains(&name.as_str()));
+        let payload = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&decisive)?);
+        Ok(Self {
+            claims: Value::Object(claims),
+            reduced: format!("{header}.{payload}.{signature}").parse()?,
+            signed,
+            signature: decode(signature)?,
+        })
+    }
+
+    fn check_signature(
+        &self,
+        verifier: &CoreIdTokenVerifier<'_>,
+    ) -> Result<(), SignatureVerificationError> {
+        let algorithm = self.reduced.signing_alg()?;
+        if !ALGORITHMS.contains(algorithm) {
+            return Err(SignatureVerificationError::DisallowedAlg(format!(
+                "{algorithm:?}"
+            )));
+        }
+        let key = self.reduced.signing_key(verifier)?;
+        key.verify_signature(algorithm, self.signed.as_bytes(), &self.signature)
+    }
+}
 
 /// The claims of a valid ID token. `nonce` is empty in the device flow, which has none.
 ///
 /// # Errors
 /// What is wrong with the token, to follow the words "the ID token".
 pub(super) fn verify(
-    config: &OidcConfig,
+    (issuer, client_id): (&str, &str),
     keys: CoreJsonWebKeySet,
     token: &str,
     nonce: &str,
 ) -> Result<Value, String> {
-    let token = token.parse::<Token>();
+    let token = Token::parse(token);
     let token = token.map_err(|error| format!("is malformed ({error})"))?;
-    let issuer = IssuerUrl::new(config.issuer.clone()).map_err(|error| error.to_string())?;
-    let client = ClientId::new(config.client_id.clone());
+    let issuer = IssuerUrl::new(issuer.to_owned()).map_err(|error| error.to_string())?;
+    let client = ClientId::new(client_id.to_owned());
     let verifier = CoreIdTokenVerifier::new_public_client(client.clone(), issuer, keys)
-        .set_allowed_algs(ALGORITHMS)
         .set_other_audience_verifier_fn(|_| true);
+    let signed = token.check_signature(&verifier);
+    signed.map_err(|why| format!("has an invalid signature ({why})"))?;
+    // The signature covers the original, which was just checked, and not the reduced copy.
+    let verifier = verifier.insecure_disable_signature_check();
     let check_nonce = |found: Option<&Nonce>| {
         let matches = nonce.is_empty() || found.is_some_and(|it| it.secret() == nonce);
         matches.then_some(()).ok_or_else(String::new)
     };
-    let claims = token.claims(&verifier, check_nonce);
+    let claims = token.reduced.claims(&verifier, check_nonce);
     let claims = claims.map_err(|error| match error {
         Invalid::InvalidIssuer(why) => format!("has the wrong issuer: {why}"),
         Invalid::InvalidAudience(why) => format!("has the wrong audience: {why}"),
         Invalid::InvalidNonce(_) => "has the nonce of another sign-in".to_owned(),
         Invalid::Expired(_) => "has expired by the scheduler's clock".to_owned(),
-        Invalid::SignatureVerification(why) => format!("has an invalid signature ({why})"),
         other => format!("is invalid ({other})"),
     })?;
     let is_ours = match claims.authorized_party() {
@@ -76,7 +115,7 @@ pub(super) fn verify(
     if !is_subject(claims.subject()) {
         return Err("has no valid subject".to_owned());
     }
-    serde_json::to_value(claims).map_err(|error| format!("is malformed ({error})"))
+    Ok(token.claims)
 }
 
 /// Whether this is a subject as the standard defines it: 1 to 255 printable ASCII characters.
@@ -96,8 +135,10 @@ fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
 /// The name for a new user, if the claims have a valid one. An email address must be verified.
 pub(super) fn username(config: &OidcConfig, claims: &Value) -> Option<String> {
     let name = claim(claims, &config.username_claim)?.as_str()?;
+    // Amazon Cognito sends a string.
+    let is_verified = claims["email_verified"] == true || claims["email_verified"] == "true";
     let name = match config.username_claim.as_str() {
-        "email" if claims["email_verified"] != true || !name.contains('@') => return None,
+        "email" if !is_verified || !name.contains('@') => return None,
         "email" => name.to_ascii_lowercase(),
         _ => name.to_owned(),
     };
@@ -117,10 +158,14 @@ pub(super) fn groups(config: &OidcConfig, claims: &Value) -> Option<Vec<String>>
     }
 }
 
+/// Whether the claims only say that the user has groups, as those of Entra ID do for a user with too many.
+pub(super) fn has_overage(config: &OidcConfig, claims: &Value) -> bool {
+    let name = config.groups_claim.as_str();
+    !claims["_claim_names"][name].is_null() || name == "groups" && !claims["hasgroups"].is_null()
+}
+
 #[cfg(test)]
 mod tests {
-    use base64::Engine as _;
-    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use ring::signature::{Ed25519KeyPair, KeyPair as _};
     use serde_json::json;
 
@@ -150,7 +195,12 @@ mod tests {
         let x = URL_SAFE_NO_PAD.encode(key(1).public_key());
         let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": x }] });
         let keys = serde_json::from_value(keys).unwrap();
-        verify(&config(), keys, &format!("{signed}.{signature}"), "n")
+        verify(
+            ("https://id.example", "ty"),
+            keys,
+            &format!("{signed}.{signature}"),
+            "n",
+        )
     }
 
     #[test]
@@ -192,6 +242,8 @@ mod tests {
         );
         assert_eq!(name("ann@lab.example", json!(false)), None);
         assert_eq!(name("ann@lab.example", Value::Null), None);
+        assert_eq!(name("ann@lab.example", json!("false")), None);
+        assert!(name("ann@lab.example", json!("true")).is_some());
         for wrong in ["admin", "a/b@lab.example", "-a@lab.example"] {
             assert_eq!(name(wrong, json!(true)), None, "{wrong}");
         }
@@ -210,5 +262,19 @@ mod tests {
         );
         assert_eq!(found(json!({ "realm.roles": "b" })).unwrap(), ["b"]);
         assert_eq!(found(json!({ "groups": ["a"] })), None);
+    }
+
+    #[test]
+    fn the_types_of_other_claims_do_not_matter() {
+        let odd = json!({
+            "updated_at": "2026-01-02T03:04:05Z", "email_verified": "true", "locale": {}, "address": "here", "amr": "pwd", "phone_number": 1,
+        });
+        assert_eq!(verified(&odd, "EdDSA", 1).unwrap()["address"], "here");
+        assert!(
+            verified(&odd, "EdDSA", 2)
+                .unwrap_err()
+                .contains("signature")
+        );
+        assert!(verified(&json!({ "exp": null }), "EdDSA", 1).is_err());
     }
 }

@@ -1,13 +1,17 @@
 //! What a scheduler needs to sign in users who have no credentials: the identity provider, and a rate limit.
 //!
-//! Nothing about a sign-in is kept in memory between two requests. The provider is never contacted at startup or to check a certificate
-//! or a token, so its failure affects only new single sign-ons.
+//! Nothing about a sign-in is kept in memory between two requests. Neither the scheduler's start nor the check of a certificate or a
+//! token waits for the provider, so its failure affects only new single sign-ons.
 
 mod claims;
+mod client;
+mod discovery;
+mod gaps;
 mod provider;
 mod rate_limit;
 
 pub use claims::is_subject;
+pub use gaps::Gaps;
 pub use provider::{Progress, Provider, refused};
 pub use rate_limit::RateLimit;
 

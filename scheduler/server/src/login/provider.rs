@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, USER_AGENT};
 use http::request::Builder;
 use http::{Request, StatusCode};
 use openidconnect::{CsrfToken, Nonce, PkceCodeChallenge};
-use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use trainyard_proto::store::v1::{LoginFlow, ProviderAccount};
 use trainyard_proto::v1::{OidcIdentity, StartSingleSignOnResponse};
 use trainyard_shared::daemon::proxy::Connector;
-use trainyard_shared::text::{escape, token};
+use trainyard_shared::text::escape;
 use url::{Url, form_urlencoded};
 
 use super::claims;
+use super::client::{Client, is_pending, is_refused};
+use super::discovery::Endpoints;
+use super::gaps::Gaps;
 use crate::config::login::{OidcConfig, secure_url};
 use crate::outgoing::{HttpClient, read_ca};
 use crate::rpc::status;
@@ -36,6 +36,8 @@ const MAX_BYTES: usize = 256 << 10;
 const MAX_REQUESTS: usize = 64;
 /// How long the provider's endpoints are cached.
 const CACHE_TIME: Duration = Duration::from_secs(60);
+/// The pause before a provider that failed its check is checked again.
+const CHECK_PAUSE: Duration = Duration::from_secs(20);
 /// The longest time that a user has to sign in.
 const FLOW_S: u32 = 900;
 /// The errors with which a browser can return in OAuth 2.0.
@@ -48,12 +50,17 @@ const CALLBACK_ERRORS: [&str; 7] = [
     "unauthorized_client",
     "unsupported_response_type",
 ];
+/// The advice for a user while the provider is unavailable.
+const TRY_LATER: &str = "try again later, or use an API token or an invitation";
 const DEVICE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
 
 /// The configured identity provider.
 pub struct Provider {
     config: OidcConfig,
-    secret: Option<String>,
+    client: Client,
+    device_client: Option<Client>,
+    /// What the check at the start has found, until it passes or a user signs in.
+    problem: watch::Sender<Option<String>>,
     http: HttpClient,
     requests: Semaphore,
     endpoints: Mutex<Option<(Instant, Arc<Endpoints>)>>,
@@ -65,18 +72,6 @@ impl std::fmt::Debug for Provider {
     }
 }
 
-/// What is needed of the discovery document.
-#[derive(Deserialize)]
-struct Endpoints {
-    issuer: String,
-    authorization_endpoint: String,
-    token_endpoint: String,
-    jwks_uri: String,
-    userinfo_endpoint: Option<String>,
-    device_authorization_endpoint: Option<String>,
-    token_endpoint_auth_methods_supported: Option<Vec<String>>,
-}
-
 /// How far a sign-in has got.
 #[derive(Debug)]
 pub enum Progress {
@@ -86,7 +81,7 @@ pub enum Progress {
         slow_down: bool,
     },
     /// The provider has authenticated this account.
-    Done(ProviderAccount),
+    Done(ProviderAccount, Gaps),
 }
 
 /// A sign-in that cannot succeed. The text may quote the provider, but not the caller: each text gets its own audit record.
@@ -102,7 +97,7 @@ fn refused_by_provider(code: &str) -> Status {
         "access_denied" => "the sign-in was cancelled or denied at the identity provider; sign in again, or ask an administrator".to_owned(),
         _ => format!(
             "the identity provider refused the sign-in with the error {:?}; ask an administrator to compare [oidc] in scheduler.toml \
-             with the client's registration",
+             with the client's registration, and to read the scheduler's log",
             escape::bounded(code, 40)
         ),
     })
@@ -118,16 +113,16 @@ impl Provider {
         let route = Connector::new(config.proxy.as_ref(), &[]);
         let http =
             roots.and_then(|roots| HttpClient::new(&roots.unwrap_or_default(), route, DEADLINE));
-        let secret = config.client_secret_file.as_ref().map(|path| {
-            let secret = std::fs::read_to_string(path).map(|it| token::trim(&it).to_owned());
-            secret.map_err(|error| {
-                let path = path.display();
-                format!("oidc.client_secret_file: {path} cannot be read: {error}")
-            })
+        let client = Client::new(&config.client_id, config.client_secret_file.as_deref());
+        let device_client = config.device_client_id.as_deref().map(|id| {
+            let client = Client::new(id, config.device_client_secret_file.as_deref());
+            client.map_err(|why| format!("oidc.device_client_secret_file: {why}"))
         });
         Ok(Self {
             config: config.clone(),
-            secret: secret.transpose()?,
+            client: client.map_err(|why| format!("oidc.client_secret_file: {why}"))?,
+            device_client: device_client.transpose()?,
+            problem: watch::Sender::new(None),
             http: http.map_err(|why| format!("oidc.ca: {why}"))?,
             requests: Semaphore::new(MAX_REQUESTS),
             endpoints: Mutex::default(),
@@ -137,6 +132,55 @@ impl Provider {
     /// Its settings.
     pub fn config(&self) -> &OidcConfig {
         &self.config
+    }
+
+    /// Why single sign-on has not worked since the scheduler started, with the remedy.
+    pub fn warning(&self) -> Option<String> {
+        self.problem.borrow().clone()
+    }
+
+    /// Checks the provider until it passes, or until a sign-in proves that it works. Logs each new problem.
+    pub async fn check_until_usable(&self) {
+        while let Err(problem) = self.check().await {
+            if self.problem.send_replace(Some(problem.clone())).as_ref() != Some(&problem) {
+                tracing::warn!("{problem}");
+            }
+            tokio::time::sleep(CHECK_PAUSE).await;
+            if self.warning().is_none() {
+                return;
+            }
+        }
+        self.problem.send_replace(None);
+    }
+
+    async fn check(&self) -> Result<(), String> {
+        let named = |text: &str| format!("the identity provider {} {text}", self.config.issuer);
+        let for_administrator = |status: Status| {
+            let remedy = "check that it is running, and oidc.issuer, oidc.ca and oidc.proxy in scheduler.toml";
+            status.message().replace(TRY_LATER, remedy)
+        };
+        let endpoints = self.endpoints().await.map_err(for_administrator)?;
+        if let Some(problem) = endpoints.problem(&self.config) {
+            return Err(named(problem));
+        }
+        let keys = self.get(&endpoints.jwks_uri, None).await;
+        if keys.map_err(for_administrator)?["keys"][0].is_null() {
+            return Err(named(
+                "publishes no key; give it a signing key for RS256 or ES256",
+            ));
+        }
+        for advice in endpoints.advice(&self.config) {
+            tracing::warn!("{}", named(advice));
+        }
+        Ok(())
+    }
+
+    fn client(&self, flow: &LoginFlow) -> &Client {
+        let own = self
+            .device_client
+            .as_ref()
+            .filter(|_| flow.redirect_uri.is_empty());
+        own.unwrap_or(&self.client)
     }
 
     /// Starts the authorization code flow or, without `redirect_uri`, the device flow. The response lacks the encrypted flow.
@@ -172,8 +216,15 @@ impl Provider {
             let endpoint = endpoints.device_authorization_endpoint.as_ref().ok_or_else(|| {
                 refused("the identity provider does not support the device flow; run `trainyard login --browser`")
             })?;
-            let device = self.post(&endpoints, endpoint, &common).await?;
-            let device = device.map_err(|code| refused_by_provider(&code))?;
+            let device = self
+                .post(self.client(&flow), &endpoints, endpoint, &common)
+                .await?;
+            let device = device.map_err(|code| {
+                let refusal = refused_by_provider(&code);
+                let hint =
+                    "if the client may not use the device flow, run `trainyard login --browser`";
+                refused(&format!("{}; {hint}", refusal.message()))
+            })?;
             let number = |key: &str| device[key].as_u64().and_then(|it| u32::try_from(it).ok());
             // The last is Google's spelling.
             let pages = [
@@ -223,14 +274,16 @@ impl Provider {
         }
         let endpoints = self.endpoints().await?;
         match self
-            .post(&endpoints, &endpoints.token_endpoint, &form)
+            .post(
+                self.client(flow),
+                &endpoints,
+                &endpoints.token_endpoint,
+                &form,
+            )
             .await?
         {
-            Ok(tokens) => self
-                .account(&endpoints, flow, &tokens)
-                .await
-                .map(Progress::Done),
-            Err(code) if code == "authorization_pending" || code == "slow_down" => {
+            Ok(tokens) => self.account(&endpoints, flow, &tokens).await,
+            Err(code) if is_pending(&code) => {
                 let slow_down = code == "slow_down";
                 Ok(Progress::Pending { slow_down })
             }
@@ -243,17 +296,20 @@ impl Provider {
         endpoints: &Endpoints,
         flow: &LoginFlow,
         tokens: &Value,
-    ) -> Result<ProviderAccount, Status> {
+    ) -> Result<Progress, Status> {
         let config = &self.config;
         let keys = serde_json::from_value(self.get(&endpoints.jwks_uri, None).await?);
         let keys = keys.map_err(|_| self.unavailable("its key set is malformed"))?;
-        let id = claims::verify(config, keys, text(tokens, "id_token"), &flow.nonce);
+        let parties = (config.issuer.as_str(), self.client(flow).id.as_str());
+        let id = claims::verify(parties, keys, text(tokens, "id_token"), &flow.nonce);
         let id = id.map_err(|why| {
             refused(&format!(
                 "the identity provider's ID token {why}; ask an administrator to check [oidc] in scheduler.toml"
             ))
         })?;
         let (mut name, mut groups) = (claims::username(config, &id), claims::groups(config, &id));
+        self.problem.send_replace(None);
+        let mut lacks_verified = id["email_verified"].is_null();
         // Providers may leave these claims out of the ID token.
         if let Some(endpoint) = &endpoints.userinfo_endpoint
             && (name.is_none() || groups.is_none())
@@ -266,10 +322,16 @@ impl Provider {
                     "the identity provider's user info belongs to another account than its ID token; sign in again",
                 ));
             }
+            lacks_verified &= more["email_verified"].is_null();
             name = name.or_else(|| claims::username(config, &more));
             groups = groups.or_else(|| claims::groups(config, &more));
         }
-        Ok(ProviderAccount {
+        let gaps = Gaps {
+            email_verified: lacks_verified && config.username_claim == "email",
+            groups: groups.is_none(),
+            overage: claims::has_overage(config, &id),
+        };
+        let account = ProviderAccount {
             identity: Some(OidcIdentity {
                 issuer: config.issuer.clone(),
                 subject: text(&id, "sub").to_owned(),
@@ -277,7 +339,8 @@ impl Provider {
             username: name.unwrap_or_default(),
             groups: groups.unwrap_or_default(),
             ..ProviderAccount::default()
-        })
+        };
+        Ok(Progress::Done(account, gaps))
     }
 
     async fn endpoints(&self) -> Result<Arc<Endpoints>, Status> {
@@ -323,30 +386,38 @@ impl Provider {
     /// Sends a form as the client. The inner error is the provider's error code.
     async fn post(
         &self,
+        client: &Client,
         endpoints: &Endpoints,
         url: &str,
         fields: &[(&str, &str)],
     ) -> Result<Result<Value, String>, Status> {
-        let id = self.config.client_id.as_str();
-        let mut request = Request::post(self.url(url)?.as_str())
-            .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let mut fields = [fields, &[("client_id", id)]].concat();
-        if let Some(secret) = &self.secret {
-            let methods = endpoints.token_endpoint_auth_methods_supported.as_ref();
-            if methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic")) {
-                let encoded =
-                    |it: &str| form_urlencoded::byte_serialize(it.as_bytes()).collect::<String>();
-                let pair = STANDARD.encode(format!("{}:{}", encoded(id), encoded(secret)));
-                request = request.header(AUTHORIZATION, format!("Basic {pair}"));
-            } else {
-                fields.push(("client_secret", secret.as_str()));
+        let url = self.url(url)?;
+        let attempt = |method| {
+            let (head, body) = client.request(method, &url, fields);
+            self.send(head, body)
+        };
+        let (first, second) =
+            client.methods(endpoints.token_endpoint_auth_methods_supported.as_deref());
+        let (mut code, mut json) = attempt(first).await?;
+        if let Some(second) = second.filter(|_| is_refused(code, text(&json, "error"))) {
+            let (other_code, other_json) = attempt(second).await?;
+            if !is_refused(other_code, text(&other_json, "error")) {
+                if !other_code.is_server_error() {
+                    client.prefer(second);
+                }
+                (code, json) = (other_code, other_json);
             }
         }
-        let body = form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(fields)
-            .finish();
-        let (code, json) = self.send(request, body).await?;
-        match text(&json, "error") {
+        let error = text(&json, "error");
+        if !error.is_empty() && !is_pending(error) {
+            // Not for the audit trail: Entra ID's descriptions all differ, and each text gets its own record.
+            let said = format!("{error}: {}", text(&json, "error_description"));
+            tracing::warn!(
+                "the identity provider refused a request: {}",
+                client.loggable(&said, fields)
+            );
+        }
+        match error {
             "" if code == StatusCode::OK && json.is_object() => Ok(Ok(json)),
             error if !error.is_empty() && !code.is_server_error() => Ok(Err(error.to_owned())),
             _ => Err(self.unavailable(&format!("{url} returned {code} without the expected JSON"))),
@@ -377,7 +448,7 @@ impl Provider {
     /// Not UNAVAILABLE: another scheduler would have no more success.
     fn unavailable(&self, why: &str) -> Status {
         let text = format!(
-            "the identity provider {} is unavailable ({}); try again later, or use an API token or an invitation",
+            "the identity provider {} is unavailable ({}); {TRY_LATER}",
             self.config.issuer,
             escape::bounded(why, 200)
         );
@@ -398,6 +469,10 @@ fn code_of(flow: &LoginFlow, query: &str) -> Result<String, Status> {
         return Err(refused(
             "this response has the wrong issuer, so it is not from this site's identity provider; sign in again",
         ));
+    }
+    if let Some((error, description)) = field("error").zip(field("error_description")) {
+        let said = escape::bounded(&format!("{error}: {description}"), 500);
+        tracing::warn!("a browser reports that the identity provider refused its sign-in: {said}");
     }
     match (field("error"), field("code")) {
         (None, Some(code)) => Ok(code.to_owned()),

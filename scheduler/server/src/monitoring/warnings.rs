@@ -15,6 +15,7 @@ use trainyard_shared::text::time;
 use crate::auth::token_lifetime;
 use crate::context::Context;
 use crate::leader::loops::recovery;
+use crate::login::Provider;
 use crate::pki::authority;
 use crate::replica::site_settings;
 
@@ -37,6 +38,7 @@ pub fn current(context: &Context) -> Vec<String> {
     let all = all
         .chain(authority::warning(context))
         .chain(of_metrics(context))
+        .chain(context.logins.provider.as_ref().and_then(Provider::warning))
         .chain(site_settings::warnings(context))
         .chain(of_leader(context));
     all.chain(history_warnings(context)).collect()

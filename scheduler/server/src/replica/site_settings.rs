@@ -61,6 +61,7 @@ pub fn describe(context: &Context) -> MemberSettings {
     let oidc = config.login.oidc.clone().map(|mut it| {
         // Paths and proxies differ between hosts.
         (it.ca, it.client_secret_file, it.proxy) = (None, None, None);
+        it.device_client_secret_file = None;
         it
     });
     add("[oidc]", &oidc);

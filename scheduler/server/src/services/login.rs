@@ -160,7 +160,12 @@ impl LoginService for Logins {
         let mut response = FinishSingleSignOnResponse::default();
         match provider.finish(&flow, &request.callback_query).await? {
             Progress::Pending { slow_down } => response.slow_down = slow_down,
-            Progress::Done(mut account) => {
+            Progress::Done(mut account, gaps) => {
+                self.apply_settings(provider, &mut account);
+                let settings = (provider.config(), self.0.config.administrators.as_slice());
+                if let Some(text) = gaps.refusal(&self.0.state(), settings, &account) {
+                    return Err(refused(&text));
+                }
                 // It must be remembered as long as the flow or a proof of it is valid.
                 account.expire_time = Some(after(now, flow.expires_s - now.seconds + 2 * PROOF_S));
                 let proof = store::LoginProof {
@@ -248,17 +253,23 @@ impl Logins {
             (command.id, command.hash) = (invitation.id(), invitation.hash());
             return Ok((command, request.request_id.clone()));
         }
-        let config = self.provider()?.config();
+        let provider = self.provider()?;
         let proof: store::LoginProof = self.open(PROOF, &request.proof)?;
         let mut account = proof.account.unwrap_or_default();
         let issuer = account.identity.as_ref().map(|it| &it.issuer);
-        if proof.expires_s <= self.0.clock.now().seconds || issuer != Some(&config.issuer) {
+        if proof.expires_s <= self.0.clock.now().seconds
+            || issuer != Some(&provider.config().issuer)
+        {
             return Err(expired());
         }
-        account.may_link = config.link_existing_users;
-        account.is_reserved = self.0.config.administrators.contains(&account.username);
+        self.apply_settings(provider, &mut account);
         (command.id, command.account) = (proof.id, Some(account));
         Ok((command, proof.request_id))
+    }
+
+    fn apply_settings(&self, provider: &Provider, account: &mut store::ProviderAccount) {
+        account.may_link = provider.config().link_existing_users;
+        account.is_reserved = self.0.config.administrators.contains(&account.username);
     }
 
     fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {

@@ -248,6 +248,11 @@ fn the_command_signs_in_at_a_provider_and_gets_the_roles_of_its_groups() {
     let down = attempt(&site.cluster, "laptop", &line);
     down.refused(1, &["identity provider", "unavailable"])
         .unwrap();
+    let probe = || {
+        let status = site.cluster.attempt(["status"])?;
+        Ok(status.stdout.contains("oidc.proxy").then_some(()))
+    };
+    wait_until("the status names the provider", TIMEOUT, probe).unwrap();
 
     site.start_provider();
     site.account("1", "ann", &["vision", "staff"], &Value::Null);
@@ -295,6 +300,26 @@ fn the_command_signs_in_at_a_provider_and_gets_the_roles_of_its_groups() {
     site.account("2", "robert", &[], &Value::Null);
     let said = site.login("other", &line).success().unwrap();
     assert!(said.starts_with("signed in as bob"), "{said}");
+
+    // Without a list of groups, only Bob has a role.
+    let overage = json!({ "_claim_names": { "groups": "elsewhere" }, "updated_at": "today" });
+    for (subject, forged, refusal) in [
+        ("3", &Value::Null, Some("no claim `groups`")),
+        ("3", &overage, Some("too many")),
+        ("1", &overage, Some("too many")),
+        ("2", &overage, None),
+    ] {
+        site.account(subject, "cy", &[], forged);
+        let account = json!({ "sub": subject, "preferred_username": "cy", "forged": forged });
+        fs::write(site.directory.join("account.json"), account.to_string()).unwrap();
+        let login = site.login("third", &line);
+        match refusal {
+            Some(why) => {
+                login.refused(1, &[why]).unwrap();
+            }
+            None => assert!(login.success().unwrap().starts_with("signed in as bob")),
+        }
+    }
 
     site.stop_provider();
     let list = "experiment list -w vision";

@@ -8,7 +8,7 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::unistd::User;
+use nix::unistd::{Gid, User};
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use rustix::io::Errno;
 use rustix::mount::{self, MoveMountFlags, OpenTreeFlags};
@@ -20,6 +20,8 @@ use tokio::io::unix::AsyncFd;
 
 /// Most bytes of an entry of the user database.
 const ENTRY_MAX: usize = 1 << 20;
+/// Most bytes of a group with all its members.
+const GROUP_MAX: usize = 256 << 20;
 /// The extended attribute that holds the access control list of a file.
 const ACCESS_ACL: &CStr = c"system.posix_acl_access";
 
@@ -282,4 +284,59 @@ pub(crate) fn user(key: UserKey<'_>) -> nix::Result<Option<User>> {
     }
     // SAFETY: `found` is null or points to `entry`, which the call has filled with pointers into `buffer`.
     Ok(unsafe { found.as_ref() }.map(User::from))
+}
+
+/// What a group is looked up by.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum GroupKey<'a> {
+    Name(&'a str),
+    Gid(Gid),
+}
+
+/// Looks up the name and the ID of a group. nix gives up at 1 MiB, which some 30,000 members fill.
+///
+/// `buffer` keeps the size that was needed, so that the next lookup does not fetch a large entry several times.
+pub(crate) fn group(
+    key: GroupKey<'_>,
+    buffer: &mut Vec<libc::c_char>,
+) -> nix::Result<Option<(String, Gid)>> {
+    let name = match key {
+        GroupKey::Name(name) => CString::new(name).unwrap_or_default(),
+        GroupKey::Gid(_) => CString::default(),
+    };
+    let mut entry = MaybeUninit::<libc::group>::uninit();
+    let (mut size, mut found) = (buffer.len().max(ENTRY_MAX), std::ptr::null_mut());
+    loop {
+        if buffer.len() < size {
+            *buffer = vec![0; size];
+        }
+        let (entry, room) = (entry.as_mut_ptr(), buffer.as_mut_ptr());
+        nix::Error::clear();
+        // SAFETY: all pointers are valid for the call, and the buffer has the stated length.
+        let error = unsafe {
+            match key {
+                GroupKey::Name(_) => {
+                    libc::getgrnam_r(name.as_ptr(), entry, room, size, &raw mut found)
+                }
+                GroupKey::Gid(gid) => {
+                    libc::getgrgid_r(gid.as_raw(), entry, room, size, &raw mut found)
+                }
+            }
+        };
+        match error {
+            0 => break,
+            libc::ERANGE if size < GROUP_MAX => size *= 4,
+            _ => return Err(nix::Error::from_raw(error)),
+        }
+    }
+    // SAFETY: `found` is null or points to `entry`, which the call has filled.
+    let found = unsafe { found.as_ref() }.filter(|group| !group.gr_name.is_null());
+    Ok(found.map(|group| {
+        // SAFETY: the name is a C string in `buffer`.
+        let name = unsafe { CStr::from_ptr(group.gr_name) };
+        (
+            name.to_string_lossy().into_owned(),
+            Gid::from_raw(group.gr_gid),
+        )
+    }))
 }

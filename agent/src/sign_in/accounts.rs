@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
 
-use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use nix::unistd::{Gid, Uid, User, getgrouplist};
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::HostAccount;
 
 use crate::config::Config;
 use crate::isolation::job_users::JobUsers;
-use crate::os::sys::{self, UserKey};
+use crate::os::sys::{self, GroupKey, UserKey};
 use crate::os::user::{TaskUser, is_locked};
 use crate::process::helper::{Failure, Request};
 
@@ -123,9 +123,10 @@ impl Request for AccountsRequest {
             .collect();
         let known = self.known_gids.into_iter();
         let own = known.filter_map(|(name, gid)| held.contains(&gid).then_some(name));
+        let mut buffer = Vec::new();
         for name in own.chain(self.role_groups).collect::<BTreeSet<_>>() {
-            match Group::from_name(&name) {
-                Ok(Some(group)) => drop(resolved.insert(name, group.gid)),
+            match sys::group(GroupKey::Name(&name), &mut buffer) {
+                Ok(Some((_, gid))) => drop(resolved.insert(name, gid)),
                 Ok(None) | Err(_) => unresolved_groups.push(name),
             }
         }
@@ -133,9 +134,16 @@ impl Request for AccountsRequest {
             let with_role = resolved.iter().filter(|(_, gid)| gids.contains(gid));
             account.groups = with_role.map(|(name, _)| name.clone()).collect();
             if is_one {
-                let all = gids.iter().take(GROUPS_MAX);
-                let all = all.filter_map(|gid| Group::from_gid(*gid).ok().flatten());
-                account.groups.extend(all.map(|group| group.name));
+                for gid in gids.iter().take(GROUPS_MAX) {
+                    match sys::group(GroupKey::Gid(*gid), &mut buffer) {
+                        Ok(group) => account.groups.extend(group.map(|(name, _)| name)),
+                        // It may have a role. One such group is enough to explain a refusal.
+                        Err(_) if unresolved_groups.is_empty() => {
+                            unresolved_groups.push(gid.to_string())
+                        }
+                        Err(_) => {}
+                    }
+                }
             }
             account
         });
@@ -173,6 +181,8 @@ fn with_gids(
 
 #[cfg(test)]
 mod group_tests {
+    use nix::unistd::Group;
+
     use super::*;
 
     #[test]

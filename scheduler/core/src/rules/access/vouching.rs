@@ -148,6 +148,14 @@ impl State {
             _ => {}
         }
         if known.is_none() && !self.groups_have_role(GroupKind::Unix, &account.groups) {
+            if let Some(group) = account.unresolved_groups.first() {
+                let group = escape::bounded(group, 80);
+                let text = format!(
+                    "{name} (uid {uid}) is not a user of this site, {host} cannot look up the group {group}, and none of the account's \
+                     other groups has a role; ask an administrator to check the directory service with `getent group {group}`"
+                );
+                return refuse("UNKNOWN_ACCOUNT", text);
+            }
             let text = format!(
                 "{name} (uid {uid}) is not a user of this site, and none of the account's groups has a role; an administrator can \
                  grant one with `trainyard group update -n unix:GROUP --grant contributor:WORKSPACE`"

@@ -35,9 +35,9 @@ fn name(file: &Path, schedulers: &[String]) -> io::Result<()> {
     let Some(text) = with_schedulers(&crate::input::read_text(&file)?, schedulers) else {
         return Ok(());
     };
-    let (now, own) = (fs::metadata(&file)?, fs::metadata("/proc/self")?);
+    let now = fs::metadata(&file)?;
     // Root would take it away from its owner, and a file without the right to write is meant to stay.
-    if now.uid() != own.uid() || now.mode() & 0o200 == 0 {
+    if now.uid() != nix::unistd::geteuid().as_raw() || now.mode() & 0o200 == 0 {
         return Ok(());
     }
     let beside = file.with_extension(format!("{}.part", std::process::id()));

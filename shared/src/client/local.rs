@@ -135,7 +135,7 @@ fn ask(socket: &Path) -> Result<Answer, ConfigError> {
 }
 
 fn ask_once(socket: &Path) -> io::Result<Answer> {
-    let stream = if socket.as_os_str().len() > MAX_ADDRESS_LEN {
+    let stream = if cfg!(target_os = "linux") && socket.as_os_str().len() > MAX_ADDRESS_LEN {
         let mut options = File::options();
         let file = options.read(true).custom_flags(PATH_ONLY).open(socket)?;
         UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd()))?

@@ -93,7 +93,12 @@ pub(super) async fn in_browser(site: &Anonymous, port: Option<u16>) -> Result<Ve
         started.url
     ));
     if std::io::stderr().is_terminal() {
-        let mut open = std::process::Command::new("xdg-open");
+        let opener = if cfg!(target_os = "macos") {
+            "open"
+        } else {
+            "xdg-open"
+        };
+        let mut open = std::process::Command::new(opener);
         let open = open.arg(&started.url).stdin(Stdio::null());
         // Without the program, the user opens the page.
         let _ = open.stdout(Stdio::null()).stderr(Stdio::null()).spawn();

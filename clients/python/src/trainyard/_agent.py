@@ -6,6 +6,7 @@ import json
 import os
 import random
 import socket
+import sys
 import threading
 import time
 from pathlib import Path
@@ -40,7 +41,7 @@ def ask_once(path: Path) -> dict[str, Any]:
     """Connects, and reads one JSON object."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
-        if len(os.fsencode(path)) > MAX_ADDRESS_BYTES:
+        if sys.platform == "linux" and len(os.fsencode(path)) > MAX_ADDRESS_BYTES:
             descriptor = os.open(path, os.O_PATH)
             try:
                 connection.connect(f"/proc/self/fd/{descriptor}")

@@ -3,6 +3,7 @@
 //! `trainyard status`, `node list`, `job explain`, the dashboard and the metrics behind the alerts only render what this module returns.
 //! They must never decide for themselves what is a problem. Pure: the time is a parameter.
 
+mod clusters;
 mod node;
 pub mod outage;
 pub mod reboot;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Member, Node};
 
+pub use clusters::of_clusters;
 pub use node::{
     JOBS_FAIL_ON_GPU, Kind, Problem, broken_gpus, drain, effective_start, failed_reboot,
     of_conditions, of_node, reason, silence, takes_jobs,
@@ -96,6 +98,7 @@ pub fn of_site(members: Option<&[Member]>, nodes: &[Node], now: &Timestamp) -> V
             since: times.min_by_key(|time| time.seconds),
         });
     }
+    found.extend(of_clusters(nodes, now));
     found.sort_by_key(|finding| finding.severity);
     found
 }

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use trainyard_proto::v1::{Gpu, JobSpec, Node, WithheldGpu};
 
+use super::architecture::Architecture;
 use super::gpu_sharing::{WantedGpus, divided};
 use crate::names::host_list::{number, range};
 use crate::names::last_segment;
@@ -77,6 +78,8 @@ pub enum Requirement<'a> {
     SlurmAgent,
     /// No GPU of the node is out of service.
     AllGpus,
+    /// The node has the architecture of the job's other nodes.
+    Architecture(Architecture),
 }
 
 impl Requirement<'_> {
@@ -102,6 +105,7 @@ impl Requirement<'_> {
             Self::NotAmong(patterns) => !patterns.iter().any(|it| it.matches(&node.name)),
             Self::Among(patterns) => patterns.iter().any(|it| it.matches(&node.name)),
             Self::SlurmAgent => inventory.is_some_and(|it| it.runs_slurm_jobs),
+            Self::Architecture(wanted) => Architecture::of(node) == *wanted,
             Self::AllGpus => lacking_gpus(node).next().is_none(),
         }
     }
@@ -117,6 +121,7 @@ impl Requirement<'_> {
             Self::NotAmong(_) => "nodeSelector.excludeNodes",
             Self::Among(_) => "nodeSelector.nodes",
             Self::SlurmAgent => "slurmSettings",
+            Self::Architecture(_) => "nodeCount",
             Self::AllGpus => "resourcesPerNode.gpus",
         }
     }
@@ -128,6 +133,10 @@ impl fmt::Display for Requirement<'_> {
         match self {
             Self::GpuModel(models) => write!(f, "GPU model {}", models.join(" or ")),
             Self::GpuMemory(least) => write!(f, "at least {least} GB of GPU memory"),
+            Self::Architecture(wanted) => write!(
+                f,
+                "the architecture {wanted} (a job never mixes architectures)"
+            ),
             Self::AllGpus => f.write_str("all GPUs in service"),
             Self::UsableGpus(wanted) => match wanted.count {
                 Some(count @ 2..) => write!(
@@ -180,6 +189,13 @@ impl<'a> Requirements<'a> {
         all.extend((spec.slurm_settings.is_some()).then_some(Requirement::SlurmAgent));
         all.extend(takes_whole_nodes(spec).then_some(Requirement::AllGpus));
         Self(all, WantedGpus::of(spec))
+    }
+
+    /// Adds the architecture that has been chosen for a gang, if any.
+    #[must_use]
+    pub fn on(mut self, architecture: Option<Architecture>) -> Self {
+        self.0.extend(architecture.map(Requirement::Architecture));
+        self
     }
 
     /// Whether the node meets all of them.

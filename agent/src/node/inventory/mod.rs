@@ -98,6 +98,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
         gpu_filter: None,
         os: machine.os,
         kernel: machine.kernel,
+        architecture: System::cpu_arch(),
         confinement: options.confinement.to_owned(),
         bounded: options.bounded.clone(),
         image: options.image.clone().or_else(|| {

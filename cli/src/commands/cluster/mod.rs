@@ -102,6 +102,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let api = context.api()?;
             let cluster = share::find(&api, &name).await?;
             let mut queue = ClusterQueue::default();
+            let mut warnings = String::new();
             if context.output().format() == Format::Table {
                 let request = GetClusterQueueRequest {
                     name: cluster.name.clone(),
@@ -109,9 +110,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 };
                 // Schedulers of an older release do not tell.
                 queue = api.get_cluster_queue(request).await.unwrap_or_default();
+                // Not every user may list nodes.
+                let nodes = api
+                    .all_nodes(&format!("cluster = \"{}\"", cluster.name))
+                    .await;
+                warnings = show::differences(&nodes.unwrap_or_default(), &now());
             }
             context.output().one(&cluster, |cluster| {
-                show::details(cluster) + &queue::text(&queue, &now())
+                show::details(cluster) + &warnings + &queue::text(&queue, &now())
             })?;
         }
         Command::List(args) => {

@@ -1,10 +1,11 @@
 //! Renders the output of `cluster list` and `cluster show`.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{AllocationState, Cluster, NodeStateCounts, ProvisioningState};
+use trainyard_proto::v1::{AllocationState, Cluster, Node, NodeStateCounts, ProvisioningState};
+use trainyard_shared::health::{self, Finding};
 
 use super::share;
-use crate::output::table::{Details, Table};
+use crate::output::table::{Details, Table, one_line};
 use crate::output::text::{age, ids, last_segment, short, time};
 
 /// `deleting`, or how the allocation stands.
@@ -136,6 +137,18 @@ pub(super) fn details(cluster: &Cluster) -> String {
         super::idle_gpus::describe(&mut details, policy);
     }
     details.render()
+}
+
+/// Warnings about properties in which the nodes of a cluster differ.
+pub(super) fn differences(nodes: &[Node], now: &Timestamp) -> String {
+    let lines = |found: &Finding| {
+        format!(
+            "\nWARNING  {}\n  {}\n",
+            one_line(&found.problem),
+            found.remedy
+        )
+    };
+    health::of_clusters(nodes, now).iter().map(lines).collect()
 }
 
 #[cfg(test)]

@@ -429,6 +429,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
         .add_all("GPU sharing", gpu_kinds::sharing(&inventory))
         .add_all("Withheld GPU", hardware::lines(node))
         .add_all("GPU filter", gpu_filter(&inventory))
+        .add("Architecture", &inventory.architecture)
         .add("CPUs", inventory.cpus.to_string())
         .add("Memory", bytes(inventory.memory_bytes))
         .add("Address", &inventory.address)

@@ -1,5 +1,6 @@
 //! Finds and removes the fields of an agent's inventory that lower levels do not store.
 
+use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::v1::Hello;
 use trainyard_shared::job::gpu_sharing;
 
@@ -25,6 +26,14 @@ pub fn strip_level_13_fields(hello: &mut Hello) {
     inventory.image_keep_days = 0;
     inventory.runs_slurm_jobs = false;
     gpu_sharing::remove_kinds(inventory);
+}
+
+pub(super) fn has_architecture(kind: &Kind) -> bool {
+    let Kind::RegisterNode(register) = kind else {
+        return false;
+    };
+    let mut inventory = register.hello.iter().flat_map(|hello| &hello.inventory);
+    inventory.any(|inventory| !inventory.architecture.is_empty())
 }
 
 /// Whether an agent reports labels.

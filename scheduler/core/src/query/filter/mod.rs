@@ -117,6 +117,7 @@ enum Field {
     DriverVersion,
     AgentVersion,
     Kernel,
+    Architecture,
     VmSize,
     AllocationState,
     ProvisioningState,
@@ -185,6 +186,7 @@ impl Kind {
                 ("driver_version", Field::DriverVersion),
                 ("agent_version", Field::AgentVersion),
                 ("kernel", Field::Kernel),
+                ("architecture", Field::Architecture),
             ],
             Self::Cluster => &[
                 ("name", Field::Name),
@@ -437,6 +439,7 @@ impl Filter {
                 }
                 Field::DriverVersion => Actual::Text(inventory.map_or("", |it| &it.driver_version)),
                 Field::AgentVersion => Actual::Text(&node.agent_version),
+                Field::Architecture => Actual::Text(inventory.map_or("", |it| &it.architecture)),
                 Field::Kernel => Actual::Text(inventory.map_or("", |it| &it.kernel)),
                 Field::Name => Actual::Text(&node.name),
                 Field::State => Actual::Enumeration(node.state),

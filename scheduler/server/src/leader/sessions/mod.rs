@@ -183,6 +183,12 @@ async fn serve(
     {
         hardware_withheld = Some(Level::ARRAY_NUMBERS);
     }
+    if let Some(inventory) = &mut hello.inventory
+        && level < Level::ARCHITECTURES
+        && !std::mem::take(&mut inventory.architecture).is_empty()
+    {
+        hardware_withheld = Some(Level::ARCHITECTURES);
+    }
     if has_level_13_fields(&hello) && level < Level::NODE_HARDWARE {
         strip_level_13_fields(&mut hello);
         hardware_withheld = Some(Level::NODE_HARDWARE);

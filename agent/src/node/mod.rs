@@ -6,6 +6,7 @@ pub mod health;
 pub mod hooks;
 pub mod host;
 pub mod inventory;
+mod link_capacity;
 pub mod metrics;
 pub(crate) mod progress;
 pub(crate) mod ranks;

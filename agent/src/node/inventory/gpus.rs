@@ -84,6 +84,10 @@ pub enum Recovery {
     Reboot,
     /// A reset after its running programs have finished.
     Drain,
+    /// A recovery of the IMEX domain, through which hosts share GPU memory. The GPU itself works.
+    Imex,
+    /// An action that a later driver has added.
+    Unknown(u64),
 }
 
 /// The registration of a GPU with the fabric manager of an NVSwitch system.
@@ -272,6 +276,9 @@ pub struct Answer {
     /// What is in the memory of those that work.
     #[serde(default)]
     pub occupancies: Vec<Occupancy>,
+    /// The state of their links. It changes with the load, so it is not part of the offer.
+    #[serde(default)]
+    pub links: Vec<super::links::Reading>,
     /// Version of the driver; empty: unknown.
     #[serde(default)]
     pub driver_version: String,

@@ -6,10 +6,10 @@
 use nvml_wrapper::Device;
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
 use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError};
-use nvml_wrapper::enums::device::SampleValue;
+use nvml_wrapper::enums::device::{SampleValue, UsedGpuMemory};
 use nvml_wrapper::structs::device::FieldId;
 use nvml_wrapper::sys_exports::field_id::{
-    NVML_FI_DEV_GET_GPU_RECOVERY_ACTION, NVML_FI_DEV_REMAPPED_FAILURE,
+    NVML_FI_DEV_GET_GPU_RECOVERY_ACTION, NVML_FI_DEV_NVLINK_GET_STATE, NVML_FI_DEV_REMAPPED_FAILURE,
 };
 use serde::{Deserialize, Serialize};
 use trainyard_shared::text::escape;
@@ -25,10 +25,10 @@ const OCCUPANTS_MAX: usize = 3;
 pub(super) fn of(device: &Device<'_>) -> Health {
     let errors = device.total_ecc_errors(MemoryError::Uncorrected, EccCounter::Volatile);
     Health {
-        recovery: field(device, NVML_FI_DEV_GET_GPU_RECOVERY_ACTION).and_then(recovery),
+        recovery: field(device, NVML_FI_DEV_GET_GPU_RECOVERY_ACTION).map(recovery),
         remapping_failed: remapping_failed(device),
         memory_errors: errors.unwrap_or(0),
-        fabric: fabric(device),
+        fabric: fabric(device).0,
     }
 }
 
@@ -42,14 +42,14 @@ fn field(device: &Device<'_>, id: u32) -> Option<u64> {
     }
 }
 
-/// `None` for an action that a later driver has added: the kernel's reports decide then.
-fn recovery(action: u64) -> Option<Recovery> {
+fn recovery(action: u64) -> Recovery {
     match action {
-        0 => Some(Recovery::NotNeeded),
-        1 => Some(Recovery::Reset),
-        2 => Some(Recovery::Reboot),
-        3 | 4 => Some(Recovery::Drain),
-        _ => None,
+        0 => Recovery::NotNeeded,
+        1 => Recovery::Reset,
+        2 => Recovery::Reboot,
+        3 | 4 => Recovery::Drain,
+        5 => Recovery::Imex,
+        other => Recovery::Unknown(other),
     }
 }
 
@@ -95,7 +95,8 @@ struct VersionedFabricInfo {
 /// Versions 2 and 3 of the structure, each with its size.
 const FABRIC_VERSIONS: [u32; 2] = [(2 << 24) | 36, (3 << 24) | 40];
 
-fn fabric(device: &Device<'_>) -> Fabric {
+/// The GPU's registration with the fabric manager, and the health mask of its fabric.
+pub(super) fn fabric(device: &Device<'_>) -> (Fabric, u32) {
     let library = device.nvml().lib();
     let versioned = |version| {
         let call = library.nvmlDeviceGetGpuFabricInfoV.as_ref().ok()?;
@@ -105,21 +106,22 @@ fn fabric(device: &Device<'_>) -> Fabric {
         };
         // SAFETY: the handle is valid while `device` lives, and the structure has the layout and size of the largest version.
         let code = unsafe { call(device.handle(), (&raw mut answer).cast()) };
-        (code == 0).then_some(answer.info)
+        (code == 0).then_some((answer.info, answer.health[0]))
     };
     let plain = || {
         let call = library.nvmlDeviceGetGpuFabricInfo.as_ref().ok()?;
         let mut info = FabricInfo::default();
         // SAFETY: as above, with the layout of the first version.
         let code = unsafe { call(device.handle(), (&raw mut info).cast()) };
-        (code == 0).then_some(info)
+        (code == 0).then_some((info, 0))
     };
     let info = FABRIC_VERSIONS.into_iter().find_map(versioned);
-    match info.or_else(plain).map(|it| (it.state, it.status)) {
-        Some((1 | 2, _)) => Fabric::Waiting,
-        Some((3, 0)) => Fabric::Ready,
-        Some((3, status)) => Fabric::Failed(status),
-        _ => Fabric::Unknown,
+    let (info, mask) = info.or_else(plain).unwrap_or_default();
+    match (info.state, info.status) {
+        (1 | 2, _) => (Fabric::Waiting, 0),
+        (3, 0) => (Fabric::Ready, mask),
+        (3, status) => (Fabric::Failed(status), 0),
+        _ => (Fabric::Unknown, 0),
     }
 }
 
@@ -134,6 +136,52 @@ pub(super) fn clock_events(device: &Device<'_>) -> ThrottleReasons {
     }
     let reasons = device.current_throttle_reasons();
     reasons.unwrap_or(ThrottleReasons::empty())
+}
+
+/// The memory that processes use. On GH200 and GB200 the GPU's memory is a NUMA node, and the driver's total includes Linux's page cache.
+pub(super) fn used_memory(device: &Device<'_>) -> u64 {
+    if device.numa_node_id().is_err() {
+        return device.memory_info().map_or(0, |memory| memory.used);
+    }
+    let mut processes = device.running_compute_processes().unwrap_or_default();
+    processes.extend(device.running_graphics_processes().unwrap_or_default());
+    processes.sort_by_key(|process| process.pid);
+    processes.dedup_by_key(|process| process.pid);
+    let sizes = processes
+        .iter()
+        .map(|process| match process.used_gpu_memory {
+            UsedGpuMemory::Used(bytes) => bytes,
+            UsedGpuMemory::Unavailable => 0,
+        });
+    sizes.fold(0, u64::saturating_add)
+}
+
+/// `nvmlFieldValue_t`, with a value of 32 bits.
+#[repr(C)]
+#[derive(Default)]
+struct ScopedField {
+    id: u32,
+    scope: u32,
+    times: [i64; 2],
+    value_type: u32,
+    status: u32,
+    value: [u32; 2],
+}
+
+/// Whether an NVLink sleeps to save power.
+pub(super) fn is_link_asleep(device: &Device<'_>, link: u32) -> bool {
+    const SLEEP: u32 = 2;
+    let Ok(call) = device.nvml().lib().nvmlDeviceGetFieldValues else {
+        return false;
+    };
+    let mut field = ScopedField {
+        id: NVML_FI_DEV_NVLINK_GET_STATE,
+        scope: link,
+        ..ScopedField::default()
+    };
+    // SAFETY: the handle is valid while `device` lives, and the pointer is to one structure of the declared layout.
+    let code = unsafe { call(device.handle(), 1, (&raw mut field).cast()) };
+    code == 0 && field.status == 0 && field.value[0] == SLEEP
 }
 
 /// The first processes that compute on the GPU.

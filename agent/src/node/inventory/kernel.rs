@@ -32,6 +32,12 @@ pub(super) fn numa_node(devices: &Path, address: &str) -> Option<u32> {
     text.trim().parse().ok()
 }
 
+/// The most PCIe lanes of the slot that a device is in.
+pub(super) fn slot_width(devices: &Path, address: &str) -> Option<u32> {
+    let text = fs::read_to_string(devices.join(address).join("../max_link_width")).ok()?;
+    text.trim().parse().ok().filter(|lanes| *lanes > 0)
+}
+
 /// The port of the host that a device hangs on. Devices of one port reach each other by PCIe switches alone.
 pub(super) fn port(devices: &Path, address: &str) -> Option<PathBuf> {
     // `/sys/devices/pci0000:3a/PORT/…/ADDRESS`; in virtual machines mostly without a port.

@@ -155,7 +155,8 @@ fn report(record: &str) -> Option<Report> {
     let is_harmless = match xid {
         // An error has further lines with its number, which state no severity.
         _ if of_switch => !message.contains(", Fatal"),
-        RECOVERY_ACTION => message.contains(" to 0x0 "),
+        // Action 5 concerns the IMEX domain, not the GPU.
+        RECOVERY_ACTION => message.contains(" to 0x0 ") || message.contains(" to 0x5 "),
         _ => message.contains(" Nonfatal "),
     };
     // A part of a split GPU has a name of its own behind.

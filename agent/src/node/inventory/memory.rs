@@ -26,6 +26,8 @@ pub(super) struct Memory {
     former_count: usize,
     /// GPUs that did not work when the hardware was accepted.
     written_off: Vec<Card>,
+    /// The links of the GPUs.
+    pub(super) links: super::links::History,
     /// The last orders that were carried out.
     accept_epoch: u64,
     retry_epoch: u64,
@@ -80,6 +82,7 @@ impl Memory {
             boot_id.clone_into(&mut self.boot_id);
             (self.retry_ns, self.old_until_ns) = (None, None);
             self.resets.clear();
+            self.links.enter_boot();
         }
     }
 
@@ -120,6 +123,7 @@ impl Memory {
                     |gpu: &&WithheldGpu| matches!(gpu.cause, Cause::Occupied | Cause::Excluded);
                 let broken = offer.withheld.iter().filter(|gpu| !is_well(gpu));
                 self.written_off = broken.filter_map(Card::of).collect();
+                self.links.accept();
                 self.former_count = self.former_count.max(self.count);
                 (self.cards, self.count) = (Vec::new(), 0);
             }

@@ -16,6 +16,7 @@ pub mod image;
 mod kernel;
 pub mod kernel_log;
 pub mod kinds;
+pub mod links;
 mod memory;
 mod mig;
 mod nvml;

@@ -3,6 +3,7 @@
 //! The failure of one GPU does not affect the others. The whole query fails only if the driver cannot be reached.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
 use nvml_wrapper::enum_wrappers::device::{P2pCapabilitiesIndex, P2pStatus, TemperatureSensor};
@@ -13,9 +14,12 @@ use serde::{Deserialize, Serialize};
 use super::gpus::{Answer, Cause, FoundGpu, GpuLoad, Links, Occupancy, WithheldGpu};
 use super::health;
 use super::kernel::{self, PCI_DEVICES};
+use super::links::Reading;
 use super::{amd, mig};
 use crate::process::helper::{Failure, Request};
 
+/// A change of clocks has finished after this time.
+const CLOCK_CHANGE: Duration = Duration::from_millis(100);
 const LOST: &str = "it fell off the bus; reboot the host";
 const NEEDS_RESET: &str = "it needs a reset; run `nvidia-smi --gpu-reset`";
 
@@ -104,9 +108,10 @@ fn ask(nvml: &Nvml, count: u32) -> Answer {
         gpu.links = links;
     }
     for (gpu, (_, device)) in answer.gpus.iter().zip(&devices) {
+        answer.links.push(Reading::of(gpu, device));
         answer.occupancies.push(Occupancy {
             uuid: gpu.uuid.clone(),
-            memory_bytes: device.memory_info().map_or(0, |memory| memory.used),
+            memory_bytes: health::used_memory(device),
             processes: health::occupants(device),
         });
     }
@@ -165,7 +170,7 @@ fn load(gpu: &FoundGpu, device: &Device<'_>) -> Option<GpuLoad> {
         uuid: gpu.uuid.clone(),
         busy_percent: rates.gpu,
         memory_busy_percent: rates.memory,
-        memory_bytes: device.memory_info().map_or(0, |memory| memory.used),
+        memory_bytes: health::used_memory(device),
         temperature: device.temperature(TemperatureSensor::Gpu).ok(),
     })
 }
@@ -185,9 +190,21 @@ fn slowed(device: &Device<'_>) -> String {
         "it is too hot; check its cooling".to_owned()
     } else if reasons.contains(ThrottleReasons::HW_POWER_BRAKE_SLOWDOWN) {
         "the power supply is slowing it down; check the power supply".to_owned()
+    } else if is_slowed_by_hardware(reasons) {
+        // The driver also reports this while the clocks change.
+        std::thread::sleep(CLOCK_CHANGE);
+        if is_slowed_by_hardware(health::clock_events(device)) {
+            "a hardware slowdown has at least halved its clocks; check its power cables, the power supply and the cooling".to_owned()
+        } else {
+            String::new()
+        }
     } else {
         String::new()
     }
+}
+
+fn is_slowed_by_hardware(reasons: ThrottleReasons) -> bool {
+    reasons.contains(ThrottleReasons::HW_SLOWDOWN) && !reasons.contains(ThrottleReasons::GPU_IDLE)
 }
 
 fn broken(error: NvmlError) -> String {

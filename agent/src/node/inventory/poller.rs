@@ -43,7 +43,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(600);
 const SLOW: Duration = Duration::from_secs(120);
 /// Between two queries.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// While the node accepts no jobs, or a GPU is occupied.
+/// While the node accepts no jobs, or a GPU is occupied or joining its fabric.
 const FAULT_INTERVAL: Duration = Duration::from_secs(10);
 /// After a helper that hung: one that hangs in the kernel stays, and they must not pile up.
 const HANG_INTERVAL: Duration = Duration::from_secs(1800);
@@ -275,6 +275,10 @@ impl Poller {
             let offered = offer.iter().flat_map(|offer| &offer.gpus);
             self.held.extend(offered.map(|gpu| gpu.index));
         }
+        let is_joining = answer
+            .gpus
+            .iter()
+            .any(|gpu| gpu.health.fabric == Fabric::Waiting);
         let is_used = answer.occupancies.iter().any(|it| it.memory_bytes > 0);
         (self.answer, self.fault) = (Some(answer), String::new());
         self.refresh();
@@ -283,7 +287,7 @@ impl Poller {
             .withheld
             .iter()
             .any(|gpu| gpu.cause == Cause::Occupied);
-        match offer.is_unusable() || is_occupied {
+        match offer.is_unusable() || is_occupied || is_joining {
             _ if is_resuming && is_used => (RESUME_MAX, false),
             true => (FAULT_INTERVAL, false),
             false => (INTERVAL, false),
@@ -325,10 +329,13 @@ impl Poller {
         withholding::apply(&mut new, &evidence);
         self.memory.complete(&mut new);
         new.fault.clone_from(&self.fault);
+        let readings = self.answer.as_ref().map_or(&[][..], |answer| &answer.links);
+        let degraded = self.memory.links.compare(&new, readings);
         if self.memory != remembered {
             store(&self.settings.memory_file, &self.memory);
         }
         let mut warnings = faults(&new, &reports, self.memory.retry_ns);
+        warnings.extend(degraded);
         if self.answer.is_some() {
             warnings.extend(unknown_names(&new, &self.settings.excluded));
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::gpus::{Cause, Fabric, FoundGpu, Occupancy, Offer, Recovery, WithheldGpu};
 use super::kernel_log::Report;
-use super::xid::{CONTAINED, OFF_THE_BUS};
+use super::xid::{CONTAINED, OFF_THE_BUS, RECOVERY_ACTION};
 use crate::config::GpuName;
 
 /// Percentage of its memory from which a GPU without a job is occupied: with a compute process, and without one, as under a desktop.
@@ -35,8 +35,16 @@ pub(super) struct Evidence<'a> {
 
 /// Withholds the GPUs that jobs must not get, and notes a fault of the fabric.
 pub(super) fn apply(offer: &mut Offer, evidence: &Evidence<'_>) {
+    let fabric_works = offer
+        .gpus
+        .iter()
+        .any(|gpu| gpu.health.fabric == Fabric::Ready);
     for gpu in std::mem::take(&mut offer.gpus) {
-        match fault(&gpu, evidence).or_else(|| occupied(&gpu, evidence)) {
+        let withheld = fault(&gpu, evidence)
+            .or_else(|| unknown_recovery(&gpu))
+            .or_else(|| outside_fabric(&gpu).filter(|_| fabric_works))
+            .or_else(|| occupied(&gpu, evidence));
+        match withheld {
             Some(withheld) => offer.withheld.push(withheld),
             None if is_excluded(evidence, gpu.index, &gpu.uuid, &gpu.address) => {
                 offer
@@ -69,6 +77,29 @@ pub(super) fn apply(offer: &mut Offer, evidence: &Evidence<'_>) {
 fn is_excluded(evidence: &Evidence<'_>, index: u32, uuid: &str, address: &str) -> bool {
     let mut names = evidence.excluded.iter();
     names.any(|name| name.matches(index, uuid, address))
+}
+
+fn unknown_recovery(gpu: &FoundGpu) -> Option<WithheldGpu> {
+    let Some(Recovery::Unknown(action)) = gpu.health.recovery else {
+        return None;
+    };
+    let reason = format!(
+        "its driver asks for recovery action {action}, which this release does not know; see \"GPU Recovery Action\" in `nvidia-smi -q`"
+    );
+    Some(gpu.withheld(Cause::Failing, reason))
+}
+
+/// A GPU that has not joined a fabric which other GPUs have joined.
+fn outside_fabric(gpu: &FoundGpu) -> Option<WithheldGpu> {
+    let problem = match gpu.health.fabric {
+        Fabric::Unknown | Fabric::Ready => return None,
+        Fabric::Waiting => "has not joined the NVLink fabric".to_owned(),
+        Fabric::Failed(code) => format!("failed to join the NVLink fabric (NVML error {code})"),
+    };
+    let reason = format!(
+        "it {problem}, unlike other GPUs of the host; check `nvidia-smi nvlink --status` and /var/log/fabricmanager.log"
+    );
+    Some(gpu.withheld(Cause::Failing, reason))
 }
 
 fn fabric_fault(gpu: &FoundGpu) -> Option<String> {
@@ -105,7 +136,7 @@ fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
             let reason = format!("it needs a reset; run {reset} when its jobs have finished");
             return Some(gpu.withheld(Cause::Failing, reason));
         }
-        Some(Recovery::NotNeeded) | None => {}
+        Some(Recovery::NotNeeded | Recovery::Imex | Recovery::Unknown(_)) | None => {}
     }
     let needs_reboot = |report: &Report| report.of_switch || report.xid == OFF_THE_BUS;
     let is_old = |report: &Report| Some(report.time_ns) <= evidence.old_until_ns;
@@ -113,7 +144,11 @@ fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
         .resets
         .iter()
         .filter(|it| it.concerns(&gpu.address));
-    let resets = resets.filter(|it| health.recovery.is_none() || needs_reboot(it));
+    let resets = resets.filter(|it| match health.recovery {
+        None => true,
+        Some(Recovery::Unknown(_)) => it.xid != RECOVERY_ACTION,
+        Some(_) => needs_reboot(it),
+    });
     if let Some(report) = resets.min_by_key(|it| is_old(it)) {
         let cause = if is_old(report) {
             Cause::Failing

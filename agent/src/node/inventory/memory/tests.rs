@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::config::GpuName;
-use crate::node::inventory::gpus::{Answer, FoundGpu, Occupancy, Occupant, Recovery};
+use crate::node::inventory::gpus::{Answer, Fabric, FoundGpu, Occupancy, Occupant, Recovery};
 use crate::node::inventory::withholding::{self, Evidence};
 
 #[derive(Default)]
@@ -302,4 +302,35 @@ fn a_report_from_before_the_first_start_withholds_its_gpu_but_stops_no_job() {
     node.reads(1, 119, 6);
     node.expects(answer("ab"), 1, 1, "GpuNotOffered");
     assert_eq!(node.offer.withheld[0].cause, Cause::Failed);
+}
+
+#[test]
+fn the_fabric_closes_the_node_only_if_no_gpu_has_joined() {
+    let mut node = Node::default();
+    let mut found = answer("ab");
+    found.gpus[0].health.fabric = Fabric::Waiting;
+    found.gpus[1].health.fabric = Fabric::Failed(3);
+    assert_eq!(node.hears(found.clone()).2, "GpuFabricNotReady");
+    found.gpus[0].health.fabric = Fabric::Ready;
+    assert_eq!(node.hears(found), (1, 1, "GpuNotOffered".to_owned()));
+    assert_eq!(node.offer.failed(&[0, 1]), None);
+}
+
+#[test]
+fn an_imex_recovery_or_an_unknown_action_stops_no_job() {
+    for (recovery, offered) in [(Recovery::Imex, 2), (Recovery::Unknown(99), 1)] {
+        let mut node = Node::default();
+        let mut found = answer("ab");
+        node.hears(found.clone());
+        found.gpus[0].health.recovery = Some(recovery);
+        node.reports.push(Report {
+            address: found.gpus[0].address.clone(),
+            xid: 154,
+            time_ns: 5,
+            of_switch: false,
+            is_harmless: false,
+        });
+        assert_eq!(node.hears(found).0, offered);
+        assert_eq!(node.offer.failed(&[0, 1]), None);
+    }
 }

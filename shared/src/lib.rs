@@ -10,6 +10,7 @@
 //! | [`text`] | Parsing and formatting of durations, times, sizes, tokens and JSON |
 //! | [`rpc`] | gRPC conventions: error reasons, overload, backoff, connection settings |
 //! | [`daemon`] | Settings, logging, signals, metrics, traces and the HTTP port |
+//! | `copy` | Checks that the copy of a file is whole |
 //! | `tls` | Certificates, the certificate authority and join tokens |
 //! | `client` | A gRPC client that survives the loss of a scheduler |
 //!
@@ -29,5 +30,7 @@ mod violation;
 
 #[cfg(feature = "client")]
 pub mod client;
+#[cfg(feature = "copy")]
+pub mod copy;
 #[cfg(feature = "tls")]
 pub mod tls;

@@ -23,7 +23,7 @@ use crate::layout::Layout;
 use crate::layout::environment::on_one_line;
 use crate::node::health;
 use crate::node::inventory::kernel_log::{Culprit, Report};
-use crate::process::job_files::{Access, Root};
+use crate::process::job_files::{Access, ReadMode, Root};
 
 /// Exit statuses of a shell that cannot run a program.
 const NOT_RUN: [i32; 2] = [126, 127];
@@ -219,7 +219,10 @@ impl Runner {
             access: Access::Any,
         };
         let user = &task_user(&self.facts, &self.assignment).credentials;
-        let reading = self.host.share.read(user, &root, Path::new(name), 0, false);
+        let reading = self
+            .host
+            .share
+            .read(user, &root, Path::new(name), 0, ReadMode::Plain);
         let Ok(file) = reading.await else {
             return false;
         };

@@ -95,6 +95,7 @@ impl Logs {
                         data: file.data[start..end].to_vec().into(),
                         attempt: key.0,
                         file: key.1.clone(),
+                        check: None,
                     };
                     offset = end as u64;
                     if sender.send(Ok(chunk)).await.is_err() {

@@ -15,6 +15,9 @@ use std::process::ExitCode;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
+use trainyard_proto::v1::FileChunk;
+use trainyard_shared::copy::CheckedReader;
+use trainyard_shared::rpc::frame;
 use trainyard_shared::text::file_name;
 
 use super::events::{self, NewScalars, Search};
@@ -32,6 +35,8 @@ use crate::process::program::write_line;
 const REQUEST_MAX: u64 = 1 << 20;
 /// Bytes per read.
 const BLOCK: usize = 256 * 1024;
+/// Bytes of a file in one frame.
+const FRAME_BYTES: usize = 64 * 1024;
 /// Bytes by which a log is known again.
 const BEGINNING: usize = 256;
 
@@ -103,9 +108,20 @@ pub enum Operation {
         path: String,
         /// First byte.
         offset: u64,
-        /// Go on until stdin ends, then send the rest.
-        follow: bool,
+        /// How far to read.
+        mode: ReadMode,
     },
+}
+
+/// How a file is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadMode {
+    /// Its bytes, up to its end.
+    Plain,
+    /// Its bytes until stdin ends, and then the rest.
+    Follow,
+    /// Frames of [`FileChunk`], the last of which has the check.
+    Verify,
 }
 
 /// The answer to a request, one line.
@@ -209,10 +225,10 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
                 root,
                 path,
                 offset,
-                follow,
+                mode,
             } => {
                 let path = file_name::decode(&path);
-                return send(credentials, &root, &path, offset, follow, output);
+                return send(credentials, &root, &path, offset, mode, output);
             }
         };
         write_line(output, &answer)?;
@@ -236,14 +252,14 @@ fn send(
     root: &Root,
     path: &Path,
     offset: u64,
-    follow: bool,
+    mode: ReadMode,
     output: &mut impl Write,
 ) -> io::Result<()> {
     let opened = root.open(account).and_then(|(directory, reader)| {
         // Nothing after this request needs the agent's rights.
         let user = AsUser::permanently(&reader)?;
         let inside = root.resolve(&user, &directory, path)?;
-        follow::Follower::open(directory, &inside, follow)
+        follow::Follower::open(directory, &inside, mode == ReadMode::Follow)
     });
     let opened = opened.map_err(|error| root.path.join(path).error(error));
     let mut follower = match opened {
@@ -256,6 +272,11 @@ fn send(
             page: Page::default(),
         },
     )?;
+    if mode == ReadMode::Verify
+        && let Some(file) = follower.file()?
+    {
+        return send_verified(file, path, offset, output);
+    }
     let mut offset = offset;
     let mut block = vec![0; BLOCK];
     loop {
@@ -274,6 +295,27 @@ fn send(
         }
         follower.wait()?;
     }
+}
+
+fn send_verified(file: &File, path: &Path, offset: u64, output: &mut impl Write) -> io::Result<()> {
+    let mut send = |data: &[u8], check| {
+        let chunk = FileChunk {
+            data: data.to_vec().into(),
+            check,
+            ..FileChunk::default()
+        };
+        output.write_all(&frame::encode(&chunk))?;
+        output.flush()
+    };
+    let mut reader = CheckedReader::new(file)?;
+    let has_offset = reader.skip_to(offset, drop)?;
+    let mut block = vec![0; FRAME_BYTES];
+    while let count @ 1.. = reader.read(&mut block)? {
+        send(&block[..count], None)?;
+    }
+    let mut check = reader.finish(&path.to_string_lossy(), drop)?;
+    check.is_changed |= !has_offset;
+    send(&[], Some(check))
 }
 
 fn copy(user: &AsUser<'_>, from: &File, to: &UserPath, set_aside: Option<u32>) -> io::Result<()> {

@@ -32,8 +32,8 @@ use crate::isolation::paths::job_dirs::JobDirectory;
 use crate::os::user::Credentials;
 use crate::process::program::{ChildGuard, HelperProcess, Program, Role};
 
-pub use helper::main;
 use helper::{Answer, Operation, Request};
+pub use helper::{ReadMode, main};
 use listing::Page;
 pub use served::{Access, Root};
 
@@ -300,13 +300,13 @@ impl JobFilesHelper {
         root: &Root,
         path: &Path,
         offset: u64,
-        follow: bool,
+        mode: ReadMode,
     ) -> Result<FileStream, JobFilesError> {
         let operation = Operation::Read {
             root: root.clone(),
             path: file_name::encode(path),
             offset,
-            follow,
+            mode,
         };
         let what = format!("reading {}", root.path.join(path));
         let (conversation, answer) = self.ask(credentials, operation, what).await?;

@@ -1,15 +1,16 @@
-//! Sends a file from the storage, followed by its checksum.
+//! Sends a file from the storage, followed by its checksum and what happened to the file meanwhile.
 
+use std::io::Read;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{StorageBegin, StorageEnd};
+use trainyard_shared::copy::{CheckedReader, Flaw};
 
 use super::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
-use super::common::digest_of;
 use crate::isolation::paths::beneath;
 
 pub(super) fn read(
@@ -22,9 +23,11 @@ pub(super) fn read(
     let failed = |error: std::io::Error| Failure::at(path, &error);
     let place = beneath::inside(storage, &[root], path);
     let file = beneath::open_file(storage, &place).map_err(failed)?;
-    let status = file.metadata().map_err(failed)?;
-    let (mut digest, sent) = digest_of(&file, offset, path, channel)?;
-    if sent < offset {
+    let mut reader = CheckedReader::new(&file).map_err(failed)?;
+    let status = reader.status().clone();
+    // The next message notices a lost connection.
+    let skipped = reader.skip_to(offset, |done| drop(channel.report_progress(done)));
+    if !skipped.map_err(failed)? {
         let text = format!("{} is now shorter than {offset} bytes", path.display());
         return Err(Failure::new(Code::OutOfRange, text).into());
     }
@@ -33,21 +36,22 @@ pub(super) fn read(
         size: status.len(),
         executable: status.permissions().mode() & 0o100 != 0,
     }))?;
-    let mut offset = offset;
     let mut block = vec![0; CHUNK_BYTES];
-    loop {
-        match file.read_at(&mut block, offset).map_err(failed)? {
-            0 => break,
-            count => {
-                digest.update(&block[..count]);
-                offset += count as u64;
-                channel.send(Kind::Data(block[..count].to_vec()))?;
-            }
-        }
+    while let count @ 1.. = reader.read(&mut block).map_err(failed)? {
+        channel.send(Kind::Data(block[..count].to_vec()))?;
     }
-    let sha256 = digest.finish().as_ref().to_vec();
+    let name = path.to_string_lossy();
+    let check = reader
+        .finish(&name, |done| drop(channel.report_progress(done)))
+        .map_err(failed)?;
+    // An error, because older clients do not read the check.
+    if check.is_changed {
+        let text = format!("{name} {}; download it again", Flaw::Changed);
+        return Err(Failure::new(Code::DataLoss, text).into());
+    }
     channel.send(Kind::End(StorageEnd {
-        sha256,
+        sha256: check.sha256.clone(),
+        check: Some(check),
         ..StorageEnd::default()
     }))
 }

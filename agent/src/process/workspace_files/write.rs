@@ -71,6 +71,7 @@ pub(super) fn write(
             attributes_applied: asked
                 .attributes
                 .is_some_and(|wanted| attributes::apply(file, &wanted)),
+            check: None,
         })
     };
     let (directory, name) = parent(storage, path, true)?;

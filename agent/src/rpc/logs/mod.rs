@@ -24,6 +24,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::job::files::{NAMED_WORKDIR, REMOVED, WORKDIR};
+use trainyard_shared::rpc::frame;
 use trainyard_shared::text::file_name::decode;
 
 use self::zeros::{HeldZeros, ZEROS, Zeros};
@@ -31,7 +32,9 @@ use crate::isolation::paths::{UserPath, beneath};
 use crate::layout::{Dirs, NodeFacts};
 use crate::process::helper::Helper;
 use crate::process::job_files::listing::{Entry, PAGE_ENTRIES, Page, list_at};
-use crate::process::job_files::{Access, FileStream, JobFilesError, JobFilesHelper, Root};
+use crate::process::job_files::{
+    Access, FileStream, JobFilesError, JobFilesHelper, ReadMode, Root,
+};
 use crate::rpc::callers::admit_member;
 use crate::rpc::permits::{Permit, Permits};
 use crate::session::observed::{AttemptFiles, ObservedState};
@@ -157,6 +160,7 @@ impl Files {
     }
 
     async fn read(&self, asked: ReadNodeFileRequest) -> Result<Chunks, Status> {
+        let mode = read_mode(&asked);
         let key = key(asked.uid, asked.attempt);
         let id = asked.output_directory_id;
         let (files, was_here) = self.files(&key, &id, asked.shared.as_ref()).await?;
@@ -200,7 +204,7 @@ impl Files {
             if !(was_here && alive) && id == STDOUTERR {
                 let now = files.borrow().clone();
                 let [kept, _] = shared_storage::names(key.attempt, &directory, &name);
-                let known = self.open_share(&now, wanted, &kept, &false, asked.offset);
+                let known = self.open_share(&now, wanted, &kept, ReadMode::Plain, asked.offset);
                 if known.await.is_ok() {
                     path = kept;
                 }
@@ -210,7 +214,7 @@ impl Files {
                 let now = files.borrow_and_update().clone();
                 // An id that the job does not have is told at once; a directory that is not there yet is awaited.
                 let opened = self
-                    .open_share(&now, wanted, &path, &asked.follow, asked.offset)
+                    .open_share(&now, wanted, &path, mode, asked.offset)
                     .await;
                 match opened {
                     Ok(sending) => break sending,
@@ -223,7 +227,11 @@ impl Files {
                     Err(error) => return Err(error),
                 }
             };
-            spawn::spawn(relay(sending, files, name, helper, out));
+            if mode == ReadMode::Verify {
+                spawn::spawn(relay_verified(sending, name, helper, out));
+            } else {
+                spawn::spawn(relay(sending, files, name, helper, out));
+            }
         }
         Ok(ReceiverStream::new(receiver))
     }
@@ -233,14 +241,18 @@ impl Files {
         files: &AttemptFiles,
         wanted: Wanted<'_>,
         path: &Path,
-        follow: &bool,
+        mode: ReadMode,
         offset: u64,
     ) -> Result<FileStream, Status> {
         let root = wanted.root(files)?;
         let credentials = (files.credentials.as_ref()).ok_or_else(|| no_directory(wanted.id))?;
-        let follow = *follow && files.alive;
+        let mode = if mode == ReadMode::Follow && !files.alive {
+            ReadMode::Plain
+        } else {
+            mode
+        };
         self.share
-            .read(credentials, &root, path, offset, follow)
+            .read(credentials, &root, path, offset, mode)
             .await
             .map_err(status)
     }
@@ -383,6 +395,7 @@ impl ResponseSender {
                 offset: self.offset,
                 data,
                 after_gap: std::mem::take(&mut self.after_gap),
+                check: None,
             };
             self.offset += chunk.data.len() as u64;
             if self.sender.send(Ok(chunk)).await.is_err() {
@@ -450,6 +463,47 @@ async fn relay(
                 return out.fail(status).await;
             }
         }
+    }
+}
+
+/// Passes on what a helper sends in [`ReadMode::Verify`].
+async fn relay_verified(
+    mut sending: FileStream,
+    name: String,
+    _helper: Permit,
+    mut out: ResponseSender,
+) {
+    let mut zeros = HeldZeros::default();
+    loop {
+        let received = tokio::select! {
+            received = frame::receive::<FileChunk>(&mut sending.output) => received,
+            () = out.sender.closed() => return,
+        };
+        let Ok(FileChunk { data, check, .. }) = received else {
+            let text = format!("{name} could not be read to its end");
+            return out.fail(Status::unavailable(text)).await;
+        };
+        let (before, bytes) = zeros.pass(data);
+        if !(out.send_zeros(before).await && out.send(bytes).await) {
+            return;
+        }
+        if check.is_some() {
+            let last = FileChunk {
+                offset: out.offset,
+                check,
+                ..FileChunk::default()
+            };
+            let _ = out.sender.send(Ok(last)).await;
+            return;
+        }
+    }
+}
+
+fn read_mode(asked: &ReadNodeFileRequest) -> ReadMode {
+    match (asked.follow, asked.verify) {
+        (true, _) => ReadMode::Follow,
+        (false, true) => ReadMode::Verify,
+        (false, false) => ReadMode::Plain,
     }
 }
 

@@ -63,6 +63,7 @@ impl NodeFileService for Files {
                             offset,
                             data,
                             after_gap: false,
+                            check: None,
                         }))
                         .await;
                     if first {

@@ -229,6 +229,7 @@ impl JobService for Scheduler {
                     data: log[offset as usize..end].to_vec().into(),
                     attempt: 3,
                     file: "stdout.txt".to_owned(),
+                    check: None,
                 };
                 if sender.send(Ok(chunk)).await.is_err() {
                     return;

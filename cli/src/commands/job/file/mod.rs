@@ -63,6 +63,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 attempt: place.attempt.unwrap_or(0),
                 output_directory_id: place.directory_id,
                 directory: below(&place.path),
+                verify: false,
             };
             stream(&context.api()?, request, &mut Console::standard()).await?;
         }

@@ -58,6 +58,7 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
         attempt: request.attempt,
         offset: request.offset,
         follow: request.follow,
+        verify: request.verify,
         failing: None,
         removed: None,
         sender: sender.clone(),
@@ -86,6 +87,7 @@ struct Relay {
     /// Next byte to send.
     offset: u64,
     follow: bool,
+    verify: bool,
     /// Since when no agent has answered, and the next pause.
     failing: Option<(Instant, Duration)>,
     /// When and why a node removed the file.
@@ -232,6 +234,7 @@ impl Relay {
             file: found.file.clone(),
             offset: self.offset,
             follow: self.follow,
+            verify: self.verify,
             shared: found.shared.clone(),
         };
         let mut chunks = match NodeFileServiceClient::new(channel)
@@ -265,6 +268,7 @@ impl Relay {
                 offset: chunk.offset,
                 data: chunk.data,
                 after_gap: chunk.after_gap,
+                check: chunk.check,
                 attempt: found.attempt,
                 file: found.file.clone(),
             };

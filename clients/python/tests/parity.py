@@ -88,6 +88,7 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
         ["echo", "$PARAM_A"],
         {"params": {"A": range(1, 3), "B": "1e-3:1:4:log"}, "max_running": 2, "sweep_mode": "grid"},
     ),
+    ("--param A=1,2 --max-failures 2 --cancel-running true", "true", {"params": {"A": [1, 2]}, "max_failures": 2, "cancel_running": True}),
     ("--param A=0:1 --samples 3 --seed 7 true", "true", {"params": {"A": "0:1"}, "samples": 3, "seed": 7}),
 ]
 NOT_IN_A_JOB_OF_RUN = {"name", "workspace", "experiment", "cluster", "registry_password_file"}

@@ -12,14 +12,17 @@ pub fn has_ended(job: &Job) -> bool {
 
 /// Code of the error of a job that a user cancelled.
 pub const JOB_TERMINATED: &str = "JobTerminated";
+/// Code of the error of a job that was cancelled because its array reached `maxFailedJobs`.
+pub const TOO_MANY_FAILURES: &str = "TooManyFailures";
 /// What tables, pages and filters call such a job. Its state in the API is `failed`.
 pub const CANCELLED: &str = "cancelled";
 
-/// Whether the job has finished because a user cancelled it.
+/// Whether the job has finished because a user, or the failure limit of its array, cancelled it.
 #[must_use]
 pub fn is_cancelled(job: &Job) -> bool {
     let mut errors = job.execution_info.iter().flat_map(|info| &info.errors);
-    job.execution_state() == ExecutionState::Failed && errors.any(|it| it.code == JOB_TERMINATED)
+    job.execution_state() == ExecutionState::Failed
+        && errors.any(|error| matches!(error.code.as_str(), JOB_TERMINATED | TOO_MANY_FAILURES))
 }
 
 /// Whether no other state of a job follows.

@@ -246,7 +246,15 @@ fn depends_on(job: &Job) -> String {
 
 fn array(job: &Job) -> String {
     job.array.as_ref().map_or_else(String::new, |array| {
-        format!("index {} of {} in {}", array.index, array.size, array.uid)
+        let limit = match (array.max_failed_jobs, array.cancel_running_jobs) {
+            (0, _) => String::new(),
+            (limit, false) => format!(", failure limit {limit}"),
+            (limit, true) => format!(", failure limit {limit} (also cancels running jobs)"),
+        };
+        format!(
+            "index {} of {} in {}{limit}",
+            array.index, array.size, array.uid
+        )
     })
 }
 
@@ -482,8 +490,7 @@ pub(super) mod tests {
             uid: "u-1".into(),
             index: 2,
             size: 4,
-            max_running_jobs: 0,
-            number: 0,
+            ..JobArrayMember::default()
         });
         job.waiting_for = vec!["workspaces/w/experiments/e/jobs/prep".into()];
         job.attempts.insert(

@@ -77,6 +77,8 @@ class CommonOptions(TypedDict, total=False):
     output_storage: str | bool | None
     sweep_mode: str | None
     max_running: int | None
+    max_failures: int | None
+    cancel_running: bool | None
     samples: int | None
     seed: int | None
 
@@ -125,7 +127,14 @@ KEYS = {
 }
 """The arguments that set one field of a job."""
 JOB_EVENTS = ("started", "ended", "failed", "preempted", "requeued", "stalled", "idle", "timelimit")
-SWEEP_KEYS = {"sweep_mode": "mode", "max_running": "max_running_jobs", "samples": "samples", "seed": "seed"}
+SWEEP_KEYS = {
+    "sweep_mode": "mode",
+    "max_running": "max_running_jobs",
+    "max_failures": "max_failed_jobs",
+    "cancel_running": "cancel_running_jobs",
+    "samples": "samples",
+    "seed": "seed",
+}
 USES_OTHER_NODES = re.compile(
     "trainyard-run|mpirun|mpiexec|horovodrun|deepspeed|ssh |pdsh|TRAINYARD_NODES|_HOST_LIST|_NODE_LIST|_HOST_FILE"
 )
@@ -319,6 +328,8 @@ def sweep_of(sweep: job_pb2.ParameterSweep | None, options: Mapping[str, Any]) -
         for option in SWEEP_KEYS.keys() & options.keys():
             raise invalid(option, "applies only to a sweep; also pass params")
         return None
+    if options.get("max_failures") == 0:
+        raise invalid("max_failures", "must be at least 1, which stops the sweep at its first failure; omit it for no limit")
     sweep = sweep or job_pb2.ParameterSweep()
     for name, values in pairs(options.get("params"), "=", "params"):
         parameter = next((it for it in sweep.parameters if it.name == name), None) or sweep.parameters.add()

@@ -201,6 +201,8 @@ impl Level {
     pub const ARRAY_NUMBERS: Self = Self(14);
     /// Nodes report their architecture, and a gang never mixes architectures.
     pub const ARCHITECTURES: Self = Self(14);
+    /// An array can have a limit on failures.
+    pub const FAILURE_LIMITS: Self = Self(14);
     /// A job can have several shapes, and request memory in MiB or all of it.
     pub const JOB_SHAPES: Self = Self(14);
     /// A job can wait for a begin time, and what a queued job waits for can be changed.
@@ -274,6 +276,7 @@ pub fn level_of(kind: &Kind) -> Level {
         _ if credentials::has_fields(kind) => Level::CREDENTIALS,
         _ if requests::has_array_number(kind) => Level::ARRAY_NUMBERS,
         _ if inventory::has_architecture(kind) => Level::ARCHITECTURES,
+        _ if requests::has_failure_limit(kind) => Level::FAILURE_LIMITS,
         _ if requests::has_shapes(kind) => Level::JOB_SHAPES,
         _ if requests::changes_waiting(kind) => Level::WAITING_JOBS,
         _ if requests::has_aliases(kind) => Level::RESOURCE_ALIASES,

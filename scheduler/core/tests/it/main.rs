@@ -19,6 +19,7 @@ mod deletion;
 mod dependencies;
 mod elastic;
 mod events;
+mod failure_limit;
 mod fence;
 mod file_servers;
 mod formats;

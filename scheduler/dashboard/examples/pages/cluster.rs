@@ -265,7 +265,7 @@ pub fn array() -> Vec<Job> {
                     index,
                     size: 1_000,
                     max_running_jobs: 8,
-                    number: 0,
+                    ..Default::default()
                 }),
                 spec: Some(JobSpec {
                     node_count: 1,

@@ -158,6 +158,12 @@ pub fn size(sweep: &ParameterSweep) -> Result<u32, Vec<FieldViolation>> {
             "applies only in random mode; remove it, or set mode to random",
         );
     }
+    if sweep.cancel_running_jobs && sweep.max_failed_jobs == 0 {
+        add(
+            "cancelRunningJobs".to_owned(),
+            "applies only with a limit on failures; also set maxFailedJobs (--max-failures)",
+        );
+    }
     if !random && sweep.seed != 0 {
         add(
             "seed".to_owned(),

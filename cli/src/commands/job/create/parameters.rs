@@ -31,6 +31,13 @@ pub(crate) struct SweepArgs {
     /// Maximum number of the array's jobs that run at the same time [default: no limit]
     #[arg(long, value_name = "COUNT")]
     max_running: Option<u32>,
+    /// Cancel the jobs that have not started once this many of the array's jobs have failed; faults of nodes do not count [default: no
+    /// limit]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    max_failures: Option<u32>,
+    /// At the limit of --max-failures, also cancel the jobs that have started
+    #[arg(long)]
+    cancel_running: bool,
     /// Number of jobs in random mode
     #[arg(long, value_name = "COUNT")]
     samples: Option<u32>,
@@ -172,6 +179,12 @@ impl SweepArgs {
                 &mut sweep.max_running_jobs,
                 self.max_running,
             ),
+            (
+                "maxFailedJobs",
+                "--max-failures",
+                &mut sweep.max_failed_jobs,
+                self.max_failures,
+            ),
             ("samples", "--samples", &mut sweep.samples, self.samples),
         ];
         for (field, flag, slot, value) in numbers {
@@ -179,6 +192,10 @@ impl SweepArgs {
                 *slot = value;
                 given.push((field.to_owned(), format!("{flag} {value}")));
             }
+        }
+        if self.cancel_running {
+            sweep.cancel_running_jobs = true;
+            given.push(("cancelRunningJobs".into(), "--cancel-running".into()));
         }
         if let Some(seed) = self.seed {
             sweep.seed = seed;

@@ -233,7 +233,7 @@ impl State {
         })
     }
 
-    fn named_like_members<'a>(
+    pub(super) fn named_like_members<'a>(
         &'a self,
         array: &'a str,
         only_open: bool,

@@ -49,6 +49,8 @@ pub(in crate::apply) type Member = (SharedJob, Variables);
 pub(in crate::apply) struct ArraySpec<'a> {
     template: &'a Job,
     max_running_jobs: u32,
+    max_failed_jobs: u32,
+    cancel_running_jobs: bool,
     /// Number of the first job; 0 if jobs have none yet.
     number: u32,
     /// `JobArrayMember.number`.
@@ -158,6 +160,8 @@ impl State {
             job_size,
             template,
             max_running_jobs: swept.max_running_jobs,
+            max_failed_jobs: swept.max_failed_jobs,
+            cancel_running_jobs: swept.cancel_running_jobs,
             number: number + u32::from(own_number > 0),
             own_number,
             experiment: &experiment,
@@ -293,6 +297,8 @@ impl State {
                 index,
                 size: u32::try_from(wanted.rows.len()).unwrap_or(u32::MAX),
                 max_running_jobs: wanted.max_running_jobs,
+                max_failed_jobs: wanted.max_failed_jobs,
+                cancel_running_jobs: wanted.cancel_running_jobs,
                 number: wanted.own_number,
             }),
             ..self.new_job(
@@ -512,6 +518,8 @@ mod tests {
                 job_size: None,
                 template: &template,
                 max_running_jobs: 0,
+                max_failed_jobs: 0,
+                cancel_running_jobs: false,
                 number: 10_000,
                 own_number: 0,
                 experiment: &experiment,

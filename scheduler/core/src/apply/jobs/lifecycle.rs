@@ -20,6 +20,7 @@
 //! | is running | the idle-GPU policy stops it | `failed` with `GpusIdle`, never retried |
 //! | is queued, or would be queued again | its user was deleted | `failed` with `UserDeleted`, never retried |
 //! | is queued, or is queued again | its user is no longer a contributor, or its cluster is no longer shared with it | held |
+//! | has not started | its array reaches `maxFailedJobs` | `failed` with `TooManyFailures`: see [`super::failure_limit`] |
 //! | belongs to a node test | would be queued again | `failed` |
 //! | has succeeded on every node and is being cleaned up | any of these | `succeeded` |
 
@@ -43,6 +44,7 @@ use crate::apply::context::{
     Applied, Context, Prepared, alive, check_etag, fail_unstarted, incomplete, parse, set_state,
 };
 use crate::apply::jobs::dependencies::Waits;
+use crate::apply::jobs::failure_limit;
 use crate::apply::nodes::health;
 use crate::model::goodput;
 use crate::model::job::{cluster_of, is_early, is_node_test, is_over};
@@ -367,6 +369,7 @@ impl State {
     /// brings the indexes up to date, tells whoever must know, and goes on with the jobs that waited for it.
     pub(in crate::apply) fn job_changed(&mut self, context: &mut Context, name: &str) {
         let mut changed = VecDeque::from([name.to_owned()]);
+        let has_failure_limit = self.jobs.model(name).is_some_and(failure_limit::applies);
         while let Some(name) = changed.pop_front() {
             let was_queued = self.jobs.model(&name).is_some_and(is_queued);
             let job = self.jobs.model(&name);
@@ -383,6 +386,11 @@ impl State {
                 changed.extend(self.release_singletons(&name, sequence));
             } else if !was_queued {
                 self.check_requeued(context, &name);
+            }
+        }
+        if has_failure_limit && let Some((rest, error)) = self.cancelled_by_failure(name) {
+            for member in rest {
+                self.end_job_with(context, &member, TerminateCause::Dependency, error.clone());
             }
         }
     }

@@ -20,7 +20,7 @@ use crate::state::{State, nodes_of};
 
 impl State {
     /// Those of these GPUs that are quarantined or on probation.
-    pub(super) fn quarantined_among(&self, node: &str, gpus: &[u32]) -> Vec<u32> {
+    pub(in crate::apply) fn quarantined_among(&self, node: &str, gpus: &[u32]) -> Vec<u32> {
         let all = self.nodes.get(node).into_iter();
         let indexes = all
             .flat_map(|node| &node.gpu_quarantines)

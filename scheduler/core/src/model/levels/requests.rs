@@ -1,4 +1,4 @@
-//! Finds array numbers, shapes, begin times and resource aliases in the commands that existed before them.
+//! Finds array numbers, failure limits, shapes, begin times and resource aliases in the commands that existed before them.
 
 use trainyard_proto::store::v1::command::Kind;
 use trainyard_proto::v1::JobSpec;
@@ -22,6 +22,16 @@ pub(super) fn has_array_number(kind: &Kind) -> bool {
         }
         _ => false,
     }
+}
+
+pub(super) fn has_failure_limit(kind: &Kind) -> bool {
+    let Kind::CreateJobArray(create) = kind else {
+        return false;
+    };
+    create
+        .sweep
+        .iter()
+        .any(|sweep| sweep.max_failed_jobs > 0 || sweep.cancel_running_jobs)
 }
 
 pub(super) fn has_shapes(kind: &Kind) -> bool {

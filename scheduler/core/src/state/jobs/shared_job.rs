@@ -291,6 +291,8 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
                 && one.size == other.size
                 && one.number == other.number
                 && one.max_running_jobs == other.max_running_jobs
+                && one.max_failed_jobs == other.max_failed_jobs
+                && one.cancel_running_jobs == other.cancel_running_jobs
         }
         _ => false,
     };

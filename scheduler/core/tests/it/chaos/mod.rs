@@ -284,6 +284,8 @@ impl Chaos {
                         ..SweepParameter::default()
                     }],
                     max_running_jobs: u32::from(d % 3),
+                    max_failed_jobs: u32::from(d % 4).saturating_sub(1),
+                    cancel_running_jobs: d % 8 > 5,
                     ..ParameterSweep::default()
                 }),
                 request_id,

@@ -51,7 +51,7 @@ pub(crate) fn age(from: Option<&Timestamp>, now: &Timestamp) -> String {
 
 pub(crate) use trainyard_shared::text::duration::length;
 
-/// In how long a job is expected to start; `~` stands before what does not rest on time limits. Empty: nobody knows.
+/// In how long a job is expected to start; `~` stands before what does not rest on time limits. Empty if it does not wait for nodes.
 pub(crate) fn starts_in(estimate: Option<&StartEstimate>, now: &Timestamp) -> String {
     let Some((estimate, at)) = estimate.and_then(|it| Some((it, it.time.as_ref()?))) else {
         return String::new();
@@ -59,7 +59,8 @@ pub(crate) fn starts_in(estimate: Option<&StartEstimate>, now: &Timestamp) -> St
     let span = length(seconds_between(now, at));
     match estimate.basis() {
         EstimateBasis::Limit => span,
-        EstimateBasis::Learned | EstimateBasis::Guess | EstimateBasis::Unspecified => {
+        EstimateBasis::Guess | EstimateBasis::Unspecified => "unknown".to_owned(),
+        EstimateBasis::Learned | EstimateBasis::Idle => {
             format!("~{span}")
         }
     }

@@ -50,7 +50,8 @@ mod tests {
         let mut queue = ClusterQueue {
             jobs: vec![
                 job("a", 1, EstimateBasis::Limit),
-                job("b", 2, EstimateBasis::Guess),
+                job("b", 2, EstimateBasis::Learned),
+                job("d", 4, EstimateBasis::Guess),
             ],
             length: 9,
         };
@@ -65,6 +66,7 @@ mod tests {
         );
         assert!(text.contains("1  w/e/a        25m\n"), "{text}");
         assert!(text.contains("2  w/e/b       ~25m\n"), "{text}");
+        assert!(text.contains("4  w/e/d    unknown\n"), "{text}");
         assert!(text.contains("3  w/e/c"), "{text}");
     }
 }

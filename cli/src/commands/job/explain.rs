@@ -142,13 +142,14 @@ fn problem_text(problem: &NodeProblem) -> String {
 
 /// When it is expected to start, and what that rests on.
 fn estimate_text(estimate: &StartEstimate) -> String {
-    let basis = match estimate.basis() {
-        EstimateBasis::Limit => "based on the time limits of",
-        EstimateBasis::Learned => "estimated from the users' earlier jobs; after",
-        EstimateBasis::Guess | EstimateBasis::Unspecified => {
-            "a guess, because the run time is unknown for"
-        }
-    };
+    let expected = format!("expected to start at {}", time(estimate.time.as_ref()));
+    let (start, basis) = match estimate.basis() {
+EstimateBasis::Limit => (expected, "based on the time limits of"),
+EstimateBasis::Learned => (expected, "estimated from the users' earlier jobs; after"),
+EstimateBasis::Idle => (expected, "if the idle-GPU policy stops"),
+EstimateBasis::Guess | EstimateBasis::Unspecified => (
+"the start time is unknown, because a job ahead has no time limit or the queue is very long".to_owned(), "it waits for"),
+};
     let after = match estimate.after.first() {
         None => String::new(),
         Some(first) if estimate.after_count == 1 => format!(" ({basis} {})", ids(first)),
@@ -157,10 +158,7 @@ fn estimate_text(estimate: &StartEstimate) -> String {
             format!(" ({basis} {} and {more})", ids(first))
         }
     };
-    format!(
-        "expected to start at {}{after}\n",
-        time(estimate.time.as_ref())
-    )
+    format!("{start}{after}\n")
 }
 
 fn change_text(change: &Change) -> String {

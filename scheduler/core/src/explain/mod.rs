@@ -318,10 +318,11 @@ fn expectation(estimate: &StartEstimate, now: &Timestamp) -> String {
         EstimateBasis::Learned => {
             format!("; it should start in about {span}, based on earlier jobs")
         }
+        EstimateBasis::Idle => {
+            format!("; it may start in {span}, if the GPUs that it needs stay idle")
+        }
         EstimateBasis::Guess | EstimateBasis::Unspecified => {
-            format!(
-                "; it may start in {span}, but the run times of the jobs ahead of it are unknown"
-            )
+            "; its start time is unknown, like the run times of the jobs ahead of it".to_owned()
         }
     }
 }

@@ -14,7 +14,6 @@ use super::{blocker, limit_remedy, summary};
 use crate::model::capacity::Shape;
 use crate::model::job::{limit_s, queue_key};
 use crate::placement::queue::order::Waiting;
-use crate::placement::queue::position::reported_estimate;
 use crate::placement::queue::quota_claims::admission;
 use crate::placement::queue::walk::{Decision, Walk};
 use crate::placement::run_time::ExpectedRunTime;
@@ -113,7 +112,7 @@ impl State {
             Decision::NeverFits => {}
             Decision::Waits => {
                 walk.keep_before(&waits);
-                preview.estimated_start = walk.estimate(&waits).map(reported_estimate);
+                preview.estimated_start = walk.estimate(&waits);
             }
         }
         preview

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    Blocker, Cluster, ExecutionState, Job, JobSummary, WaitReason, blocker::Reason,
+    Blocker, Cluster, EstimateBasis, ExecutionState, Job, JobSummary, WaitReason, blocker::Reason,
 };
 use trainyard_shared::health::outage;
 
@@ -134,8 +134,11 @@ impl State {
                 .kept(&queued.job)
                 .and_then(|job| rows.get_mut(&job.order_key()))
             {
-                row.estimated_start_time =
-                    queued.estimated_start.and_then(|estimate| estimate.time);
+                // A row has no way to mark a time as uncertain.
+                let known = queued.estimated_start.filter(|estimate| {
+                    matches!(estimate.basis(), EstimateBasis::Limit | EstimateBasis::Idle)
+                });
+                row.estimated_start_time = known.and_then(|estimate| estimate.time);
             }
         }
     }

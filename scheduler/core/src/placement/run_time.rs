@@ -105,6 +105,13 @@ impl EndEstimate {
     pub(super) fn end(self, start: i64, now: i64) -> (i64, EstimateBasis) {
         match self {
             Self::At(at) => (at, EstimateBasis::Limit),
+            // Earlier jobs say nothing about a job that has outlasted all of them.
+            Self::After(length)
+                if length.basis == EstimateBasis::Learned
+                    && now > start.saturating_add(length.expected) =>
+            {
+                (length.end(start, now), EstimateBasis::Guess)
+            }
             Self::After(length) => (length.end(start, now), length.basis),
         }
     }

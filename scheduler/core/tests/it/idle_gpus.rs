@@ -120,6 +120,46 @@ fn a_warned_job_is_stopped_once_the_warning_has_run_out_and_a_job_waits() {
 }
 
 #[test]
+fn estimates_count_on_a_stop_for_as_many_jobs_as_it_makes_room_for() {
+    use EstimateBasis::{Guess, Idle};
+    let mut w = site(1);
+    start(&mut w, "idle", 1, 4, WARNING_S);
+    let ids = ["a", "b", "c"];
+    for id in ids {
+        w.submit_gpus(id, 1, 2);
+    }
+    let bases = |w: &World| {
+        let request = GetClusterQueueRequest {
+            name: C.into(),
+            ..Default::default()
+        };
+        let queue = w
+            .state
+            .cluster_queue(&request, &w.unresponsive, &w.time())
+            .unwrap();
+        let listed: Vec<_> = queue
+            .jobs
+            .into_iter()
+            .map(|job| job.estimated_start.unwrap().basis())
+            .collect();
+        assert_eq!(
+            listed,
+            ids.map(|id| w.explain(id).estimated_start.unwrap().basis())
+        );
+        listed
+    };
+    assert_eq!(bases(&w), [Idle, Idle, Guess]);
+    let estimate = w.explain("a").estimated_start.unwrap();
+    assert_eq!(
+        estimate.time,
+        w.explain("idle").idle_gpus.unwrap().stop_time
+    );
+    assert_eq!(estimate.after, [job("idle")]);
+    w.ok(update("dry_run", |policy| policy.dry_run = true));
+    assert_eq!(bases(&w), [Guess; 3]);
+}
+
+#[test]
 fn a_job_that_uses_some_of_its_gpus_is_warned_once_and_never_stopped() {
     let mut w = site(2);
     start(&mut w, "partly", 2, 4, 0);

@@ -3,8 +3,8 @@
 use trainyard_core::SummaryPage;
 use trainyard_core::filter::{Filter, Kind};
 use trainyard_proto::v1::{
-    ExecutionState, JobDependency, JobNumber, JobSpec, JobSummary, ListJobSummariesRequest,
-    ResourceId, WaitReason,
+    EstimateBasis, ExecutionState, JobDependency, JobNumber, JobSpec, JobSummary,
+    ListJobSummariesRequest, ResourceId, WaitReason,
 };
 
 use crate::search::array;
@@ -219,9 +219,10 @@ fn queued_jobs_of_an_array_share_a_row_and_every_row_has_its_reason() {
     let explained = w.explain("next");
     assert_eq!(u64::from(rows[2].queue_position), explained.queue_position);
     assert_eq!(
-        rows[2].estimated_start_time,
-        explained.estimated_start.unwrap().time
+        explained.estimated_start.unwrap().basis(),
+        EstimateBasis::Guess
     );
+    assert_eq!(rows[2].estimated_start_time, None);
     assert_eq!(
         rows[4].details.as_ref().unwrap().dependencies[0].number,
         rows[0].number
@@ -258,5 +259,30 @@ fn the_field_text_matches_paths_display_names_and_whole_numbers() {
         !matches("text ~ *100*")
             && !matches("text != 'First Try'")
             && matches("display_name : Try")
+    );
+}
+
+#[test]
+fn a_row_has_the_start_time_that_follows_from_time_limits() {
+    let mut w = World::new(1, 0);
+    w.rise();
+    let mut limited = spec(1);
+    limited
+        .constraints
+        .get_or_insert_default()
+        .max_wall_clock_time = Some(prost_types::Duration {
+        seconds: 600,
+        nanos: 0,
+    });
+    w.try_job("first", limited, "").unwrap();
+    w.plan();
+    w.submit("next", 1);
+    let request = ListJobSummariesRequest {
+        include_estimates: true,
+        ..Default::default()
+    };
+    assert_eq!(
+        pages(&w, request, true)[1].estimated_start_time,
+        w.explain("next").estimated_start.unwrap().time
     );
 }

@@ -168,3 +168,30 @@ fn a_gang_starts_though_small_jobs_never_cease() {
         c.plan();
     }
 }
+
+#[test]
+fn earlier_jobs_predict_neither_a_placeholder_nor_a_job_that_has_outlasted_them() {
+    for (command, at_first) in [
+        ("train", EstimateBasis::Learned),
+        ("sleep infinity", EstimateBasis::Guess),
+    ] {
+        let mut w = World::new(1, 4);
+        w.rise();
+        w.submit("earlier", 1);
+        w.plan();
+        w.now += 600;
+        w.run("earlier", 0);
+        let mut ahead = spec(1);
+        ahead
+            .custom_toolkit_settings
+            .get_or_insert_default()
+            .command_line = command.into();
+        w.try_job("ahead", ahead, "").unwrap();
+        w.plan();
+        w.submit("next", 1);
+        assert_eq!(w.explain("next").estimated_start.unwrap().basis(), at_first);
+        w.now += 1_200;
+        let summary = w.explain("next").summary;
+        assert!(summary.contains("start time is unknown"), "{summary}");
+    }
+}

@@ -297,7 +297,12 @@ fn in_queue(position: u32, job: &Job) -> ScheduledJob {
         position: position.into(),
         estimated_start: Some(StartEstimate {
             time: ago(-600 * i64::from(position) - 30),
-            basis: EstimateBasis::Guess.into(),
+            basis: if position < 12 {
+                EstimateBasis::Learned
+            } else {
+                EstimateBasis::Guess
+            }
+            .into(),
             ..Default::default()
         }),
         blocker: blocker(Reason::NotEnoughNodes(busy)),

@@ -91,7 +91,8 @@ pub(crate) fn crumbs(links: &[(&str, &str)]) -> Markup {
 /// An estimated start. As in the command's output, `~` marks one that is not based on time limits.
 pub(crate) fn estimate(estimate: &StartEstimate, now: &Timestamp) -> Markup {
     html! {
-        @if let Some(time) = &estimate.time {
+        @if estimate.basis() == EstimateBasis::Guess { span title="The run times of the jobs ahead of it are unknown" { "at an unknown time" } }
+        @else if let Some(time) = &estimate.time {
             @let ahead = text::seconds(now, time);
             time datetime=(trainyard_shared::text::time::format(time)) title=(text::exact(time)) {
                 @if ahead == 0 { "now" }

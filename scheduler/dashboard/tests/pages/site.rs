@@ -71,6 +71,7 @@ async fn a_queue_marks_guesses_and_offers_hold_only_for_own_jobs() {
             page.contains("in ~10 min") && page.contains("Nodes are busy"),
             "{page}"
         );
+        assert_eq!(page.matches("at an unknown time").count(), 1, "{page}");
         let offered = (
             page.matches("h100/hold").count(),
             page.matches("h100/release").count(),

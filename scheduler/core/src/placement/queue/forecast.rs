@@ -6,7 +6,7 @@
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, EstimateBasis, QueuedJob, StartEstimate};
 
-use super::position::reported_estimate;
+use super::estimate::{IdleStops, basis_of, reported};
 use super::walk::{Decision, Walk};
 use crate::placement::policy::Policy;
 use crate::state::State;
@@ -33,6 +33,7 @@ pub(crate) fn forecast<'a>(
     let mut room = walk.room.clone();
     let in_turn = Policy::of(cluster).depth == 0;
     let (mut kept, mut latest, mut beyond) = (0, now.seconds, 0_i64);
+    let (mut idle, mut weakest) = (IdleStops::of(&walk), EstimateBasis::Limit);
     let mut found = Vec::new();
     for (index, waits) in walk.queue(now).enumerate() {
         let (told_of, goes_on) = wanted(waits.job.name());
@@ -56,6 +57,7 @@ pub(crate) fn forecast<'a>(
                     walk.reserved_nodes(&waits),
                     false,
                 );
+                let after_stops = idle.start_of(&walk, &waits);
                 earliest.map(|mut reservation| {
                     room.keep(
                         waits.job.name(),
@@ -64,9 +66,11 @@ pub(crate) fn forecast<'a>(
                     );
                     if in_turn {
                         reservation.from = reservation.from.max(latest);
+                        weakest = weakest.max(basis_of(state, &reservation));
+                        reservation.basis = weakest;
                     }
                     latest = latest.max(reservation.from);
-                    reported_estimate(reservation)
+                    reported(state, &reservation, after_stops)
                 })
             }
             Decision::Waits => {

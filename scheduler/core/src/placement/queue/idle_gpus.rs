@@ -154,7 +154,7 @@ impl<'a> IdleJobs<'a> {
 }
 
 /// The jobs that hold nodes of a cluster whose policy stops jobs, once for each node.
-fn covered<'a>(state: &'a State, cluster: &'a Cluster) -> impl Iterator<Item = &'a Job> {
+pub(super) fn covered<'a>(state: &'a State, cluster: &'a Cluster) -> impl Iterator<Item = &'a Job> {
     let stops = cluster
         .idle_gpu_policy
         .iter()

@@ -2,6 +2,7 @@
 //! follow from them.
 
 pub(crate) mod cluster_choice;
+mod estimate;
 pub(crate) mod forecast;
 pub(crate) mod idle_gpus;
 pub(crate) mod order;

@@ -10,7 +10,6 @@ use trainyard_proto::v1::{Cluster, ResourceId, StartEstimate, StartOption};
 
 use crate::model::capacity::{Part, Shape};
 use crate::model::job::workspace_of;
-use crate::placement::nodes::fit::Reservation;
 use crate::placement::queue::order::Waiting;
 use crate::placement::queue::walk::{Decision, Walk};
 use crate::placement::run_time::ExpectedRunTime;
@@ -19,8 +18,6 @@ use crate::rules::{scaling, teams};
 use crate::state::State;
 use crate::state::index::queue::QueueIndex;
 
-/// Jobs that an estimate names.
-const NAMED: usize = 5;
 /// Other clusters that are named.
 const CLUSTERS: usize = 3;
 /// A time limit below so many seconds is no advice.
@@ -117,7 +114,7 @@ pub(crate) fn queue_position(
             options.extend(changes.into_iter().map(|change| StartOption {
                 change: Some(change),
             }));
-            estimate = walk.estimate(&waits).map(reported_estimate);
+            estimate = walk.estimate(&waits);
         }
         return Some(QueuePosition {
             place: index as u64 + 1,
@@ -135,23 +132,6 @@ pub(crate) fn queue_position(
         });
     }
     None
-}
-
-pub(crate) fn reported_estimate(found: Reservation<'_>) -> StartEstimate {
-    StartEstimate {
-        time: Some(Timestamp {
-            seconds: found.from,
-            nanos: 0,
-        }),
-        basis: found.basis.into(),
-        after_count: u32::try_from(found.after.len()).unwrap_or(u32::MAX),
-        after: found
-            .after
-            .iter()
-            .take(NAMED)
-            .map(|job| (*job).to_owned())
-            .collect(),
-    }
 }
 
 /// Changes of which each alone would let the job start now, the smallest of each kind.

@@ -37,7 +37,7 @@ const MAX_STORED: usize = 16;
 #[derive(Debug, Clone)]
 pub(crate) struct NewReservation<'a> {
     waits: Waiting<'a>,
-    reservation: Reservation<'a>,
+    pub(super) reservation: Reservation<'a>,
     firm_from: Option<i64>,
     is_claim: bool,
 }

@@ -16,7 +16,7 @@ use trainyard_shared::job::gpu_sharing::WantedGpus;
 
 use crate::model::capacity::{Part, Shape};
 use crate::placement::nodes::cluster_size::ClusterSize;
-use crate::placement::nodes::fit::{FreeCapacity, Reservation};
+use crate::placement::nodes::fit::FreeCapacity;
 use crate::placement::nodes::selection::Selection;
 use crate::placement::nodes::suspects::{Suspects, storage_pause};
 use crate::placement::nodes::team_nodes::TeamNodes;
@@ -30,7 +30,7 @@ use crate::state::State;
 use crate::state::index::queue::QueueIndex;
 
 /// Jobs before the one in question whose reservations an estimate counts in one by one.
-const LOOKED_AT: usize = 256;
+pub(super) const LOOKED_AT: usize = 256;
 /// Jobs in a row that do not start before the walk looks whether any other could.
 const PATIENCE: u32 = 8;
 
@@ -49,7 +49,7 @@ pub(crate) struct Walk<'a> {
     /// The first jobs that do not fit: they hold, or are to get, a reservation.
     pub(crate) blocked: Vec<Waiting<'a>>,
     /// GPU-seconds that the others will take.
-    beyond: i64,
+    pub(super) beyond: i64,
     /// Of them, those whose room is kept already. It is only computed when somebody could pass.
     pub(crate) kept: usize,
     /// The jobs that start.
@@ -401,24 +401,5 @@ impl<'a> Walk<'a> {
         let allowed = |node: &str| !avoided.contains(&node);
         let choose = || self.room.choose(shape, self.now, length, allowed);
         !self.is_over() && choose().is_some()
-    }
-
-    /// When a job that waits is expected to start, if those before it start as soon as they can; `None`: the cluster has too few nodes. To
-    /// be called after [`Walk::keep_before`].
-    pub(crate) fn estimate(mut self, waits: &Waiting<'a>) -> Option<Reservation<'a>> {
-        if let Some(claim) = self.claimed_by(waits) {
-            return Some(claim);
-        }
-        self.keep(LOOKED_AT);
-        let avoided = self.avoided(waits);
-        let nodes = self.reserved_nodes(waits);
-        let mut found = self.room.reserve(waits, self.now, &avoided, nodes, false)?;
-        if self.policy.depth == 0 {
-            found.from = found.from.max(self.latest);
-        }
-        // The many jobs between are taken to fill the cluster one after the other.
-        let between = self.beyond / i64::from(self.room.size().max(1));
-        found.from = found.from.saturating_add(between);
-        Some(found)
     }
 }

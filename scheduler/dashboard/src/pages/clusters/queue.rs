@@ -6,7 +6,8 @@ use maud::{Markup, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{
-    ChangeJobsRequest, ClusterSchedule, Job, JobAction, JobChange, ScheduledJob, SchedulingPriority,
+    ChangeJobsRequest, ClusterSchedule, EstimateBasis, Job, JobAction, JobChange, ScheduledJob,
+    SchedulingPriority,
 };
 use trainyard_shared::names::ClusterName;
 use trainyard_shared::rpc::redact;
@@ -68,7 +69,11 @@ impl Timeline {
 }
 
 fn start(job: &ScheduledJob) -> Option<i64> {
-    let estimated = job.estimated_start.as_ref().and_then(|it| it.time);
+    let known = job
+        .estimated_start
+        .as_ref()
+        .filter(|start| start.basis() != EstimateBasis::Guess);
+    let estimated = known.and_then(|start| start.time);
     Some(job.start_time.or(estimated)?.seconds)
 }
 

@@ -153,6 +153,7 @@ fn explained(it: &JobExplanation, now: &Timestamp) -> Markup {
         "; it starts within ",
         "; it should start in ",
         "; it may start in ",
+        "; its start time is unknown",
         ", but has stalled: ",
     ];
     let split = clauses
@@ -170,9 +171,10 @@ fn explained(it: &JobExplanation, now: &Timestamp) -> Markup {
                 @if let Some(start) = start {
                     "Expected start: " strong { (estimate(start, now)) }
                     (match start.basis() {
-                        EstimateBasis::Limit => " at the latest. ",
+                        EstimateBasis::Limit => ", based on time limits. ",
+                        EstimateBasis::Idle => ", if the GPUs that it needs stay idle. ",
                         EstimateBasis::Learned => ", based on earlier jobs. ",
-                        _ => ", but the run times of the jobs ahead of it are unknown. ",
+                        _ => ", because a job ahead has no time limit or the queue is very long. ",
                     })
                 }
                 @if it.queue_position > 0 { "Position " strong { (it.queue_position) } " of " (it.queue_length) " in the cluster's queue." }

@@ -80,6 +80,8 @@ pub(crate) struct Facts {
     pub(crate) status: Status,
     pub(crate) priority: SchedulingPriority,
     pub(crate) node_count: u32,
+    /// Attempts after the first.
+    pub(crate) restarts: u32,
     pub(crate) exit_code: Option<i32>,
     pub(crate) creation_time: Option<Timestamp>,
     pub(crate) end_time: Option<Timestamp>,
@@ -110,6 +112,10 @@ impl<'a> Digest<&'a str> {
                 Some(priority) => priority,
             },
             node_count,
+            restarts: job
+                .attempts
+                .last()
+                .map_or(0, |last| last.number.saturating_sub(1)),
             exit_code: info.and_then(|info| info.exit_code),
             creation_time: job.creation_time,
             end_time: info

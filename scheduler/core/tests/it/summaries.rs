@@ -36,6 +36,38 @@ fn finished_jobs_are_ordered_by_their_end_and_cancelled_ones_are_counted_apart()
 }
 
 #[test]
+fn a_restart_is_listed_with_its_cause_whatever_has_become_of_the_job() {
+    let mut world = World::new(2, 0);
+    world.submit("j", 1);
+    world.plan();
+    let restarts = |world: &World, since| -> Vec<String> {
+        let found = world
+            .state
+            .finished_jobs(|_| true, since)
+            .restarted
+            .into_iter();
+        found
+            .map(|job| format!("{} {} {}", job.state, job.restarts, job.error.unwrap().code))
+            .collect()
+    };
+    assert!(restarts(&world, None).is_empty());
+    let node = world.nodes_of("j").remove(0);
+    world.lose(&node);
+    assert_eq!(restarts(&world, None), ["queued 1 NodeLost"]);
+    world.plan();
+    assert_eq!(restarts(&world, None), ["running 1 NodeLost"]);
+    assert_eq!(
+        world.state.finished_jobs(|_| false, None).restarted_count,
+        0
+    );
+    world.now += 60;
+    let later = world.time();
+    world.run("j", 0);
+    assert_eq!(restarts(&world, None), ["succeeded 1 NodeLost"]);
+    assert!(restarts(&world, Some(later)).is_empty());
+}
+
+#[test]
 fn a_schedule_has_the_reasons_of_explain_and_the_jobs_outside_the_queue() {
     let mut world = World::new(1, 0);
     world.submit("runs", 1);

@@ -74,6 +74,12 @@ pub fn answer(jobs: &[Job], path: &str, request: &[u8]) -> Option<Answer> {
                 counted_since: None,
                 failed: latest(ExecutionState::Failed),
                 succeeded: latest(ExecutionState::Succeeded),
+                restarted: in_state(ExecutionState::Running)
+                    .take(1)
+                    .map(restarted)
+                    .collect(),
+                restarted_count: 1,
+                restarts_incomplete: false,
             })
         }
         "SummaryService/ListRecentEvents" => {
@@ -221,6 +227,21 @@ fn history(request: GetUsageHistoryRequest) -> UsageHistory {
     }
 }
 
+fn restarted(job: &Job) -> RestartedJob {
+    RestartedJob {
+        job: job.name.clone(),
+        user: job.user.clone(),
+        state: "running".into(),
+        restarts: 2,
+        time: ago(7_200),
+        error: Some(BatchAiError {
+            code: "JobStalled".into(),
+            message: "The job made no progress for 10 minutes.".into(),
+            details: Vec::new(),
+        }),
+    }
+}
+
 fn finished(job: &Job) -> FinishedJob {
     let info = job.execution_info.clone().unwrap_or_default();
     FinishedJob {
@@ -230,6 +251,7 @@ fn finished(job: &Job) -> FinishedJob {
         error: info.errors.into_iter().next(),
         array: job.array.clone().unwrap_or_default().uid,
         other_failures: 0,
+        attempts: 1,
     }
 }
 

@@ -18,6 +18,7 @@ use crate::data::waiting::{self, ReasonCache, Reasons, Waits};
 use crate::failure::Failure;
 use crate::pages::{clusters, events, gpus, job_list};
 use crate::view::history::Period;
+use crate::view::job_state::job_badge;
 use crate::view::layout::Page;
 use crate::view::node_state::Gpus;
 use crate::view::text::{
@@ -112,6 +113,7 @@ pub(crate) async fn page(
             }
             div {
                 (card("failed", &format!("Finished in the last {}", period.label), &finished, |it| finished_jobs(it, "", &now)))
+                (restarts(&finished, period, &now))
                 (linked_card("events", if reads_site { "Recent node events" } else { "Recent events" }, ("/ui/events", "All events"), &node_events, |it| events::brief(it, &now)))
                 (linked_card("clusters", "Clusters", ("/ui/clusters", "All clusters"), &clusters, |it| clusters::brief(it, queues.as_ref().ok())))
             }
@@ -280,6 +282,7 @@ pub(crate) fn finished_jobs(
             td.sign { span class=(format!("state {state}")) { span.hidden-label { (state) } } }
             td.name {
                 (link_below(&job.job))
+                @if job.attempts > 1 { " " span.tag.warn { (count(job.attempts.into(), "attempt")) } }
                 @if job.other_failures > 0 { " " span.tag.bad { "and " (number(job.other_failures.into())) " more of its array" } }
                 @if let Some(address) = comparison(job) { " " a.tag href=(address) { "compare the array" } }
                 @if let Some(error) = job.error.as_ref().filter(|_| state == "failed") { div.place { (cut(gist(&error.message), CAUSE)) } }
@@ -289,6 +292,38 @@ pub(crate) fn finished_jobs(
         } } } }
         @if found.counted_since.is_some() { p.quiet { "Many jobs finished in this period. The counts start " (ago(found.counted_since.as_ref(), now)) "." } }
     }
+}
+
+/// The card of the jobs that were queued again in the period, if there are any.
+fn restarts(
+    found: &Result<ListFinishedJobsResponse, Status>,
+    period: Period,
+    now: &Timestamp,
+) -> Markup {
+    if !found.as_ref().is_ok_and(|found| found.restarted_count > 0) {
+        return html! {};
+    }
+    card(
+        "restarts",
+        &format!("Restarted in the last {}", period.label),
+        found,
+        |found| {
+            html! {
+                table.plain { tbody { @for job in &found.restarted { tr {
+                    td { (job_badge(&job.state)) }
+                    td.name {
+                        (link_below(&job.job)) " " span.tag.warn { (count(job.restarts.into(), "restart")) }
+                        @if let Some(error) = &job.error { div.place { (cut(gist(&error.message), CAUSE)) } }
+                    }
+                    td.wide.quiet.user { (job.user) }
+                    td.number.quiet { (ago(job.time.as_ref(), now)) }
+                } } } }
+                @if found.restarts_incomplete || found.restarted_count > found.restarted.len() as u64 {
+                    p.quiet { "The latest of " @if found.restarts_incomplete { "at least " } (count(found.restarted_count, "job")) "." }
+                }
+            }
+        },
+    )
 }
 
 /// The line of the job's output that an error quotes, or else the whole message.

@@ -33,6 +33,11 @@ async fn the_overview_names_who_holds_idle_gpus_and_why_jobs_failed() {
         part(&page, "failed").contains("CUDA out of memory"),
         "{page}"
     );
+    let restarts = part(&page, "restarts");
+    assert!(
+        restarts.contains("2 restarts") && restarts.contains("no progress"),
+        "{restarts}"
+    );
     for (user, offered) in [("ty_alice", 5), ("ty_reader", 0)] {
         let idle = pages.get(user, "/ui/gpus?show=idle").await.text;
         assert_eq!(idle.matches(" idle for ").count(), 5, "{idle}");

@@ -82,6 +82,8 @@ pub(super) fn viewed<'a>(
     };
     let omitted = view.width.map(|_| metrics::fit_to_terminal(&mut names));
     columns.extend(names.iter().map(|name| format!(">{}", name.to_uppercase())));
+    let has_restarts = jobs.iter().any(|job| attempt_count(job) > 1);
+    columns.extend(has_restarts.then(|| ">ATTEMPTS".to_owned()));
     let mut table = Table::new(&columns);
     for row in rows {
         let [job, ..] = row[..] else { continue };
@@ -105,12 +107,28 @@ pub(super) fn viewed<'a>(
                 .chain(has_parameters.then(|| own(parameters(job))))
                 .chain((!starts.is_empty()).then(|| own(starts_in(job))))
                 .chain(has_display_names.then(|| display_name(job)))
-                .chain(metrics::last_values(job, &names)),
+                .chain(metrics::last_values(job, &names))
+                .chain(has_restarts.then(|| attempts(&row))),
         );
     }
     match view.width {
         Some(width) => table.fit(width, &OPTIONAL_COLUMNS).render() + &omitted.unwrap_or_default(),
         None => table.render(),
+    }
+}
+
+/// Includes the attempts that the job no longer keeps.
+fn attempt_count(job: &Job) -> u32 {
+    job.attempts.last().map_or(0, |last| last.number)
+}
+
+/// The number of attempts of a job, or their range in an array: `1-3`.
+fn attempts(row: &[&Job]) -> String {
+    let counts = row.iter().map(|job| attempt_count(job));
+    match counts.clone().min().zip(counts.max()) {
+        Some((least, most)) if least < most => format!("{least}-{most}"),
+        Some((_, most)) => most.to_string(),
+        None => String::new(),
     }
 }
 
@@ -313,6 +331,23 @@ mod tests {
         );
         let all = table(&jobs, "e", &StartEstimates::new(), &at(1192));
         assert_eq!(all.lines().count(), 7, "programs get every job");
+    }
+
+    #[test]
+    fn a_restart_adds_a_column_of_attempts() {
+        let jobs = [1, 40].map(|number| Job {
+            attempts: vec![Attempt {
+                number,
+                ..Attempt::default()
+            }],
+            ..failed_job()
+        });
+        let text = table(&jobs, "e", &StartEstimates::new(), &at(0));
+        let ends = text
+            .lines()
+            .filter_map(|line| line.split_whitespace().last());
+        assert_eq!(ends.collect::<Vec<_>>(), ["ATTEMPTS", "1", "40"]);
+        assert_eq!(attempts(&jobs.each_ref()), "1-40");
     }
 
     #[test]

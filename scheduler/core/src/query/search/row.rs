@@ -41,6 +41,7 @@ impl Counts {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Totals {
     pub(super) jobs: u32,
+    restarts: u32,
     /// The first of their states, in the order of [`Status`].
     pub(super) status: Option<Status>,
     /// GPUs of the running jobs together, and of the largest job.
@@ -63,6 +64,7 @@ impl Totals {
 
     pub(super) fn add(&mut self, facts: &Facts, now: &Timestamp) {
         self.jobs += 1;
+        self.restarts = self.restarts.saturating_add(facts.restarts);
         if self.status.is_none_or(|it| (facts.status as u8) < it as u8) {
             self.status = Some(facts.status);
         }
@@ -134,6 +136,7 @@ pub(super) fn common(job: &Job, totals: &Totals) -> JobRow {
         loss: totals.loss,
         array: job.array.clone(),
         jobs: totals.jobs,
+        restarts: totals.restarts,
         ..JobRow::default()
     }
 }

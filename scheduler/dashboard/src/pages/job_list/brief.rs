@@ -8,7 +8,7 @@ use trainyard_proto::v1::{JobRow, SearchJobsRequest};
 
 use super::query::JobQuery;
 use super::reasons::{self, Reasons};
-use super::table::{array_list, details_of_job, pattern, progress, time};
+use super::table::{array_list, attempts, details_of_job, pattern, progress, time};
 use crate::assets;
 use crate::data::search;
 use crate::data::waiting::ReasonCache;
@@ -54,11 +54,13 @@ pub(crate) fn brief(rows: &Rows, otherwise: &str, now: &Timestamp) -> Markup {
                     @if row.jobs > 1 {
                         @let list = array_list(&JobQuery::default(), row);
                         a href=(list.address()) { (pattern(row)) } " " span.place { (above(&row.name)) }
+                        (attempts(row))
                         " " a href=[list.compare()] { "Compare" }
                         (progress(&row.array_counts))
                     } @else {
                         (link_below(&row.name))
                         @if !row.display_name.is_empty() { " " (crate::view::text::cut(&row.display_name, 60)) }
+                        (attempts(row))
                         div.details { (details_of_job(row, &rows.reasons, now)) }
                     }
                 }

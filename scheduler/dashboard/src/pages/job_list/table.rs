@@ -151,6 +151,7 @@ impl Table<'_> {
                         a href=(href(&row.name)) { (label) }
                     }
                     @if !row.display_name.is_empty() { " " (cut(&row.display_name, 60)) }
+                    (attempts(row))
                     @if is_mixed {
                         " " a.place href=(in_experiment(&JobQuery::default(), row).address()) { (above(&row.name)) }
                     }
@@ -229,6 +230,16 @@ pub(super) fn details_of_job(row: &JobRow, reasons: &Reasons, now: &Timestamp) -
             "failed" => (cause(row.exit_code, &row.error_code)),
             _ => {},
         }
+    }
+}
+
+/// A tag for a job with several attempts, or for an array with restarts.
+pub(super) fn attempts(row: &JobRow) -> Markup {
+    let restarts = u64::from(row.restarts);
+    html! {
+        @if restarts > 0 { " " span.tag.warn {
+            @if row.jobs > 1 { (count(restarts, "restart")) } @else { (count(restarts + 1, "attempt")) }
+        } }
     }
 }
 

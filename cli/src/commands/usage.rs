@@ -168,7 +168,13 @@ async fn execute(context: &Context, command: Command) -> Result<u8, Error> {
                     Some(name) => workspace_name(name)?.to_string(),
                 },
             };
-            let usages = context.api()?.list_usages(request).await?.usages;
+            let api = context.api()?;
+            let mut usages = api.list_usages(request).await?.usages;
+            // Only readers of the whole site get its totals.
+            if usages.is_empty() && args.workspace.is_none() {
+                let parent = "workspaces/-".to_owned();
+                usages = api.list_usages(ListUsagesRequest { parent }).await?.usages;
+            }
             match context.output().format() {
                 Format::Table => write(&usages_table(&usages))?,
                 Format::Name => {
@@ -311,6 +317,9 @@ async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
             "the report is incomplete: records that ended before {} were dropped",
             time(Some(since))
         ));
+    }
+    if report.only_readable_workspaces {
+        note("the report covers only the workspaces that you can read");
     }
     if args.csv {
         return write(&csv(&report));

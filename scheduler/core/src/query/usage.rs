@@ -2,7 +2,7 @@
 //!
 //! Totals are exact: times are clipped to the period in nanoseconds and converted to hours only at the end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost_types::Timestamp;
@@ -32,6 +32,8 @@ pub struct Accounts {
     ledger: Ledger,
     live: Vec<Record>,
     now: Moment,
+    /// The workspaces that reports cover; `None` for all.
+    workspaces: Option<BTreeSet<String>>,
 }
 
 /// Identifies a row: a name, or the start of a month or a day.
@@ -62,6 +64,7 @@ impl State {
             ledger: self.usage.clone(),
             live,
             now: (now.seconds, now.nanos),
+            workspaces: None,
         }
     }
 
@@ -93,6 +96,11 @@ impl State {
 }
 
 impl Accounts {
+    /// Limits reports to the workspaces with these resource names.
+    pub fn limit_to(&mut self, workspaces: BTreeSet<String>) {
+        self.workspaces = Some(workspaces);
+    }
+
     /// Sums of a period, grouped.
     pub fn report(&self, request: &ReportUsageRequest) -> ReportUsageResponse {
         let prefix = match request.parent.as_str() {
@@ -112,7 +120,13 @@ impl Accounts {
         let mut rows = BTreeMap::new();
         let ended = self.ledger.ended_before(from);
         for record in self.ledger.from(ended).chain(&self.live) {
-            if record.touches(from, to) && record.job.starts_with(&prefix) {
+            if record.touches(from, to)
+                && record.job.starts_with(&prefix)
+                && self
+                    .workspaces
+                    .as_ref()
+                    .is_none_or(|names| names.contains(workspace_of(&record.job)))
+            {
                 add(&mut rows, record, request.group_by(), from, to);
             }
         }
@@ -121,6 +135,7 @@ impl Accounts {
             start_time: Some(timestamp(from)),
             end_time: Some(timestamp(to)),
             complete_since: self.ledger.complete_since(),
+            only_readable_workspaces: self.workspaces.is_some(),
         }
     }
 }

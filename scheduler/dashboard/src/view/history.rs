@@ -8,8 +8,10 @@ use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::usage_service_client::UsageServiceClient;
 use trainyard_proto::v1::{GetUsageHistoryRequest, UsageHistory, UsageHistoryPoint};
+use trainyard_shared::names::WorkspaceName;
 
 use crate::view::chart::{Chart, Series, Unit};
+use crate::view::text::last;
 use crate::view::widgets::card;
 
 /// The periods that a reader can choose. The first is the default.
@@ -137,19 +139,33 @@ fn first_time(history: &UsageHistory) -> Option<i64> {
 }
 
 fn gpu_series(history: &UsageHistory) -> Vec<Series> {
-    // A workspace has no GPUs of its own, and declared GPUs are not measured.
+    let of_workspace = |name: &str| name.parse::<WorkspaceName>().is_ok();
+    let (allocated_label, total_label) = match &history.series[..] {
+        [one] if of_workspace(&one.name) => (
+            format!("Allocated to {}", last(&one.name)),
+            Some("Capacity, including GPUs that other workspaces hold"),
+        ),
+        [] | [_] => ("Allocated".to_owned(), Some("Capacity")),
+        // A sum would count a shared cluster once for each workspace.
+        _ => ("Allocated to your workspaces".to_owned(), None),
+    };
     let total = line(history, |it| (it.gpus > 0.0).then_some(it.gpus));
+    // Declared GPUs are not measured.
     let busy = line(history, |it| {
         it.gpu_percent.map(|_| it.measured_gpus - it.idle_gpus)
     });
     let allocated = line(history, |it| Some(it.allocated_gpus));
     let is_known = |points: &[(f64, f64)]| points.iter().any(|(_, y)| y.is_finite());
-    let mut series = vec![Series::new("Allocated", allocated).tone("used").filled()];
+    let mut series = vec![
+        Series::new(allocated_label, allocated)
+            .tone("used")
+            .filled(),
+    ];
     if is_known(&busy) {
         series.push(Series::new("Busy", busy).tone("good"));
     }
-    if is_known(&total) {
-        series.push(Series::new("Available", total).tone("away"));
+    if let Some(label) = total_label.filter(|_| is_known(&total)) {
+        series.push(Series::new(label, total).tone("away"));
     }
     series
 }
@@ -185,6 +201,38 @@ mod tests {
     use trainyard_proto::v1::UsageSeries;
 
     use super::*;
+
+    #[test]
+    fn the_capacity_of_a_shared_cluster_is_neither_called_free_nor_counted_twice() {
+        let drawn = |names: &[&str]| {
+            let series = names.iter().map(|name| UsageSeries {
+                name: (*name).to_owned(),
+                points: vec![UsageHistoryPoint {
+                    gpus: 32.0,
+                    allocated_gpus: 12.0,
+                    ..UsageHistoryPoint::default()
+                }],
+            });
+            let history = UsageHistory {
+                step: None,
+                series: series.collect(),
+            };
+            PERIODS[0]
+                .charts(&Ok(history), &Timestamp::default())
+                .into_string()
+        };
+        let site = drawn(&[""]);
+        assert!(
+            site.contains("Capacity") && !site.contains("workspaces"),
+            "{site}"
+        );
+        let one = drawn(&["workspaces/a"]);
+        assert!(
+            one.contains("Allocated to a") && one.contains("other workspaces hold"),
+            "{one}"
+        );
+        assert!(!drawn(&["workspaces/a", "workspaces/b"]).contains("Capacity"));
+    }
 
     #[test]
     fn workspaces_are_added_up_and_an_outage_is_a_gap() {

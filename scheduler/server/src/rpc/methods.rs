@@ -364,7 +364,7 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("GetQuota", READ.needs(READER, "name")),
             ("UpdateQuota", CHANGE.needs(OPERATOR, "")),
             ("ListUsages", LIST.needs(Need::List, "parent")),
-            ("ReportUsage", LIST.needs(READER, "parent")),
+            ("ReportUsage", LIST.needs(Need::List, "parent")),
             ("GetJobUsage", LIST.needs(READER, "name")),
             ("GetUsageHistory", LIST.needs(Need::List, "name")),
             ("ListGpuAllocations", LIST.needs(Need::List, "parent")),

@@ -11,7 +11,7 @@ use trainyard_proto::v1::usage_service_server::UsageService;
 use trainyard_proto::v1::{
     GetJobUsageRequest, GetQuotaRequest, GetUsageHistoryRequest, JobUsage,
     ListGpuAllocationsRequest, ListGpuAllocationsResponse, ListUsagesRequest, ListUsagesResponse,
-    Quota, ReportUsageRequest, ReportUsageResponse, UpdateQuotaRequest, Usage, UsageGrouping,
+    Quota, ReportUsageRequest, ReportUsageResponse, Role, UpdateQuotaRequest, Usage, UsageGrouping,
     UsageHistory,
 };
 use trainyard_shared::names::{ExperimentName, QuotaName, WorkspaceName};
@@ -115,11 +115,25 @@ impl UsageService for Usages {
         self.0.catch_up(request.metadata()).await?;
         let request = request.into_inner();
         check_report(&request)?;
-        let context = Arc::clone(&self.0);
+        let (context, reader) = (Arc::clone(&self.0), Reader::current());
         // Adds up whatever ran in the period, which may be years: other calls go on meanwhile.
         let report = tokio::task::spawn_blocking(move || {
             let (samples, now) = (usage_history::samples(&context), context.clock.now());
-            let accounts = context.state().accounts(&samples, &now);
+            let state = context.state();
+            let mut accounts = state.accounts(&samples, &now);
+            if request.parent.is_empty() && !reader.sees_all(&context, &state) {
+                let rights = reader.rights(&context, &state);
+                let names = state
+                    .workspaces("", usize::MAX)
+                    .into_iter()
+                    .map(|workspace| workspace.name);
+                accounts.limit_to(
+                    names
+                        .filter(|name| rights.include(Role::Reader, name))
+                        .collect(),
+                );
+            }
+            drop(state);
             accounts.report(&request)
         });
         match report.await {

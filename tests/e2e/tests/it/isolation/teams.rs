@@ -69,11 +69,17 @@ fn two_teams_share_a_node_and_see_nothing_of_each_other() {
     }
     assert!(!said("carl", "node show -n node-1").contains("merger"));
     assert!(admin("node show -n node-1").contains("merger"));
-    let usage = said("ann", "usage report -w vision");
-    assert!(
-        usage.contains("vision") && !usage.contains("speech"),
-        "{usage}"
-    );
+    for line in [
+        "usage report -w vision",
+        "usage report -w -",
+        "usage report",
+    ] {
+        let usage = said("ann", line);
+        assert!(
+            usage.contains("vision") && !usage.contains("speech"),
+            "{line}: {usage}"
+        );
+    }
 
     admin(&format!(
         "cluster unshare -n {WORKSPACE}/{CLUSTER} --with vision"

@@ -13,6 +13,8 @@ use super::name::NameArg;
 use crate::args::scope::cluster_name;
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::table::Details;
+use crate::output::text::{length, short};
 
 #[derive(Debug, Args)]
 pub(crate) struct PolicyArgs {
@@ -107,4 +109,31 @@ pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Erro
         updated => updated?,
     };
     context.output().done("updated", &updated)
+}
+
+/// Adds the queue order, preemption, and the other parts of the policy that are set to the details of a cluster.
+pub(super) fn describe(details: &mut Details, cluster: &Cluster) {
+    let policy = cluster.scheduling_policy.unwrap_or_default();
+    let order = match policy.order() {
+        QueueOrder::Unspecified => QueueOrder::Fairshare,
+        order => order,
+    };
+    let preemption = policy.preemption.unwrap_or_default();
+    let preempts = match (preemption.by_priority, cluster.shared_with.is_empty()) {
+        (true, true) => "by priority",
+        (true, false) => "by priority, and for workspaces that have a guarantee",
+        (false, false) => "only for workspaces that have a guarantee",
+        (false, true) => "off",
+    };
+    let time = |time: Option<Duration>| {
+        time.map_or_else(String::new, |time| length(time.seconds.unsigned_abs()))
+    };
+    let depth = policy.backfill_depth.map(|depth| depth.to_string());
+    details
+        .add("Queue order", short(order.as_str_name(), "QUEUE_ORDER_"))
+        .add("Backfill depth", depth.unwrap_or_default())
+        .add("Half-life", time(policy.half_life))
+        .add("Maximum set-back", time(policy.max_set_back))
+        .add("Preemption", preempts)
+        .add("Minimum run time", time(preemption.minimum_run_time));
 }

@@ -132,6 +132,7 @@ pub(super) fn details(cluster: &Cluster) -> String {
                 .iter()
                 .map(|error| format!("{}: {}", error.code, error.message)),
         );
+    super::policy::describe(&mut details, cluster);
     super::limits::describe(&mut details, &cluster.job_limits.unwrap_or_default());
     if let Some(policy) = &cluster.idle_gpu_policy {
         super::idle_gpus::describe(&mut details, policy);
@@ -154,6 +155,24 @@ pub(super) fn differences(nodes: &[Node], now: &Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_details_have_the_queue_order_and_preemption() {
+        let mut cluster = Cluster::default();
+        let plain = details(&cluster);
+        assert!(
+            plain.contains(" fairshare\n") && plain.contains(" off\n"),
+            "{plain}"
+        );
+        let policy = cluster.scheduling_policy.get_or_insert_default();
+        policy.set_order(trainyard_proto::v1::QueueOrder::Fifo);
+        policy.preemption.get_or_insert_default().by_priority = true;
+        let set = details(&cluster);
+        assert!(
+            set.contains(" fifo\n") && set.contains(" by priority\n"),
+            "{set}"
+        );
+    }
 
     #[test]
     fn a_list_over_workspaces_names_them() {

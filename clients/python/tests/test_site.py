@@ -49,6 +49,15 @@ class Site(unittest.TestCase):
         self.assertEqual(caught.exception.job.exit_code, 3)
         self.assertEqual(job.wait(check=False).state, "failed")
 
+    def test_a_job_that_never_started_has_no_logs(self) -> None:
+        first = self.client.run("sleep 600", gpus=0)
+        job = self.client.run("true", gpus=0, depends_on=first)
+        self.assertEqual(list(job.logs(follow=False)), [])
+        first.terminate()
+        self.assertEqual((list(job.logs()), list(job.logs(all_ranks=True)), job.files()), ([], [], []))
+        with self.assertRaisesRegex(JobFailedError, "never started"):
+            job.wait()
+
     def test_the_logs_of_a_failed_job_have_every_attempt_and_the_last_stderr(self) -> None:
         job = self.client.run(
             "echo out $TRAINYARD_ATTEMPT; echo err $TRAINYARD_ATTEMPT >&2; exit 1", gpus=0, max_retries=1, setup="echo ready"

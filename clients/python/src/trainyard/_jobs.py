@@ -61,6 +61,7 @@ class Job(JobStatus):
 
         The default is the first task's stdout, followed by the stderr of all tasks if the job has failed. `stderr=True` always includes
         stderr, and `stderr=False` never does. `all_ranks` yields both streams of all tasks, with `[RANK]` before each line.
+        A job that never started yields nothing, and `wait` raises the cause.
         """
         return self._schedulers.iterate(_logs.logs(self, file, follow, attempt, stderr, all_ranks))
 

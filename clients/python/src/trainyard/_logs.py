@@ -47,6 +47,10 @@ def listing(job: JobStatus, directory: str, below: str, attempt: int) -> Steps[s
 
 def files(job: JobStatus, directory: str, below: str, attempt: int) -> Steps[list[File]]:
     """See `Job.files`."""
+    if not attempt and not job._attempt_number():
+        yield from job._refresh()
+        if not job._attempt_number():
+            return []
     try:
         answer = yield from listing(job, directory, below, attempt)
     except NotFoundError:
@@ -120,6 +124,9 @@ def logs(job: JobStatus, file: str, follow: bool, attempt: int, stderr: bool | N
         while follow and not job.has_ended and job._attempt_number() < number:
             yield Pause(POLL_S / 2)
             yield from job._refresh()
+        if not attempt and job._attempt_number() < number:
+            # The job is still queued, or finished while it was.
+            return
         if not file and (stderr or all_ranks):
             yield from merged(job, number, follow, stdout=True, stderr=stderr is not False, all_ranks=all_ranks)
         else:

@@ -97,6 +97,14 @@ pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error>
 /// Prints the logs of one job.
 async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
     let mut console = Console::standard();
+    if args.attempt.is_none() && (args.follow || args.file.is_some()) {
+        let job = api
+            .get_job(GetJobRequest {
+                name: name.to_string(),
+            })
+            .await?;
+        mention_earlier_attempts(&job, &mut console);
+    }
     if let Some(file) = &args.file {
         let mut request = StreamLogsRequest {
             name: name.to_string(),
@@ -194,6 +202,9 @@ async fn print_present(
         }
         label.write(console, &lines.finish())?;
     }
+    if args.attempt.is_none() {
+        mention_earlier_attempts(&job, console);
+    }
     let is_latest = job.attempts.last() == Some(attempt);
     if is_latest && job.execution_state() == ExecutionState::Failed {
         for line in reasons(&job) {
@@ -201,6 +212,15 @@ async fn print_present(
         }
     }
     Ok(())
+}
+
+fn mention_earlier_attempts(job: &Job, console: &mut Console) {
+    if let [.., previous, latest] = &job.attempts[..] {
+        console.line(&format!(
+            "trainyard: this is attempt {}; use `--attempt {}` for the previous one",
+            latest.number, previous.number
+        ));
+    }
 }
 
 /// Whether files that the attempt announced may not be there: it has not launched its tasks, or could not.
@@ -221,7 +241,7 @@ fn pick<'a>(job: &'a Job, number: Option<u32>, name: &JobName) -> Result<&'a Att
         let state = shown_state(job);
         Error::failure(match number {
             Some(number) if !job.attempts.is_empty() => {
-                format!("{name} has no attempt {number}; its latest attempt is {}", job.attempts.len())
+                format!("{name} has no attempt {number}; its latest attempt is {}", job.attempts.last().map_or(0, |last| last.number))
             }
             _ if is_finished(job) => {
                 format!("{name} never started, so it has no logs: {}", reasons(job).join("\n"))

@@ -76,12 +76,24 @@ impl HttpClient {
         })
     }
 
-    /// Sends a request, and returns the response without reading its body.
+    /// Sends a request. If the response is an error, returns it with as much of its body as arrives promptly, up to 4 KiB.
     ///
     /// # Errors
     /// The server cannot be reached, or does not respond in time.
-    pub async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<()>, String> {
-        Ok(self.in_time(self.start(request)).await?.map(drop))
+    pub async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, String> {
+        const MAX_BYTES: usize = 4_096;
+        let (head, mut body) = self.in_time(self.start(request)).await?.into_parts();
+        let is_error = head.status.is_client_error() || head.status.is_server_error();
+        let end = tokio::time::Instant::now() + self.deadline / 10;
+        let mut start = Vec::new();
+        while is_error
+            && start.len() < MAX_BYTES
+            && let Ok(Some(Ok(frame))) = tokio::time::timeout_at(end, body.frame()).await
+        {
+            start.extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
+        start.truncate(MAX_BYTES);
+        Ok(Response::from_parts(head, start))
     }
 
     /// Sends a request, and returns the response with a body of at most `max_bytes`.
@@ -175,6 +187,8 @@ mod tests {
         let fetched = client.fetch(answered(FIVE).await, 5).await;
         assert_eq!(fetched.unwrap().body(), b"12345");
         assert!(client.fetch(answered(FIVE).await, 4).await.is_err());
+        let refused = answered("HTTP/1.1 403 No\r\ncontent-length: 3\r\n\r\nwhy").await;
+        assert_eq!(client.send(refused).await.unwrap().body(), b"why");
         let moved = answered("HTTP/1.1 307 Moved\r\nlocation: /other\r\n\r\n").await;
         assert_eq!(client.send(moved).await.unwrap().status(), 307);
 

@@ -23,6 +23,8 @@ pub(super) struct Mailer {
     from: Address,
     connections: Semaphore,
     deadline: Duration,
+    /// Advice for the errors that a wrong `smtp_tls` can cause.
+    tls_hint: &'static str,
 }
 
 impl Mailer {
@@ -69,6 +71,7 @@ impl Mailer {
             from,
             connections: Semaphore::new(MAX_CONNECTIONS),
             deadline,
+            tls_hint: tls_hint(&config.smtp_tls),
         }))
     }
 
@@ -92,6 +95,10 @@ impl Mailer {
         let _connection = self.connections.acquire().await;
         match tokio::time::timeout(self.deadline, self.transport.send(message)).await {
             Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) if may_be_wrong_tls(&error) => Err(Failure::new(format!(
+                "mail server: {error}; {}",
+                self.tls_hint
+            ))),
             Ok(Err(error)) => Err(Failure {
                 scope: match error.status().map(u16::from) {
                     None | Some(421 | 454 | 530..=538) => Scope::All,
@@ -102,9 +109,34 @@ impl Mailer {
                 ..Failure::new(format!("mail server: {error}"))
             }),
             Err(_) => Err(Failure::new(format!(
-                "mail server: no response within {:?}",
-                self.deadline
+                "mail server: no response within {:?}; {}",
+                self.deadline, self.tls_hint
             ))),
+        }
+    }
+}
+
+/// Whether the server hung up without a greeting, answered TLS with plain text, or lacks or demands STARTTLS.
+fn may_be_wrong_tls(error: &lettre::transport::smtp::Error) -> bool {
+    let text = error.to_string();
+    match error.status().map(u16::from) {
+        Some(code) => code == 530 && text.contains("STARTTLS"),
+        None => {
+            error.is_response() || text.contains("STARTTLS") || text.contains("corrupt message")
+        }
+    }
+}
+
+fn tls_hint(tls: &SmtpTls) -> &'static str {
+    match tls {
+        SmtpTls::Starttls => {
+            r#"check notifications.smtp_tls: a port with implicit TLS, such as 465, needs "tls", and one without TLS "none""#
+        }
+        SmtpTls::Tls => {
+            r#"check notifications.smtp_tls: a port without implicit TLS, such as 587 or 25, needs "starttls""#
+        }
+        SmtpTls::None => {
+            r#"check notifications.smtp_tls: port 465 usually needs "tls", and port 587 "starttls""#
         }
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 const FILES: &[&str] = &[
     "trainyard/v1/common.proto",
+    "trainyard/v1/repair.proto",
     "trainyard/v1/maintenance.proto",
     "trainyard/v1/resources.proto",
     "trainyard/v1/notification.proto",
@@ -83,6 +84,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.boxed(".trainyard.v1.Attempt.partly_idle_gpus");
     config.boxed(".trainyard.v1.Stall.evidence");
     config.boxed(".trainyard.v1.Node.reboot");
+    config.boxed(".trainyard.v1.Node.repair");
     config.boxed(".trainyard.v1.JobChange.request");
     config.boxed(".trainyard.v1.JobSummary.attempt");
     config.boxed(".trainyard.v1.JobSummary.details");

@@ -314,6 +314,7 @@ impl Options {
             work_keep_mib: self.work_keep_mib,
             image_keep_days: None,
             reboot_command: None,
+            gpu_reset_command: None,
             log: None,
         };
         let file = match &self.config {

@@ -1,4 +1,4 @@
-//! The settings `prolog`, `epilog`, `hook_deadline_s`, `required_mounts` and `reboot_command`.
+//! The settings `prolog`, `epilog`, `hook_deadline_s`, `required_mounts`, `reboot_command` and `gpu_reset_command`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub struct HookConfig {
     pub required_mounts: Vec<PathBuf>,
     /// Program and arguments that reboot the host for `trainyard node reboot`; empty: the agent never reboots it.
     pub reboot: Vec<String>,
+    /// Program and arguments that reset GPUs for an automatic repair; empty: `nvidia-smi`.
+    pub gpu_reset: Vec<String>,
 }
 
 impl Default for HookConfig {
@@ -64,6 +66,7 @@ impl Settings {
             deadline: Duration::from_secs(self.hook_deadline_s.unwrap_or(DEADLINE_S)),
             required_mounts: self.required_mounts.clone(),
             reboot: words(self.reboot_command.as_ref()),
+            gpu_reset: words(self.gpu_reset_command.as_ref()),
         }
     }
 }
@@ -75,6 +78,7 @@ impl HookConfig {
             ("prolog", &self.prolog),
             ("epilog", &self.epilog),
             ("reboot_command", &self.reboot),
+            ("gpu_reset_command", &self.gpu_reset),
         ];
         hooks
             .into_iter()

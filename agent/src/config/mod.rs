@@ -280,6 +280,8 @@ pub struct Settings {
     pub work_keep_mib: Option<u64>,
     /// See [`Config::image_keep_days`]. Default: 0.
     pub image_keep_days: Option<u32>,
+    /// See [`HookConfig::gpu_reset`].
+    pub gpu_reset_command: Option<HookCommand>,
     /// See [`HookConfig::reboot`]. Default: none.
     pub reboot_command: Option<HookCommand>,
     /// See [`Config::log`].
@@ -412,6 +414,7 @@ impl Settings {
             spool_keep_mib: self.spool_keep_mib.or(below.spool_keep_mib),
             work_keep_mib: self.work_keep_mib.or(below.work_keep_mib),
             image_keep_days: self.image_keep_days.or(below.image_keep_days),
+            gpu_reset_command: self.gpu_reset_command.or(below.gpu_reset_command),
             reboot_command: self.reboot_command.or(below.reboot_command),
             log: self.log.or(below.log),
         }

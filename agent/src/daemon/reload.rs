@@ -58,6 +58,7 @@ fn take(host: &Host, old: &Config, new: &Config, certificate: Result<bool, TlsEr
         (before.prolog != now.prolog).then_some("prolog"),
         (before.epilog != now.epilog).then_some("epilog"),
         (before.reboot != now.reboot).then_some("reboot_command"),
+        (before.gpu_reset != now.gpu_reset).then_some("gpu_reset_command"),
         (before.deadline != now.deadline).then_some("hook_deadline_s"),
         (before.required_mounts != now.required_mounts).then_some("required_mounts"),
     ];

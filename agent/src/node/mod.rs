@@ -11,4 +11,5 @@ pub mod metrics;
 pub(crate) mod progress;
 pub(crate) mod ranks;
 pub(crate) mod reboot;
+pub(crate) mod repair;
 pub mod setup;

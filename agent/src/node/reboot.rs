@@ -68,12 +68,8 @@ impl Reboots {
     fn start(&self, order: &RebootHereRequest) -> Result<(), String> {
         let (id, data) = (order.id, &self.host.dirs.data);
         let (record, line) = (data.join(RECORD), format!("{} {id}", order.boot_id));
-        let attempts = self.host.observed.attempts();
-        let mut phases = attempts
-            .iter()
-            .map(|it| it.status.as_ref().map(|it| it.phase()));
         if fs::read_to_string(&record).is_ok_and(|done| done.trim_end() == line)
-            || phases.any(|phase| phase != Some(AttemptNodePhase::Cleaned))
+            || !is_idle(&self.host)
         {
             return Ok(());
         }
@@ -132,6 +128,13 @@ impl Reboots {
             is_checked,
         }
     }
+}
+
+/// Whether no attempt has anything left on the host.
+pub(super) fn is_idle(host: &Host) -> bool {
+    let attempts = host.observed.attempts();
+    let mut statuses = attempts.iter().map(|attempt| attempt.status.as_ref());
+    statuses.all(|status| status.is_some_and(|status| status.phase() == AttemptNodePhase::Cleaned))
 }
 
 /// `: TEXT`, or nothing if the file is empty.

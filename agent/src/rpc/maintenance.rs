@@ -1,4 +1,4 @@
-//! `NodeMaintenanceService`: reboots and the removal of unused images, for the schedulers only.
+//! `NodeMaintenanceService`: reboots, GPU resets and the removal of unused images, for the schedulers only.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -8,12 +8,13 @@ use tonic::{Request, Response, Status};
 use trainyard_proto::v1::node_maintenance_service_server::NodeMaintenanceService;
 use trainyard_proto::v1::{
     PlanRebootHereRequest, PlanRebootHereResponse, RebootHereRequest, RebootHereResponse,
-    RemoveImagesHereRequest, RemoveImagesHereResponse,
+    RemoveImagesHereRequest, RemoveImagesHereResponse, RepairHereRequest, RepairHereResponse,
 };
 
 use crate::config::Config;
 use crate::node::host::Host;
 use crate::node::reboot::Reboots;
+use crate::node::repair::Repairs;
 use crate::os::clock;
 use crate::rpc::callers::admit_member;
 
@@ -28,6 +29,7 @@ pub(crate) struct Maintenance {
     host: Arc<Host>,
     cluster_id: String,
     reboots: Reboots,
+    repairs: Repairs,
     image_keep_days: u32,
 }
 
@@ -37,6 +39,7 @@ impl Maintenance {
             host: Arc::clone(host),
             cluster_id,
             reboots: Reboots::new(Arc::clone(host), config.checks.clone()),
+            repairs: Repairs::new(Arc::clone(host)),
             image_keep_days: config.image_keep_days,
         }
     }
@@ -71,6 +74,17 @@ impl NodeMaintenanceService for Maintenance {
     ) -> Result<Response<RebootHereResponse>, Status> {
         admit_member(&request, &self.cluster_id, SERVICE)?;
         Ok(Response::new(self.reboots.obey(request.get_ref()).await))
+    }
+
+    async fn repair_here(
+        &self,
+        request: Request<RepairHereRequest>,
+    ) -> Result<Response<RepairHereResponse>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let response = self.repairs.obey(request.into_inner()).await;
+        let response =
+            response.ok_or_else(|| Status::unavailable("the GPU driver has not responded yet"))?;
+        Ok(Response::new(response))
     }
 
     async fn remove_images_here(

@@ -46,6 +46,7 @@ pub use explain::queues::MOST_QUEUED_JOBS;
 pub use explain::{census, problems};
 pub use leader::node_tests;
 pub use leader::reboots;
+pub use leader::repairs;
 pub use leader::witnesses;
 pub use leader::{clocks, deadlines, fence, identity, load, power, remarks, sessions};
 pub use leader::{stacks, stalls};

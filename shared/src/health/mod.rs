@@ -7,6 +7,7 @@ mod clusters;
 mod node;
 pub mod outage;
 pub mod reboot;
+pub mod repair;
 mod schedulers;
 #[cfg(test)]
 mod tests;

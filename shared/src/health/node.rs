@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     GpuSource, Node, NodeCondition, NodeConditionSeverity, NodeReboot, NodeRebootPhase,
-    NodeReservation, NodeState, PowerState, WithheldGpuCause,
+    NodeRepairPhase, NodeReservation, NodeState, PowerState, WithheldGpuCause,
 };
 
-use super::Severity;
+use super::{Severity, repair};
 use crate::job::gpu_sharing::card_of;
 use crate::names::last_segment;
 
@@ -112,7 +112,7 @@ pub(super) fn remedy_for(remedy: &str, node: &str) -> String {
 /// All problems of a node, worst first; of equal ones the newest first.
 ///
 /// The faults of a drained node are only notices, since an administrator has already taken it out of service. The exceptions are a silent
-/// node that still holds jobs, and a failed reboot, whose drain no administrator has seen.
+/// node that still holds jobs, and a failed reboot or repair, whose drain no administrator has seen.
 #[must_use]
 pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
     let asleep = matches!(
@@ -125,13 +125,20 @@ pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
         problems.extend(of_state(node, now));
         problems.extend(of_conditions(&node.conditions));
     }
-    if let Some(drain) = drain(node, now) {
+    let drain = drain(node, now);
+    let is_repairs = drain.is_some_and(|drain| repair::owns(node, drain));
+    let repair = of_repair(node, is_repairs);
+    problems.extend(repair.clone().filter(|_| !is_repairs));
+    if let Some(drain) = drain {
         for problem in &mut problems {
             if problem.kind != Kind::Silent || node.attempts.is_empty() {
                 problem.severity = Severity::Notice;
             }
         }
-        problems.push(failed_reboot(node, now).map_or_else(|| drained(drain), of_reboot));
+        let failure = repair
+            .filter(|_| is_repairs)
+            .or_else(|| failed_reboot(node, now).map(of_reboot));
+        problems.push(failure.unwrap_or_else(|| drained(drain)));
     }
     sort(&mut problems);
     problems
@@ -157,6 +164,30 @@ pub fn failed_reboot<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeRebo
     let drained = drain(node, now)?.start_time;
     let is_open = drained == reboot.drain_time || order(drained) <= order(reboot.phase_time);
     (reboot.phase() == NodeRebootPhase::Failed && is_open).then_some(reboot)
+}
+
+/// A repair that waits or has given up. The drain of a running repair describes its progress.
+fn of_repair(node: &Node, keeps_drain: bool) -> Option<Problem> {
+    let repair = node.repair.as_ref()?;
+    let (severity, kind, remedy) = match repair.phase() {
+        NodeRepairPhase::Waiting => (Severity::Warning, Kind::Degraded, ""),
+        NodeRepairPhase::Failed if keeps_drain => (
+            Severity::Error,
+            Kind::Blocking,
+            "fix the host and run `trainyard node undrain -n NODE`, or acknowledge the failure with `trainyard node drain -n NODE`",
+        ),
+        NodeRepairPhase::Failed => (
+            Severity::Warning,
+            Kind::Degraded,
+            "repair the GPU by hand, or continue without it with `trainyard node accept -n NODE`",
+        ),
+        _ => return None,
+    };
+    Some(Problem {
+        condition: repair::condition(repair.phase()),
+        since: repair.steps.last().and_then(|step| step.time),
+        ..Problem::new(severity, kind, &repair.message, remedy)
+    })
 }
 
 fn of_reboot(failed: &NodeReboot) -> Problem {

@@ -14,7 +14,9 @@ use super::gpus::{Cause, GpuLoad, Offer};
 use super::kernel_log::Report;
 pub use super::poller::Settings;
 use super::poller::{Poller, Shared};
+use super::remedy;
 use crate::layout::environment::Environment;
+use crate::os::clock;
 
 /// Longest that the end of an attempt waits for the driver.
 const CHECK_MAX: Duration = Duration::from_secs(10);
@@ -182,6 +184,44 @@ impl Driver {
             // A driver that hangs is told by the node itself.
             let _ = tokio::time::timeout(CHECK_MAX, answered).await;
         }
+    }
+
+    /// A process that belongs to no job and computes on a GPU; empty if there is none.
+    #[must_use]
+    pub fn foreign_process(&self) -> String {
+        let asked = self.0.as_ref();
+        asked.map_or_else(String::new, |asked| {
+            asked.shared.holdings().foreign_process.clone()
+        })
+    }
+
+    /// Runs `command` for those of these GPUs that wait for a reset, and then queries the driver. It gets their UUIDs with commas.
+    pub(crate) async fn reset<F: Future<Output = Result<(), String>>>(
+        &self,
+        wanted: &[String],
+        command: impl FnOnce(String) -> F,
+    ) -> Result<(), String> {
+        let Some(asked) = &self.0 else { return Ok(()) };
+        let mut resets = asked.shared.resets.lock().await;
+        let offer = asked.offer.borrow().clone().unwrap_or_default();
+        let (uuids, addresses): (Vec<String>, Vec<String>) = remedy::resettable(&offer)
+            .filter(|gpu| wanted.contains(&gpu.uuid))
+            .map(|gpu| (gpu.uuid.clone(), gpu.address.clone()))
+            .unzip();
+        if !uuids.is_empty() {
+            command(uuids.join(",")).await?;
+        }
+        resets.extend(
+            addresses
+                .into_iter()
+                .map(|address| (address, clock::boottime_ns())),
+        );
+        drop(resets);
+        // Without a time limit, so that a slow driver is not taken for a reset that did not help.
+        let (sender, answered) = oneshot::channel();
+        let _ = asked.checks.send(sender).await;
+        let _ = answered.await;
+        Ok(())
     }
 
     /// What the kernel has reported of these GPUs since then, each with its index.

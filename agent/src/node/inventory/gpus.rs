@@ -177,6 +177,18 @@ pub struct WithheldGpu {
     /// Whether `trainyard node retry` brings it back.
     #[serde(default)]
     pub until_retry: bool,
+    /// What brings it back, if that needs no person.
+    #[serde(default)]
+    pub remedy: Option<Remedy>,
+}
+
+/// What removes the fault of a GPU.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Remedy {
+    /// A reset of the GPU.
+    Reset,
+    /// A reboot of the host.
+    Reboot,
 }
 
 impl FoundGpu {
@@ -200,6 +212,13 @@ impl FoundGpu {
 }
 
 impl WithheldGpu {
+    pub(super) fn until(self, remedy: Remedy) -> Self {
+        Self {
+            remedy: Some(remedy),
+            ..self
+        }
+    }
+
     /// `None` if there is nothing for an operator to do.
     fn condition(&self) -> Option<NodeCondition> {
         let name = match (self.cause, self.expected) {
@@ -481,6 +500,7 @@ impl Offer {
             reason: unlisted.to_owned(),
             cause: Cause::Missing,
             until_retry: false,
+            remedy: Some(Remedy::Reboot),
             ..known
         }));
         found

@@ -4,6 +4,8 @@
 //! jobs that take whole nodes away. New GPUs are learned without a question. One that takes the place of a missing GPU makes the node
 //! complete again, but the change is reported until it is accepted.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::HardwareOrders;
 
@@ -37,6 +39,8 @@ pub(super) struct Memory {
     pub(super) retry_ns: Option<u64>,
     /// The kernel's reports since then that ask for a reset. The kernel's own log overwrites them in time.
     pub(super) resets: Vec<Report>,
+    /// When a repair last reset each GPU, by its PCI address.
+    reset_ns: BTreeMap<String, u64>,
     /// The last report from before the node first saw its GPUs. They may have been reset since.
     pub(super) old_until_ns: Option<u64>,
 }
@@ -83,7 +87,19 @@ impl Memory {
             (self.retry_ns, self.old_until_ns) = (None, None);
             self.resets.clear();
             self.links.enter_boot();
+            self.reset_ns.clear();
         }
+    }
+
+    /// Forgets the reports of a GPU that was reset at this time.
+    pub(super) fn note_reset(&mut self, address: String, time_ns: u64) {
+        self.resets.retain(|report| report.address != address);
+        self.reset_ns.insert(address, time_ns);
+    }
+
+    /// Whether the GPU was reset after this report.
+    pub(super) fn is_outdated(&self, report: &Report) -> bool {
+        Some(&report.time_ns) <= self.reset_ns.get(&report.address)
     }
 
     /// Keeps the reports that ask for a reset.

@@ -21,6 +21,7 @@ mod memory;
 mod mig;
 mod nvml;
 pub(crate) mod poller;
+pub(crate) mod remedy;
 pub mod withheld;
 mod withholding;
 mod xid;

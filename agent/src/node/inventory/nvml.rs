@@ -11,7 +11,7 @@ use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::{Device, Nvml};
 use serde::{Deserialize, Serialize};
 
-use super::gpus::{Answer, Cause, FoundGpu, GpuLoad, Links, Occupancy, WithheldGpu};
+use super::gpus::{Answer, Cause, FoundGpu, GpuLoad, Links, Occupancy, Remedy, WithheldGpu};
 use super::health;
 use super::kernel::{self, PCI_DEVICES};
 use super::links::Reading;
@@ -21,6 +21,7 @@ use crate::process::helper::{Failure, Request};
 /// A change of clocks has finished after this time.
 const CLOCK_CHANGE: Duration = Duration::from_millis(100);
 const LOST: &str = "it fell off the bus; reboot the host";
+pub(super) const VERSION_MISMATCH: &str = "the NVIDIA driver was upgraded while it was loaded and no longer matches its library: reboot the host";
 const NEEDS_RESET: &str = "it needs a reset; run `nvidia-smi --gpu-reset`";
 
 /// Asks for the GPUs by NVIDIA's management library.
@@ -70,9 +71,7 @@ fn unanswered(error: &NvmlError, present: Option<usize>) -> Answer {
             Answer::fault("the host has NVIDIA GPUs, but their driver is not installed")
         }
         NvmlError::DriverNotLoaded => Answer::fault("the NVIDIA driver is not loaded"),
-        NvmlError::LibRmVersionMismatch => Answer::fault(
-            "the NVIDIA driver was upgraded while it was loaded and no longer matches its library: reboot the host",
-        ),
+        NvmlError::LibRmVersionMismatch => Answer::fault(VERSION_MISMATCH),
         error => Answer::fault(format!("cannot query the NVIDIA driver: {error}")),
     }
 }
@@ -98,6 +97,11 @@ fn ask(nvml: &Nvml, count: u32) -> Answer {
                 cause: match reason.as_str() {
                     LOST | NEEDS_RESET => Cause::Failed,
                     _ => Cause::Failing,
+                },
+                remedy: match reason.as_str() {
+                    LOST => Some(Remedy::Reboot),
+                    NEEDS_RESET => Some(Remedy::Reset),
+                    _ => None,
                 },
                 reason,
                 ..known

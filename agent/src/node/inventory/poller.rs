@@ -59,6 +59,8 @@ pub(super) struct Shared {
     holdings: Mutex<Holdings>,
     /// A job has failed since CUDA was last tried.
     pub(super) job_failed: AtomicBool,
+    /// The PCI address and time of each reset since the last query. Queries and resets hold this lock, because each would make the other fail.
+    pub(super) resets: tokio::sync::Mutex<Vec<(String, u64)>>,
 }
 
 /// The GPUs of attempts.
@@ -70,6 +72,8 @@ pub(super) struct Holdings {
     pub(super) released: BTreeSet<u32>,
     /// When a query last started, or an attempt last released GPUs.
     pub(super) seen: Option<Instant>,
+    /// The name of a process that the last query found on a GPU that no attempt held.
+    pub(super) foreign_process: String,
 }
 
 impl Shared {
@@ -136,6 +140,7 @@ impl Poller {
                 log: Mutex::new(KernelLog::open(Path::new(KERNEL_LOG))),
                 holdings: Mutex::default(),
                 job_failed: AtomicBool::new(false),
+                resets: tokio::sync::Mutex::default(),
             }),
             orders,
             memory,
@@ -210,6 +215,12 @@ impl Poller {
 
     /// Queries the driver once. Returns the pause before the next time, and whether the driver hung.
     async fn ask(&mut self) -> (Duration, bool) {
+        let shared = Arc::clone(&self.shared);
+        let mut resets = shared.resets.lock().await;
+        for (address, time_ns) in resets.drain(..) {
+            self.memory.note_reset(address, time_ns);
+            store(&self.settings.memory_file, &self.memory);
+        }
         self.shared.holdings().released.clear();
         self.shared.holdings().seen = Some(Instant::now());
         let is_resuming = Instant::now() < self.resuming_until;
@@ -306,7 +317,8 @@ impl Poller {
             return;
         }
         let before = known.clone().unwrap_or_default();
-        let (remembered, reports) = (self.memory.clone(), self.shared.reports());
+        let (remembered, mut reports) = (self.memory.clone(), self.shared.reports());
+        reports.retain(|report| !self.memory.is_outdated(report));
         self.memory
             .obey(*self.orders.borrow(), &before, clock::boottime_ns());
         self.memory.note(&reports);
@@ -326,6 +338,7 @@ impl Poller {
             held: &self.held,
             cuda_waits,
         };
+        self.shared.holdings().foreign_process = withholding::foreign_process(&new, &evidence);
         withholding::apply(&mut new, &evidence);
         self.memory.complete(&mut new);
         new.fault.clone_from(&self.fault);

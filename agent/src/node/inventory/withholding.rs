@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::gpus::{Cause, Fabric, FoundGpu, Occupancy, Offer, Recovery, WithheldGpu};
+use super::gpus::{Cause, Fabric, FoundGpu, Occupancy, Offer, Recovery, Remedy, WithheldGpu};
 use super::kernel_log::Report;
 use super::xid::{CONTAINED, OFF_THE_BUS, RECOVERY_ACTION};
 use crate::config::GpuName;
@@ -58,7 +58,7 @@ pub(super) fn apply(offer: &mut Offer, evidence: &Evidence<'_>) {
         // For such a GPU the driver often reports only an unknown error.
         let is_lost = |it: &Report| it.xid == OFF_THE_BUS && it.address == gpu.address;
         if gpu.cause == Cause::Failing && evidence.resets.iter().any(is_lost) {
-            gpu.cause = Cause::Failed;
+            (gpu.cause, gpu.remedy) = (Cause::Failed, Some(Remedy::Reboot));
         }
         let named = |index| is_excluded(evidence, index, &gpu.uuid, &gpu.address);
         if gpu.index.is_some_and(named) {
@@ -113,6 +113,24 @@ fn fabric_fault(gpu: &FoundGpu) -> Option<String> {
     }
 }
 
+/// The name of a process that computes on a working GPU without a job, however little memory it uses; or nothing.
+pub(super) fn foreign_process(offer: &Offer, evidence: &Evidence<'_>) -> String {
+    let has_failed = |gpu| fault(gpu, evidence).is_some_and(|found| found.cause == Cause::Failed);
+    let free = offer
+        .gpus
+        .iter()
+        .filter(|gpu| !evidence.held.contains(&gpu.index) && !has_failed(*gpu));
+    let mut used = free.filter_map(|gpu| {
+        evidence
+            .occupancies
+            .iter()
+            .find(|found| found.uuid == gpu.uuid)
+    });
+    let process = used.find_map(|found| found.processes.first());
+    let name = process.map(|process| format!("PID {} {}", process.pid, process.name));
+    name.unwrap_or_default().trim_end().to_owned()
+}
+
 fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
     let health = gpu.health;
     // After a replacement, the driver's number for a GPU can be the node's index of another.
@@ -121,20 +139,24 @@ fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
         false => gpu.uuid.clone(),
     };
     let reset = format!("`nvidia-smi --gpu-reset -i {name}`");
-    let failed = |reason: String| Some(gpu.withheld(Cause::Failed, reason));
+    let failed = |reason: &str| gpu.withheld(Cause::Failed, reason.to_owned());
     if health.remapping_failed {
-        return failed(
-            "a faulty memory row could not be remapped; have the GPU replaced".to_owned(),
-        );
+        return Some(failed(
+            "a faulty memory row could not be remapped; have the GPU replaced",
+        ));
     }
     match health.recovery {
-        Some(Recovery::Reset) => return failed(format!("it needs a reset; run {reset}")),
+        Some(Recovery::Reset) => {
+            return Some(failed(&format!("it needs a reset; run {reset}")).until(Remedy::Reset));
+        }
         Some(Recovery::Reboot) => {
-            return failed("its driver asks for a reboot; reboot the host".to_owned());
+            return Some(
+                failed("its driver asks for a reboot; reboot the host").until(Remedy::Reboot),
+            );
         }
         Some(Recovery::Drain) => {
             let reason = format!("it needs a reset; run {reset} when its jobs have finished");
-            return Some(gpu.withheld(Cause::Failing, reason));
+            return Some(gpu.withheld(Cause::Failing, reason).until(Remedy::Reset));
         }
         Some(Recovery::NotNeeded | Recovery::Imex | Recovery::Unknown(_)) | None => {}
     }
@@ -149,21 +171,25 @@ fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
         Some(Recovery::Unknown(_)) => it.xid != RECOVERY_ACTION,
         Some(_) => needs_reboot(it),
     });
-    if let Some(report) = resets.min_by_key(|it| is_old(it)) {
+    if let Some(report) = resets.min_by_key(|report| (is_old(report), !needs_reboot(report))) {
         let cause = if is_old(report) {
             Cause::Failing
         } else {
             Cause::Failed
         };
-        let remedy = match needs_reboot(report) {
-            true => "reboot the host".to_owned(),
-            false => format!("run {reset} and then `trainyard node retry`, or reboot the host"),
+        let (remedy, advice) = if needs_reboot(report) {
+            (Remedy::Reboot, "reboot the host".to_owned())
+        } else {
+            (
+                Remedy::Reset,
+                format!("run {reset} and then `trainyard node retry`, or reboot the host"),
+            )
         };
         let (name, (_, meaning)) = (report.name(), report.class()?);
-        let reason = format!("the kernel reported {name}: {meaning}; {remedy}");
+        let reason = format!("the kernel reported {name}: {meaning}; {advice}");
         return Some(WithheldGpu {
             until_retry: true,
-            ..gpu.withheld(cause, reason)
+            ..gpu.withheld(cause, reason).until(remedy)
         });
     }
     let was_contained = |it: &Report| it.address == gpu.address && it.xid == CONTAINED;
@@ -173,7 +199,7 @@ fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
             "its memory had uncorrectable errors since its last reset; reset it with {reset}"
         );
         // A program that met the error has been ended by the driver.
-        gpu.withheld(Cause::Failing, reason)
+        gpu.withheld(Cause::Failing, reason).until(Remedy::Reset)
     })
 }
 

@@ -1,14 +1,16 @@
-//! `trainyard node drain --gpu`, `undrain --gpu` and `accept`, and how withheld GPUs are shown.
+//! `trainyard node drain --gpu`, `undrain --gpu` and `accept`, and how withheld GPUs and their repair are shown.
 
 use std::time::Duration;
 
+use prost_types::Timestamp;
 use trainyard_proto::v1::{
     ChangeNodeHardwareRequest, GetNodeRequest, HardwareAction, Node, WithheldGpu, WithheldGpuCause,
 };
+use trainyard_shared::health::repair;
 
 use crate::api::Api;
 use crate::error::Error;
-use crate::output::text::short;
+use crate::output::text::{age, short};
 
 /// How often, and at what pace, `accept` looks whether the agent has obeyed.
 const ACCEPT_LOOKS: u32 = 50;
@@ -129,4 +131,14 @@ pub(super) fn lines(node: &Node) -> impl Iterator<Item = String> {
         };
         format!("{gpu}{cause}: {}", it.reason)
     })
+}
+
+/// One line for each step of the node's latest automatic repair.
+pub(super) fn repair_steps(node: &Node, now: &Timestamp) -> Vec<String> {
+    let steps = node.repair.iter().flat_map(|repair| &repair.steps);
+    let lines = steps.map(|step| {
+        let (age, phase) = (age(step.time.as_ref(), now), repair::word(step.phase()));
+        format!("{age} ago, {phase}: {}", step.message)
+    });
+    lines.collect()
 }

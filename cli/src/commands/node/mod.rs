@@ -394,6 +394,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
         )
         .add("Last test", acceptance::last_test(node, now))
         .add("Reboot", reboot::progress(node))
+        .add_all("Repair", hardware::repair_steps(node, now))
         .add("Power", power(node))
         .add_all(
             "Exports",

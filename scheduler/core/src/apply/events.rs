@@ -190,7 +190,20 @@ fn of_node(node: &Node, now: &Timestamp) -> String {
         Some(next) => text.push_str(&format!(", has a reservation for {}", next.workspace)),
         None => {}
     }
+    // The step that this entry has taken, unless the repair's drain describes it.
+    let step = node.repair.as_ref().and_then(|repair| repair.steps.last());
+    let step = step.filter(|step| {
+        step.time == Some(*now) && !drain.is_some_and(|drain| health::repair::owns(node, drain))
+    });
+    let step = step.map(|step| {
+        format!(
+            "automatic repair {}: {}",
+            health::repair::word(step.phase()),
+            step.message
+        )
+    });
     let mut reasons = vec![
+        step.as_deref().unwrap_or_default(),
         drain.map_or("", |it| &it.reason),
         node.state_reason.as_str(),
     ];

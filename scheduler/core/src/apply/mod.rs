@@ -120,6 +120,7 @@ impl State {
             Kind::RecordNodeTest(c) => self.record_node_test(context, c),
             Kind::RebootNodes(c) => self.reboot_nodes(context, c),
             Kind::AdvanceReboot(c) => self.advance_reboot(context, c),
+            Kind::AdvanceRepair(c) => self.advance_repair(context, c),
             Kind::CancelReboots(c) => self.cancel_reboots(context, c),
             Kind::ReserveNode(c) => self.reserve_node(context, c),
             Kind::UnreserveNode(c) => self.unreserve_node(context, c),

@@ -15,6 +15,7 @@ pub mod power;
 mod progress;
 pub mod reboots;
 pub mod remarks;
+pub mod repairs;
 pub mod sessions;
 pub mod stacks;
 pub mod stalls;

@@ -193,6 +193,8 @@ impl Level {
     pub const NODE_HARDWARE: Self = Self(13);
     /// Nodes can be rebooted in turn.
     pub const REBOOTS: Self = Self(13);
+    /// Nodes whose GPUs need a reset or a reboot can be repaired automatically.
+    pub const REPAIRS: Self = Self(14);
     /// Groups have roles, trusted hosts identify their users, and jobs have credentials.
     pub const GROUPS: Self = Self(13);
     /// Jobs have numbers and display names, and can have the settings that Slurm's commands need.
@@ -309,6 +311,7 @@ pub fn level_of(kind: &Kind) -> Level {
         _ if stalls::has_settings(kind) => Level::STALLS,
         _ if slurm::has_settings(kind) => Level::SLURM,
         _ if concerns_idle_gpus(kind) => Level::IDLE_GPUS,
+        Kind::AdvanceRepair(_) => Level::REPAIRS,
         Kind::ChangeNodeHardware(_) => Level::NODE_HARDWARE,
         Kind::RebootNodes(_) | Kind::AdvanceReboot(_) | Kind::CancelReboots(_) => Level::REBOOTS,
         Kind::RegisterNode(it) if it.hello.as_ref().is_some_and(has_level_13_fields) => {

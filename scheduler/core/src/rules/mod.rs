@@ -16,6 +16,7 @@ pub(crate) mod notifications;
 pub(crate) mod power;
 pub(crate) mod quota;
 pub(crate) mod reboots;
+pub(crate) mod repairs;
 pub(crate) mod resolve;
 pub(crate) mod scaling;
 pub mod site_settings;

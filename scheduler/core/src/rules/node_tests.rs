@@ -3,7 +3,7 @@
 //! Test jobs have no queue. They start at once on idle nodes, whether these are in the pool, in a cluster, drained or quarantined.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Job, Node, NodeSetupPhase, NodeState};
+use trainyard_proto::v1::{Job, Node, NodeRepairPhase, NodeSetupPhase, NodeState};
 use trainyard_shared::health;
 
 use crate::model::job::{cluster_of, is_node_test};
@@ -31,6 +31,8 @@ pub enum Obstacle {
     InTransit,
     /// A rolling reboot has taken it out of service.
     Rebooting,
+    /// A repair is resetting its GPUs.
+    Resetting,
     /// A job runs on it.
     Busy,
     /// Users' jobs are waiting for it. This stops only automatic tests.
@@ -45,6 +47,7 @@ impl Obstacle {
             Self::Silent => "does not respond",
             Self::InTransit => "is joining or leaving a cluster",
             Self::Rebooting => "is being rebooted",
+            Self::Resetting => "is resetting its GPUs",
             Self::Busy => "is running a job",
             Self::Wanted => "is needed for queued jobs",
         }
@@ -60,6 +63,8 @@ impl State {
         };
         if health::reboot::is_active(node) {
             Some(Obstacle::Rebooting)
+        } else if health::repair::phase(node) == NodeRepairPhase::Resetting {
+            Some(Obstacle::Resetting)
         } else if self.is_busy(name) {
             Some(Obstacle::Busy)
         } else if node.leaving || matches!(node.state(), NodeState::Preparing | NodeState::Cleaning)

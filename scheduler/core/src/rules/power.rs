@@ -1,7 +1,7 @@
 //! Decides whether a node may be powered off.
 
 use trainyard_proto::v1::{Node, NodeState, file_server};
-use trainyard_shared::health::reboot;
+use trainyard_shared::health::{reboot, repair};
 use trainyard_shared::names::last_segment;
 
 use crate::state::State;
@@ -13,9 +13,11 @@ pub(crate) fn may_stop(state: &State, node: &Node) -> bool {
         && !state.indexes.holdings.contains_key(&node.name)
         && !serves_files(state, node)
         && !reboot::is_active(node)
+        && !repair::is_active(repair::phase(node))
 }
 
-fn serves_files(state: &State, node: &Node) -> bool {
+/// Whether the node exports a managed file server.
+pub(crate) fn serves_files(state: &State, node: &Node) -> bool {
     let id = last_segment(&node.name);
     state.file_servers.values().any(|server| {
         matches!(&server.kind, Some(file_server::Kind::Managed(managed))

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | stall and idle times | of all jobs | of the jobs on that node |
 //! | quarantines | of all nodes | of that node, if another node of its cluster reports an outage too |
-//! | starts, preemptions and automatic node tests | all | none |
+//! | starts, preemptions, automatic node tests and new repairs | all | none |
 //!
 //! Time limits, drain deadlines, rolling reboots and the loss of nodes are never suspended: a user or an operator has set them, or they
 //! keep a job from running twice.

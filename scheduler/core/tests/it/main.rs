@@ -51,6 +51,7 @@ mod queues;
 mod quotas;
 mod reboots;
 mod recovery;
+mod repairs;
 mod reservations;
 mod resources;
 mod retention;

@@ -14,6 +14,7 @@ mod members;
 pub mod node_test;
 mod notifications;
 mod power;
+mod repair;
 mod retention;
 mod traces;
 pub(crate) mod user_limits;
@@ -78,6 +79,8 @@ pub struct Config {
     pub power: Option<PowerConfig>,
     /// When and how nodes are tested.
     pub node_test: node_test::NodeTestConfig,
+    /// Which faults of GPUs are repaired automatically.
+    pub repair: trainyard_core::repairs::Policy,
     /// How silent hosts are switched off; `None`: they are not.
     pub fence: Option<FenceConfig>,
     /// Where browsers, monitoring and programs of Batch AI are answered; `None`: nowhere.
@@ -226,6 +229,7 @@ struct File {
     keep_jobs: Option<u32>,
     power: Option<Spanned<power::FilePower>>,
     node_test: Option<Spanned<node_test::FileNodeTest>>,
+    repair: Option<repair::FileRepair>,
     http: Option<Spanned<http::FileHttp>>,
     traces: Option<Spanned<TraceTable>>,
     notifications: Option<Spanned<NotificationsConfig>>,
@@ -394,6 +398,7 @@ impl Config {
         let login = wrong.unless(login::check(max_lifetime, file.oidc.as_ref(), base, &at));
         let administrators = wrong.unless(administrators::check(&file.administrators, &at));
         let node_test = wrong.unless(node_test::check(file.node_test, &at));
+        let repair = wrong.unless(repair::check(file.repair, &at));
         let batchai = wrong.unless(batchai::check(file.batchai, &at));
         if let Some(log) = &file.log
             && let Err(error) = logging::check_level(log.get_ref())
@@ -445,6 +450,7 @@ impl Config {
             housekeeping,
             usage_retention_days,
             node_test: node_test.unwrap_or_default(),
+            repair: repair.unwrap_or_default(),
             administrators,
             restrict_local_metrics: file.restrict_local_metrics,
             lease_witnesses: file.lease_witnesses,

@@ -72,6 +72,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "power": power,
         "power.fence_command": fence,
         "node_test": node_test,
+        "repair": repair,
         "http": http,
         "restrict_local_metrics": restrict_local_metrics,
         "traces": traces,

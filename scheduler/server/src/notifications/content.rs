@@ -8,6 +8,7 @@ use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use trainyard_proto::store::v1::{ArraySummary, Notification};
 use trainyard_proto::v1::{ExecutionState, NodeConditionSeverity, NotificationEvent as Event};
+use trainyard_shared::health::repair;
 use trainyard_shared::job::notifications::event_name;
 use trainyard_shared::job::{idle_gpus, stall};
 use trainyard_shared::names::{ids, last_segment};
@@ -310,6 +311,11 @@ fn node_summary(it: &Notification) -> String {
     let mut names: Vec<&str> = it.problems.iter().map(|it| it.name.as_str()).collect();
     names.sort_unstable();
     names.dedup();
+    if let [name] = names[..]
+        && let Some(phase) = repair::phase_named(name)
+    {
+        return format!("Automatic repair of node {node}: {}", repair::word(phase));
+    }
     match names[..] {
         [] => format!("Node {node} no longer reports: {}", it.cleared.join(", ")),
         _ => format!("Node {node} has a problem: {}", names.join(", ")),

@@ -49,6 +49,7 @@ pub fn describe(context: &Context) -> MemberSettings {
         &(config.user_limits.restrict_bindings == Some(true)),
     );
     add("[node_test]", &config.node_test);
+    add("[repair]", &config.repair);
     add("[traces]", &config.traces.as_ref().map(|it| it.ratio));
     let it = &config.notifications;
     let email = (

@@ -1,6 +1,7 @@
 //! One fault on one of four nodes, with 60 jobs queued. In every row no job with a retry fails, few without one do, `trainyard status`
 //! names the fault within a minute, and the node returns automatically. Each row runs with job files, and with `sbatch -N2` and `srun`.
 
+mod repair;
 mod steps;
 
 use std::fs;

@@ -11,7 +11,7 @@ use trainyard_e2e::wait_until;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Adds settings at the top of a daemon's file.
-fn configure(cluster: &Cluster, file: &str, settings: &str) {
+pub(crate) fn configure(cluster: &Cluster, file: &str, settings: &str) {
     let file = cluster.install().join(file);
     fs::write(
         &file,
@@ -20,7 +20,7 @@ fn configure(cluster: &Cluster, file: &str, settings: &str) {
     .unwrap();
 }
 
-fn start(cluster: &mut Cluster, nodes: usize) {
+pub(crate) fn start(cluster: &mut Cluster, nodes: usize) {
     cluster
         .schedulers()
         .for_each(|(_, it)| it.daemon.start().unwrap());
@@ -81,7 +81,7 @@ fn wait_phase(cluster: &Cluster, name: &str, phase: &str) {
     .unwrap();
 }
 
-fn restart(cluster: &mut Cluster, name: &str, boots: bool) {
+pub(crate) fn restart(cluster: &mut Cluster, name: &str, boots: bool) {
     let id = cluster.write(&format!("boot-{name}"), name).unwrap();
     let member = cluster.node(name);
     member.daemon.terminate(LIMIT).unwrap();

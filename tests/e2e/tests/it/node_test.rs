@@ -14,7 +14,7 @@ use trainyard_e2e::{output, wait_until};
 use crate::containers::{Image, TOOLS};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-const CUDA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../data/gpus/node-test-cuda.c");
+pub(crate) const CUDA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../data/gpus/node-test-cuda.c");
 
 /// The exit status and the report.
 fn test(site: &Cluster, flags: &[&str]) -> (i32, Value) {

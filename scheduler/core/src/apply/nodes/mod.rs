@@ -10,6 +10,7 @@ pub(crate) mod health;
 pub(crate) mod power;
 pub(crate) mod quarantine;
 pub(crate) mod reboots;
+pub(crate) mod repairs;
 pub(crate) mod reports;
 pub(crate) mod reservations;
 pub(crate) mod setup;

@@ -2,8 +2,8 @@
 //! defines their effect on jobs.
 
 use trainyard_proto::store::v1::{ReserveNode, UnreserveNode};
-use trainyard_proto::v1::{Node, NodeReservation};
-use trainyard_shared::health::reboot;
+use trainyard_proto::v1::{Node, NodeRepairPhase, NodeReservation};
+use trainyard_shared::health::{reboot, repair};
 
 use crate::apply::context::{Applied, Context, incomplete};
 use crate::model::levels::Level;
@@ -144,6 +144,12 @@ impl State {
                 false => "cancel that with `trainyard node reboot --cancel`",
             };
             let text = format!("{name} must stay drained while it is being rebooted; {remedy}");
+            return Err(Refusal::precondition(name, text));
+        }
+        if repair::phase(node) == NodeRepairPhase::Resetting && !has_drain(&left, &context.now) {
+            let text = format!(
+                "{name} must stay drained while its GPUs are being reset; `trainyard node show` shows the progress"
+            );
             return Err(Refusal::precondition(name, text));
         }
         Ok(self.set_reservations(context, name, left))

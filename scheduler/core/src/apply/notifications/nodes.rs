@@ -1,14 +1,14 @@
 //! Queues a notification when a node gets a new problem or loses one. A problem whose message changes is not new.
 //!
-//! A node that is away for a planned reboot has no problem until the reboot fails.
+//! A node that is away for a planned reboot has no problem until the reboot fails. Each phase of an automatic repair is reported too.
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::Notification;
 use trainyard_proto::v1::{
-    Node, NodeCondition, NodeConditionSeverity as Severity, NodeRebootPhase, NodeState,
-    NotificationEvent, PowerState,
+    Node, NodeCondition, NodeConditionSeverity as Severity, NodeRebootPhase, NodeRepairPhase,
+    NodeState, NotificationEvent, PowerState,
 };
-use trainyard_shared::health::{failed_reboot, reboot};
+use trainyard_shared::health::{failed_reboot, reboot, repair};
 use trainyard_shared::text::shorten;
 
 use crate::apply::context::Context;
@@ -41,6 +41,23 @@ impl State {
         gone.retain(|old| new.iter().all(|it| it.name != old.name));
         gone.sort_by(|a, b| a.name.cmp(&b.name));
         gone.dedup_by(|a, b| a.name == b.name);
+        let phase = repair::phase(node);
+        let step = (node.repair.as_ref()).filter(|_| old.map(repair::phase) != Some(phase));
+        if let Some(step) = step {
+            let has_failed = phase == NodeRepairPhase::Failed;
+            let severity = if has_failed {
+                Severity::Error
+            } else {
+                Severity::Warning
+            };
+            new.push(NodeCondition {
+                name: repair::condition(phase),
+                severity: severity.into(),
+                message: step.message.clone(),
+                time: Some(context.now),
+                ..NodeCondition::default()
+            });
+        }
         if new.is_empty() && gone.is_empty() {
             return;
         }

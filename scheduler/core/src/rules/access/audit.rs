@@ -292,6 +292,7 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         | Kind::RemoveJobs(_)
         | Kind::SetPower(_)
         | Kind::AdvanceReboot(_)
+        | Kind::AdvanceRepair(_)
         | Kind::StartNodeTest(_)
         | Kind::RecordNodeTest(_)
         | Kind::DropUsage(_)

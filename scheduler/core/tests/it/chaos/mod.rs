@@ -432,6 +432,7 @@ impl Chaos {
             94 => Kind::RetryNode(store::RetryNode {
                 name: format!("nodes/{}", node(a)),
             }),
+            95 if d % 8 == 3 => crate::repairs::random(&self.state, [b, c], node(a)),
             95 if d % 4 == 2 => crate::reboots::random(&self.state, [b, c], [node(a), node(b)]),
             95 if d % 2 == 1 => crate::node_tests::random([a, b, c], [node(a), node(b)]),
             95 => Kind::SetPower(store::SetPower {

@@ -1,7 +1,7 @@
 //! The background loops of the leader: placement, leases, deadlines, deletions, retention, power and others.
 //!
 //! [`supervise`] starts a term when this scheduler is the leader and its state is complete, runs the loops, and ends the term when the
-//! leadership is lost. Changes and timers wake the loops; none of them polls.
+//! leadership is lost. Changes and timers wake the loops; only those that wait for agents poll.
 
 mod administrators;
 mod audit;
@@ -21,6 +21,7 @@ mod placement;
 mod power;
 pub(crate) mod reboots;
 pub(crate) mod recovery;
+mod repairs;
 mod retention;
 mod retry;
 mod site_settings;
@@ -90,6 +91,7 @@ fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
         boxed(stalls::run(context(), leadership())),
         boxed(node_tests::run(context(), leadership())),
         boxed(reboots::run(context(), leadership())),
+        boxed(repairs::run(context(), leadership())),
         boxed(housekeeping::images::run(context())),
         boxed(housekeeping::contexts::run(context())),
         boxed(deletions::run(context())),

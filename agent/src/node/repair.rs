@@ -1,0 +1,115 @@
+//! Tells the leader which faults a GPU reset or a reboot would remove, and carries out its order to reset GPUs.
+//!
+//! A reset runs only while the node has no job, and only on GPUs that the agent itself withholds until a reset. An order that is repeated
+//! after a restart of the agent is therefore harmless.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::process::Command;
+use tokio::sync::Mutex;
+use tracing::{info, warn};
+use trainyard_proto::v1::{RepairHereRequest, RepairHereResponse};
+use trainyard_shared::daemon::program::{self, Keep};
+use trainyard_shared::daemon::spawn;
+
+use crate::layout::environment::on_one_line;
+use crate::node::host::Host;
+use crate::node::inventory::remedy;
+use crate::node::reboot::is_idle;
+
+/// Used if `gpu_reset_command` is not set.
+const DEFAULT_COMMAND: [&str; 3] = ["nvidia-smi", "--gpu-reset", "-i"];
+const DEADLINE: Duration = Duration::from_secs(300);
+/// Bytes of each of the command's streams that are reported.
+const OUTPUT_MAX: usize = 200;
+
+/// The last order to reset GPUs.
+#[derive(Debug, Default)]
+struct Reset {
+    id: u64,
+    /// `None` while it runs.
+    result: Option<Result<(), String>>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Repairs {
+    host: Arc<Host>,
+    last: Arc<Mutex<Reset>>,
+}
+
+impl Repairs {
+    pub(crate) fn new(host: Arc<Host>) -> Self {
+        Self {
+            host,
+            last: Arc::default(),
+        }
+    }
+
+    /// Starts the reset if that is due, and returns the progress. Returns `None` until the driver has responded.
+    pub(crate) async fn obey(&self, order: RepairHereRequest) -> Option<RepairHereResponse> {
+        let (id, mut last) = (order.reset_id, self.last.lock().await);
+        let Some(offer) = self.host.driver.offer() else {
+            return Some(RepairHereResponse::default());
+        };
+        let faults = remedy::faults(offer.borrow().as_ref()?);
+        if id != 0 && id != last.id && is_idle(&self.host) {
+            *last = Reset { id, result: None };
+            let (host, last) = (Arc::clone(&self.host), Arc::clone(&self.last));
+            spawn::spawn(async move {
+                let result = host
+                    .driver
+                    .reset(&order.gpus, |gpus| run(&host, gpus))
+                    .await;
+                let result = result.inspect_err(|problem| warn!("{problem}"));
+                let mut last = last.lock().await;
+                if last.id == id {
+                    last.result = Some(result);
+                }
+            });
+        }
+        let result = last.result.clone().filter(|_| last.id == id);
+        Some(RepairHereResponse {
+            faults,
+            reset_finished: result.is_some(),
+            problem: result.and_then(Result::err).unwrap_or_default(),
+            foreign_process: self.host.driver.foreign_process(),
+        })
+    }
+}
+
+/// Runs the reset command for these UUIDs, which are separated by commas.
+async fn run(host: &Host, gpus: String) -> Result<(), String> {
+    // A slow driver may have delayed the reset until the leader gave up.
+    if !is_idle(host) {
+        return Err("a job started before the reset".to_owned());
+    }
+    let mut words = host.hooks.config().gpu_reset;
+    if words.is_empty() {
+        words.extend(DEFAULT_COMMAND.map(str::to_owned));
+    }
+    let name = words.remove(0);
+    info!(
+        gpus,
+        program = name,
+        "resetting GPUs on the schedulers' order"
+    );
+    let mut command = Command::new(&name);
+    command
+        .args(words)
+        .arg(gpus)
+        .env("TRAINYARD_NODE", &host.node);
+    let finished = program::run(&mut command, DEADLINE, Keep::First(OUTPUT_MAX)).await;
+    let finished = finished.map_err(|error| format!("{name} cannot be run: {error}"))?;
+    let output = format!("{} {}", finished.stderr.trim(), finished.stdout.trim());
+    match (finished.status, output.trim()) {
+        (Some(status), _) if status.success() => Ok(()),
+        (Some(status), "") => Err(format!("{name} failed ({status})")),
+        (Some(status), text) => Err(format!("{name} failed ({status}): {}", on_one_line(text))),
+        (None, _) => Err(format!(
+            "{name} did not finish within {} s",
+            DEADLINE.as_secs()
+        )),
+    }
+}

@@ -100,13 +100,13 @@ fn sample(target: &Target, connections: &Connections, following: Duration) -> Sa
     let spinning = waits::spinning(pid, &target.busy_threads);
     let computes = is_busy(target) && !spinning.contains_key(&pid);
     let following = if computes { following } else { Duration::ZERO };
-    let (python, error) = match target
+    let (python, other_is_pausing, error) = match target
         .is_python
         .then(|| python::read(pid, spinning.contains_key(&pid), following))
     {
-        Some(Ok(python)) => (Some(python), String::new()),
-        Some(Err(error)) => (None, error),
-        None => (None, String::new()),
+        Some(Ok((python, is_pausing))) => (Some(python), is_pausing, String::new()),
+        Some(Err(error)) => (None, false, error),
+        None => (None, false, String::new()),
     };
     let is_pausing = python
         .as_ref()
@@ -118,7 +118,7 @@ fn sample(target: &Target, connections: &Connections, following: Duration) -> Sa
         spinning,
         sleep: waits::sleep(pid, pid, is_pausing),
         other_sleeps: if target.is_python {
-            waits::other_sleeps(pid)
+            waits::other_sleeps(pid, other_is_pausing)
         } else {
             Default::default()
         },

@@ -5,6 +5,9 @@
 
 use std::hash::{DefaultHasher, Hash};
 
+use trainyard_shared::job::samples::frame;
+use trainyard_shared::job::stall::is_user_frame;
+
 use crate::memory::Memory;
 
 /// The fields of every object, of a type, of a module, of a cell, of a method and of a dictionary.
@@ -32,6 +35,8 @@ const CLASS: u64 = 1 << 31;
 /// Most variables of a script or an object, and most items of a container.
 const VARIABLES_MAX: u64 = 1_024;
 const ITEMS_MAX: u64 = 16;
+/// Most bytes of the path of a module.
+const PATH_MAX: u64 = 512;
 /// Starts of the names of types that cannot be read, but are constant, or show their use in their length or the kernel's counters.
 const PASSIVE: [&str; 7] = [
     "_thread.",
@@ -144,16 +149,23 @@ impl Objects {
         Some(())
     }
 
-    /// The first items of a container, the attributes of an instance or a class, or the closure of a function.
+    /// The first items of a container, the attributes of an instance or a class, the closure of a function, or the variables of a module.
     /// `None`: the object has a state that cannot be read.
     pub(crate) fn parts(self, object: u64, most: u64) -> Option<Vec<u64>> {
         // An attribute that is not set has no object.
         let flags = self.flags(object).unwrap_or(0);
         let field = |offset| Some(vec![self.memory.word(object, offset)?]);
-        if flags & (LIST | TUPLE | DICT) != 0 {
+        if flags & DICT != 0
+            && let Some(variables) = self.module_variables(object)
+        {
+            Some(variables)
+        } else if flags & (LIST | TUPLE | DICT) != 0 {
             self.items(object, flags, most)
+        } else if self.has_type(object, &["module\0"]) {
+            field(MODULE_DICT)
         } else if self.has_type(object, &["function\0"]) {
-            field(if self.minor >= 10 { 72 } else { 48 })
+            let (closure, globals) = if self.minor >= 10 { (72, 16) } else { (48, 24) };
+            Some([field(closure)?, field(globals)?].concat())
         } else if self.has_type(object, &["cell\0"]) {
             field(CELL_VALUE)
         } else if self.has_type(object, &["method\0"]) {
@@ -167,6 +179,33 @@ impl Objects {
         } else {
             self.attributes(object)
         }
+    }
+
+    /// The variables in the dictionary of a module that the user wrote. The script's are read anyway, and a library's are shared with its
+    /// monitoring threads, so both have none here. `None`: the dictionary is not that of a module.
+    fn module_variables(self, dict: u64) -> Option<Vec<u64>> {
+        let first = self.entries(dict, ITEMS_MAX)?;
+        let (_, name) = first
+            .first()
+            .filter(|(key, _)| self.is_text(*key, "__name__"))?;
+        let file = first.iter().find(|(key, _)| self.is_text(*key, "__file__"));
+        let path = file.map(|(_, path)| self.text_start(*path, PATH_MAX));
+        if self.is_text(*name, "__main__")
+            || !path.is_some_and(|path| is_user_frame(&frame("", &path, 0)))
+        {
+            return Some(Vec::new());
+        }
+        let variables = self.entries(dict, VARIABLES_MAX)?.into_iter();
+        let own = variables.filter(|(key, _)| self.text_start(*key, 2) != "__");
+        Some(own.map(|(_, value)| value).collect())
+    }
+
+    /// The first bytes of an ASCII text.
+    fn text_start(self, object: u64, most: u64) -> String {
+        let start = if self.minor >= 12 { 40 } else { 48 };
+        let length = self.memory.word(object, SIZE).unwrap_or(0).min(most);
+        let bytes = (0..length.cast_signed()).map_while(|at| self.memory.byte(object, start + at));
+        bytes.map(char::from).collect()
     }
 
     /// The values of the attributes of an instance.

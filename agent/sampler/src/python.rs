@@ -38,10 +38,11 @@ const WAITING: [&str; 7] = [
 ];
 
 /// `spins`: the main thread polls for a GPU or for other ranks. Keeps reading the main thread for at most `following`.
+/// Also returns whether another thread [pauses](is_pausing).
 ///
 /// # Errors
 /// Why the process cannot be read.
-pub(crate) fn read(pid: i32, spins: bool, following: Duration) -> Result<Python, String> {
+pub(crate) fn read(pid: i32, spins: bool, following: Duration) -> Result<(Python, bool), String> {
     let config = Config {
         blocking: LockingStrategy::NonBlocking,
         dump_locals: 1,
@@ -68,7 +69,10 @@ pub(crate) fn read(pid: i32, spins: bool, following: Duration) -> Result<Python,
         .flatten();
     let main_state = script.as_ref().map(|script| state(objects, &main, script));
     let mut others = DefaultHasher::new();
+    let mut other_is_pausing = false;
     for thread in threads.iter().take(THREADS_MAX) {
+        let frames: Vec<String> = thread.frames.iter().take(FRAMES_MAX).map(shown).collect();
+        other_is_pausing |= is_pausing(&frames);
         hash_thread(objects, thread, &mut others);
     }
     let script = script.unwrap_or_default();
@@ -82,7 +86,7 @@ pub(crate) fn read(pid: i32, spins: bool, following: Duration) -> Result<Python,
     } else {
         Reach::of(objects, variables(&main, &frames, &script))
     };
-    Ok(Python {
+    let python = Python {
         unseen: is_own_loop(&frames)
             .then(|| unseen::among(objects, &reach, &frames))
             .flatten(),
@@ -92,7 +96,8 @@ pub(crate) fn read(pid: i32, spins: bool, following: Duration) -> Result<Python,
         other_state: others.finish(),
         rank: rank(objects, &main, &script),
         next_states: main_state.map_or_else(Vec::new, |_| follow(&mut spy, objects, following)),
-    })
+    };
+    Ok((python, other_is_pausing))
 }
 
 fn state(objects: Objects, main: &StackTrace, script: &[(u64, u64)]) -> u64 {
@@ -116,7 +121,7 @@ fn follow(spy: &mut PythonSpy, objects: Objects, time: Duration) -> Vec<u64> {
     states.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Whether the main thread waits as `Event.wait` and `asyncio.sleep` do. The timeouts of other waits are limits, and not pauses.
+/// Whether a thread waits as `Event.wait` and `asyncio.sleep` do. The timeouts of other waits are limits, and not pauses.
 pub(crate) fn is_pausing(frames: &[String]) -> bool {
     match library_frames(frames) {
         [_, caller, ..] if caller.contains("(python/asyncio/base_events.py") => true,

@@ -76,15 +76,16 @@ fn call(pid: i32, thread: i32) -> Option<Call> {
     })
 }
 
-/// The sleeps of the threads other than the main thread.
-pub(crate) fn other_sleeps(pid: i32) -> BTreeMap<i32, Sleep> {
+/// The sleeps of the threads other than the main thread. `is_pausing` applies to all of them, because Python does not always know
+/// their IDs.
+pub(crate) fn other_sleeps(pid: i32, is_pausing: bool) -> BTreeMap<i32, Sleep> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()
         .flatten();
     let ids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     let others = ids.filter(|id| *id != pid).take(SLEEPERS_MAX);
     others
-        .filter_map(|id| Some((id, sleep(pid, id, false)?)))
+        .filter_map(|id| Some((id, sleep(pid, id, is_pausing)?)))
         .collect()
 }
 

@@ -240,6 +240,56 @@ fn the_attributes_of_other_objects_have_a_state_of_their_own() {
 }
 
 #[test]
+fn the_variables_of_the_users_modules_have_a_state_too() {
+    let directory = tempfile::tempdir().unwrap();
+    let module = "count = 1000\ndef step():\n    global count\n    count += 1\n";
+    std::fs::write(directory.path().join("work.py"), module).unwrap();
+    for python in pythons() {
+        for (import, call) in [
+            ("import work", "work.step"),
+            ("from work import step", "step"),
+        ] {
+            let path = directory.path();
+            let text = format!(
+                "import os, sys; sys.path.append({path:?}); {import}\nwhile os.write(1, b'\\n') and os.read(0, 1): {call}()"
+            );
+            let mut script = Script::start(&python, &text);
+            let state = |script: &Script| {
+                script.settle();
+                script.sample().python.unwrap().object_state
+            };
+            let first = state(&script);
+            assert_eq!(state(&script), first, "{python}, {import}");
+            script.resume();
+            assert_ne!(state(&script), first, "{python}, {import}");
+        }
+    }
+}
+
+#[test]
+fn the_pause_of_a_worker_thread_is_a_sleep() {
+    for pause in [
+        "threading.Event().wait(500)",
+        "asyncio.run(asyncio.sleep(500))",
+    ] {
+        let text = format!(
+            "import asyncio, threading; worker = threading.Thread(target=lambda: {pause}); worker.start(); print(); worker.join()"
+        );
+        let script = Script::start("/usr/bin/python3", &text);
+        let is_long = |sleep| {
+            matches!(
+                sleep,
+                Sleep::Length(300_000..) | Sleep::Remaining(300_000..)
+            )
+        };
+        assert!(
+            (0..100).any(|_| script.sample().other_sleeps.into_values().any(is_long)),
+            "{pause}"
+        );
+    }
+}
+
+#[test]
 fn the_bytes_of_a_connection_are_counted() {
     let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = server.local_addr().unwrap().port();

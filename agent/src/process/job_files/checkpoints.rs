@@ -185,10 +185,12 @@ fn list(root: &OwnedFd) -> (Vec<Entry>, bool) {
                 SystemTime::UNIX_EPOCH.checked_add(Duration::new(seconds, nanos))
             });
             let kind = SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT;
+            // A hidden file is unfinished, as those of rsync are.
+            let is_hidden = name.starts_with('.');
             let path = path.join(name);
             if kind == SFlag::S_IFDIR {
                 directories.push((time, path));
-            } else if kind == SFlag::S_IFREG {
+            } else if kind == SFlag::S_IFREG && !is_hidden {
                 let size = u64::try_from(stat.st_size).unwrap_or(0);
                 let time = time.filter(|time| *time <= latest);
                 found.extend(time.map(|time| Entry { time, path, size }));

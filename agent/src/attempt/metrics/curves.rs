@@ -170,6 +170,7 @@ mod tests {
             let points = vec![(0, step, 0.5_f64.to_bits())];
             let tags = ["train/loss", "train/runtime", "epoch"];
             curves.add_events(&NewScalars {
+                bad_ends: Default::default(),
                 file: "events.out.tfevents.1.host 7".to_owned(),
                 directory: "run".to_owned(),
                 offset: 0,

@@ -252,6 +252,7 @@ impl Collector {
         self.read_logs(LAST_READ_TIME, true).await;
         let deadline = Instant::now() + LAST_READ_TIME;
         while self.read_events().await && Instant::now() < deadline {}
+        self.scalars.finish();
         self.record_curves(true).await;
         let _ = finish
             .respond

@@ -65,6 +65,9 @@ pub struct NewScalars {
     pub has_more: bool,
     /// For each tag the lowest, the highest and the last value. They are bits, because JSON has no NaN.
     pub tags: Vec<(String, [u64; 3])>,
+    /// For each tag that ends with values that are not finite: their number, and the bits of the last finite value before them.
+    #[serde(default)]
+    pub bad_ends: BTreeMap<String, (u32, Option<u64>)>,
     /// Points for the curves of the first tags.
     pub points: NewPoints,
 }
@@ -193,6 +196,7 @@ fn read_file(
     opened.seek(SeekFrom::Start(offset))?;
     let mut reader = BufReader::new(opened);
     let mut tags: Vec<(String, [f64; 3])> = Vec::new();
+    let mut bad_ends: BTreeMap<String, (u32, Option<u64>)> = BTreeMap::new();
     let mut curves = PointCollector::default();
     let has_more = loop {
         if Instant::now() >= deadline {
@@ -206,7 +210,14 @@ fn read_file(
             curves.add(&tag, step, value);
             // `min` and `max` ignore NaN.
             let finite = if value.is_finite() { value } else { f64::NAN };
-            if let Some((_, values)) = tags.iter_mut().find(|(known, _)| *known == tag) {
+            let known = tags.iter_mut().find(|(known, _)| *known == tag);
+            if value.is_finite() {
+                bad_ends.remove(&tag);
+            } else if known.is_some() || bad_ends.len() < TAGS_MAX && tag.len() <= TAG_MAX {
+                let before = known.as_ref().map(|(_, values)| values[2].to_bits());
+                bad_ends.entry(tag.clone()).or_insert((0, before)).0 += 1;
+            }
+            if let Some((_, values)) = known {
                 *values = [values[0].min(finite), values[1].max(finite), value];
             } else if tags.len() < TAGS_MAX && tag.len() <= TAG_MAX {
                 tags.push((tag, [finite, finite, value]));
@@ -223,6 +234,7 @@ fn read_file(
         offset,
         has_more,
         tags: tags.collect(),
+        bad_ends,
         points: curves.points,
     }))
 }

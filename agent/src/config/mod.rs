@@ -294,7 +294,7 @@ impl Settings {
     /// # Errors
     /// [`ConfigError::Unreadable`] and [`ConfigError::Invalid`]: every mistake of the file.
     pub fn read(path: &Path) -> Result<Settings, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|error| ConfigError::Unreadable {
+        let text = trainyard_shared::text::file::open(path).map_err(|error| ConfigError::Unreadable {
             path: path.to_owned(),
             reason: match error.kind() {
                 std::io::ErrorKind::PermissionDenied => {
@@ -302,6 +302,7 @@ impl Settings {
                         "{error}; run the agent as root, or give the file's directory to its user"
                     )
                 }
+                std::io::ErrorKind::InvalidData => error.to_string(),
                 _ => format!("{error}; name the file with --config"),
             },
         })?;

@@ -190,7 +190,7 @@ fn read_url(given: String) -> Result<String, Error> {
     let line = std::io::stdin().lines().next().transpose();
     let line =
         line.map_err(|error| Error::failure(format!("cannot read the URL from stdin: {error}")))?;
-    Ok(line.unwrap_or_default().trim().to_owned())
+    Ok(trainyard_shared::text::token::trim(&line.unwrap_or_default()).to_owned())
 }
 
 /// Only the signing key goes to stdout, so that scripts can take it.

@@ -31,11 +31,10 @@ struct IgnoreFile {
 impl IgnoreFile {
     /// A missing file has no patterns. Patterns that would exclude any name in the directory `spared` are dropped.
     fn read(file: &Path, dir: &Path, spared: Option<&Path>) -> Self {
-        let text = std::fs::read(file).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
+        let text = crate::input::read_patterns(file);
         let any_name =
             spared.and_then(|spared| Some(spared.strip_prefix(dir).ok()?.join("any name")));
-        let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| {
+        let lines = text.lines().filter(|line| {
             any_name
                 .as_ref()
                 .is_none_or(|name| !compile([*line]).matched(name, true).is_ignore())

@@ -3,9 +3,24 @@
 pub(crate) mod job_file;
 pub(crate) mod placeholders;
 
-use std::path::Path;
+pub(crate) use trainyard_shared::text::file::open as read_text;
+use trainyard_shared::text::{file, lookalikes};
 
-/// Reads a settings file that a user may have saved as UTF-8 or UTF-16, with or without a byte order mark.
-pub(crate) fn read_text(path: &Path) -> std::io::Result<String> {
-    trainyard_shared::text::file::read(std::fs::File::open(path)?, usize::MAX)
+use crate::output::console::note;
+
+/// Reads an ignore file, and warns about patterns that do not match what they seem to. A missing file is empty.
+pub(crate) fn read_patterns(path: &std::path::Path) -> String {
+    let text = file::decode_lossy(&std::fs::read(path).unwrap_or_default());
+    for (number, line) in (1..).zip(text.lines()) {
+        let is_undecoded = line.contains('\u{fffd}') && !line.starts_with('#');
+        let undecoded =
+            is_undecoded.then(|| "bytes that are not UTF-8; save the file as UTF-8".to_owned());
+        if let Some(problem) = undecoded.or_else(|| lookalikes::first(line)) {
+            note(&format!(
+                "warning: {}:{number}: the pattern has {problem}",
+                path.display()
+            ));
+        }
+    }
+    text
 }

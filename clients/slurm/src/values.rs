@@ -129,11 +129,12 @@ impl Gpus {
             .strip_prefix("gres:")
             .or(text.strip_prefix("gres/"))
             .unwrap_or(text);
-        match bare {
+        let lower = bare.to_ascii_lowercase();
+        match lower.as_str() {
             "gpu" => Some(Gpus::parse("1")),
-            _ if bare.eq_ignore_ascii_case("none") => Some(Gpus::parse("0")),
-            _ if bare.split(',').any(|part| !part.starts_with("gpu:")) => None,
-            _ => bare.strip_prefix("gpu:").map(Gpus::parse),
+            "none" => Some(Gpus::parse("0")),
+            _ if lower.split(',').any(|part| !part.starts_with("gpu:")) => None,
+            _ => bare.get("gpu:".len()..).map(Gpus::parse),
         }
     }
 }
@@ -210,6 +211,7 @@ mod tests {
         for (text, model, count) in [
             ("gpu", None, 1),
             ("gpu:8", None, 8),
+            ("GPU:2", None, 2),
             ("gpu:a100", Some("a100"), 1),
             ("gres/gpu:1g.10gb:2", Some("1g.10gb"), 2),
             ("gpu:3090:2", Some("3090"), 2),

@@ -34,7 +34,9 @@ pub struct HttpClient {
 /// # Errors
 /// The file cannot be read, or contains no certificate.
 pub fn read_ca(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let text = trainyard_shared::text::file::open(path);
+    let text = text.map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match all {
         Ok(all) if all.is_empty() => Err(format!("{} contains no certificate", path.display())),
         Ok(all) => Ok(all),

@@ -12,9 +12,6 @@ use super::local::AgentCredential;
 /// How long a call goes on trying unless the configuration says otherwise.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Largest configuration file, in bytes.
-const MAX_LEN: u64 = 1 << 20;
-
 /// What a [`Client`](super::Client) must know.
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
@@ -72,7 +69,7 @@ impl ConfigFile {
 
     /// Reads the file and checks it.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = read(path).map_err(|error| ConfigError::Read {
+        let text = crate::text::file::open(path).map_err(|error| ConfigError::Read {
             path: path.to_owned(),
             error,
         })?;
@@ -135,16 +132,6 @@ impl ConfigFile {
             timeout: DEFAULT_TIMEOUT,
         })
     }
-}
-
-fn read(path: &Path) -> std::io::Result<String> {
-    if std::fs::metadata(path)?.len() > MAX_LEN {
-        return Err(std::io::Error::new(
-            std::io::ErrorKind::InvalidData,
-            "the file is too large to be a configuration file",
-        ));
-    }
-    crate::text::file::read(std::fs::File::open(path)?, usize::MAX)
 }
 
 #[cfg(test)]

@@ -103,8 +103,8 @@ impl Credentials {
             return Ok(Identity::load(tls_dir)?.into());
         };
         let path = tls_dir.join("ca.pem");
-        let authority = std::fs::read_to_string(&path)
-            .map_err(|error| ConfigError::Authority { path, error })?;
+        let authority =
+            file::open(&path).map_err(|error| ConfigError::Authority { path, error })?;
         let value = token::trim(&value);
         let header = format!("Bearer {value}").parse::<MetadataValue<Ascii>>();
         let mut header = header

@@ -18,7 +18,6 @@ use crate::text::lookalikes;
 const DEV_CONFIG: &str = "clients/admin/config.toml";
 /// The file of `trainyard config set`, next to the client configuration.
 pub const DEFAULTS_FILE: &str = "defaults.toml";
-const MAX_DEFAULTS_BYTES: usize = 1 << 20;
 
 /// What takes precedence over the configuration file.
 #[derive(Debug, Clone, Default)]
@@ -177,8 +176,7 @@ pub fn read_defaults(path: &Path) -> Result<Table, ConfigError> {
         path: path.to_owned(),
         what,
     };
-    let file = std::fs::File::open(path);
-    match file.and_then(|file| crate::text::file::read(file, MAX_DEFAULTS_BYTES)) {
+    match crate::text::file::open(path) {
         Ok(text) => text.parse().map_err(|error: toml::de::Error| {
             let hint = lookalikes::hint(&text, error.span().map_or(0, |span| span.start));
             failed(format!("{}{hint}", error.to_string().trim_end()))

@@ -1,47 +1,115 @@
 //! Decodes text files as editors and shells on any system save them: UTF-8 or UTF-16, with or without a byte-order mark.
 //!
-//! Line endings are kept, because the parsers of YAML, JSON and TOML accept CRLF and a secret must stay as it was saved. The caller opens
-//! the file and sets a size limit, so an endless input is never read to its end.
+//! Every file that a user or an administrator saves is read through this module; `_text.py` is its twin in the Python package. It never
+//! guesses a legacy encoding, and never reads an endless input to its end.
 
 use std::io::{self, Read};
 
-/// Reads and decodes a text. If it is longer than `max_bytes`, reading stops early and the result is also longer than `max_bytes`, which
-/// the caller must check. Pass `usize::MAX` for no limit.
+/// Reads a file of settings, a token or a certificate. Every line of the result ends with LF.
+#[cfg(any(feature = "tls", feature = "settings", feature = "traces"))]
+pub fn open(path: impl AsRef<std::path::Path>) -> io::Result<String> {
+    const MAX_BYTES: usize = 16 << 20;
+    let text = read(std::fs::File::open(path)?, MAX_BYTES)?;
+    if text.len() > MAX_BYTES {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the file is larger than 16 MiB",
+        ));
+    }
+    Ok(with_line_feeds(&text))
+}
+
+/// Replaces the line endings CRLF and CR with LF.
+#[must_use]
+pub fn with_line_feeds(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// Reads and decodes a text, and keeps its line endings, because a secret must stay as it was saved.
+///
+/// If it is longer than `max_bytes`, reading stops early and the result is also longer than `max_bytes`, which
+/// the caller must check.
 pub fn read(from: impl Read, max_bytes: usize) -> io::Result<String> {
     let mut bytes = Vec::new();
     // UTF-16 needs up to twice as many bytes, plus a byte-order mark.
     let limit = (max_bytes as u64).saturating_mul(2).saturating_add(4);
     from.take(limit).read_to_end(&mut bytes)?;
-    decode(bytes).map_err(|message| io::Error::new(io::ErrorKind::InvalidData, message))
+    decode(&bytes).map_err(|message| io::Error::new(io::ErrorKind::InvalidData, message))
 }
 
-fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    let from_units = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes
-            .chunks_exact(2)
-            .map(|pair| unit([pair[0], pair[1]]))
-            .collect();
-        String::from_utf16(&units)
-            .map_err(|_| "the file is not valid UTF-16; save it as UTF-8".into())
-    };
-    match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => from_units(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => from_units(rest, u16::from_be_bytes),
+/// Decodes as much as possible of a file whose lines are independent, such as `.gitignore`. Other bytes become U+FFFD.
+#[must_use]
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    let text = decode(bytes).unwrap_or_else(|_| {
+        // Without its NULs, ASCII is the same in every Unicode encoding.
+        let kept = bytes.iter().filter(|byte| !matches!(byte, 0 | 0xfe | 0xff));
+        String::from_utf8_lossy(&kept.copied().collect::<Vec<u8>>()).into_owned()
+    });
+    // Among other line endings, a single CR is part of a name, as in the icon files of macOS.
+    let ending = if text.contains('\n') { "\r\n" } else { "\r" };
+    text.replace(ending, "\n").replace('\u{feff}', "")
+}
+
+/// Why a script cannot run as it was saved, and what to do. The clause follows the script's name.
+#[must_use]
+pub fn script_problem(script: &[u8]) -> Option<&'static str> {
+    let first_line = script.split(|byte| *byte == b'\n').next()?;
+    let has = |text: &[u8], pair: &[u8]| text.windows(2).any(|found| found == pair);
+    Some(match script {
+        [0xef, 0xbb, 0xbf, ..] => {
+            "starts with a byte-order mark (BOM); save it as UTF-8 without one, or convert it with dos2unix"
+        }
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'#', 0, ..] | [0, b'#', ..] => {
+            "is encoded in UTF-16; save it as UTF-8 without a byte-order mark"
+        }
+        _ if script.contains(&0) => return None,
+        _ if has(script, b"\r\n") => "has DOS line breaks (CR LF); convert it with dos2unix",
+        _ if first_line.contains(&b'\r') => {
+            "has old Mac line breaks (CR); convert it with mac2unix"
+        }
+        [b'#', b'!', ..] if has(first_line, b"\xc2\xa0") => {
+            "has a no-break space (U+00A0) in its first line; replace it with a normal space"
+        }
+        _ => return None,
+    })
+}
+
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let text = match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
+            Err("the file is encoded in UTF-32; save it as UTF-8".to_owned())
+        }
+        [0xff, 0xfe, ..] => utf16(bytes, u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(bytes, u16::from_be_bytes),
         // A NUL in one of the first two bytes means UTF-16 without a byte-order mark.
-        [first, 0, ..] if *first != 0 => from_units(&bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => from_units(&bytes, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest.to_vec()),
+        [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
+        [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
         _ => utf8(bytes),
+    }?;
+    match text.split_once('\0') {
+        None => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+        Some((before, _)) => Err(format!(
+            "line {} has a NUL byte, as when PowerShell's >> appends UTF-16; save the file as UTF-8",
+            before.split('\n').count()
+        )),
     }
 }
 
-fn utf8(bytes: Vec<u8>) -> Result<String, String> {
-    String::from_utf8(bytes).map_err(|error| {
-        let good = error.utf8_error().valid_up_to();
-        let lines = error.as_bytes()[..good]
-            .iter()
-            .filter(|byte| **byte == b'\n');
-        format!("line {} is not UTF-8; save it as UTF-8", lines.count() + 1)
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+    let (pairs, rest) = bytes.as_chunks::<2>();
+    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+    // Lines that were appended in UTF-8 would be read as other characters.
+    let is_mixed = !rest.is_empty() || matches!(bytes, [.., b'\n' | b'\r' | b' '..=b'~', b'\n']);
+    let text = String::from_utf16(&units).ok().filter(|_| !is_mixed);
+    text.ok_or_else(|| "only a part of the file is valid UTF-16; save it as UTF-8".to_owned())
+}
+
+fn utf8(bytes: &[u8]) -> Result<String, String> {
+    str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
+        let line = bytes[..error.valid_up_to()]
+            .split(|byte| *byte == b'\n')
+            .count();
+        format!("line {line} is not UTF-8; save it as UTF-8")
     })
 }
 
@@ -79,5 +147,19 @@ mod tests {
     fn an_endless_text_is_not_read_to_its_end() {
         let length = read(io::repeat(b'x'), 100).unwrap().len();
         assert!((101..=204).contains(&length), "{length}");
+    }
+
+    #[test]
+    fn mixed_encodings_are_refused_or_read_line_by_line() {
+        for bytes in [
+            &b"a\nb\0\r\0\n\0"[..],
+            b"\xff\xfea\0\r\0\n\0b\n",
+            b"\xff\xfea\0\n\0b\r\n",
+        ] {
+            assert!(decode(bytes).unwrap_err().contains("UTF-16"), "{bytes:?}");
+            assert_eq!(decode_lossy(bytes), "a\nb\n");
+        }
+        assert_eq!(decode_lossy(b"a\rb\r"), "a\nb\n");
+        assert_eq!(decode_lossy(b"Icon[\r]\n\xe4"), "Icon[\r]\n\u{fffd}");
     }
 }

@@ -1,4 +1,4 @@
-//! Finds characters that look like a space, a quote or nothing, as in text copied from a web page or a chat. Parsers give them no special
+//! Finds characters that look like a space, a quote, a hyphen or nothing, as in text copied from a web page or a chat. Parsers give them no special
 //! meaning, so the resulting errors do not name the cause.
 
 /// A character that is not what it looks like.
@@ -35,16 +35,47 @@ pub fn hint(text: &str, offset: usize) -> String {
     })
 }
 
+/// Describes the first such character of a line or a value.
+#[must_use]
+pub fn first(text: &str) -> Option<String> {
+    in_line(text).map(|(_, message)| message)
+}
+
+/// Whether editors show nothing for the character.
+#[must_use]
+pub fn is_invisible(c: char) -> bool {
+    matches!(
+        c,
+        '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'
+            ..='\u{202e}' | '\u{2060}' | '\u{feff}'
+    )
+}
+
 fn in_line(line: &str) -> Option<(usize, String)> {
+    if line.starts_with("```") {
+        return Some((1, "a Markdown code fence; delete the line".to_owned()));
+    }
     const SPACE: &str = "replace it with a normal space";
     let (mut previous, mut starts_value) = (' ', true);
-    for (c, column) in line.chars().zip(1..) {
+    for ((at, c), column) in line.char_indices().zip(1..) {
+        // A dash between words is punctuation. One that starts an option, a number or a list item is not.
+        let starts_word = || {
+            let after = &line[at + c.len_utf8()..];
+            let is_attached = after.starts_with(|c: char| {
+                c.is_ascii_alphanumeric() || !c.is_ascii() && !c.is_alphabetic() || c == '-'
+            });
+            let is_exponent = previous == 'e' && after.starts_with(|c: char| c.is_ascii_digit());
+            is_attached && " \t=:,[-\"'".contains(previous)
+                || is_exponent
+                || line[..at].trim_end().is_empty()
+        };
         let found = match c {
-            '#' if previous == ' ' => return None,
+            '#' if previous.is_ascii_whitespace() => return None,
             '\u{a0}' | '\u{2007}' | '\u{202f}' => Some(("a no-break space", SPACE)),
             '\u{2000}'..='\u{200a}' | '\u{205f}' | '\u{3000}' => Some(("a Unicode space", SPACE)),
-            '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | '\u{feff}' => {
-                Some(("an invisible character", "delete it"))
+            _ if is_invisible(c) => Some(("an invisible character", "delete it")),
+            '\u{2010}'..='\u{2015}' | '\u{2212}' if starts_word() => {
+                Some(("a typographic dash", "replace it with - or --"))
             }
             '\u{2018}'..='\u{201f}' if starts_value => {
                 Some(("a typographic quote", "replace it with a straight quote"))
@@ -54,7 +85,7 @@ fn in_line(line: &str) -> Option<(usize, String)> {
         if let Some((what, remedy)) = found {
             return Some((column, format!("{what} (U+{:04X}); {remedy}", u32::from(c))));
         }
-        if c != ' ' {
+        if !c.is_ascii_whitespace() {
             starts_value = ":=-[{,".contains(c);
         }
         previous = c;
@@ -73,5 +104,13 @@ mod tests {
         assert_eq!(places, [(1, 3), (3, 2), (4, 4)]);
         assert!(hint(text, 3).contains("column 3 has a no-break space (U+00A0)"));
         assert_eq!(hint(text, text.find('b').unwrap()), "");
+    }
+
+    #[test]
+    fn a_dash_is_named_only_where_a_hyphen_was_meant() {
+        for text in ["train –lr 1", "  – name: a", "x=−1", "1e−3", "a ‑‑b"] {
+            assert!(first(text).unwrap().contains("dash"), "{text}");
+        }
+        assert_eq!(first("pages 1–3 – or so—maybe"), None);
     }
 }

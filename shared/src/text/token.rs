@@ -6,7 +6,7 @@
 /// The token in a file, an environment variable, a flag or a form field.
 #[must_use]
 pub fn trim(text: &str) -> &str {
-    text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
+    text.trim_matches(|c: char| c.is_whitespace() || super::lookalikes::is_invisible(c))
 }
 
 /// The token in the value of an `Authorization` header: `Bearer TOKEN`. The scheme is case-insensitive.

@@ -87,5 +87,5 @@ fn read_inner(path: &Path) -> io::Result<String> {
             "the file is too large to be a certificate or key",
         ));
     }
-    fs::read_to_string(path)
+    crate::text::file::open(path)
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::unistd::{AccessFlags, access, execve};
+use trainyard_shared::text::file::script_problem;
 
 use super::exit::{ExitReason, ExitRecord};
 use super::limits;
@@ -37,10 +38,14 @@ pub(super) fn run(
     let (code, message) = match entered.and_then(|()| with_mpi(task, environment(spec, task))) {
         Ok(mut environment) => {
             environment.retain(|entry| !limits::apply_variable(entry));
-            let error = execute(&task.argv, &environment);
+            let (error, file) = execute(&task.argv, &environment);
             let program = String::from_utf8_lossy(task.argv.first().map_or(&[], Vec::as_slice));
             let place = spec.container.map_or("", |_| " in the container");
-            let message = format!("cannot run {program}{place}: {}", error.desc());
+            let cause = script_cause(error, Path::new(OsStr::from_bytes(&file)));
+            let cause = cause
+                .map(|cause| format!(": the script {cause}"))
+                .unwrap_or_default();
+            let message = format!("cannot run {program}{place}: {}{cause}", error.desc());
             (error as i32, message)
         }
         Err(message) => (1, message),
@@ -144,33 +149,73 @@ fn value<'e>(environment: &'e [Vec<u8>], prefix: &str) -> Option<&'e [u8]> {
     entries.find_map(|entry| entry.strip_prefix(prefix.as_bytes()))
 }
 
-/// Like `execvpe`, but with the task's `PATH` and then the working directory, and never through a shell.
-fn execute(argv: &[Vec<u8>], environment: &[Vec<u8>]) -> Errno {
+/// What is wrong with a script that exists, where the kernel's error is misleading. The process is the user's by now.
+fn script_cause(error: Errno, file: &Path) -> Option<&'static str> {
+    if !matches!(error, Errno::ENOENT | Errno::ENOEXEC) || !file.is_file() {
+        return None;
+    }
+    let mut start = Vec::new();
+    File::open(file)
+        .ok()?
+        .take(512)
+        .read_to_end(&mut start)
+        .ok()?;
+    let other = if start.starts_with(b"#!") {
+        "names an interpreter in its first line that cannot run here"
+    } else {
+        "must start with #! and an interpreter, such as #!/bin/bash"
+    };
+    script_problem(&start).or((!start.contains(&0)).then_some(other))
+}
+
+/// Like `execvpe`, but with the task's `PATH` and then the working directory, and never through a shell. Returns the error and its file.
+fn execute(argv: &[Vec<u8>], environment: &[Vec<u8>]) -> (Errno, Vec<u8>) {
     let words = |words: &[Vec<u8>]| -> Option<Vec<CString>> {
         let words = words.iter().map(|word| CString::new(word.as_slice()).ok());
         words.collect()
     };
     let (Some(program), Some(argv), Some(env)) = (argv.first(), words(argv), words(environment))
     else {
-        return Errno::EINVAL;
+        return (Errno::EINVAL, Vec::new());
     };
     let try_path = |path: &[u8]| match CString::new(path).map(|it| execve(&it, &argv, &env)) {
         Ok(Err(error)) => error,
         Err(_) => Errno::EINVAL,
     };
     if program.is_empty() || program.contains(&b'/') {
-        return try_path(program);
+        return (try_path(program), program.clone());
     }
     let path = value(environment, "PATH=").unwrap_or(DEFAULT_PATH);
     let directories = path.split(|byte| *byte == b':').filter(|it| !it.is_empty());
-    let mut result = Errno::ENOENT;
+    let mut result = (Errno::ENOENT, Vec::new());
     for directory in directories.chain([&b"."[..]]) {
         let candidate = [directory, b"/", program].concat();
         let error = try_path(&candidate);
         // A directory that the user may not enter also gives EACCES.
-        if result == Errno::ENOENT && Path::new(OsStr::from_bytes(&candidate)).is_file() {
-            result = error;
+        if result.0 == Errno::ENOENT && Path::new(OsStr::from_bytes(&candidate)).is_file() {
+            result = (error, candidate);
         }
     }
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_that_exists_is_not_just_reported_as_missing() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let cause = |text: &str| {
+            std::fs::write(&file, text).unwrap();
+            script_cause(Errno::ENOENT, file.path())
+        };
+        assert!(cause("#!/bin/sh\r\n").unwrap().contains("CR LF"));
+        assert!(
+            cause("#!/no/sh\n")
+                .unwrap()
+                .contains("names an interpreter")
+        );
+        assert_eq!(cause("\x7fELF\0\r\n"), None);
+    }
 }

@@ -157,7 +157,7 @@ fn knows(authorities: &str, ids: &[String]) -> bool {
 /// Puts the authorities that count into the `ca.pem` of a client with an API token.
 async fn trust(context: &Context, ids: &[String], dir: &Path) {
     let file = dir.join("ca.pem");
-    if std::fs::read_to_string(&file).is_ok_and(|text| knows(&text, ids)) {
+    if crate::input::read_text(&file).is_ok_and(|text| knows(&text, ids)) {
         return;
     }
     let Ok(api) = context.api() else { return };

@@ -136,7 +136,7 @@ fn site(
         .or(servers);
     let authority = || {
         let directory = global.tls_dir.clone().or(tls_dir)?;
-        std::fs::read_to_string(directory.join("ca.pem")).ok()
+        crate::input::read_text(directory.join("ca.pem")).ok()
     };
     let trust = fingerprint.map(Trust::Fingerprint);
     let trust = trust.or_else(|| authority().map(Trust::Authority));

@@ -174,6 +174,11 @@ fn read_environment(given: &Given) -> Result<Vec<(OsString, OsString)>, Error> {
             "the file is larger than {MAX_ENVIRONMENT_BYTES} bytes"
         )));
     }
+    if !bytes.contains(&0) && bytes.contains(&b'\n') {
+        output::warn(
+            "--export-file: the file is read as one variable, including its line breaks; separate entries with NUL, as `env -0` does",
+        );
+    }
     let variable = |entry: &[u8]| {
         let mut parts = entry
             .splitn(2, |byte| *byte == b'=')

@@ -4,25 +4,22 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use trainyard_shared::limits::MAX_SCRIPT_BYTES;
-use trainyard_shared::text::lookalikes;
+use trainyard_shared::text::{file, lookalikes};
 
 use crate::error::Error;
 use crate::getopt::{Command, Parsed};
 
 pub(super) const NO_HETEROGENEOUS_JOBS: &str = "heterogeneous jobs are not supported: submit one job with the largest request, and place its steps with srun --nodelist";
 
+/// Most warnings about characters that are not what they look like.
+const MAX_LOOKALIKES: usize = 3;
+
 /// Refuses a script that cannot run.
 pub(super) fn check(script: &[u8]) -> Result<(), Error> {
     let problem = if script.trim_ascii().is_empty() {
         "the batch script is empty".to_owned()
-    } else if script.starts_with(b"\xef\xbb\xbf") {
-        "the batch script starts with a byte-order mark (BOM); save it as UTF-8 without one, or convert it with dos2unix".to_owned()
-    } else if matches!(
-        script,
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'#', 0, ..] | [0, b'#', ..]
-    ) {
-        "the batch script is encoded in UTF-16; save it as UTF-8 without a byte-order mark"
-            .to_owned()
+    } else if let Some(problem) = file::script_problem(script) {
+        format!("the batch script {problem}")
     } else if !script.starts_with(b"#!") {
         "this is not a batch script: its first line must be #! and an interpreter, such as #!/bin/bash".to_owned()
     } else if script.len() > MAX_SCRIPT_BYTES {
@@ -31,8 +28,6 @@ pub(super) fn check(script: &[u8]) -> Result<(), Error> {
         )
     } else if script.contains(&0) {
         "the batch script contains a NUL byte; run a program with --wrap".to_owned()
-    } else if script.windows(2).any(|pair| pair == b"\r\n") {
-        "the batch script has DOS line breaks (CR LF); convert it with dos2unix".to_owned()
     } else {
         return Ok(());
     };
@@ -96,8 +91,22 @@ pub(super) fn directives(
             ))
             .at(&place));
         }
+        if let Some(error) = hidden_option(&shown) {
+            return Err(error.at(&place));
+        }
+        if let Some(found) = lookalike(&shown) {
+            all.warnings.push(found.at(&place).message);
+        }
         all.options.extend(parsed.options);
         all.warnings.extend(parsed.warnings);
+    }
+    // Such characters are valid in commands, where they are rarely meant.
+    let text = String::from_utf8_lossy(script);
+    for found in lookalikes::find(&text).take(MAX_LOOKALIKES) {
+        all.warnings.push(format!(
+            "{name}, line {}: the line has {}",
+            found.line, found.message
+        ));
     }
     if has_foreign && !ignore_foreign && !all.has("ignore-pbs") {
         all.warnings
@@ -109,21 +118,17 @@ pub(super) fn directives(
 /// Names the first character that only looks like a space, a hyphen or a quote, as in text from a web page.
 fn lookalike(text: &str) -> Option<Error> {
     let text = text.replacen("#SBATCH", "", 1);
-    let words = text
-        .split_whitespace()
-        .take_while(|word| !word.starts_with('#'));
-    let dash = words
-        .filter_map(|word| word.chars().next())
-        .find(|c| matches!(c, '\u{2010}'..='\u{2015}' | '\u{2212}'));
-    let dash = dash.map(|c| {
-        format!(
-            "a typographic dash (U+{:04X}); replace it with - or --",
-            u32::from(c)
-        )
-    });
-    // Without the space, a byte-order mark would be skipped.
-    let found = dash.or_else(|| Some(lookalikes::find(&format!(" {text}")).next()?.message))?;
+    let mut words = text.split(' ').take_while(|word| !word.starts_with('#'));
+    let found = words.find_map(lookalikes::first)?;
     Some(Error::usage(format!("the line has {found}")))
+}
+
+/// Refuses an option that follows a no-break space, and so has become part of the previous value.
+fn hidden_option(line: &str) -> Option<Error> {
+    let mut parts = line
+        .split(|c: char| c.is_whitespace() && !c.is_ascii())
+        .skip(1);
+    lookalike(line).filter(|_| parts.any(|part| part.starts_with('-')))
 }
 
 /// Refuses a line that would hide directives: it only looks empty, like a comment or like a directive.

@@ -86,6 +86,7 @@ fn errors_name_the_line() {
         ("--deadline=x", 1, "--deadline is not supported"),
         ("\u{2013}time=5", 255, "U+2013"),
         ("-t5 \u{2013}N2", 255, "U+2013"),
+        ("-J a\u{a0}--gres=gpu:1", 255, "U+00A0"),
         ("--time\u{a0}5", 255, "U+00A0"),
     ] {
         let error = directives(&format!(";#SBATCH {line}"))
@@ -105,6 +106,9 @@ fn errors_name_the_line() {
         assert!(directives(line).unwrap_err().message.contains("U+00A0"));
     }
     assert!(directives("# a\u{a0}note;#SBATCH -J a\u{2013}b").is_ok());
+    for line in ["#SBATCH -J “a”", "train –lr 1"] {
+        assert!(directives(line).unwrap().warnings[0].contains("typographic"));
+    }
     assert_eq!(directives("#PBS -l nodes=2").unwrap().warnings.len(), 1);
 }
 
@@ -117,6 +121,8 @@ fn scripts_that_cannot_run_are_refused() {
         ("true\n", "#!"),
         ("\n#!/bin/sh\n", "#!"),
         ("#!/bin/sh\r\n", "CR LF"),
+        ("#!/bin/sh\rtrue\r", "(CR)"),
+        ("#!/bin/sh\u{a0}-e\n", "U+00A0"),
         ("#!/bin/sh\n\0", "NUL"),
     ] {
         assert!(

@@ -153,8 +153,7 @@ async fn show(
 }
 
 fn read_hosts(path: &str) -> Result<String, Error> {
-    let text = std::fs::File::open(path)
-        .and_then(|file| trainyard_shared::text::file::read(file, 16 << 20));
+    let text = trainyard_shared::text::file::open(path);
     let text = text.map_err(|error| Error::failure(format!("cannot read {path}: {error}")))?;
     Ok(text.split_whitespace().collect::<Vec<_>>().join(","))
 }

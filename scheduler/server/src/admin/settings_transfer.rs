@@ -52,7 +52,7 @@ pub fn export(context: &Context) -> PortableSettings {
         let path = source.base.join(table.get(*section)?.get(key)?.as_str()?);
         Some((
             format!("{section}.{key}"),
-            std::fs::read_to_string(path).ok()?,
+            trainyard_shared::text::file::open(path).ok()?,
         ))
     });
     PortableSettings {

@@ -265,10 +265,11 @@ fn default_tls_dir() -> PathBuf {
 impl Config {
     /// Reads the file and puts the overrides in place.
     pub fn load(path: &Path, overrides: &Overrides) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
-            path: path.to_owned(),
-            source,
-        })?;
+        let text =
+            trainyard_shared::text::file::open(path).map_err(|source| ConfigError::Read {
+                path: path.to_owned(),
+                source,
+            })?;
         Self::parse(path, &text, overrides)
     }
 

@@ -1,7 +1,6 @@
 //! The connection to a collector: OTLP over gRPC, with the configured TLS settings and headers.
 
 use std::error::Error;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -82,7 +81,7 @@ impl Collector {
 
 fn tls(settings: &Settings) -> Result<ClientTlsConfig, String> {
     let read = |key: &str, path: &Path| {
-        let text = fs::read(path);
+        let text = crate::text::file::open(path);
         text.map_err(|error| format!("traces.{key}: {}: {error}", path.display()))
     };
     let authorities = settings.ca.clone().or_else(|| {

@@ -114,7 +114,7 @@ impl Source {
         match self {
             Self::Files([certificate, key]) => {
                 let text =
-                    std::fs::read_to_string(certificate).map_err(|error| TlsError::Read {
+                    crate::text::file::open(certificate).map_err(|error| TlsError::Read {
                         path: certificate.clone(),
                         error,
                         hint: HINT,

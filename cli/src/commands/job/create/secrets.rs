@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use trainyard_proto::v1::JobSpec;
 use trainyard_shared::file::MAX_FILE_BYTES;
-use trainyard_shared::text::file as text_file;
+use trainyard_shared::text::{file as text_file, token};
 
 use super::environment::set_secret;
 use super::parameters::FieldFlags;
 use crate::error::Error;
+use crate::output::console::note;
 
 /// See the head of this file.
 #[derive(Debug, Clone, Default, Args)]
@@ -83,14 +84,18 @@ impl SecretArgs {
 
 fn read(flag: &str, file: &Path) -> Result<String, Error> {
     let read = File::open(file).and_then(|file| text_file::read(file, MAX_FILE_BYTES));
-    let mut text = read.map_err(|error| Error::usage(format!("{flag}: {error}")))?;
-    if text.ends_with('\n') {
-        text.pop();
-        if text.ends_with('\r') {
-            text.pop();
+    let text = read.map_err(|error| Error::usage(format!("{flag}: {error}")))?;
+    let line = text.trim_end_matches(['\r', '\n']);
+    if !line.contains('\n') {
+        if token::trim(line) != line {
+            note(&format!(
+                "warning: {flag}: the value starts or ends with a space or an invisible character; delete it unless it is part of the secret"
+            ));
         }
+        return Ok(line.to_owned());
     }
-    Ok(text)
+    let lines = text.strip_suffix("\r\n").or(text.strip_suffix('\n'));
+    Ok(lines.unwrap_or(&text).to_owned())
 }
 
 #[cfg(test)]

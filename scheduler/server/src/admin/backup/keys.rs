@@ -70,6 +70,6 @@ fn tls_files(context: &Context) -> io::Result<BTreeMap<String, String>> {
     let paths = TLS_FILES.map(|name| (name, context.config.tls_dir.join(name)));
     let present = paths.into_iter().filter(|(_, path)| path.exists());
     present
-        .map(|(name, path)| Ok((name.to_owned(), std::fs::read_to_string(path)?)))
+        .map(|(name, path)| Ok((name.to_owned(), trainyard_shared::text::file::open(path)?)))
         .collect()
 }

@@ -13,12 +13,10 @@ use super::values::{
     expected_list, expected_object, read_duration, read_enum, read_float, read_integer, read_time,
 };
 use super::{FileErrors, Issue, MANAGED, Parsed, SWEEP, issue, notes, shorthands, shown};
-use crate::text::reflect;
+use crate::text::{lookalikes, reflect};
 
 /// Most errors, and most warnings, that are reported.
 const MAX_ISSUES: usize = 50;
-/// Keys that say nothing and are ignored without a word: editors' hints.
-const SILENT: &[&str] = &["$schema"];
 /// Holds the fields in Batch AI's envelope.
 const ENVELOPE: &str = "properties";
 /// Holds the fields in a job as `job show` prints it.
@@ -158,7 +156,7 @@ impl Reader<'_> {
         let mut fields = Vec::new();
         let mut envelope: Option<Position> = None;
         for entry in entries {
-            if SILENT.contains(&entry.key.as_str()) {
+            if is_silent(&entry.key) {
                 continue;
             }
             if !enveloped || entry.key != holder {
@@ -174,11 +172,7 @@ impl Reader<'_> {
             }
             match &entry.node.value {
                 Value::Object(inner) => {
-                    fields.extend(
-                        inner
-                            .iter()
-                            .filter(|entry| !SILENT.contains(&entry.key.as_str())),
-                    );
+                    fields.extend(inner.iter().filter(|entry| !is_silent(&entry.key)));
                 }
                 Value::Null => {}
                 other => {
@@ -264,12 +258,21 @@ impl Reader<'_> {
             }
             first.insert(&entry.key, entry.key_position);
             let Some(field) = descriptor.get_field_by_json_name(&entry.key) else {
+                // It looks like a known key, whose setting the job would lack.
+                if let Some(found) = lookalikes::first(&entry.key) {
+                    self.error(entry.key_position, &path, format!("the key has {found}"));
+                    continue;
+                }
                 // What a key may have meant is costly to find out, and a file may have any number of them.
-                let text = if self.warnings.len().max(self.errors.len()) < MAX_ISSUES {
+                let mut text = if self.warnings.len().max(self.errors.len()) < MAX_ISSUES {
                     notes::unknown(&entry.key, descriptor, &self.root)
                 } else {
                     String::new()
                 };
+                let is_block = path == entry.key && matches!(entry.node.value, Value::Object(_));
+                if self.is_site() && is_block && !text.ends_with('?') {
+                    text.push_str("; if it only holds values for aliases or merge keys, start its name with x-");
+                }
                 self.ignored(entry.key_position, &path, &text);
                 continue;
             };
@@ -434,6 +437,11 @@ impl Reader<'_> {
             }
         }
     }
+}
+
+/// Whether a key at the top of a file is ignored without a warning: a hint for editors, or a place for YAML anchors.
+fn is_silent(key: &str) -> bool {
+    key == "$schema" || key.starts_with("x-")
 }
 
 /// The description of a job with what the schedulers say of it, if the file is one.

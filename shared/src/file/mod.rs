@@ -21,6 +21,7 @@ use std::fmt;
 use prost::{Message, Name};
 use trainyard_proto::v1::{Cluster, FileServer, JobSpec, ParameterSweep, Workspace};
 
+use crate::text::file::with_line_feeds;
 use crate::text::lookalikes;
 use crate::validate::{self, FieldViolation};
 use tree::{Position, SyntaxError};
@@ -243,7 +244,7 @@ where
         let message = format!("the file has {length} bytes; at most {MAX_FILE_BYTES} are allowed");
         return Err(refuse(Position::START, message));
     }
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = &with_line_feeds(text.trim_start_matches('\u{feff}'));
     let root = match format {
         Format::Json => json::parse(text),
         Format::Yaml => yaml::parse(text),

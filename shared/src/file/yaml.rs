@@ -1,9 +1,9 @@
-//! Parses YAML 1.2 into values with their line and column.
+//! Parses YAML 1.2, with the merge keys of YAML 1.1, into values with their line and column.
 //!
 //! The tree is built from parser events so that depth and size can be limited while reading: an alias may refer to a large value, and
 //! nested aliases grow exponentially.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 
@@ -18,7 +18,8 @@ const MAX_TEXT_BYTES: usize = 4 << 20;
 
 pub(super) fn parse(text: &str) -> Result<Node, SyntaxError> {
     let mut builder = Builder::default();
-    let mut parser = Parser::new_from_str(text);
+    let spaced = text.contains(":\t").then(|| without_tabs_after_keys(text));
+    let mut parser = Parser::new_from_str(spaced.as_deref().unwrap_or(text));
     while let Some(event) = parser.next_event() {
         let (event, span) = event.map_err(|error| scan_error(&error))?;
         if builder.event(event, position(&span.start))? {
@@ -40,6 +41,59 @@ pub(super) fn parse(text: &str) -> Result<Node, SyntaxError> {
         )),
         Some(root) => Ok(root),
     }
+}
+
+/// Replaces the tab after a key's colon, which is valid but which the parser refuses. Tabs inside values are kept.
+fn without_tabs_after_keys(text: &str) -> String {
+    let spaced = text.replace(":\t", ": ");
+    let mut parser = Parser::new_from_str(&spaced);
+    let mut scalars = BTreeMap::new();
+    while let Some(Ok((event, span))) = parser.next_event() {
+        match event {
+            Event::Scalar(_, style, ..) if style != ScalarStyle::Plain => {
+                scalars.insert(position(&span.start), position(&span.end));
+            }
+            Event::StreamEnd => break,
+            _ => {}
+        }
+    }
+    let mut at = Position::START;
+    let choose = |(original, replaced): (char, char)| {
+        let is_inside = scalars
+            .range(..=at)
+            .next_back()
+            .is_some_and(|(_, end)| at < *end);
+        at.column += 1;
+        if original == '\n' {
+            (at.line, at.column) = (at.line + 1, 1);
+        }
+        if is_inside { original } else { replaced }
+    };
+    text.chars().zip(spaced.chars()).map(choose).collect()
+}
+
+/// Replaces the merge key at this index with the entries of its objects. The object's own keys win, and then earlier objects.
+fn merge(entries: &mut Vec<Entry>, index: usize) -> Result<(), SyntaxError> {
+    let Entry {
+        node, key_position, ..
+    } = entries.remove(index);
+    let sources = match node.value {
+        Value::List(items) => items,
+        _ => vec![node],
+    };
+    let mut known: BTreeSet<String> = entries.iter().map(|entry| entry.key.clone()).collect();
+    for source in sources {
+        let Value::Object(mut added) = source.value else {
+            return Err(SyntaxError {
+                position: key_position,
+                message: "a merge key takes an object or a list of objects; write `<<: *name` or `<<: [*a, *b]`".to_owned(),
+            });
+        };
+        added.retain(|entry| !known.contains(&entry.key));
+        known.extend(added.iter().map(|entry| entry.key.clone()));
+        entries.extend(added);
+    }
+    Ok(())
 }
 
 fn position(marker: &Marker) -> Position {
@@ -81,6 +135,8 @@ enum Content {
         entries: Vec<Entry>,
         /// The key whose value comes next.
         key: Option<(String, Position)>,
+        /// Index of the entry `<<`.
+        merge_key: Option<usize>,
     },
 }
 
@@ -128,7 +184,7 @@ impl Builder {
                 self.count(&node, position)?;
                 self.anchor(anchor, &node);
                 if self.wants_key() {
-                    self.key(text.into_owned(), position);
+                    self.key(text.into_owned(), style, position)?;
                 } else {
                     self.add(node, position)?;
                 }
@@ -146,6 +202,7 @@ impl Builder {
                 let content = Content::Object {
                     entries: Vec::new(),
                     key: None,
+                    merge_key: None,
                 };
                 self.begin(content, anchor, tag.as_deref(), "map", position)?;
             }
@@ -153,7 +210,16 @@ impl Builder {
                 if let Some(open) = self.open.pop() {
                     let value = match open.content {
                         Content::List(items) => Value::List(items),
-                        Content::Object { entries, .. } => Value::Object(entries),
+                        Content::Object {
+                            mut entries,
+                            merge_key,
+                            ..
+                        } => {
+                            if let Some(index) = merge_key.filter(|index| *index < entries.len()) {
+                                merge(&mut entries, index)?;
+                            }
+                            Value::Object(entries)
+                        }
                     };
                     let node = Node {
                         position: open.position,
@@ -209,14 +275,33 @@ impl Builder {
         )
     }
 
-    fn key(&mut self, text: String, position: Position) {
+    fn key(
+        &mut self,
+        text: String,
+        style: ScalarStyle,
+        position: Position,
+    ) -> Result<(), SyntaxError> {
         if let Some(Open {
-            content: Content::Object { key, .. },
+            content:
+                Content::Object {
+                    entries,
+                    key,
+                    merge_key,
+                },
             ..
         }) = self.open.last_mut()
         {
+            if text == "<<"
+                && style == ScalarStyle::Plain
+                && merge_key.replace(entries.len()).is_some()
+            {
+                let message =
+                    "an object can have only one merge key; write `<<: [*a, *b]`".to_owned();
+                return Err(SyntaxError { position, message });
+            }
             *key = Some((text, position));
         }
+        Ok(())
     }
 
     /// Puts a complete value where it belongs.
@@ -225,7 +310,7 @@ impl Builder {
             None => self.root = Some(node),
             Some(Open { content, .. }) => match content {
                 Content::List(items) => items.push(node),
-                Content::Object { entries, key } => match key.take() {
+                Content::Object { entries, key, .. } => match key.take() {
                     Some((key, key_position)) => entries.push(Entry {
                         key,
                         key_position,

@@ -129,6 +129,29 @@ constraints: ~
 }
 
 #[test]
+fn merge_keys_add_what_an_object_does_not_set() {
+    let text = "x-a: &a {gpus: 1, cpus: 2}\nx-b: &b {<<: *a, cpus: 3, memoryGB: 4}\nresourcesPerNode:\n  gpus: 8\n  <<: [*a, *b]\n";
+    let plain = "resourcesPerNode: {gpus: 8, cpus: 2, memoryGB: 4}";
+    let [merged, plain] = [text, plain].map(|text| read(text, Format::Yaml).unwrap());
+    assert_eq!(
+        (merged.message, merged.warnings),
+        (plain.message, Vec::new())
+    );
+    for text in ["<<: name", "<<: [[]]", "<<: {}\n<<: {}"] {
+        let error = read(text, Format::Yaml).unwrap_err().to_string();
+        assert!(error.contains("merge key"), "{error}");
+    }
+}
+
+#[test]
+fn a_tab_may_follow_a_key_and_is_kept_in_a_value() {
+    let text = "# größe\rjobPreparation:\r  commandLine:\t|\r    ä:\tb\r    c:\td\r'nodeCount':\t2\rworkingDirectory:\t'é:\tf'";
+    let spec = read(text, Format::Yaml).unwrap().message;
+    assert_eq!((spec.node_count, &*spec.working_directory), (2, "é:\tf"));
+    assert_eq!(spec.job_preparation.unwrap().command_line, "ä:\tb\nc:\td\n");
+}
+
+#[test]
 fn bombs_are_refused_quickly() {
     let mut bomb = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..12 {

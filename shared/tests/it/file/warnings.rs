@@ -91,7 +91,7 @@ fn short_forms_mean_the_same_as_full_forms() {
 #[test]
 fn a_no_break_space_is_named_whether_or_not_the_file_can_be_parsed() {
     let broken = read("nodeCount:\u{a0}1\na: b\n", Format::Yaml).unwrap_err();
-    let parsed = read("resourcesPerNode:\n\u{a0}gpus: 1\n", Format::Yaml).unwrap();
+    let parsed = read("resourcesPerNode:\n\u{a0}gpus: 1\n", Format::Yaml).unwrap_err();
     for (warnings, place) in [(broken.warnings, "1:11"), (parsed.warnings, "2:1")] {
         let expected = format!("job:{place}: this is a no-break space (U+00A0)");
         assert!(

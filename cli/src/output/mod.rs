@@ -134,7 +134,7 @@ impl Output {
     /// A value as JSON or YAML.
     pub(crate) fn value(self, value: &serde_json::Value) -> Result<(), Error> {
         let text = if self.format == Format::Yaml {
-            yaml(value)?
+            trainyard_shared::text::yaml::to_string(value)
         } else {
             escaped(&format!("{value:#}\n"))
         };
@@ -145,14 +145,12 @@ impl Output {
 /// One value of a stream: a YAML document, or else one line of JSON.
 pub(crate) fn stream_item(format: Format, value: &serde_json::Value) -> Result<String, Error> {
     match format {
-        Format::Yaml => Ok(format!("---\n{}", yaml(value)?)),
+        Format::Yaml => Ok(format!(
+            "---\n{}",
+            trainyard_shared::text::yaml::to_string(value)
+        )),
         Format::Json | Format::Table | Format::Name => Ok(json_line(value)),
     }
-}
-
-fn yaml(value: &serde_json::Value) -> Result<String, Error> {
-    serde_yaml_ng::to_string(value)
-        .map_err(|error| Error::failure(format!("cannot print YAML: {error}")))
 }
 
 /// A value as one line of JSON.

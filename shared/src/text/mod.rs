@@ -18,3 +18,4 @@ pub mod signals;
 pub mod size;
 pub mod time;
 pub mod token;
+pub mod yaml;

@@ -132,7 +132,7 @@ mod tests {
             ],
         ] {
             let spec = made(words);
-            let shown = serde_yaml_ng::to_string(&json::to_json(&spec)).unwrap();
+            let shown = trainyard_shared::text::yaml::to_string(&json::to_json(&spec));
             let read = file::job_file("job.yaml", &shown, Format::Yaml).unwrap();
             assert_eq!(read.message, spec, "{shown}");
             assert_eq!(read.warnings, [], "{shown}");

@@ -105,7 +105,7 @@ fn refused(current: &Current, text: &str, jobs: &[Job], words: &str) {
 #[test]
 fn an_export_has_no_secret_and_changes_nothing() {
     let current = site(SITE);
-    let exported = serde_yaml_ng::to_string(&current.export()).unwrap();
+    let exported = trainyard_shared::text::yaml::to_string(&current.export());
     assert!(
         exported.contains("KEY") && !exported.contains("hidden"),
         "{exported}"
@@ -387,7 +387,7 @@ fn slurm_aliases_are_merged_checked_and_exported() {
         "{added}"
     );
     let current = site(&format!("{SITE}{section}"));
-    let exported = serde_yaml_ng::to_string(&current.export()).unwrap();
+    let exported = trainyard_shared::text::yaml::to_string(&current.export());
     assert!(exported.contains("skylake"), "{exported}");
     assert_eq!(changes(&current, &exported, true), "");
     let other = "slurm: {qos: {debug: high}}";

@@ -46,7 +46,7 @@ pub(super) fn command(job: &Job) -> Markup {
 /// The Definition tab.
 pub(super) fn tab(job: &Job) -> Markup {
     let spec = job.spec.as_ref().map(to_json).unwrap_or_default();
-    let yaml = serde_yaml_ng::to_string(&spec).unwrap_or_default();
+    let yaml = trainyard_shared::text::yaml::to_string(&spec);
     html! {
         div.cards.halves.job-cards #definition data-part {
             section.card { h2 { "Job file (YAML)" } (copyable("yaml", "Job file as YAML", &yaml)) }

@@ -255,9 +255,7 @@ impl Draft {
 }
 
 fn yaml(spec: &JobSpec) -> String {
-    let json = to_json(spec);
-    // JSON is YAML too.
-    serde_yaml_ng::to_string(&json).unwrap_or_else(|_| json.to_string())
+    trainyard_shared::text::yaml::to_string(&to_json(spec))
 }
 
 /// A name for the next run of a job: `train-again`, then `train-again2`.

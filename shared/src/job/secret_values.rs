@@ -5,6 +5,23 @@ use trainyard_proto::v1::JobSpec;
 /// Shorter values in a submitter's environment are switches, as in `USE_TOKEN=true`. Masking them would garble errors.
 const MIN_CREDENTIAL_BYTES: usize = 6;
 
+/// Values that are never credentials.
+const SWITCHES: &str = "0 1 true false yes no on off none null";
+/// Words in a name that show its `KEY` or `TOKEN` to be a credential, however simple the value is.
+const ACCESS_WORDS: &str = "ACCESS ACCOUNT ADMIN API APP AUTH AWS AZURE CLIENT ENCRYPTION HF JWT LICENSE MASTER OPENAI PASSWORD PRIVATE SECRET SIGNING STORAGE WANDB";
+/// Words in a name that show its `TOKEN` to be part of a model's vocabulary.
+const TOKENIZER_WORDS: &str =
+    "BOS CLS END EOS IMAGE MASK MAX MIN NUM PAD PER SEP SPECIAL START STOP UNK";
+/// Words that suggest a credential anywhere in a name, as in `HF_TOKEN_WRITE`.
+const CREDENTIAL_WORDS: &str = "APIKEY AUTH AUTHORIZATION COOKIE CREDENTIAL CREDENTIALS DSN KEY PASSWD PASSWORD SAS SECRET TOKEN WEBHOOK";
+/// Last words of names that only describe a credential, as in `HF_TOKEN_PATH`.
+const SETTING_WORDS: &str = "COLUMN DIR ENDPOINT FIELD FILE HOST ID METHOD MODE MODEL NAME PATH PREFIX TYPE URI URL USER USERNAME";
+/// How the tokens of common services start.
+const TOKEN_PREFIXES: &str = "AIza AKIA ASIA eyJ gho_ ghp_ ghs_ github_pat_ glpat- hf_ nvapi- pypi- sk- sk_live_ ty_ tyv_ wandb_v1_ xoxb- xoxp-";
+/// Parts of connection strings, signed URLs, headers, keys and webhooks, in lower case.
+const CREDENTIAL_PARTS: &str = "accountkey=|accesskey=|access_key=|api_key=|api-key=|apikey=|password=|;pwd=|secret=|signature=|?sig=|&sig=|?token=|&token=|\
+    access_token=|\"password\":|secret\":|authorization:|authorization=|bearer |private key-----|hooks.slack.com/|/api/webhooks/|.webhook.office.com/";
+
 /// The values of the job's `secrets`, and the credentials in the environment that a Slurm command passed on.
 pub fn of(spec: &JobSpec) -> Vec<String> {
     let declared = spec.secrets.iter().map(|secret| secret.value.clone());
@@ -22,8 +39,58 @@ pub fn in_environment(environment: &[Vec<u8>]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Whether the name suggests a credential, or the value contains a URL with a password.
+/// Whether a variable holds a credential, judged by its name and its value. `_secrets.py` is the twin in the Python package.
 pub fn is_secret(name: &str, value: &str) -> bool {
+    let upper = name.to_ascii_uppercase();
+    let words: Vec<&str> = upper
+        .split(|c: char| !c.is_ascii_alphabetic())
+        .filter(|word| !word.is_empty())
+        .collect();
+    let has = |list: &str| words.iter().any(|word| is_in(list, word));
+    let last = words.last().copied().unwrap_or_default();
+    // Such as `label` or `eval/top1_loss`. A generated credential has capitals, longer words or more digits.
+    let is_word = |word: &str| {
+        word.len() <= 12
+            && word
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
+    };
+    let is_readable = value.len() <= 24
+        && value.bytes().filter(u8::is_ascii_digit).count() <= 1
+        && value.split(['_', '/', '.']).all(is_word);
+    let is_marker = value.starts_with(['<', '[']) && value.ends_with(['>', ']']);
+    if has_credential(value) {
+        true
+    } else if value.is_empty() || is_in(SWITCHES, &value.to_ascii_lowercase()) {
+        false
+    } else if looks_secret(name) {
+        has(ACCESS_WORDS)
+            || match last {
+                "TOKEN" => {
+                    !(is_marker || value.len() < 4 || has(TOKENIZER_WORDS) && value.len() < 16)
+                }
+                "KEY" => !(is_readable || value.len() < MIN_CREDENTIAL_BYTES),
+                "PASS" | "PAT" => value.len() > 2,
+                _ => true,
+            }
+    } else {
+        let is_setting = is_in(SETTING_WORDS, last)
+            || is_marker
+            || value.starts_with(['/', '~', '.', '$'])
+            || is_readable && !has(ACCESS_WORDS);
+        has(CREDENTIAL_WORDS)
+            && value.len() >= 8
+            && value.contains(char::is_alphabetic)
+            && !is_setting
+    }
+}
+
+fn is_in(list: &str, word: &str) -> bool {
+    list.split(' ').any(|known| known == word)
+}
+
+/// Whether the text has a well-known form of credential.
+fn has_credential(value: &str) -> bool {
     let has_password = |after_scheme: &str| {
         let authority = after_scheme
             .split(['/', '?', ' '])
@@ -34,11 +101,22 @@ pub fn is_secret(name: &str, value: &str) -> bool {
             .and_then(|(user, _)| user.split_once(':'));
         user.is_some_and(|(_, password)| !password.is_empty())
     };
-    !value.is_empty() && looks_secret(name) || value.split("://").skip(1).any(has_password)
+    let is_token = |word: &str| {
+        TOKEN_PREFIXES
+            .split(' ')
+            .any(|prefix| word.starts_with(prefix))
+            && word.split(['_', '-']).any(|part| part.len() >= 16)
+    };
+    let lower = value.to_ascii_lowercase();
+    value.split("://").skip(1).any(has_password)
+        || value
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-')
+            .any(is_token)
+        || CREDENTIAL_PARTS.split('|').any(|part| lower.contains(part))
 }
 
 /// Whether the name suggests a credential, such as `HF_TOKEN`, `WANDB_API_KEY` or `PGPASSWORD`.
-fn looks_secret(name: &str) -> bool {
+pub fn looks_secret(name: &str) -> bool {
     const ENDINGS: [&str; 6] = [
         "TOKEN",
         "SECRET",
@@ -108,5 +186,24 @@ mod tests {
         let environment = entries.map(|entry| entry.as_bytes().to_vec());
         let found: Vec<String> = in_environment(&environment).collect();
         assert_eq!(found, ["hf_a=bcd", "pg://u:pw@db"]);
+    }
+
+    #[test]
+    fn the_value_decides_where_the_name_does_not() {
+        let judge = |entry: &str| {
+            entry
+                .split_once('=')
+                .is_some_and(|(name, value)| is_secret(name, value))
+        };
+        let secrets = "DB_PASSWORD=abc API_KEY=open MY_TOKEN=hush MY_KEY=a81f03c2 HF_TOKEN_WRITE=madeupword STORE=Name=a;AccountKey=b \
+            HUB=hf_abcdefghijklmnopqrst DATA=https://a.example/b?sv=1&sig=c";
+        for entry in secrets.split(' ') {
+            assert!(judge(entry), "{entry}");
+        }
+        let settings = "USE_AUTH_TOKEN=True SORT_KEY=eval/top1_loss EOT_TOKEN=<|endoftext|> MAX_TOKEN=4096 NUM_PASS=3 HF_TOKEN_PATH=my/token \
+            SSH_AUTH_SOCK=/tmp/agent.1 CACHE=hf_datasets_cache_directory TOKEN_BUDGET=1000000000";
+        for entry in settings.split(' ') {
+            assert!(!judge(entry), "{entry}");
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! [`time`], [`size`], [`token`], [`hex`], and whole text files in [`mod@file`].
 
 pub mod duration;
+pub mod env_file;
 pub mod escape;
 pub mod file;
 pub mod file_name;

@@ -83,7 +83,7 @@ fn number(text: &str) -> String {
 }
 
 fn needs_escape(c: char) -> bool {
-    is_unsafe(c) || matches!(c, '\u{a0}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+    is_unsafe(c) || matches!(c, '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
 fn fits_block(text: &str) -> bool {

@@ -4,14 +4,15 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_proto::v1::{EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec};
-use trainyard_shared::job::secret_values::is_secret;
+use trainyard_shared::job::secret_values::{is_secret, looks_secret};
 use trainyard_shared::job::shell::quote;
 use trainyard_shared::job::sweep::PREFIX;
+use trainyard_shared::text::{env_file, lookalikes};
 
 use super::applied::Applied;
-use super::env_file;
 use crate::error::Error;
 use crate::input::read_text;
+use crate::output::console::note;
 
 /// See the head of this file.
 #[derive(Debug, Clone, Default, Args)]
@@ -19,7 +20,7 @@ pub(super) struct EnvironmentArgs {
     /// Set an environment variable for the job; without a value, it is copied from your shell. Can be repeated
     #[arg(long = "env", value_name = "NAME[=VALUE]")]
     variables: Vec<String>,
-    /// Read environment variables from a file of NAME=VALUE lines; names such as HF_TOKEN are passed as secrets. Can be repeated
+    /// Read environment variables from a file of NAME=VALUE lines; credentials are passed as secrets. Can be repeated
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
     /// Give the job a parameter, which lists and rankings show. The job gets it in the environment variable PARAM_NAME. Can be repeated
@@ -79,21 +80,7 @@ impl EnvironmentArgs {
         applied: &mut Applied,
     ) -> Result<(), Error> {
         for path in &self.env_file {
-            let file = format!("--env-file {}", path.display());
-            let text = read_text(path).map_err(|error| Error::usage(format!("{file}: {error}")))?;
-            let entries = env_file::parse(&text)
-                .map_err(|(line, problem)| Error::usage(format!("{file}:{line}: {problem}")))?;
-            for entry in entries {
-                // As with Docker, a name that the shell does not have is skipped.
-                let Some(value) = entry.value.or_else(|| shell(&entry.name)) else {
-                    continue;
-                };
-                let field = match is_secret(&entry.name, &value) {
-                    true => set_secret(spec, &entry.name, value),
-                    false => set(spec, &entry.name, literal(&value)),
-                };
-                applied.flag(field, format!("{file}:{}", entry.line));
-            }
+            add_file(spec, path, shell, applied)?;
         }
         for text in &self.variables {
             let (name, value) = match text.split_once('=') {
@@ -127,6 +114,60 @@ impl EnvironmentArgs {
         }
         Ok(())
     }
+}
+
+/// Applies one env file, and says which of its variables have become secrets.
+fn add_file(
+    spec: &mut JobSpec,
+    path: &Path,
+    shell: &impl Fn(&str) -> Option<String>,
+    applied: &mut Applied,
+) -> Result<(), Error> {
+    let file = format!("--env-file {}", path.display());
+    let text = read_text(path).map_err(|error| Error::usage(format!("{file}: {error}")))?;
+    let entries = env_file::parse(&text)
+        .map_err(|(line, problem)| Error::usage(format!("{file}:{line}: {problem}")))?;
+    let (mut secrets, mut settings) = (Vec::new(), Vec::new());
+    for entry in entries {
+        let (name, place) = (entry.name, format!("{file}:{}", entry.line));
+        // As with Docker, a name that the shell does not have is skipped.
+        let Some(value) = entry.value.or_else(|| shell(&name)) else {
+            continue;
+        };
+        if entry.has_reference {
+            applied.warnings.push(format!(
+                "{place}: {name} is passed literally, because $NAME, ~ and commands are not expanded in an env file; write the full value, \
+                 export it in the job's command, or put it in single quotes to confirm"
+            ));
+        }
+        if let Some(found) = lookalikes::first(&value) {
+            applied
+                .warnings
+                .push(format!("{place}: the value of {name} has {found}"));
+        }
+        if is_secret(&name, &value) {
+            applied.flag(set_secret(spec, &name, value), place);
+            secrets.push(name);
+        } else {
+            applied.flag(set(spec, &name, literal(&value)), place);
+            settings.extend((looks_secret(&name) && !value.is_empty()).then_some(name));
+        }
+    }
+    for (names, how) in [
+        (secrets, "secrets"),
+        (
+            settings,
+            "settings, which every reader of the workspace can see",
+        ),
+    ] {
+        if !names.is_empty() {
+            note(&format!(
+                "trainyard: {file}: passed as {how}: {}",
+                names.join(", ")
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Puts the programs of a virtual or conda environment first on the job's `PATH`. A node that cannot see the environment says so in the

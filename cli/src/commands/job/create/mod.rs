@@ -5,7 +5,6 @@ mod applied;
 mod array_dependencies;
 mod begin;
 mod command_checks;
-mod env_file;
 mod environment;
 mod hardware;
 mod job_args;

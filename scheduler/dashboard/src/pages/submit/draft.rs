@@ -9,11 +9,11 @@ use trainyard_proto::v1::{
     JobConstraints, JobSpec, ResourcesPerNode, SchedulingPriority,
 };
 use trainyard_shared::job::accessors::clusters;
-use trainyard_shared::text::duration;
 use trainyard_shared::text::json::to_json;
+use trainyard_shared::text::{duration, env_file};
 
 use crate::actions::Action;
-use crate::view::text::{above, cut, ids, last};
+use crate::view::text::{above, ids, last};
 
 /// The fields that every job needs.
 const COMMON: [&str; 5] = ["place", "cluster", "name", "create", "text"];
@@ -175,24 +175,14 @@ impl Draft {
                     .map_err(|error| errors.push(Remark::at("time", error.to_string())))
                     .ok()
             });
-        let mut environment_variables = Vec::new();
-        for line in self
-            .get("environment")
-            .lines()
-            .map(str::trim)
-            .filter(|line| !line.is_empty())
-        {
-            match line.split_once('=') {
-                Some((name, value)) => environment_variables.push(EnvironmentVariable {
-                    name: name.to_owned(),
-                    value: value.to_owned(),
-                }),
-                None => errors.push(Remark::at(
+        let environment_variables =
+            variables(self.get("environment")).unwrap_or_else(|(line, problem)| {
+                errors.push(Remark::at(
                     "environment",
-                    format!("Write {:?} as NAME=VALUE.", cut(line, 40)),
-                )),
-            }
-        }
+                    format!("Line {line}: {problem}."),
+                ));
+                Vec::new()
+            });
         if self.get("gpus").is_empty() && (cpus.is_some() || memory.is_some()) {
             errors.push(Remark::at(
                 "gpus",
@@ -252,6 +242,25 @@ impl Draft {
         };
         Ok(yaml(&spec))
     }
+}
+
+/// Reads the lines of an env file. As in a job file, the node expands references to other variables.
+fn variables(text: &str) -> Result<Vec<EnvironmentVariable>, (usize, String)> {
+    let variable = |entry: env_file::Entry| {
+        let value = entry
+            .value
+            .ok_or_else(|| (entry.line, "expected NAME=VALUE".to_owned()))?;
+        let value = if entry.has_reference {
+            value
+        } else {
+            value.replace('$', "\\$")
+        };
+        Ok(EnvironmentVariable {
+            name: entry.name,
+            value,
+        })
+    };
+    env_file::parse(text)?.into_iter().map(variable).collect()
 }
 
 fn yaml(spec: &JobSpec) -> String {
@@ -371,5 +380,12 @@ mod tests {
         assert_eq!(next_name("train-again"), "train-again2");
         assert_eq!(next_name("train-again9"), "train-again10");
         assert_eq!(next_name(&"a".repeat(MAX_NAME)).len(), MAX_NAME);
+    }
+
+    #[test]
+    fn a_pasted_env_file_is_understood() {
+        let found = variables("# note\nexport A = \"b c\"\nB='$A'\nC=$A").unwrap();
+        let pairs: Vec<_> = found.iter().map(|it| (&*it.name, &*it.value)).collect();
+        assert_eq!(pairs, [("A", "b c"), ("B", "\\$A"), ("C", "$A")]);
     }
 }

@@ -1,6 +1,6 @@
 //! Converts parsed values to a protocol message, using the message's descriptor.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use prost::{Message, Name};
 use prost_reflect::{
@@ -13,6 +13,7 @@ use super::values::{
     expected_list, expected_object, read_duration, read_enum, read_float, read_integer, read_time,
 };
 use super::{FileErrors, Issue, MANAGED, Parsed, SWEEP, issue, notes, shorthands, shown};
+use crate::job::sweep::{MAX_PARAMETERS, keep_points};
 use crate::text::{lookalikes, reflect};
 
 /// Most errors, and most warnings, that are reported.
@@ -66,6 +67,7 @@ where
         root: descriptor.clone(),
         lifted: false,
         sweep: None,
+        with_points: BTreeSet::new(),
         errors: Vec::new(),
         warnings: Vec::new(),
         positions: BTreeMap::from([(String::new(), root.position)]),
@@ -74,6 +76,7 @@ where
     let Reader {
         lifted,
         sweep,
+        with_points,
         errors,
         mut warnings,
         positions,
@@ -82,10 +85,22 @@ where
     warnings.sort_by_key(|warning| (warning.line, warning.column));
     let unfit = |_| broken("the parsed file does not match the protocol; report this as a bug");
     let message = dynamic.transcode_to().map_err(unfit)?;
-    let sweep = sweep
+    let mut sweep: Option<ParameterSweep> = sweep
         .map(|sweep| sweep.transcode_to())
         .transpose()
         .map_err(unfit)?;
+    let parameters = sweep.iter_mut().flat_map(|sweep| &mut sweep.parameters);
+    for (index, parameter) in parameters.take(MAX_PARAMETERS).enumerate() {
+        let has_point = |key| with_points.contains(&format!("{SWEEP}.parameters[{index}].{key}"));
+        if has_point("start") || has_point("end") {
+            let mut list = parameter.clone();
+            keep_points(&mut list);
+            // Programs write the ends of a range of seeds as 1.0 and 5.0, so only a fraction among the values proves the type.
+            if list.values.iter().any(|value| !value.ends_with(".0")) {
+                *parameter = list;
+            }
+        }
+    }
     let parsed = Parsed {
         message,
         sweep,
@@ -105,6 +120,8 @@ struct Reader<'a> {
     lifted: bool,
     /// What stands beside a job.
     sweep: Option<DynamicMessage>,
+    /// Paths of the numbers that are written with a decimal point.
+    with_points: BTreeSet<String>,
     errors: Vec<Issue>,
     warnings: Vec<Issue>,
     positions: BTreeMap<String, Position>,
@@ -426,7 +443,12 @@ impl Reader<'_> {
             (Kind::Bool, Value::Bool(value)) => Ok(Field::Bool(*value)),
             (Kind::Bool, value) => Err(format!("expected true or false, found {}", value.kind())),
             (Kind::Enum(kind), value) => read_enum(kind, value),
-            (Kind::Double | Kind::Float, value) => read_float(kind, value),
+            (Kind::Double | Kind::Float, value) => {
+                if matches!(value, Value::Number(text) if text.contains('.')) {
+                    self.with_points.insert(path.to_owned());
+                }
+                read_float(kind, value)
+            }
             (_, value) => read_integer(kind, value),
         };
         match result {

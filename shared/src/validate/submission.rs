@@ -68,6 +68,9 @@ fn command_lengths(c: &mut Checker, spec: &JobSpec) {
 /// itself, are checked when the array is created.
 #[must_use]
 pub fn array_members(spec: &JobSpec, sweep: &ParameterSweep) -> Vec<FieldViolation> {
+    if let Some(violation) = sweep::fixed_and_swept(spec, sweep) {
+        return vec![violation];
+    }
     let named = |name: &String| EnvironmentVariable {
         name: name.clone(),
         value: String::new(),

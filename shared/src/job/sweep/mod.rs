@@ -23,11 +23,11 @@ use crate::limits::MAX_RESOURCE_BYTES;
 use crate::violation::FieldViolation;
 use values::{DEFAULT_DECIMALS, MAX_DECIMALS, all_values, drawn, number, values_count};
 
-pub use typed::as_typed;
+pub use typed::{as_typed, keep_points};
 pub use values::{MAX_JOBS, PREFIX, Values};
 
 /// Most parameters of one sweep: each has at least one value.
-const MAX_PARAMETERS: usize = 64;
+pub(crate) const MAX_PARAMETERS: usize = 64;
 
 /// Most bytes of all values of one sweep together.
 const MAX_BYTES: usize = 16 << 20;
@@ -200,6 +200,20 @@ pub fn size(sweep: &ParameterSweep) -> Result<u32, Vec<FieldViolation>> {
             ),
         }]),
     }
+}
+
+/// The first variable of the job that a parameter of the sweep sets too.
+#[must_use]
+pub fn fixed_and_swept(spec: &JobSpec, sweep: &ParameterSweep) -> Option<FieldViolation> {
+    let mut variables = spec.environment_variables.iter().enumerate();
+    variables.find_map(|(index, variable)| {
+        let name = variable.name.strip_prefix(PREFIX)?;
+        let mut parameters = sweep.parameters.iter().take(MAX_PARAMETERS);
+        parameters.any(|parameter| parameter.name == name).then(|| FieldViolation {
+            field: format!("environmentVariables[{index}]"),
+            message: format!("the parameter {name} has both a fixed value (--set) and the values of a sweep (--param); keep one of the two"),
+        })
+    })
 }
 
 /// The job that an array is made of, looked through once for all of its jobs.

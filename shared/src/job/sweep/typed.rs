@@ -180,6 +180,41 @@ fn keep_digits(parameter: &mut SweepParameter, is_random: bool) {
     }
 }
 
+/// Turns a range that was written with decimal points into a list, if some of its values would otherwise look like integers.
+pub fn keep_points(parameter: &mut SweepParameter) {
+    let mut range = parameter.clone();
+    let (Some(start), Some(end), None, []) = (
+        range.start,
+        range.end,
+        range.decimals,
+        range.values.as_slice(),
+    ) else {
+        return;
+    };
+    if !(end - start).is_finite()
+        || !(2..=MAX_JOBS).contains(&range.count)
+        || range.logarithmic && start.min(end) <= 0.0
+    {
+        return;
+    }
+    keep_digits(&mut range, false);
+    let values = all_values(&range);
+    if values.iter().any(|value| !value.contains('.')) {
+        let with_point = |value: String| {
+            if value.contains('.') {
+                value
+            } else {
+                value + ".0"
+            }
+        };
+        *parameter = SweepParameter {
+            name: range.name,
+            values: values.into_iter().map(with_point).collect(),
+            ..SweepParameter::default()
+        };
+    }
+}
+
 fn are_distinct(texts: &[String]) -> bool {
     texts.windows(2).all(|pair| pair[0] != pair[1])
 }

@@ -15,6 +15,7 @@ mod parameters;
 mod resources;
 mod secrets;
 mod setup;
+mod value_list;
 
 use std::path::{Path, PathBuf};
 
@@ -368,6 +369,9 @@ impl ParsedFile<JobSpec> {
 
 /// What is wrong with a sweep, or with the first of its jobs that has something wrong.
 pub(crate) fn check_members(spec: &JobSpec, sweep: &ParameterSweep) -> Vec<FieldViolation> {
+    if let Some(violation) = sweep::fixed_and_swept(spec, sweep) {
+        return vec![violation];
+    }
     let (mut spec, mut sweep) = (spec.clone(), sweep.clone());
     sweep::as_typed(&mut spec, &mut sweep);
     match sweep::expand(&sweep) {

@@ -1,9 +1,12 @@
-//! Reads the parameters of an array of jobs from flags: `--param NAME=a,b,c` and `--param NAME=START:END[:COUNT][:log]`. Pure.
+//! Reads the parameters of an array of jobs from flags: `--param NAME=a,b,c` and `--param NAME=START:END[:COUNT][:log]`.
 
 use clap::{Args, ValueEnum};
 use trainyard_proto::v1::{ParameterSweep, SweepMode, SweepParameter};
+use trainyard_shared::job::sweep::keep_points;
 
+use super::value_list;
 use crate::error::Error;
+use crate::output::console::note;
 
 /// How `--param` is written.
 const FORM: &str = "expected NAME=VALUE,VALUE,... or NAME=START:END[:COUNT][:log]";
@@ -77,11 +80,17 @@ impl Mode {
 
 /// Parses one `--param`.
 fn parameter(text: &str) -> Result<SweepParameter, String> {
-    let (name, values) = text.split_once('=').ok_or(FORM)?;
+    let (name, values) = text
+        .trim_end_matches(['\r', '\n'])
+        .split_once('=')
+        .ok_or(FORM)?;
     if name.is_empty() || values.is_empty() {
         return Err(FORM.to_owned());
     }
-    if let Some(range) = range(values)? {
+    if let Some(mut range) = range(values)? {
+        if values.contains('.') {
+            keep_points(&mut range);
+        }
         return Ok(SweepParameter {
             name: name.to_owned(),
             ..range
@@ -89,26 +98,14 @@ fn parameter(text: &str) -> Result<SweepParameter, String> {
     }
     Ok(SweepParameter {
         name: name.to_owned(),
-        values: values
-            .split(',')
-            .enumerate()
-            // As lists are typed: a space after a comma belongs to no value.
-            .map(|(index, value)| {
-                if index == 0 {
-                    value
-                } else {
-                    value.trim_start()
-                }
-            })
-            .map(str::to_owned)
-            .collect(),
+        values: value_list::split(values)?,
         ..SweepParameter::default()
     })
 }
 
 /// A range, if the text begins as one: two numbers with a colon between them, and no comma anywhere.
 fn range(text: &str) -> Result<Option<SweepParameter>, String> {
-    let parts: Vec<&str> = text.split(':').collect();
+    let parts: Vec<&str> = text.split(':').map(str::trim).collect();
     let (Some(Ok(start)), Some(Ok(end))) = (
         parts.first().map(|part| part.parse::<f64>()),
         parts.get(1).map(|part| part.parse::<f64>()),
@@ -148,7 +145,16 @@ impl SweepArgs {
     ) -> Result<Option<(ParameterSweep, FieldFlags)>, Error> {
         let mut sweep = file.cloned().unwrap_or_default();
         let mut given = Vec::new();
-        for parameter in &self.parameters {
+        for (position, parameter) in self.parameters.iter().enumerate() {
+            let is_repeated = self.parameters[..position]
+                .iter()
+                .any(|earlier| earlier.name == parameter.name);
+            let repeated = is_repeated.then(|| {
+                "this replaces the earlier values; to use all, write them in one list".to_owned()
+            });
+            if let Some(doubt) = repeated.or_else(|| value_list::doubt(&parameter.values)) {
+                note(&format!("warning: --param {}: {doubt}", parameter.name));
+            }
             let present = sweep
                 .parameters
                 .iter()
@@ -246,6 +252,18 @@ mod tests {
         let drawn = parameter("LR=1e-4:1e-1:log").unwrap();
         assert_eq!((drawn.count, drawn.logarithmic), (0, true));
         assert_eq!(parameter("N=1:4:4").unwrap().count, 4);
+    }
+
+    #[test]
+    fn a_range_with_decimal_points_keeps_them() {
+        assert_eq!(
+            parameter("A=0.0:1.0:5").unwrap().values,
+            ["0.0", "0.25", "0.5", "0.75", "1.0"]
+        );
+        assert_eq!(
+            parameter("A=1.0:100:3:log\r").unwrap().values,
+            ["1.0", "10.0", "100.0"]
+        );
     }
 
     #[test]

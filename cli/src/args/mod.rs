@@ -8,6 +8,7 @@ pub(crate) mod dev_site;
 pub(crate) mod job_name;
 pub(crate) mod limit;
 pub(crate) mod scope;
+pub(crate) mod time;
 
 use std::path::PathBuf;
 

@@ -56,11 +56,11 @@ pub(crate) struct ReportArgs {
     /// How to group the rows
     #[arg(long, value_enum, default_value_t)]
     by: GroupBy,
-    /// Start of the period, such as 2026-11-01 or 2026-11-01T12:00:00Z [default: the oldest record]
-    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
+    /// Start of the period, such as 2026-11-01 (a day in UTC) or 2026-11-01T12:00 (local time) [default: the oldest record]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::time::report_boundary)]
     from: Option<Timestamp>,
     /// End of the period, exclusive [default: now]
-    #[arg(long, value_name = "TIME", value_parser = trainyard_shared::text::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::time::report_boundary)]
     to: Option<Timestamp>,
     /// Report on one calendar month in UTC, such as 2026-11
     #[arg(long, value_name = "MONTH", value_parser = month, conflicts_with_all = ["from", "to"])]

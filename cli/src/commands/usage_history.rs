@@ -31,11 +31,11 @@ pub(crate) struct HistoryArgs {
     /// Length of the period that ends now, such as 1h, 7d or 90d [default: 1d]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with_all = ["from", "to"])]
     since: Option<prost_types::Duration>,
-    /// Start of the period, such as 2026-11-01 or 2026-11-01T12:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    /// Start of the period, such as 2026-11-01 (a day in UTC) or 2026-11-01T12:00 (local time)
+    #[arg(long, value_name = "TIME", value_parser = crate::args::time::report_boundary)]
     from: Option<Timestamp>,
     /// End of the period, exclusive [default: now]
-    #[arg(long, value_name = "TIME", value_parser = times::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::time::report_boundary)]
     to: Option<Timestamp>,
     /// Print the history as CSV
     #[arg(long)]

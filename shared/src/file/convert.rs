@@ -14,7 +14,7 @@ use super::values::{
 };
 use super::{FileErrors, Issue, MANAGED, Parsed, SWEEP, issue, notes, shorthands, shown};
 use crate::job::sweep::{MAX_PARAMETERS, keep_points};
-use crate::text::{lookalikes, reflect};
+use crate::text::{lookalikes, reflect, time};
 
 /// Most errors, and most warnings, that are reported.
 const MAX_ISSUES: usize = 50;
@@ -425,7 +425,11 @@ impl Reader<'_> {
         let result = match (kind, &node.value) {
             (Kind::Message(message), value) => match (message.full_name(), value) {
                 ("google.protobuf.Duration", value) => read_duration(message, value),
-                ("google.protobuf.Timestamp", value) => read_time(message, value),
+                ("google.protobuf.Timestamp", value) => read_time(message, value).inspect(|_| {
+if matches!(value, Value::Text(text) if !time::has_offset(text)) {
+self.warning(node.position, path, "read as UTC; add Z to confirm, or your offset, as in 2031-05-17T22:00:00+02:00");
+}
+}),
                 (_, Value::Object(entries)) => {
                     let entries: Vec<&Entry> = entries.iter().collect();
                     return Some(Field::Message(self.object(&entries, message, path)));

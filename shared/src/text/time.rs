@@ -33,6 +33,13 @@ pub fn parse(text: &str) -> Result<Timestamp, TimeError> {
     })
 }
 
+/// Whether a date and time ends with `Z` or an offset from UTC.
+#[must_use]
+pub fn has_offset(text: &str) -> bool {
+    let clock = text.trim().get("2031-05-17".len()..).unwrap_or_default();
+    clock.contains(['Z', 'z', '+', '-'])
+}
+
 /// Writes RFC 3339 in UTC, with as many digits of the second as it has: `2031-05-17T08:30:00.25Z`. A time outside of
 /// the years -9999 to 9999, which no Trainyard writes, becomes its number of seconds since 1970.
 #[must_use]

@@ -73,7 +73,7 @@ pub(crate) struct RetryArgs {
     )]
     names: Vec<String>,
     /// Retry all failed jobs of the experiment that match, such as `exit_code = 137` or `array = "UUID"`
-    #[arg(long, value_name = "FILTER", conflicts_with = "names")]
+    #[arg(long, value_name = "FILTER", value_parser = crate::args::time::filter, conflicts_with = "names")]
     filter: Option<String>,
     /// Retry all failed jobs of the experiment
     #[arg(long, conflicts_with_all = ["names", "filter"])]

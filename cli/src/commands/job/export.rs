@@ -28,6 +28,7 @@ pub(crate) struct ExportArgs {
     #[arg(
         long,
         value_name = "FILTER",
+        value_parser = crate::args::time::filter,
         default_value = "",
         hide_default_value = true
     )]

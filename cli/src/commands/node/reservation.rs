@@ -60,11 +60,11 @@ pub(crate) struct UndrainArgs {
 pub(crate) struct ReserveArgs {
     #[command(flatten)]
     nodes: NodesArg,
-    /// Start time, such as 2031-05-17T08:30:00Z [default: now]
-    #[arg(long, value_name = "TIME", value_parser = time_with_offset)]
+    /// Start time, such as 2031-05-17T08:30; local unless it has an offset [default: now]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::time::parse)]
     from: Option<Timestamp>,
     /// End time [default: until the reservation is released]
-    #[arg(long, value_name = "TIME", value_parser = time_with_offset)]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::time::parse)]
     to: Option<Timestamp>,
     /// Workspace whose jobs may run during the reservation [default: none]
     #[arg(
@@ -89,7 +89,7 @@ pub(crate) struct ReleaseArgs {
     #[command(flatten)]
     nodes: NodesArg,
     /// Start time of the reservation to remove [default: remove all]
-    #[arg(long, value_name = "TIME", value_parser = time_with_offset)]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::time::parse)]
     from: Option<Timestamp>,
 }
 
@@ -268,16 +268,6 @@ pub(crate) fn lines(node: &Node) -> impl Iterator<Item = String> {
         }
         text
     })
-}
-
-/// Reads a time that names its offset. Maintenance is planned in local time, so UTC must not be assumed.
-fn time_with_offset(text: &str) -> Result<Timestamp, String> {
-    let clock = text.trim().get("2031-05-17".len()..).unwrap_or_default();
-    let time = trainyard_shared::text::time::parse(text).map_err(|error| error.to_string())?;
-    if clock.contains(['Z', 'z', '+', '-']) {
-        return Ok(time);
-    }
-    Err("the time zone is missing; write 2031-05-17T08:30:00Z for UTC, or 2031-05-17T08:30:00+02:00".to_owned())
 }
 
 #[cfg(test)]

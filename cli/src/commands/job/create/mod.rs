@@ -3,7 +3,6 @@
 
 mod applied;
 mod array_dependencies;
-mod begin;
 mod command_checks;
 mod environment;
 mod hardware;

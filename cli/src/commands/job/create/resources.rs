@@ -25,7 +25,7 @@ pub(super) struct ResourceArgs {
     #[arg(long, alias = "mem", value_name = "SIZE", value_parser = memory)]
     memory: Option<Memory>,
     /// Start no earlier than after a delay such as 2h, or at a local time such as 22:00 or 2031-05-17T22:00
-    #[arg(long, value_name = "TIME", value_parser = super::begin::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::time::begin)]
     begin: Option<Timestamp>,
     /// Time limit for each attempt, such as 2h, 90m or 1-12:00:00. As in Slurm, a plain number means minutes
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_slurm, conflicts_with = "max_wall_clock_time")]

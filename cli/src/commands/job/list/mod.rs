@@ -53,6 +53,7 @@ pub(crate) struct ListArgs {
     #[arg(
         long,
         value_name = "FILTER",
+        value_parser = crate::args::time::filter,
         default_value = "",
         hide_default_value = true
     )]

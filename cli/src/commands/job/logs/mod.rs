@@ -41,7 +41,7 @@ pub(crate) struct LogsArgs {
     /// Start with this many lines from the end of each existing file
     #[arg(long, value_name = "LINES")]
     tail: Option<usize>,
-    /// Start with the output written after this time: a duration ago (10m, 2h) or a timestamp (2026-11-01T12:00:00Z). Accurate to ten
+    /// Start with the output written after this time: a duration ago (10m, 2h) or a local time (08:30, 2026-11-01T12:00). Accurate to ten
     /// seconds
     #[arg(long, value_name = "TIME", value_parser = since::parse, conflicts_with = "tail")]
     since: Option<since::Since>,

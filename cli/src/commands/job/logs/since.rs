@@ -2,10 +2,12 @@
 
 use tonic::Status;
 use trainyard_proto::v1::{Attempt, GetJobRequest, Job, StreamLogsRequest};
-use trainyard_shared::text::{duration, time};
+use trainyard_shared::text::duration;
 
 use crate::api::Api;
 use crate::api::errors::is_no_file;
+use crate::args::time;
+use crate::output::console::note;
 use crate::output::text::{last_segment, now};
 
 /// A moment in the past.
@@ -19,11 +21,17 @@ pub(crate) enum Since {
 
 /// Parses a timestamp, or a duration before now.
 pub(crate) fn parse(text: &str) -> Result<Since, String> {
-    match (time::parse(text), duration::parse(text)) {
-        (Ok(time), _) => Ok(Since::At(time.seconds)),
-        (_, Ok(ago)) => Ok(Since::Ago(ago.seconds)),
-        _ => Err("expected a duration (30m, 2h) or a timestamp (2026-11-01T12:00:00Z)".to_owned()),
+    const EXPECTED: &str =
+        "expected a duration (30m, 2h) or a time (08:30, 2026-11-01T12:00, 2026-11-01T12:00Z)";
+    let Ok(ago) = duration::parse(text) else {
+        return time::past(text, EXPECTED).map(|time| Since::At(time.seconds));
+    };
+    if text.contains(':') {
+        note(&format!(
+            "trainyard: --since {text} is read as a duration; for a time of day, leave out the seconds or add the date"
+        ));
     }
+    Ok(Since::Ago(ago.seconds))
 }
 
 /// Offset in the file at which it was at that time; 0 when nobody knows.

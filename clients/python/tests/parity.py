@@ -17,6 +17,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import yaml
+
 from trainyard import Client, InvalidArgumentError
 from trainyard._archive import pack
 from trainyard._job_file import read_job_file
@@ -32,7 +34,17 @@ HF_TOKEN=hf_1
 D=
 E=#e
 FROM_SHELL
-NOT_IN_SHELL
+NOT_IN_SHELL # a comment
+export\tF\xa0=\xa01\xa0# pasted
+USE_AUTH_TOKEN=True
+SORT_KEY=eval/top1_loss
+MY_KEY=a81f03c2
+EOT_TOKEN=<|endoftext|>
+MYSQL_PWD=abc
+HF_TOKEN_READ=madeupword
+HF_TOKEN_PATH=my/token
+HUB=hf_abcdefghijklmnopqrst
+STORE="Name=a;AccountKey=b"
 """
 RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("-- echo 'a b' \"it's\" '$HOME' 0.1 /srv", ["echo", "a b", "it's", "$HOME", 0.1, Path("/srv")], {}),
@@ -106,6 +118,10 @@ environmentVariables:
   - {name: B, value: *word}
   - {name: C, value: 2031-05-17}
 jobPreparation:
+x-small: &small {gpus: 1, cpus: 1}
+resourcesPerNode:\t# a tab
+  gpus:\t0
+  <<: [*small, {cpus: 2}]
 customToolkitSettings:
   commandLine: |
     true
@@ -172,6 +188,28 @@ class Parity(unittest.TestCase):
         compared = set(re.findall(r"--([\w-]+)", " ".join(it[0] for it in RUNS))) | {"gpus", "nodes"}
         self.assertEqual(flags - compared - FLAGS_WITHOUT_ARGUMENT, set())
         self.assertEqual(RunOptions.__annotations__.keys() - {name for it in RUNS for name in it[2]}, NOT_IN_A_JOB_OF_RUN)
+
+    def assert_same_run(self, flags: list[str], **options: Any) -> None:
+        expected = read_job_file(json.loads(command("run", "--dry-run", "-o", "json", *flags, "true")))
+        self.assertEqual(read_job_file(self.client.dry_run("true", **options)), expected)
+
+    def test_parameters_are_the_same(self) -> None:
+        for text in ["[1,[2]], (3,4)", "'1,2','3'", r"it's,a\,b", "0.0:1.0:4", "1.0:3:3", "0.00001:1:4:log"]:
+            with self.subTest(text):
+                self.assert_same_run([f"--param=A={text}"], params={"A": text})
+
+    def test_encodings_and_line_endings_do_not_matter(self) -> None:
+        Path("clean").write_text(ENV_FILE, "utf-8")
+        for encoding, ending in [("utf-8-sig", "\r"), ("utf-16", "\r\n"), ("utf-16-be", "\n")]:
+            with self.subTest(encoding):
+                Path("saved").write_bytes(ENV_FILE.replace("\n", ending).encode(encoding))
+                self.assert_same_run(["--env-file=saved"], env_file="clean")
+                self.assert_same_run(["--env-file=clean"], env_file="saved")
+
+    def test_pyyaml_reads_what_the_command_writes(self) -> None:
+        values = [*"no On 1:30 1e-3 1_000 017 0b1 2031-05-17 = << ~ .5 1.2.3 a:".split(), "", " a\n", "a\n\n b\n", "a\tb\x85"]
+        flags = ["run", "--dry-run", "--param=A=1e-7:1e-6:2", *(f"--env=V{index}={value}" for index, value in enumerate(values))]
+        self.assertEqual(yaml.safe_load(command(*flags, "true")), json.loads(command(*flags, "-o", "json", "true")))
 
     def test_durations_are_the_same(self) -> None:
         for text in [*DURATIONS.split(), "1h 30m", "1 hour, 5 mins"]:

@@ -21,6 +21,7 @@ from trainyard._protocol import METHODS
 from trainyard._schedulers import ESTABLISHED_S, Backoff, Schedulers
 from trainyard._scope import all_clusters, only, preferred
 from trainyard._submit import Created
+from trainyard._units import filter_in_utc
 from trainyard.v1 import job_pb2, resources_pb2
 
 
@@ -250,6 +251,38 @@ class Offline(unittest.TestCase):
             file.write_text("servers = ")
             with self.assertRaisesRegex(ValueError, "config.toml"):
                 Config.load(file)
+
+
+class SavedText(unittest.TestCase):
+    def setUp(self) -> None:
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.file = Path(directory.name, "file")
+
+    def test_a_configuration_from_windows_is_read(self) -> None:
+        for name, text in {"file": 'servers = ["a:1"]\r\ntoken_file = "token"', "token": "ty_a\r\n", "ca.pem": "pem\r\n"}.items():
+            self.file.with_name(name).write_bytes(text.encode("utf-16"))
+        with mock.patch.dict(os.environ, {"TRAINYARD_TOKEN": "\n"}):
+            config = Config.load(self.file)
+        self.assertEqual((config.servers, config.token, config.authority), (("a:1",), "ty_a", b"pem\n"))
+
+    def test_errors_name_the_cause(self) -> None:
+        causes = {b"resourcesPerNode:\n\xc2\xa0gpus: 1": "no-break", b"a:\nb: \xe4": "line 2", b"a:\nb\0": "UTF-16", b"<<: a": "merge key"}
+        for data, cause in causes.items():
+            self.file.write_bytes(data)
+            self.assertRaisesRegex(InvalidArgumentError, cause, read_job_file, self.file)
+
+    def test_a_value_keeps_its_tabs(self) -> None:
+        self.file.write_text("workingDirectory:\ta\tb\t\njobPreparation:\n  commandLine: |\n    c:\td\n    \te\n")
+        spec, _ = read_job_file(self.file)
+        self.assertEqual((spec.working_directory, spec.job_preparation.command_line), ("a\tb", "c:\td\n\te\n"))
+
+    def test_times_in_filters_are_local(self) -> None:
+        self.addCleanup(time.tzset)
+        with mock.patch.dict(os.environ, {"TZ": "CET-1CEST,M3.5.0,M10.5.0/3"}):
+            time.tzset()
+            self.assertEqual(filter_in_utc("creation_time>'2031-05-17 10:00'"), 'creation_time>"2031-05-17T08:00:00+00:00"')
+            self.assertRaisesRegex(InvalidArgumentError, "clocks change", filter_in_utc, "creation_time < 2031-10-26T02:30")
 
 
 if __name__ == "__main__":

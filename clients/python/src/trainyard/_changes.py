@@ -8,7 +8,7 @@ from signal import Signals
 
 from ._errors import invalid
 from ._messages import fill
-from ._units import Duration
+from ._units import Duration, filter_in_utc
 from .v1 import services_pb2
 
 
@@ -55,6 +55,7 @@ def change_request(
     fill(change, {**keys, "cluster": cluster, "stallTimeout": 0 if stall_timeout == "none" else stall_timeout})
     if signal is not None:
         change.signal = signal.name if isinstance(signal, Signals) else "SIG" + signal.upper().removeprefix("SIG")
+    filter = filter and filter_in_utc(filter)
     return services_pb2.ChangeJobsRequest(names=full_names, parent="" if names else parent, filter=filter, change=change)
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from ._agent import ask
+from ._text import lookalikes, read_file, trim
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -46,6 +47,9 @@ class Config:
     path: Path | None = field(default=None, init=False, compare=False)
     """The file that the configuration was read from, if any."""
 
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "token", self.token and trim(self.token))
+
     @classmethod
     def load(cls, path: str | os.PathLike[str] | None = None) -> Config:
         """Reads the configuration from `path`. The default is `$TRAINYARD_CONFIG` if set, otherwise `~/.config/trainyard/config.toml`.
@@ -56,9 +60,9 @@ class Config:
         own = Path(path) if path is not None else default_path()
         file, said = locate(own) if path is None else (own, read(own))
         folder = file.parent / str(said.get("tls_dir", ""))
-        token = os.environ.get("TRAINYARD_TOKEN") or said.get("token")
+        token = trim(os.environ.get("TRAINYARD_TOKEN", "")) or trim(str(said.get("token", "")))
         if not token and "token_file" in said:
-            token = (file.parent / str(said["token_file"])).read_text().strip()
+            token = trim(read_file(file.parent / str(said["token_file"])))
         beside = own.with_name("defaults.toml")
         usual = read(beside) if os.path.isfile(beside) else {}
 
@@ -79,10 +83,10 @@ class Config:
                 raise ValueError(f'{file}: no scheduler is configured; add servers = ["HOST:PORT"]')
             config = cls(
                 servers=tuple(str(server) for server in servers),
-                authority=(folder / "ca.pem").read_bytes(),
-                certificate=None if token else certificate.read_bytes(),
-                key=None if token else key.read_bytes(),
-                token=str(token) if token else None,
+                authority=read_file(folder / "ca.pem").encode(),
+                certificate=None if token else read_file(certificate).encode(),
+                key=None if token else read_file(key).encode(),
+                token=token or None,
             )
         config = replace(
             config,
@@ -121,7 +125,8 @@ def default_path() -> Path:
 
 def read(path: Path) -> Mapping[str, Any]:
     """Reads a TOML file. Errors include the file's path."""
+    text = read_file(path)
     try:
-        return tomllib.loads(path.read_text(encoding="utf-8"))
+        return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ValueError(f"{path}: {error}") from None
+        raise ValueError("; ".join([f"{path}: {error}", *lookalikes(text)[:1]])) from None

@@ -7,27 +7,32 @@ import re
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._errors import invalid
-from ._job_file import read_text
 from ._messages import warn, word
+from ._secrets import SECRET_NAME, looks_secret
+from ._text import INVISIBLE, lookalike, read_text, trim
 from .v1 import job_pb2
 
-SECRET_NAME = re.compile(r"(TOKEN|SECRET|PASSWORD|PASSWD|PASSPHRASE|APIKEY|(^|[-_.])(KEY|PASS|PAT))[0-9_]*$", re.IGNORECASE)
-URL_WITH_PASSWORD = re.compile(r"://[^/? :]*:[^/? ]+@")
+SPACE = r"[^\S\n]"
+BLANK = rf"(?:{SPACE}|[{INVISIBLE}])"
 ENV_LINE = re.compile(
-    r"""[ \t]*(?:(?:export\ [ \t]*)?(?P<name>[\w.-]+)[ \t]*(?:=(?:
-        [ \t]*(?:'(?P<single>[^']*)'|"(?P<double>(?:\\.|[^"\\])*)")[ \t]*(?:\#[^\n]*)?
-        | (?![ \t]*['"])(?P<plain>[^\n]*?)(?:[ \t]\#[^\n]*)?
-    ))?|\#[^\n]*)?(?:\n|\Z)""",
-    re.VERBOSE | re.DOTALL | re.ASCII,
+    rf"""{BLANK}*(?:(?:export{SPACE}{BLANK}*)?(?P<name>[a-zA-Z0-9_.-]+){BLANK}*(?:=(?:
+        {SPACE}*(?:'(?P<single>[^']*)'|"(?P<double>(?:\\.|[^"\\])*)"){SPACE}*(?:\#[^\n]*)?
+        | (?!{SPACE}*['"])(?P<plain>[^\n]*?)(?:{SPACE}\#[^\n]*)?
+    )|{SPACE}\#[^\n]*)?|\#[^\n]*)?(?:\n|\Z)""",
+    re.VERBOSE | re.DOTALL,
 )
+REFERENCE = re.compile(r"\$[a-zA-Z_{(]")
 
 
-def looks_secret(name: str, value: str) -> bool:
-    """Whether the name suggests a credential, or the value contains a URL with a password."""
-    return bool(value and SECRET_NAME.search(name) or URL_WITH_PASSWORD.search(value))
+class EnvEntry(NamedTuple):
+    """One assignment of a `.env` file."""
+
+    name: str
+    value: str
+    has_reference: bool = False
 
 
 def literal(value: str) -> str:
@@ -70,7 +75,13 @@ def value_of(name: str, value: object, option: str) -> str:
 
 def read_secret(path: str | os.PathLike[str], option: str) -> str:
     """Reads a file without its final line break."""
-    return re.sub(r"\r?\n\Z", "", read_text(Path(path), option))
+    text = read_text(Path(path), option, exact=True)
+    line = text.rstrip("\r\n")
+    if "\n" in line:
+        return re.sub(r"\r?\n\Z", "", text)
+    if trim(line) != line:
+        warn(f"{option}: the value starts or ends with a space or an invisible character; delete it unless it is part of the secret")
+    return line
 
 
 def add_variables(spec: job_pb2.JobSpec, variables: Iterable[tuple[str, object]]) -> None:
@@ -83,29 +94,47 @@ def add_variables(spec: job_pb2.JobSpec, variables: Iterable[tuple[str, object]]
 
 
 def add_env_file(spec: job_pb2.JobSpec, path: Path) -> None:
-    """Applies a `.env` file. Variables with names such as `HF_TOKEN` become secrets."""
-    for name, value in env_entries(path):
+    """Applies a `.env` file, and says which of its variables have become secrets."""
+    secrets, settings = [], []
+    for name, value, has_reference in env_entries(path):
+        if has_reference:
+            warn(
+                f"env_file: {path}: {name} is passed literally, because $NAME, ~ and commands are not expanded in an env file; write "
+                "the full value, export it in the job's command, or put it in single quotes to confirm"
+            )
+        if found := lookalike(value):
+            warn(f"env_file: {path}: the value of {name} has {found}")
         is_secret = looks_secret(name, value)
         set_variable(spec, name, value if is_secret else literal(value), is_secret=is_secret)
+        if is_secret:
+            secrets.append(name)
+        elif value and SECRET_NAME.search(name):
+            settings.append(name)
+    for names, how in [(secrets, "secrets"), (settings, "settings, which every reader of the workspace can see")]:
+        if names:
+            warn(f"env_file: {path}: passed as {how}: {', '.join(names)}")
 
 
-def env_entries(path: Path) -> Iterator[tuple[str, str]]:
+def env_entries(path: Path) -> Iterator[EnvEntry]:
     """Yields the assignments of a `.env` file. A bare name takes its value from this process, or is skipped."""
-    text, at = read_text(path, "env_file").replace("\r\n", "\n"), 0
+    text, at = read_text(path, "env_file"), 0
     while at < len(text):
         found = ENV_LINE.match(text, at)
         if not found:
-            line = text.count("\n", 0, at) + 1
-            raise invalid("env_file", f"{path}:{line}: expected NAME=VALUE, with the whole value or none of it in quotes")
+            line, cause = text.count("\n", 0, at) + 1, lookalike(text[at:].partition("\n")[0])
+            problem = f"the line has {cause}" if cause else "expected NAME=VALUE, with the whole value or none of it in quotes"
+            raise invalid("env_file", f"{path}:{line}: {problem}")
         at, name = found.end(), found["name"]
         if found["double"] is not None:
-            yield name, re.sub(r'\\([n"\\$])', lambda it: it[1].replace("n", "\n"), found["double"])
+            value = re.sub(r'\\([n"\\$])', lambda it: it[1].replace("n", "\n"), found["double"])
+            yield EnvEntry(name, value, bool(REFERENCE.search(re.sub(r"\\.", " ", found["double"]))))
         elif found["single"] is not None:
-            yield name, found["single"]
+            yield EnvEntry(name, found["single"])
         elif found["plain"] is not None:
-            yield name, found["plain"].strip()
+            value = found["plain"].strip()
+            yield EnvEntry(name, value, value.startswith(("~/", "`")) or bool(REFERENCE.search(value)))
         elif name and name in os.environ:
-            yield name, os.environ[name]
+            yield EnvEntry(name, os.environ[name])
 
 
 def use_venv(spec: job_pb2.JobSpec, venv: Any) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import os
 import re
@@ -13,13 +12,14 @@ from typing import Any, Union
 import yaml
 
 from ._errors import InvalidArgumentError, invalid
-from ._messages import Number, fill, kind, meant
+from ._messages import Number, fill, kind, meant, warn
+from ._parameters import keep_points
+from ._text import lookalikes, read_text
 from .v1 import job_pb2
 
 Spec = Union[job_pb2.JobSpec, Mapping[str, Any], str, "os.PathLike[str]"]
 """A job file: its contents as a message or a dictionary, or its path."""
 
-MAX_BYTES = 1 << 20
 SWEEP = "parameterSweep"
 ACCOUNT_PLACEHOLDER, DEFAULT_ACCOUNT = "<AZURE_BATCHAI_STORAGE_ACCOUNT>", "storage"
 YAML_NUMBER = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
@@ -31,12 +31,18 @@ def read_job_file(source: Spec) -> tuple[job_pb2.JobSpec, job_pb2.ParameterSweep
         return job_pb2.JobSpec.FromString(source.SerializeToString()), None
     if not isinstance(source, (str, os.PathLike)):
         return job_of(source)
-    values = load(Path(source))
+    text = read_text(Path(source), "spec")
+    hints, place = lookalikes(text), ""
     try:
-        return job_of(values)
+        values = load(Path(source), text)
+        place = f"{os.fspath(source)}: "
+        job = job_of(values)
     except InvalidArgumentError as error:
-        error.args = (f"{os.fspath(source)}: {error}",)
+        error.args = ("; ".join([f"{place}{error}", *hints[:1]]),)
         raise
+    for hint in hints:
+        warn(place + hint)
+    return job
 
 
 def job_of(values: object) -> tuple[job_pb2.JobSpec, job_pb2.ParameterSweep | None]:
@@ -53,11 +59,15 @@ def job_of(values: object) -> tuple[job_pb2.JobSpec, job_pb2.ParameterSweep | No
         for field in job_pb2.Job.DESCRIPTOR.fields:
             keys.pop(field.json_name, None)
     keys = unique([*keys.items(), *inner.items()])
-    keys.pop("$schema", None)
+    keys = {key: value for key, value in keys.items() if key != "$schema" and not str(key).startswith("x-")}
     spec, sweep = job_pb2.JobSpec(), None
     if (parameters := keys.pop(SWEEP, None)) is not None:
         sweep = job_pb2.ParameterSweep()
         fill(sweep, parameters, SWEEP)
+        for parameter, written in zip(sweep.parameters, parameters.get("parameters") or []):
+            if "." in f"{written.get('start')}{written.get('end')}":
+                # Programs write the ends of a range of seeds as 1.0 and 5.0, so only a fraction among the values proves the type.
+                keep_points(parameter, needs_fraction=True)
     fill(spec, keys)
     # A misspelled key must not make the job run on one node.
     if not any(value is not None and meant(key, ["nodeCount"]) for key, value in keys.items()):
@@ -71,24 +81,9 @@ def job_of(values: object) -> tuple[job_pb2.JobSpec, job_pb2.ParameterSweep | No
     return spec, sweep
 
 
-def read_text(path: Path, key: str) -> str:
-    """Reads a small text file in UTF-8, or in UTF-16 with a byte order mark. `key` is the argument to name in errors."""
-    try:
-        with path.expanduser().open("rb") as file:
-            data = file.read(MAX_BYTES + 1)
-        if len(data) <= MAX_BYTES:
-            return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
-        problem = "it is larger than 1 MiB"
-    except OSError as error:
-        problem = str(error.strerror)
-    except UnicodeError:
-        problem = "it is not valid UTF-8"
-    raise invalid(key, f"cannot read {path}: {problem}")
-
-
-def load(path: Path) -> Any:
+def load(path: Path, text: str) -> Any:
     """Parses a file. Its extension determines the format, or else its first character."""
-    text, suffix = read_text(path, "spec"), path.suffix.lower()
+    suffix = path.suffix.lower()
     try:
         if suffix == ".json" or suffix not in (".yaml", ".yml") and text.lstrip().startswith("{"):
             return json.loads(text, parse_float=Number, parse_int=Number, object_pairs_hook=unique)
@@ -107,6 +102,14 @@ def load(path: Path) -> Any:
 class YamlLoader(yaml.BaseLoader):
     """Tags unquoted scalars as `plain`. PyYAML's own types are those of YAML 1.1, in which `no` is false and `1:30:00` is a number."""
 
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self._spaced = re.sub(r"(?m)[^ \t\n].*|^[ \t]+$", lambda found: found[0].replace("\t", " "), text) + "\0"
+
+    def peek(self, index: int = 0) -> str:
+        """Shows the scanner a space for each tab that is not indentation, which it would refuse. Values keep their tabs."""
+        return self._spaced[self.index + index]
+
     def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
         return "plain" if kind is yaml.ScalarNode and implicit[0] else ""
 
@@ -119,7 +122,13 @@ def from_yaml(node: Any, budget: list[int]) -> Any:
     if isinstance(node, yaml.SequenceNode):
         return [from_yaml(item, budget) for item in node.value]
     if isinstance(node, yaml.MappingNode):
-        return unique((str(key.value), from_yaml(value, budget)) for key, value in node.value)
+        values = unique((str(key.value), from_yaml(value, budget)) for key, value in node.value)
+        merged = values.pop("<<") if any((key.value, key.tag) == ("<<", "plain") for key, _ in node.value) else []
+        for source in merged if isinstance(merged, list) else [merged]:
+            if not isinstance(source, dict):
+                raise invalid("<<", "a merge key takes an object or a list of objects; write `<<: *name` or `<<: [*a, *b]`")
+            values = {**source, **values}
+        return values
     if node is None:
         return None
     text = node.value

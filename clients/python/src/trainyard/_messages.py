@@ -17,6 +17,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 
 from ._errors import invalid
+from ._text import lookalike
 from ._units import duration, moment
 
 IGNORED = {
@@ -81,6 +82,8 @@ def fill(message: Any, values: object, path: str = "") -> None:
         at = f"{path}.{key}" if path else str(key)
         field = fields.get(key) or descriptor.fields_by_name.get(str(key))
         if field is None:
+            if found := lookalike(str(key)):
+                raise invalid(at, f"the key has {found}")
             other = meant(key, fields)
             warn(f"{at}: unknown key, ignored" + (f"; did you mean {other}?" if other else ""))
         elif f"{descriptor.name}.{key}" in IGNORED:
@@ -108,6 +111,8 @@ def set_field(message: Any, field: Any, value: Any, path: str) -> None:
             target.FromTimedelta(duration(item, at))
         elif field.message_type and field.message_type.full_name == "google.protobuf.Timestamp":
             target.FromDatetime(moment(item, at))
+            if isinstance(item, str) and not re.search("[-+Zz]", item.strip()[len("2031-05-17") :]):
+                warn(f"{at}: read as UTC; add Z to confirm, or your offset, as in 2031-05-17T22:00:00+02:00")
         elif field.message_type:
             fill(target.add() if is_repeated else target, item, at)
         else:

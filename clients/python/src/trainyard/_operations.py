@@ -11,6 +11,7 @@ from ._errors import JobFailedError, NotFoundError, PermissionDeniedError
 from ._ranking import best
 from ._status import JobStatus
 from ._steps import Emit, Next, Once, Pause, Steps
+from ._units import filter_in_utc
 from .v1 import job_pb2, services_pb2
 
 J = TypeVar("J", bound=JobStatus)
@@ -90,7 +91,7 @@ def listing(filter: str, workspace: str, experiment: str, newest_first: bool) ->
     """Builds the request for the first page of a job list."""
     return services_pb2.ListJobsRequest(
         parent=f"workspaces/{workspace}/experiments/{experiment}",
-        filter=filter,
+        filter=filter_in_utc(filter),
         order_by="creation_time desc" if newest_first else "creation_time",
     )
 

@@ -17,6 +17,8 @@ from . import _environment
 from ._errors import invalid
 from ._hardware import entries, require
 from ._messages import fill, is_list, meant, set_field, warn, word
+from ._parameters import set_values
+from ._secrets import looks_secret
 from ._units import Duration, begin_time, duration, gigabytes
 from .v1 import job_pb2
 
@@ -304,7 +306,7 @@ def secret_files(options: Mapping[str, Any]) -> list[Path]:
     files = [it for it in values if isinstance(it, os.PathLike) or it is not None and not isinstance(secrets, Mapping)]
     files += several(options.get("registry_password_file"))
     for file in map(Path, several(options.get("env_file"))):
-        if file.is_file() and any(_environment.looks_secret(*entry) for entry in _environment.env_entries(file)):
+        if file.is_file() and any(looks_secret(entry.name, entry.value) for entry in _environment.env_entries(file)):
             files.append(file)
     return [Path(it) for it in files]
 
@@ -334,19 +336,10 @@ def sweep_of(sweep: job_pb2.ParameterSweep | None, options: Mapping[str, Any]) -
     for name, values in pairs(options.get("params"), "=", "params"):
         parameter = next((it for it in sweep.parameters if it.name == name), None) or sweep.parameters.add()
         parameter.Clear()
-        fill(parameter, {"name": name, **parameter_keys(values, f"params[{name}]")}, f"params[{name}]")
+        fill(parameter, {"name": name}, f"params[{name}]")
+        set_values(parameter, values if isinstance(values, str) else several(values), f"params[{name}]")
     for option in SWEEP_KEYS.keys() & options.keys():
         set_key(sweep, SWEEP_KEYS[option], options[option], option)
     if "samples" in options and not sweep.mode:
         sweep.mode = job_pb2.SWEEP_MODE_RANDOM
     return sweep
-
-
-def parameter_keys(values: Any, option: str) -> dict[str, Any]:
-    """Converts a collection of values, `A,B,C` or `START:END[:COUNT][:log]`."""
-    if not isinstance(values, str):
-        return {"values": [word(it, option) for it in several(values)]}
-    number = r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?"
-    if found := re.fullmatch(f"({number}):({number})(?::(?!log)([^,]*?))?(:log)?", values):
-        return {"start": found[1], "end": found[2], "count": found[3], "logarithmic": bool(found[4])}
-    return {"values": re.split(r",\s*", values)}

@@ -65,7 +65,21 @@ def moment(value: object, key: str, *, local: bool = False) -> datetime:
         parsed = datetime.fromisoformat(str(value).strip().replace("Z", "+00:00"))
     except ValueError:
         raise invalid(key, f"{value!r:.40} is not a time; write a date and time such as 2031-05-17T08:30:00Z") from None
+    if local and parsed.timestamp() != parsed.replace(fold=1).timestamp():
+        raise invalid(key, f"{parsed} occurs twice or never in your time zone, because the clocks change; add an offset such as +02:00")
     return parsed.astimezone(timezone.utc) if parsed.tzinfo or local else parsed.replace(tzinfo=timezone.utc)
+
+
+def filter_in_utc(text: str) -> str:
+    """Converts the local times in a filter of jobs, because the schedulers do not know the user's time zone."""
+
+    def convert(found: re.Match[str]) -> str:
+        value = (found[2] or "").strip("\"'")
+        is_local = re.fullmatch(r"\d{4}-\d\d-\d\d([T ][\d:.]+)?", value)
+        return f'{found[1]}"{moment(value, "filter", local=True).isoformat()}"' if is_local else found[0]
+
+    quoted = r""""(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'"""
+    return re.sub(rf"\b(creation_time\s*[=!<>]+\s*)({quoted}|\S+)|{quoted}", convert, text)
 
 
 def begin_time(value: object, key: str) -> datetime:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timezone
 
 from ._errors import invalid
+from ._messages import warn
 from ._steps import Steps
 from .v1 import usage_pb2
 
@@ -27,6 +28,8 @@ def set_period(
     request: usage_pb2.ReportUsageRequest | usage_pb2.GetUsageHistoryRequest, start: datetime | None, end: datetime | None
 ) -> None:
     """Sets the period of a request. A time without a time zone is in UTC."""
+    if any(time and not time.tzinfo for time in (start, end)) and datetime.now().astimezone().utcoffset():
+        warn("a time without a time zone is read as UTC; for local time, pass time.astimezone()")
     if start:
         request.start_time.FromDatetime(start)
     if end:

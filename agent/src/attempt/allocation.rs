@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use trainyard_proto::v1::HoldAllocationResponse;
+use trainyard_shared::text::duration;
 
 use super::problem::Problem;
 use super::runner::Runner;
@@ -59,9 +60,9 @@ impl Runner {
         let message = match exit_code {
             Some(code) => format!("The command of the allocation exited with status {code}."),
             None => format!(
-                "The allocation was released because its client (salloc or srun) sent no request for {} s; use sbatch for work that \
+                "The allocation was released because its client (salloc or srun) sent no request for {}; use sbatch for work that \
                  must outlast its client.",
-                HOLD_MAX.as_secs()
+                duration::length(HOLD_MAX.as_secs())
             ),
         };
         self.log.line(&message);

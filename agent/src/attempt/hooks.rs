@@ -1,5 +1,7 @@
 //! The steps of an attempt that the node's administrator configures: required mounts, prolog and epilog. See [`crate::node::hooks`].
 
+use trainyard_shared::text::duration;
+
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -48,7 +50,8 @@ impl Runner {
         let running = tokio::time::timeout(most, hooks::prolog(&self.host, &self.key));
         let Ok(outcome) = interruptible(&mut self.goal, running).await? else {
             let message = format!(
-                "the node's prolog did not finish within the job's time limit of {limit_s} s; see the agent's log, or raise the limit."
+                "the node's prolog did not finish within the job's time limit of {}; see the agent's log, or raise the limit.",
+                duration::length(limit_s.unsigned_abs())
             );
             return Err(Problem::launch(&self.assignment, message).into());
         };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Assignment, BatchAiError, NameValuePair, SubtaskFailureKind};
 use trainyard_shared::job::memory;
+use trainyard_shared::text::duration;
 
 use crate::attempt::record::Problem as Recorded;
 use crate::container::ContainerError;
@@ -253,11 +254,11 @@ impl Problem {
     pub(super) fn tasks_killed(assignment: &Assignment, killed: &Killed) -> Problem {
         let node = node_name(assignment);
         let Killed { task, processes } = killed;
-        let grace_s = assignment.stop_grace_ms.div_ceil(1_000);
+        let grace = duration::length(assignment.stop_grace_ms.div_ceil(1_000));
         Problem::new(
             "TasksKilled",
             format!(
-                "Task {task} was still running on {node} {grace_s} s after SIGTERM ({}) and was killed, so files that it was saving \
+                "Task {task} was still running on {node} {grace} after SIGTERM ({}) and was killed, so files that it was saving \
                  may be incomplete. Raise constraints.stopGraceTime to give it more time.",
                 processes.join(", ")
             ),
@@ -322,9 +323,9 @@ impl Problem {
         storage: &str,
         waited: Duration,
     ) -> Problem {
-        let (node, seconds) = (node_name(assignment), waited.as_secs());
+        let (node, waited) = (node_name(assignment), duration::length(waited.as_secs()));
         let message = format!(
-            "{node}: {storage} did not respond within {seconds} s; check its server and the network."
+            "{node}: {storage} did not respond within {waited}; check its server and the network."
         );
         let details = vec![detail("node", node), detail("cause", STORAGE_TIMEOUT)];
         Problem::new(code, message, details)

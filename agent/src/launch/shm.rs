@@ -3,6 +3,7 @@
 //! A job that would run out of shared memory is refused, instead of failing in the middle of an epoch.
 
 use trainyard_proto::v1::JobSpec;
+use trainyard_shared::text::size;
 
 use super::error::LaunchError;
 
@@ -48,8 +49,10 @@ pub(super) fn check(wanted: u64) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{FIELD}: the job requests {wanted} bytes, but this node's /dev/shm has {size}; request less or, if jobs share the host's \
-         /dev/shm, enlarge it with `mount -o remount,size={wanted} /dev/shm`"
+        "{FIELD}: the job requests {}, but this node's /dev/shm has {}; request less or, if jobs share the host's \
+         /dev/shm, enlarge it with `mount -o remount,size={wanted} /dev/shm`",
+        size::format(wanted),
+        size::format(size)
     ))
 }
 

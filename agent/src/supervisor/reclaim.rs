@@ -165,7 +165,7 @@ impl Supervisor {
 
 /// The sentence for users who ask for what is removed now.
 fn removal(what: &str, why: &str) -> String {
-    let now = clock::rfc3339(&clock::wall());
+    let now = trainyard_shared::text::time::readable(&clock::wall());
     format!("its {what} was removed at {now}, because {why}")
 }
 

@@ -324,7 +324,7 @@ async fn a_mount_that_hangs_is_given_up_with_all_that_it_started() {
     .await
     .unwrap_err();
     assert!(
-        error.to_string().contains("no response within 1500 ms"),
+        error.to_string().contains("no response within 1.5 s"),
         "{error}"
     );
     assert!(start.elapsed() < Duration::from_secs(10));

@@ -63,10 +63,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     }
     match output.format() {
         Format::Table => write(&format!(
-            "saved {}: revision {} of {at}, {}\n",
+            "saved {}: revision {} of {taken}, {}\n",
             args.file.display(),
             saved.revision,
-            text::bytes(saved.total_bytes)
+            text::bytes(saved.total_bytes),
+            taken = text::time(saved.time.as_ref())
         ))?,
         Format::Name => write(&format!("{}\n", args.file.display()))?,
         Format::Json | Format::Yaml => output.value(&json!({

@@ -40,7 +40,7 @@ pub(crate) enum Command {
     Terminate(TerminateArgs),
     /// Wait until all jobs of an experiment have finished; exits with 0 if all succeeded
     Wait(NameArg),
-    /// Delete an experiment and its jobs; running jobs are terminated first
+    /// Delete an experiment and its jobs; running jobs are cancelled first
     Delete(DeleteArgs),
 }
 
@@ -148,7 +148,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let answer = context.api()?.terminate_jobs(request).await?;
             match context.output().format() {
                 Format::Table | Format::Name => {
-                    write(&format!("terminated {}\n", count(answer.terminated, "job")))?
+                    write(&format!("cancelled {}\n", count(answer.terminated, "job")))?
                 }
                 Format::Json | Format::Yaml => context
                     .output()

@@ -370,6 +370,6 @@ mod tests {
         let text = table(&[server], &Timestamp::default());
         assert!(text.contains("n1:/srv"), "{text}");
         assert!(text.contains("10.0.0.1:/uid port 20049"), "{text}");
-        assert!(text.contains("1.0 GiB of 4.0 GiB free"), "{text}");
+        assert!(text.contains("1.1 GB of 4.3 GB free"), "{text}");
     }
 }

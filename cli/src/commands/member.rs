@@ -193,8 +193,8 @@ mod tests {
         };
         assert_eq!(
             table(&[member]),
-            "MEMBER  ADDRESS         ROLE    HEALTHY  LAG  VERSION     DISK\n\
-             1       127.0.0.1:7401  leader  yes        0  0.1.0    4.0 MiB\n"
+            "MEMBER  ADDRESS         ROLE    HEALTHY  LAG  VERSION    DISK\n\
+             1       127.0.0.1:7401  leader  yes        0  0.1.0    4.2 MB\n"
         );
     }
 

@@ -38,11 +38,13 @@ mod usage_history;
 mod user;
 mod workspace;
 
+use std::io::IsTerminal as _;
+
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use trainyard_shared::daemon::man_pages::{COMMANDS, ManualArgs};
 
-use crate::args::{GlobalArgs, bare_names, defaults};
+use crate::args::{Format, GlobalArgs, bare_names, defaults};
 use crate::context::Context;
 use crate::error::Error;
 use crate::help;
@@ -196,6 +198,9 @@ pub(crate) enum Noun {
 /// Runs the command and returns its exit status.
 pub(crate) async fn execute(arguments: Arguments) -> Result<u8, Error> {
     defaults::begin(&arguments.global);
+    if arguments.global.output == Format::Table && std::io::stdout().is_terminal() {
+        crate::output::text::use_local_times();
+    }
     let context = Context::new(arguments.global);
     // Tab completion must not wait for a certificate renewal.
     let completes = matches!(arguments.noun, Noun::CompleteNames(_));
@@ -259,7 +264,6 @@ async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Format;
 
     #[test]
     fn the_grammar_is_sound() {

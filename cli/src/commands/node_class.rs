@@ -7,8 +7,9 @@ use trainyard_proto::v1::{
     NodeClass, NodeClassMatch,
 };
 use trainyard_shared::client::new_request_id;
+use trainyard_shared::job::memory::GB;
 use trainyard_shared::names::NodeClassName;
-use trainyard_shared::text::size::parse_gigabytes;
+use trainyard_shared::text::size::{SizeError, parse_gigabytes};
 use trainyard_shared::validate;
 
 use crate::args::YesArg;
@@ -54,9 +55,9 @@ pub(crate) struct CreateArgs {
     /// Minimum number of CPUs
     #[arg(long, value_name = "COUNT")]
     min_cpus: Option<u32>,
-    /// Minimum memory in GiB
-    #[arg(long, value_name = "GIB", value_parser = parse_gigabytes)]
-    min_memory: Option<u32>,
+    /// Minimum memory, such as 500GB. A plain number or 500G means GiB
+    #[arg(long, value_name = "SIZE", value_parser = memory_bytes)]
+    min_memory: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -127,7 +128,7 @@ fn declared(args: CreateArgs) -> NodeClass {
         gpu_model: args.gpu_model.unwrap_or_default(),
         gpu_count: args.gpu_count,
         min_cpus: args.min_cpus.unwrap_or(0),
-        min_memory_bytes: u64::from(args.min_memory.unwrap_or(0)) << 30,
+        min_memory_bytes: args.min_memory.unwrap_or(0),
         image: None,
     };
     NodeClass {
@@ -216,6 +217,12 @@ fn positive(number: u64) -> String {
     }
 }
 
+/// `GB` is the unit in which nodes are listed. The other spellings keep the meaning that scripts rely on.
+fn memory_bytes(text: &str) -> Result<u64, SizeError> {
+    let is_decimal = text.trim().to_ascii_lowercase().ends_with("gb");
+    Ok(u64::from(parse_gigabytes(text)?) * if is_decimal { GB } else { 1 << 30 })
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -241,6 +248,7 @@ mod tests {
         let criteria = class.r#match.unwrap();
         assert_eq!(criteria.gpu_count, Some(8));
         assert_eq!(criteria.min_memory_bytes, 2 << 30);
+        assert_eq!(memory_bytes("500GB"), Ok(500 * GB));
         assert_eq!(class.aliases, ["STANDARD_NC6"]);
     }
 
@@ -263,6 +271,6 @@ mod tests {
         };
         let text = table(&[class], &Timestamp::default());
         assert!(text.contains("reported"), "{text}");
-        assert!(text.contains("1 x H100, 8 CPUs, 1.0 GiB"), "{text}");
+        assert!(text.contains("1 x H100, 8 CPUs, 1.1 GB"), "{text}");
     }
 }

@@ -311,12 +311,12 @@ mod tests {
         let nodes = [node("a"), node("b")];
         assert_eq!(
             job_table(&nodes),
-            "JOB    NODES  CPUS   MEMORY     PEAK     GPUS  GPU MEMORY  IDLE GPUS\n\
-             w/e/j      2   4.0  8.0 GiB  6.0 GiB  4: 45 %      40 GiB  1 on a for 25m, 1 on b for 25m\n"
+            "JOB    NODES  CPUS  MEMORY    PEAK     GPUS  GPU MEMORY  IDLE GPUS\n\
+             w/e/j      2   4.0  8.6 GB  6.4 GB  4: 45 %       43 GB  1 on a for 25m, 1 on b for 25m\n"
         );
         let parts = part_table(&nodes);
         assert!(
-            parts.contains("\na      2.0  4.0 GiB  6.0 GiB  2: 45 %"),
+            parts.contains("\na      2.0  4.3 GB  6.4 GB  2: 45 %"),
             "{parts}"
         );
     }
@@ -344,7 +344,7 @@ mod tests {
             ..NodeMetrics::default()
         };
         let text = node_table(&[node("a"), silent.clone()]);
-        assert!(text.contains("3.2 of 64  8.0 GiB of 512 GiB"), "{text}");
+        assert!(text.contains("3.2 of 64  8.6 GB of 550 GB"), "{text}");
         let last = text.lines().last().unwrap();
         assert!(last.ends_with("no answer within 5 seconds"), "{text}");
         assert!(part_table(&[silent]).contains("no answer"));

@@ -116,7 +116,7 @@ pub(crate) struct SetArgs {
     /// Maximum GPU-hours per period
     #[arg(long, value_name = "HOURS|none", value_parser = limit::<f64>)]
     gpu_hours: Option<Limit<f64>>,
-    /// Length of the period for --gpu-hours, such as P30D
+    /// Length of the period for --gpu-hours, such as 30d
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     period: Option<prost_types::Duration>,
     /// Apply --gpus, --running-jobs and --queued-jobs to each user separately
@@ -431,7 +431,7 @@ fn quota_details(quota: &Quota) -> String {
             quota
                 .gpu_hours_period
                 .as_ref()
-                .map_or_else(|| "P30D".to_owned(), duration::format),
+                .map_or_else(|| "30d".to_owned(), duration::exact),
         )
         .add(
             "Each user",

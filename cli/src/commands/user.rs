@@ -270,7 +270,7 @@ fn jobs_of_deleted(answer: &MetadataMap) -> Vec<String> {
     }
     if running > 0 {
         lines.push(format!(
-            "jobs still running: {running}; cancel them with `trainyard job terminate`"
+            "jobs still running: {running}; cancel them with `trainyard job cancel`"
         ));
         let names = answer.get_all(RUNNING_JOB);
         let names: Vec<&str> = names.iter().filter_map(|name| name.to_str().ok()).collect();

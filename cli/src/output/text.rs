@@ -1,7 +1,9 @@
-//! Formats short values for display: states, ages and sizes. Pure: the current time is a parameter.
+//! Formats short values for display: states, times, ages and sizes. The current time is a parameter.
 
 use std::borrow::Cow;
+use std::sync::OnceLock;
 
+use jiff::tz::TimeZone;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{EstimateBasis, StartEstimate};
 use trainyard_shared::rpc::redact;
@@ -13,6 +15,9 @@ pub(crate) use trainyard_shared::text::{
 };
 
 pub(crate) use crate::api::clock::now;
+
+/// The time zone of the person who reads the output. Not set if a program reads it.
+static READER_ZONE: OnceLock<TimeZone> = OnceLock::new();
 
 /// Names that a sentence holds.
 const MAX_NAMES: usize = 5;
@@ -76,12 +81,23 @@ pub(crate) fn abbreviated_list(names: &[String], what: &str) -> String {
     text
 }
 
-/// Seconds since 1970 as `2026-01-31T12:00:00Z`.
-pub(crate) fn time_of_seconds(seconds: i64) -> String {
-    Timestamp { seconds, nanos: 0 }.to_string()
+/// From now on, times are written for a person at this machine.
+pub(crate) fn use_local_times() {
+    READER_ZONE.get_or_init(|| TimeZone::try_system().unwrap_or(TimeZone::UTC));
 }
 
-/// A time as `2026-01-31T12:00:00Z`, without fractions; empty when there is none.
+/// Seconds since 1970 as `2026-01-31 13:00:00 CET` for a person. Scripts get one word that never changes its form: `2026-01-31T12:00:00Z`.
+pub(crate) fn time_of_seconds(seconds: i64) -> String {
+    match (READER_ZONE.get(), jiff::Timestamp::from_second(seconds)) {
+        (Some(zone), Ok(time)) => time
+            .to_zoned_datetime(zone.clone())
+            .strftime("%Y-%m-%d %H:%M:%S %Z")
+            .to_string(),
+        _ => Timestamp { seconds, nanos: 0 }.to_string(),
+    }
+}
+
+/// Like [`time_of_seconds`]; empty when there is none.
 pub(crate) fn time(time: Option<&Timestamp>) -> String {
     time.map_or_else(String::new, |time| time_of_seconds(time.seconds))
 }

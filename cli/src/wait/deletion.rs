@@ -24,7 +24,7 @@ pub(crate) trait Deletable: Display {
     /// Says that the deletion lasts.
     fn tell(&self, console: &mut Console) {
         console.waiting_on_terminal(&format!(
-            "{self} is being deleted; its running jobs are terminated first"
+            "{self} is being deleted; its running jobs are cancelled first"
         ));
     }
 }

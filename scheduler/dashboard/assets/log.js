@@ -14,8 +14,8 @@
   let disconnect = null;
 
   const size = (bytes) => {
-    const power = Math.min(Math.floor(Math.log2(bytes) / 10), 4);
-    return `${Number((bytes / 1024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+    const power = Math.min(Math.floor(Math.log10(bytes) / 3), 4);
+    return `${Number((bytes / 1000 ** power).toFixed(1))} ${["B", "kB", "MB", "GB", "TB"][power]}`;
   };
   const say = (text) => {
     state.textContent = text;

@@ -54,7 +54,7 @@ pub(super) fn read_duration(
             .map_err(|error| error.to_string())
             .and_then(|duration| well_known(descriptor, &duration)),
         other => Err(format!(
-            "expected a duration, found {}; write \"P7D\", \"PT1H30M\" or \"3600s\"",
+            "expected a duration, found {}; write \"7d\", \"1h30m\" or \"3600s\"",
             other.kind()
         )),
     }

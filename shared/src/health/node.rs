@@ -11,6 +11,7 @@ use trainyard_proto::v1::{
 use super::{Severity, repair};
 use crate::job::gpu_sharing::card_of;
 use crate::names::last_segment;
+use crate::text::duration;
 
 /// The condition that a node has once for each GPU that it withholds.
 const GPU_WITHHELD: &str = "GpuNotOffered";
@@ -150,7 +151,7 @@ fn drained(drain: &NodeReservation) -> Problem {
         reason => format!("drained: {reason}"),
     };
     if let Some(Timestamp { seconds, .. }) = drain.deadline {
-        let deadline = crate::text::time::format(&Timestamp { seconds, nanos: 0 });
+        let deadline = crate::text::time::readable_seconds(seconds);
         message.push_str(&format!(", deadline {deadline}"));
     }
     Problem::new(Severity::Notice, Kind::Drained, &message, "").since(drain.start_time)
@@ -268,17 +269,17 @@ pub fn silence(node: &Node, now: &Timestamp) -> Option<String> {
         let at = |t: &Timestamp| i128::from(t.seconds) * 1_000 + i128::from(t.nanos / 1_000_000);
         u64::try_from(at(to) - at(from)).unwrap_or(0)
     };
-    let seconds = ms(node.silent_since.as_ref()?, now) / 1_000;
+    let silence = duration::length(ms(node.silent_since.as_ref()?, now) / 1_000);
     let jobs = match node.lost_time {
         _ if node.attempts.is_empty() => String::new(),
         Some(lost) => format!(
-            ", and its jobs are queued again in {} s unless the agent responds",
-            ms(now, &lost).div_ceil(1_000)
+            ", and its jobs are queued again in {} unless the agent responds",
+            duration::length(ms(now, &lost).div_ceil(1_000))
         ),
         None => ", and its jobs are not queued again automatically, because too few witnesses can confirm that they have stopped".to_owned(),
     };
     Some(format!(
-        "the agent has not responded for {seconds} s: the node accepts no new jobs{jobs}"
+        "the agent has not responded for {silence}: the node accepts no new jobs{jobs}"
     ))
 }
 

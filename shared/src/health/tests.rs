@@ -226,6 +226,6 @@ fn an_immediate_drain_is_reported_with_its_deadline_whatever_its_start_time() {
     assert!(!takes_jobs(&node, &NOW));
     assert_eq!(
         reason(&node, &NOW),
-        "drained, deadline 1970-04-11T00:10:00Z"
+        "drained, deadline 1970-04-11 00:10:00 UTC"
     );
 }

@@ -57,5 +57,5 @@ pub fn describe(idle: &IdleGpus) -> String {
 }
 
 fn whole_seconds(at: Timestamp) -> String {
-    time::format(&Timestamp { nanos: 0, ..at })
+    time::readable(&at)
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use prost_types::Timestamp;
 use trainyard_proto::v1::{
     AttemptPhase, BatchAiError, Job, JobProgress, JobSpec, JobStacks, RankProcess, Stall,
 };
@@ -65,10 +64,7 @@ pub fn of(job: &Job) -> Option<&Stall> {
 /// One or more sentences without a final full stop, starting with `no progress`.
 #[must_use]
 pub fn describe(stall: &Stall) -> String {
-    let since = time::format(&Timestamp {
-        nanos: 0,
-        ..stall.since.unwrap_or_default()
-    });
+    let since = time::readable(&stall.since.unwrap_or_default());
     let evidence = stall.evidence.as_deref().cloned().unwrap_or_default();
     let mut remarks = Vec::new();
     if !evidence.last_progress.is_empty() {
@@ -231,7 +227,7 @@ mod tests {
     #[test]
     fn a_suspected_hang_is_described_with_its_doubt_and_its_rank() {
         let stall = Stall {
-            since: Some(Timestamp {
+            since: Some(prost_types::Timestamp {
                 seconds: 60,
                 nanos: 5,
             }),
@@ -246,7 +242,7 @@ mod tests {
         };
         assert_eq!(
             describe(&stall),
-            "no progress since 1970-01-01T00:01:00Z (last progress: a new step; longest earlier pause: 1m30s); the job keeps running, \
+            "no progress since 1970-01-01 00:01:00 UTC (last progress: a new step; longest earlier pause: 1m30s); the job keeps running, \
              because a hang is only suspected: a rank computes. Probably stuck: rank 1"
         );
     }

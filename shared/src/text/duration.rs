@@ -22,7 +22,7 @@ pub enum DurationError {
         String,
     ),
     /// It counts in months or years.
-    #[error("{0:?} uses months or years, whose length varies; write days, such as P30D")]
+    #[error("{0:?} uses months or years, whose length varies; write days, such as 30d")]
     Calendar(
         /// What was written.
         String,
@@ -154,7 +154,15 @@ fn two(large: u64, large_unit: char, small: u64, small_unit: char) -> String {
     }
 }
 
-/// Writes a duration in ISO 8601: `P7D`, `PT1H30M`, `PT0.25S`, `PT0S`.
+/// Writes a setting for people, without rounding and in a form that [`parse`] reads: `7d`, `1h30m`, `0.25s`.
+#[must_use]
+pub fn exact(duration: &Duration) -> String {
+    format(duration)
+        .replace(['P', 'T'], "")
+        .to_ascii_lowercase()
+}
+
+/// Writes a duration for programs, in ISO 8601: `P7D`, `PT1H30M`, `PT0.25S`, `PT0S`.
 #[must_use]
 pub fn format(duration: &Duration) -> String {
     let total = i128::from(duration.seconds) * 1_000_000_000 + i128::from(duration.nanos);
@@ -289,6 +297,8 @@ mod tests {
             let duration = Duration { seconds, nanos };
             assert_eq!(format(&duration), text);
             assert_eq!(parse(text), Ok(duration));
+            assert_eq!(parse(&exact(&duration)), Ok(duration));
         }
+        assert_eq!(exact(&parse("P1DT90S").unwrap()), "1d1m30s");
     }
 }

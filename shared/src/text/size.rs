@@ -1,7 +1,8 @@
 //! Sizes of memory and files.
 //!
 //! The syntax is that of Docker and Slurm: a number followed by `b`, `k`, `m`, `g` or `t`, optionally with a further `b`, `i` or `ib`, in
-//! upper or lower case. All units are powers of 1024.
+//! upper or lower case. These units are powers of 1024. Output is in powers of 1000, the unit of `memoryGB`, so that a request, the
+//! use of it and the size of a node can be compared.
 
 /// Bytes in the unit `g`.
 const GIB: u64 = 1 << 30;
@@ -78,20 +79,20 @@ pub(crate) fn split(text: &str, default_unit: u64) -> Option<(&str, u64)> {
     Some((number, unit))
 }
 
-/// Writes a number of bytes: `640 B`, `1.5 MiB`, `48 GiB`.
+/// Writes a number of bytes: `640 B`, `1.5 MB`, `48 GB`.
 #[must_use]
 pub fn format(count: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    if count < 1024 {
+    const UNITS: [&str; 5] = ["kB", "MB", "GB", "TB", "PB"];
+    if count < 1000 {
         return format!("{count} B");
     }
-    let mut value = count as f64 / 1024.0;
+    let mut value = count as f64 / 1000.0;
     let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
+    while value >= 999.5 && unit + 1 < UNITS.len() {
+        value /= 1000.0;
         unit += 1;
     }
-    if value < 10.0 {
+    if value < 9.95 {
         format!("{value:.1} {}", UNITS[unit])
     } else {
         format!("{value:.0} {}", UNITS[unit])
@@ -141,7 +142,13 @@ mod tests {
 
     #[test]
     fn sizes_are_written_in_their_largest_unit() {
-        for (count, text) in [(1023, "1023 B"), (1536, "1.5 KiB"), (48 << 30, "48 GiB")] {
+        for (count, text) in [
+            (999, "999 B"),
+            (1500, "1.5 kB"),
+            (999_999, "1.0 MB"),
+            (9_999_999, "10 MB"),
+            (48_000_000_000, "48 GB"),
+        ] {
             assert_eq!(format(count), text);
         }
     }

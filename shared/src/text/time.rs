@@ -1,4 +1,4 @@
-//! Parses and formats points in time. Output is always RFC 3339 in UTC.
+//! Parses and formats points in time. Output is always in UTC.
 //!
 //! This module is pure: it must never read the clock or the local time zone.
 
@@ -50,6 +50,20 @@ pub fn format(time: &Timestamp) -> String {
     }
 }
 
+/// Writes a time for people, in whole seconds: `2031-05-17 08:30:00 UTC`.
+#[must_use]
+pub fn readable(time: &Timestamp) -> String {
+    readable_seconds(time.seconds)
+}
+
+/// Like [`readable`], for seconds since 1970.
+#[must_use]
+pub fn readable_seconds(seconds: i64) -> String {
+    format(&Timestamp { seconds, nanos: 0 })
+        .replace('T', " ")
+        .replace('Z', " UTC")
+}
+
 /// Writes a time as HTTP has it in headers: `Sat, 17 May 2031 08:30:00 GMT`. One that HTTP cannot say becomes 1970.
 #[must_use]
 pub fn http(seconds: i64) -> String {
@@ -77,6 +91,12 @@ pub fn seconds_between(from: &Timestamp, to: &Timestamp) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn people_get_whole_seconds() {
+        let time = parse("2031-05-17T08:30:00.626656823Z").unwrap();
+        assert_eq!(readable(&time), "2031-05-17 08:30:00 UTC");
+    }
 
     #[test]
     fn headers_have_a_form_of_their_own() {

@@ -12,6 +12,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity, 
 use super::error::TlsError;
 use super::files::{self, PRIVATE, PUBLIC};
 use super::role::{self, Certified, Role, Server};
+use crate::text::time::readable_seconds;
 
 /// Longest time that a handshake may take.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -127,8 +128,9 @@ impl Identity {
         Err(TlsError::Content {
             path: dir.join("cert.pem"),
             what: format!(
-                "it expired at {}; this host's clock shows {now}",
-                self.expires
+                "it expired at {}; this host's clock shows {}",
+                readable_seconds(self.expires.as_second()),
+                readable_seconds(now.as_second())
             ),
             hint: HINT,
         })

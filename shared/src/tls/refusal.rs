@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
+use crate::text::time::readable_seconds;
 use rustls_pki_types::UnixTime;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
@@ -89,7 +89,7 @@ fn sentence(error: &Error) -> Option<String> {
 
 fn at(time: &UnixTime) -> String {
     let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-    Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |time| time.to_string())
+    readable_seconds(seconds)
 }
 
 /// Logs a handshake that failed here. `name`: whom the certificate names that was refused.
@@ -143,7 +143,7 @@ mod tests {
         let early = io::Error::new(io::ErrorKind::InvalidData, Error::InvalidCertificate(early));
         let text = explain(&early).unwrap();
         assert!(
-            text.contains("1970-01-01T02:00:00Z: the clock of one"),
+            text.contains("1970-01-01 02:00:00 UTC: the clock of one"),
             "{text}"
         );
     }

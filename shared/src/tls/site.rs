@@ -12,6 +12,7 @@ use x509_parser::prelude::X509Certificate;
 use super::authority::Authority;
 use super::error::TlsError;
 use super::{bundle, files, role};
+use crate::text::time::readable_seconds;
 
 const HINT: &str = "the directory's ca.pem must contain a CA certificate followed by its issuers, and ca.key must contain that CA's key";
 
@@ -120,14 +121,19 @@ fn check(own: &X509Certificate<'_>) -> Result<(), String> {
         at(validity.not_before.timestamp()),
         at(validity.not_after.timestamp()),
     );
+    let shown = |time: jiff::Timestamp| readable_seconds(time.as_second());
     if end <= now {
         return Err(format!(
-            "the first certificate expired at {end}; this host's clock shows {now}"
+            "the first certificate expired at {}; this host's clock shows {}",
+            shown(end),
+            shown(now)
         ));
     }
     if from > now {
         return Err(format!(
-            "the first certificate is not valid before {from}; this host's clock shows {now}"
+            "the first certificate is not valid before {}; this host's clock shows {}",
+            shown(from),
+            shown(now)
         ));
     }
     Ok(())

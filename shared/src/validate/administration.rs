@@ -90,7 +90,7 @@ pub fn quota(quota: &Quota) -> Vec<FieldViolation> {
         if !whole {
             c.wrong(
                 "gpuHoursPeriod",
-                "must be a whole number of seconds between one second and 100 years, such as P30D",
+                "must be a whole number of seconds between one second and 100 years, such as 30d",
             );
         }
     }

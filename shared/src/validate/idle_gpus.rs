@@ -16,7 +16,7 @@ pub(super) fn check(c: &mut Checker, policy: &IdleGpuPolicy) {
     ] {
         if time.is_some_and(|it| it.nanos != 0 || !(least..=YEAR_S).contains(&it.seconds)) {
             let message = format!(
-                "must be a whole number of seconds between PT{least}S and one year, such as PT1H"
+                "must be a whole number of seconds between {least}s and one year, such as 1h"
             );
             c.wrong(key, message);
         }
@@ -24,7 +24,7 @@ pub(super) fn check(c: &mut Checker, policy: &IdleGpuPolicy) {
     if let (Some(warning), Some(timeout)) = (&policy.warning, &policy.timeout)
         && warning.seconds >= timeout.seconds
     {
-        let (warning, timeout) = (duration::format(warning), duration::format(timeout));
+        let (warning, timeout) = (duration::exact(warning), duration::exact(timeout));
         let message = format!(
             "the warning after {warning} must come before the timeout of {timeout}; change both together"
         );

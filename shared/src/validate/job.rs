@@ -486,12 +486,12 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
         if limit.seconds < 0 || !sane || (limit.seconds == 0 && limit.nanos == 0) {
             c.wrong(
                 "constraints.maxWallClockTime",
-                "must be greater than zero; write a duration such as P7D or PT1H30M",
+                "must be greater than zero; write a duration such as 7d or 1h30m",
             );
         } else if limit.seconds > UNLIMITED_TIME_S {
             c.wrong(
                 "constraints.maxWallClockTime",
-                "must be at most ten years (P3650D)",
+                "must be at most ten years (3650d)",
             );
         }
     }
@@ -502,7 +502,7 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
     if grace.is_some_and(|grace| stop_grace_ms(grace).is_none()) {
         c.wrong(
             "constraints.stopGraceTime",
-            "must be between a second and an hour, such as PT2M",
+            "must be between a second and an hour, such as 2m",
         );
     }
     if let Some(constraints) = &spec.constraints {
@@ -512,7 +512,7 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
         {
             c.wrong(
                 "constraints.stallTimeout",
-                "must be a whole number of seconds up to ten years, such as PT20M, or PT0S for no timeout",
+                "must be a whole number of seconds up to ten years, such as 20m, or 0s for no timeout",
             );
         }
         for (field, problem) in crate::job::progress_signal::problems(constraints) {
@@ -555,7 +555,7 @@ fn signals(c: &mut Checker, constraints: &JobConstraints, is_slurm: bool) {
         if !constraints.warning_signal.is_empty() {
             c.wrong(
                 "warningTime",
-                "required when warningSignal is set; write how long before the time limit (maxWallClockTime) to send the signal, such as PT5M",
+                "required when warningSignal is set; write how long before the time limit (maxWallClockTime) to send the signal, such as 5m",
             );
         }
         return;
@@ -567,7 +567,7 @@ fn signals(c: &mut Checker, constraints: &JobConstraints, is_slurm: bool) {
     if !(1..limit.max(2)).contains(&warning.seconds) {
         c.wrong(
             "warningTime",
-            "must be at least a second and shorter than maxWallClockTime, such as PT5M",
+            "must be at least a second and shorter than maxWallClockTime, such as 5m",
         );
     }
 }

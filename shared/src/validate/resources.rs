@@ -40,7 +40,7 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
     if age.is_some_and(|age| !within_ten_years(&age, false)) {
         c.wrong(
             "retention.maxAge",
-            "must be greater than zero and at most ten years, such as P30D",
+            "must be greater than zero and at most ten years, such as 30d",
         );
     }
     if workspace.weight == Some(0) {
@@ -304,18 +304,12 @@ fn scheduling_policy(c: &mut Checker, policy: &SchedulingPolicy) {
         && !(within_ten_years(half_life, false)
             && (3600..=366 * 86_400).contains(&half_life.seconds))
     {
-        c.wrong(
-            "halfLife",
-            "must be between an hour and a year, such as P7D",
-        );
+        c.wrong("halfLife", "must be between an hour and a year, such as 7d");
     }
     if let Some(most) = &policy.max_set_back
         && !(within_ten_years(most, true) && most.seconds <= 366 * 86_400)
     {
-        c.wrong(
-            "maxSetBack",
-            "must be between PT0S and a year, such as P14D",
-        );
+        c.wrong("maxSetBack", "must be between 0s and a year, such as 14d");
     }
     if let Some(preemption) = &policy.preemption
         && let Some(least) = &preemption.minimum_run_time
@@ -323,7 +317,7 @@ fn scheduling_policy(c: &mut Checker, policy: &SchedulingPolicy) {
     {
         c.wrong(
             "preemption.minimumRunTime",
-            "must be between PT0S and ten years, such as PT10M",
+            "must be between 0s and ten years, such as 10m",
         );
     }
 }
@@ -338,7 +332,7 @@ fn job_limits(c: &mut Checker, limits: &JobLimits) {
         if time.is_some_and(|time| !within_ten_years(&time, false) || time.nanos != 0) {
             c.wrong(
                 key,
-                "must be a whole number of seconds between PT1S and ten years, such as PT12H",
+                "must be a whole number of seconds between 1s and ten years, such as 12h",
             );
         }
     }
@@ -346,8 +340,8 @@ fn job_limits(c: &mut Checker, limits: &JobLimits) {
         && default.seconds > max.seconds
     {
         let (default, max) = (
-            crate::text::duration::format(default),
-            crate::text::duration::format(max),
+            crate::text::duration::exact(default),
+            crate::text::duration::exact(max),
         );
         c.wrong(
             "defaultTime",
@@ -390,7 +384,7 @@ fn auto_scale(c: &mut Checker, settings: &AutoScaleSettings) {
     {
         c.wrong(
             "nodeIdleTimeBeforeScaleDown",
-            "must be between PT0S and ten years, such as PT2M",
+            "must be between 0s and ten years, such as 2m",
         );
     }
 }

@@ -5,6 +5,7 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::NodeCondition;
+use trainyard_shared::text::duration;
 
 use crate::node::condition::warning;
 use crate::session::observed::ObservedState;
@@ -49,7 +50,8 @@ impl ClockWatch {
                 "behind"
             };
             let message = format!(
-                "the node's clock is {off_s} s {way} the leading scheduler's clock: check time synchronisation on both hosts"
+                "the node's clock is {} {way} the leading scheduler's clock: check time synchronisation on both hosts",
+                duration::length(off_s)
             );
             self.found = Some(warning("ClockOff", message));
         }
@@ -70,7 +72,7 @@ mod tests {
         clock.compare(1_000, 5_000);
         let message = clock.found.clone().unwrap().message;
         assert!(
-            message.starts_with("the node's clock is 4000 s ahead of"),
+            message.starts_with("the node's clock is 1h6m ahead of"),
             "{message}"
         );
         clock.compare(1_000, 5_001);

@@ -233,8 +233,8 @@ fn judge(path: &Path, answer: Answer, before: Option<NodeCondition>) -> Option<N
             let factor = if before.is_some() { 2 } else { 1 };
             let is_full = free < MIN_FREE_BYTES * factor && free < size / MIN_FREE_PART * factor;
             let message = || {
-                let (path, gib) = (path.display(), free >> 30);
-                format!("the volume at {path} is nearly full, with {gib} GiB left: free some space")
+                let (path, free) = (path.display(), trainyard_shared::text::size::format(free));
+                format!("the volume at {path} is nearly full, with {free} left: free some space")
             };
             is_full.then(|| before.unwrap_or_else(|| warning("VolumeFull", message())))
         }
@@ -258,7 +258,7 @@ mod tests {
         let full = look(19, None).unwrap();
         assert_eq!(
             full.message,
-            "the volume at /m/logs is nearly full, with 19 GiB left: free some space"
+            "the volume at /m/logs is nearly full, with 20 GB left: free some space"
         );
         assert_eq!(look(39, Some(full.clone())).as_ref(), Some(&full));
         assert_eq!(look(40, Some(full)), None);

@@ -202,9 +202,9 @@ pub async fn summary(helper: &Helper) -> String {
         Ok(answer) if answer.fault.is_empty() => answer.gpus,
         Ok(_) | Err(_) if has_nvidia() => {
             return format!(
-                "{}, {} GiB of memory, and GPUs whose driver has not responded yet: see `trainyard node show` for details",
+                "{}, {} of memory, and GPUs whose driver has not responded yet: see `trainyard node show` for details",
                 plural::count(machine.cpus.into(), "CPU"),
-                machine.memory_bytes >> 30
+                trainyard_shared::text::size::format(machine.memory_bytes)
             );
         }
         Ok(_) | Err(_) => Vec::new(),
@@ -218,9 +218,9 @@ pub async fn summary(helper: &Helper) -> String {
         None => "no GPUs".to_owned(),
     };
     format!(
-        "{gpus}, {}, {} GiB of memory",
+        "{gpus}, {}, {} of memory",
         plural::count(machine.cpus.into(), "CPU"),
-        machine.memory_bytes >> 30
+        trainyard_shared::text::size::format(machine.memory_bytes)
     )
 }
 

@@ -158,7 +158,7 @@ impl Helper {
 #[derive(Debug, thiserror::Error)]
 pub enum HelperError {
     /// It hung.
-    #[error("{what} timed out after {deadline_ms} ms")]
+    #[error("{what} timed out after {} s", *deadline_ms as f64 / 1000.0)]
     Deadline {
         /// What was being done.
         what: String,

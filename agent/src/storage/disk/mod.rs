@@ -186,7 +186,7 @@ mod tests {
         };
         assert_eq!(
             said(space(1, 5_000)),
-            "the disk of /data is full: jobs need 128 MiB of free space; job large keeps 200 MiB of results there, \
+            "the disk of /data is full: jobs need 134 MB of free space; job large keeps 210 MB of results there, \
              which you can remove with `trainyard job delete -w w -e e -n large`"
         );
         let inodes = said(space(500, 0));

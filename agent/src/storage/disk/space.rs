@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::layout::Dirs;
 
+pub(crate) use trainyard_shared::text::size::format as size;
+
 /// With less than this a node accepts no jobs.
 pub(super) const MIN_FREE: Amount = Amount {
     bytes: 64 << 20,
@@ -120,12 +122,4 @@ fn refusal(directory: &Path) -> Option<Errno> {
         Errno::EACCES,
     ];
     of_disk.contains(&error).then_some(error)
-}
-
-/// Bytes, for people.
-pub(crate) fn size(bytes: u64) -> String {
-    match bytes.div_ceil(1024) {
-        kib @ 0..10_240 => format!("{kib} KiB"),
-        kib => format!("{} MiB", kib / 1024),
-    }
 }

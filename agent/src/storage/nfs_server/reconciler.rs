@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 use trainyard_proto::v1::{BatchAiError, Desired, Export, ExportStatus, NameValuePair};
+use trainyard_shared::text::size;
 
 use super::Settings;
 use super::config::{self, Ids, ServedDirectory};
@@ -226,9 +227,10 @@ impl Reconciler {
         }
         if capacity < export.min_capacity_bytes {
             let message = format!(
-                "the file system of {} has {capacity} bytes, but {} are required; choose another node or directory",
+                "the file system of {} has {}, but {} are required; choose another node or directory",
                 path.display(),
-                export.min_capacity_bytes
+                size::format(capacity),
+                size::format(export.min_capacity_bytes)
             );
             return refuse(status, "FileServerCapacityTooSmall", message);
         }

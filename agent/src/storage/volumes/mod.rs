@@ -319,7 +319,7 @@ impl MountError {
         let is_timeout = matches!(error, HelperError::Deadline { .. }) && !is_command;
         let (mut message, output) = match error {
             HelperError::Deadline { deadline_ms, .. } => (
-                format!("no response within {deadline_ms} ms"),
+                format!("no response within {} s", deadline_ms as f64 / 1000.0),
                 String::new(),
             ),
             other => words(other),

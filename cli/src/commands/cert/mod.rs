@@ -141,7 +141,7 @@ pub(crate) async fn renew_if_due(context: &Context) {
     if let Err(error) = renewed
         && old.expires().as_second() - now_s < WARN_BEFORE_S
     {
-        let end = old.expires();
+        let end = crate::output::text::time_of_seconds(old.expires().as_second());
         note(&format!(
             "this client's certificate expires at {end} and could not be renewed: {error}"
         ));

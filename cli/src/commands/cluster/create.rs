@@ -41,7 +41,7 @@ pub(crate) struct CreateArgs {
         conflicts_with = "target"
     )]
     initial: Option<u32>,
-    /// Idle timeout after which a node leaves an auto-scaling cluster, such as 120s, PT2M or 0.00:02:00
+    /// Idle timeout after which a node leaves an auto-scaling cluster, such as 90s or 10m
     #[arg(long, value_name = "DURATION", requires = "max", value_parser = duration::parse)]
     idle_time: Option<prost_types::Duration>,
     /// Node class that all nodes must have [default: the class of the cluster's first node]

@@ -21,7 +21,7 @@ use crate::output::table::Details;
     next_help_heading = "Idle GPUs (for operators; each keeps its value until you set it again)"
 )]
 pub(super) struct IdleArgs {
-    /// Stop a job whose GPUs have all been idle for this long, such as PT2H, if a queued job needs them [default: never]
+    /// Stop a job whose GPUs have all been idle for this long, such as 2h, if a queued job needs them [default: never]
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     idle_timeout: Option<Limit<Duration>>,
     /// Warn the owner of a job whose GPUs have all been idle for this long [default: half of --idle-timeout]
@@ -140,11 +140,11 @@ fn exempted(text: &str) -> Result<String, &'static str> {
 pub(super) fn describe(details: &mut Details, policy: &IdleGpuPolicy) {
     let mut text = String::new();
     if let Some(seconds) = warning_seconds(policy) {
-        let warning = duration::format(&Duration {
+        let warning = duration::exact(&Duration {
             seconds: seconds.into(),
             nanos: 0,
         });
-        let stop = policy.timeout.as_ref().map(duration::format);
+        let stop = policy.timeout.as_ref().map(duration::exact);
         let stop = stop.map(|it| format!(", stop after {it} if queued jobs need them"));
         let dry_run = if policy.dry_run { " (dry run)" } else { "" };
         text = format!("warn after {warning}{}{dry_run}", stop.unwrap_or_default());

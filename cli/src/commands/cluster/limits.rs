@@ -10,10 +10,10 @@ use crate::output::table::Details;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Job limits (each keeps its value until you set it again)")]
 pub(super) struct LimitArgs {
-    /// Time limit (timeout) for jobs that do not set one, such as PT12H [default: 7 days, or --max-time if that is shorter]
+    /// Time limit (timeout) for jobs that do not set one, such as 12h [default: 7 days, or --max-time if that is shorter]
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     default_time: Option<Limit<Duration>>,
-    /// Maximum time limit, such as P3D; jobs that request more are refused
+    /// Maximum time limit, such as 3d; jobs that request more are refused
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     max_time: Option<Limit<Duration>>,
     /// CPUs per GPU for jobs that do not request CPUs. Jobs without GPUs must leave this many CPUs for each free GPU
@@ -61,7 +61,7 @@ impl LimitArgs {
 pub(super) fn describe(details: &mut Details, limits: &JobLimits) {
     let time = |time: Option<Duration>| {
         time.as_ref()
-            .map(trainyard_shared::text::duration::format)
+            .map(trainyard_shared::text::duration::exact)
             .unwrap_or_default()
     };
     let amount = |amount: u32, unit: &str| match amount {

@@ -72,7 +72,7 @@ pub(crate) struct ClusterArg {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Delete the cluster even if it has unfinished jobs: queued jobs fail and running jobs are terminated
+    /// Delete the cluster even if it has unfinished jobs: queued jobs fail and running jobs are cancelled
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -162,7 +162,7 @@ fn tell(answer: &DeleteClusterResponse) {
         return;
     }
     note(&format!(
-        "{} failed, {} being terminated:",
+        "{} failed, {} being cancelled:",
         count(*failed_queued_jobs, "queued job"),
         count(*terminated_running_jobs, "running job")
     ));

@@ -26,10 +26,10 @@ pub(crate) struct PolicyArgs {
     /// Number of blocked jobs that get a reservation, which backfilled jobs must not delay; 0 turns backfill off [default: 4]
     #[arg(long, value_name = "COUNT")]
     backfill_depth: Option<u32>,
-    /// Fair-share half-life: the time after which a user's past GPU time counts half, such as P7D [default: 7 days]
+    /// Fair-share half-life: the time after which a user's past GPU time counts half, such as 7d [default: 7 days]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     half_life: Option<Duration>,
-    /// How much later than a longer job a short job can be submitted and still start first, such as P14D [default: 90 days]
+    /// How much later than a longer job a short job can be submitted and still start first, such as 14d [default: 90 days]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_set_back: Option<Duration>,
     /// Allow jobs with a higher priority to preempt running jobs

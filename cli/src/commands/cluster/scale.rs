@@ -20,7 +20,7 @@ pub(crate) struct ResizeArgs {
     /// Number of nodes
     #[arg(short, long, value_name = "COUNT")]
     target: u32,
-    /// What happens to jobs on nodes that are removed: they are requeued, terminated, or allowed to finish
+    /// What happens to jobs on nodes that are removed: they are requeued, cancelled, or allowed to finish
     #[arg(long, value_enum, default_value_t)]
     deallocation: Deallocation,
 }
@@ -32,6 +32,7 @@ pub(crate) enum Deallocation {
     #[default]
     Requeue,
     // Killed for good.
+    #[value(name = "cancel", alias = "terminate")]
     Terminate,
     // Awaited.
     Waitforjobcompletion,
@@ -47,7 +48,7 @@ pub(crate) struct AutoScaleArgs {
     /// Maximum number of nodes
     #[arg(long, value_name = "COUNT")]
     max: u32,
-    /// Idle timeout after which a node leaves the cluster, such as 120s, PT2M or 0.00:02:00 [default: 120s]
+    /// Idle timeout after which a node leaves the cluster, such as 90s or 10m [default: 120s]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     idle_time: Option<prost_types::Duration>,
 }

@@ -48,6 +48,7 @@ pub(super) fn attempt_lines(
             AttemptPhase::Stop => "stopping".to_owned(),
             AttemptPhase::Ended => "ended".to_owned(),
         },
+        AttemptOutcome::Terminated => "cancelled".to_owned(),
         outcome => short(outcome.as_str_name(), "ATTEMPT_OUTCOME_"),
     };
     let code = attempt

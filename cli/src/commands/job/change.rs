@@ -34,7 +34,7 @@ pub(crate) struct ChangeArgs {
     /// Move queued jobs to this cluster, or to several clusters (a,b)
     #[arg(short, long, value_name = "CLUSTER")]
     cluster: Option<String>,
-    /// New time limit (timeout) for each attempt, such as PT1H30M; also applies to running jobs
+    /// New time limit (timeout) for each attempt, such as 1h30m; also applies to running jobs
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
     /// New time limit, such as 2h, 90m or 1-12:00:00. As in Slurm, a plain number means minutes
@@ -43,7 +43,7 @@ pub(crate) struct ChangeArgs {
     /// Maximum number of retries after a failure; also applies to running jobs
     #[arg(long, value_name = "COUNT")]
     max_retries: Option<u32>,
-    /// Grace period between the stop signal and killing the tasks, such as PT2M
+    /// Grace period between the stop signal and killing the tasks, such as 2m
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     stop_grace_time: Option<Duration>,
     /// Time without progress after which an attempt is stopped, such as 20m; also for running jobs
@@ -81,7 +81,7 @@ pub(crate) struct RetryArgs {
     /// Retry the jobs whose failure is blamed on this quarantined node; covers all experiments unless one is set
     #[arg(long, value_name = "NODE", conflicts_with_all = ["names", "filter", "all"])]
     blamed_node: Option<String>,
-    /// New time limit (timeout), such as PT1H30M [default: unchanged]
+    /// New time limit (timeout), such as 1h30m [default: unchanged]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
 }
@@ -111,7 +111,7 @@ fn signal_name(text: &str) -> Result<String, String> {
     let name = signals::standard_name(text).filter(|it| signals::suits_slurm_jobs(it));
     name.map(str::to_owned).ok_or_else(|| {
         let names = signals::names();
-        format!("expected one of {names}; to cancel a job, use `trainyard job terminate`")
+        format!("expected one of {names}; to cancel a job, use `trainyard job cancel`")
     })
 }
 
@@ -260,7 +260,7 @@ mod tests {
             assert_eq!(signal_name(text).unwrap(), "SIGUSR1");
         }
         for text in ["KILL", "9", "", "SIG"] {
-            assert!(signal_name(text).unwrap_err().contains("job terminate"));
+            assert!(signal_name(text).unwrap_err().contains("job cancel"));
         }
     }
 }

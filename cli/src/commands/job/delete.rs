@@ -87,7 +87,7 @@ impl Deletable for JobName {
     }
 
     fn tell(&self, console: &mut Console) {
-        console.waiting(&format!("{self} is being terminated and deleted"));
+        console.waiting(&format!("{self} is being cancelled and deleted"));
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
             let name = name_of("a").parse().unwrap();
             delete(&api, &name, true, &mut console).await
         });
-        output.shows("is being terminated and deleted\n").await;
+        output.shows("is being cancelled and deleted\n").await;
         scheduler.break_watches();
         scheduler.put("a", ExecutionState::Failed);
         scheduler.delete("ab");

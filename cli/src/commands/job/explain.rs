@@ -166,7 +166,7 @@ fn change_text(change: &Change) -> String {
         Change::NodeCount(nodes) => count((*nodes).into(), "node"),
         Change::GpusPerNode(gpus) => format!("{} per node", count((*gpus).into(), "GPU")),
         Change::MaxWallClockTime(limit) => {
-            format!("maxWallClockTime {} or less", duration::format(limit))
+            format!("maxWallClockTime {} or less", duration::exact(limit))
         }
         Change::Cluster(cluster) => format!("cluster {}", ids(cluster)),
     }

@@ -49,7 +49,7 @@ pub(crate) enum Command {
     List(list::ListArgs),
     /// Export finished jobs as JSON, one per line
     Export(export::ExportArgs),
-    /// Delete jobs; unfinished jobs are terminated first
+    /// Delete jobs; unfinished jobs are cancelled first
     Delete(delete::DeleteArgs),
     /// Cancel jobs: stop (kill) running jobs and remove queued jobs from the queue
     #[command(name = "cancel", aliases = ["terminate", "stop", "kill"])]

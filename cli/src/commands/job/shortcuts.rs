@@ -1,4 +1,4 @@
-//! `trainyard ps`, `logs` and `cancel`: short forms of `job list`, `job logs` and `job terminate`. Unlike those, they are about the
+//! `trainyard ps`, `logs` and `cancel`: short forms of `job list`, `job logs` and `job cancel`. Unlike those, they are about the
 //! caller's own jobs in all experiments, unless a flag or an environment variable selects an experiment.
 
 use clap::Args;
@@ -16,7 +16,7 @@ use crate::error::Error;
 /// The filter for jobs that have not finished.
 const UNFINISHED: &str = "state != succeeded AND state != failed";
 
-/// The help of `cancel --filter`, which selects other jobs than `job terminate --filter`.
+/// The help of `cancel --filter`, which selects other jobs than `job cancel --filter`.
 pub(crate) const CANCEL_FILTER_HELP: &str = "Cancel your jobs that match, such as `state = queued`, in all experiments unless -e or \
     TRAINYARD_EXPERIMENT selects one. Add `user = NAME` to cancel another user's jobs; see `job list --help`";
 

@@ -263,7 +263,7 @@ fn time_limit(job: &Job) -> String {
     let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
     let limit = constraints.and_then(|it| it.max_wall_clock_time.as_ref());
     limit
-        .map(trainyard_shared::text::duration::format)
+        .map(trainyard_shared::text::duration::exact)
         .unwrap_or_default()
 }
 

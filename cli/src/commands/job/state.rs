@@ -1,7 +1,7 @@
 //! A job's state as a word, as "finished or not", and as an exit status. Pure.
 //!
 //! The exit status of `job wait` and `job create --follow` is 0 if the job succeeded. Otherwise it is the job's exit code, reduced to
-//! what a process can return (1 to 255), or 1 if the job has none, for example because it was terminated.
+//! what a process can return (1 to 255), or 1 if the job has none, for example because it was cancelled.
 
 use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::accessors::{CANCELLED, is_cancelled};
@@ -29,6 +29,7 @@ pub(crate) fn is_final(state: ExecutionState) -> bool {
 pub(crate) fn state(state: ExecutionState) -> String {
     match state {
         ExecutionState::Unspecified => "unknown".to_owned(),
+        ExecutionState::Terminating => "cancelling".to_owned(),
         state => short(state.as_str_name(), "EXECUTION_STATE_"),
     }
 }

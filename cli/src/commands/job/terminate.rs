@@ -1,4 +1,4 @@
-//! `trainyard job terminate`: cancels jobs and by default waits until they have stopped, as users of Batch AI expect.
+//! `trainyard job cancel`: cancels jobs and by default waits until they have stopped, as users of Batch AI expect.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::output::text::count;
 
 /// What the output calls a job that is stopping, and one that has stopped.
 type Words = [&'static str; 2];
-const TERMINATE: Words = ["terminating", "terminated"];
+const TERMINATE: Words = ["cancelling", "cancelled"];
 /// The words of `trainyard cancel`.
 pub(super) const CANCEL: Words = ["cancelling", "cancelled"];
 
@@ -93,7 +93,7 @@ pub(super) async fn wait_for_ends(
     console: &mut Console,
 ) -> Result<Vec<(String, Option<Job>)>, Error> {
     let waiting = |left: usize| match names {
-        [name] => format!("{name} is being terminated"),
+        [name] => format!("{name} is being cancelled"),
         _ => format!("waiting for {} to stop", count(left as u64, "job")),
     };
     if !names.is_empty() {
@@ -155,9 +155,9 @@ mod tests {
             errors: vec![error],
             ..ExecutionInfo::default()
         });
-        assert_eq!(outcome_line(&job, TERMINATE), "terminated j");
+        assert_eq!(outcome_line(&job, TERMINATE), "cancelled j");
         job.set_execution_state(ExecutionState::Terminating);
-        assert_eq!(outcome_line(&job, TERMINATE), "terminating j");
+        assert_eq!(outcome_line(&job, TERMINATE), "cancelling j");
     }
 
     #[test]

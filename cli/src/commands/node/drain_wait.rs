@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use trainyard_proto::v1::Node;
+use trainyard_shared::text::duration;
 use trainyard_shared::text::plural;
 
 use super::targets::{fetch, listed};
@@ -44,7 +45,8 @@ pub(super) async fn until_idle(
             let left = format!("{jobs} on {}", listed(busy().map(|it| &it.name)));
             if let Some(limit_s) = limit_s.filter(|it| started.elapsed().as_secs() >= *it) {
                 return Err(Error::failure(format!(
-                    "timed out after {limit_s} s waiting for {left}; the drain stays in effect, and --deadline would requeue the jobs"
+                    "timed out after {} waiting for {left}; the drain stays in effect, and --deadline would requeue the jobs",
+                    duration::length(limit_s)
                 )));
             }
             console.waiting(&format!("waiting for {left}"));

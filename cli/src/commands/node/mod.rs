@@ -484,7 +484,7 @@ mod tests {
         assert_eq!(
             table(&[node]),
             "NAME  STATE  CLUSTER  CLASS  GPUS          CPUS  MEMORY  FREE  REASON\n\
-             n1    ready  w/c      any    4 (declared)     2  24 GiB     3  -\n"
+             n1    ready  w/c      any    4 (declared)     2   26 GB     3  -\n"
         );
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct DrainArgs {
         hide_default_value = true
     )]
     reason: String,
-    /// Timeout after which running jobs are stopped and requeued, such as 2h or PT2H [default: running jobs finish]
+    /// Timeout after which running jobs are stopped and requeued, such as 2h [default: running jobs finish]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     deadline: Option<Duration>,
     /// Drain only these GPUs, by index or UUID. Running jobs finish

@@ -293,7 +293,7 @@ mod tests {
         };
         assert_eq!(
             text(&site, &[], &[], &now),
-            "all is well\n\nSchedulers:   1 of 1 responding; leader 1, release 0.1.0\nDisks:        at least 5.0 GiB free\n\
+            "all is well\n\nSchedulers:   1 of 1 responding; leader 1, release 0.1.0\nDisks:        at least 5.4 GB free\n\
              Last backup:  2h ago\nNodes:        1 of 1 accepting jobs; 3 of 0 GPUs free\n"
         );
         assert_eq!(value(&site, &[], &[], &now)["nodes"]["takeJobs"], 1);

@@ -19,7 +19,7 @@ use trainyard_shared::text::json::to_json;
 use crate::api::Api;
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::text::{now, time};
+use crate::output::text::now;
 use crate::output::write;
 
 /// Settings of the daemons on a host that was installed by packages or by `docs/admin/manual-installation.md`.
@@ -79,7 +79,7 @@ pub(crate) struct SupportArgs {
 
 /// Runs the command.
 pub(crate) async fn run(context: &Context, args: &SupportArgs) -> Result<u8, Error> {
-    let taken = time(Some(&now()));
+    let taken = prost_types::Timestamp { nanos: 0, ..now() }.to_string();
     let name = || {
         PathBuf::from(format!(
             "trainyard-support-{}.txt",

@@ -39,7 +39,7 @@ pub(crate) enum Command {
     /// Manage bindings, which map the shares and images in job files to local storage and images
     #[command(subcommand)]
     Binding(BindingCommand),
-    /// Delete a workspace and everything in it; running jobs are terminated first
+    /// Delete a workspace and everything in it; running jobs are cancelled first
     Delete(DeleteArgs),
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct SettingsArgs {
     /// Whether jobs may run as root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_root: Option<bool>,
-    /// Retention period, such as P90D: finished jobs expire after this time and are removed once exported; `none` keeps them. Without
+    /// Retention period, such as 90d: finished jobs expire after this time and are removed once exported; `none` keeps them. Without
     /// this flag or --keep-jobs, a new workspace gets the schedulers' keep_jobs_for setting (90 days)
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     keep_jobs_for: Option<Limit<prost_types::Duration>>,
@@ -324,7 +324,7 @@ fn kept(workspace: &Workspace) -> String {
     let policy = workspace.retention.unwrap_or_default();
     let mut parts = Vec::new();
     if let Some(age) = &policy.max_age {
-        parts.push(format!("for {}", duration::format(age)));
+        parts.push(format!("for {}", duration::exact(age)));
     }
     if policy.max_finished_jobs > 0 {
         parts.push(format!("at most {}", policy.max_finished_jobs));
@@ -458,7 +458,7 @@ mod tests {
         let week = of("trainyard workspace create -n w --keep-jobs-for P7D --keep-jobs 9");
         assert_eq!(
             shown(week),
-            "kept for P7D, at most 9, then exported and removed"
+            "kept for 7d, at most 9, then exported and removed"
         );
     }
 

@@ -75,10 +75,12 @@ class AsyncJob(JobStatus):
         """See `Job.explain`."""
         return str((await self._schedulers.call(services_pb2.ExplainJobRequest(name=self.name))).summary)
 
-    async def terminate(self) -> AsyncJob:
-        """See `Job.terminate`."""
+    async def cancel(self) -> AsyncJob:
+        """See `Job.cancel`."""
         self.message = await self._schedulers.call(services_pb2.TerminateJobRequest(name=self.name))
         return self
+
+    terminate = cancel
 
     async def delete(self) -> None:
         """See `Job.delete`."""
@@ -140,10 +142,12 @@ class AsyncJobArray(ArrayStatus[AsyncJob]):
         await self._schedulers.resolve(self._wait(timeout, check))
         return self
 
-    async def terminate(self) -> AsyncJobArray:
-        """See `JobArray.terminate`."""
+    async def cancel(self) -> AsyncJobArray:
+        """See `JobArray.cancel`."""
         await self._schedulers.resolve(self._change("terminate"))
         return self
+
+    terminate = cancel
 
     async def delete(self) -> None:
         """See `JobArray.delete`."""

@@ -87,13 +87,15 @@ class Job(JobStatus):
         """Returns a sentence that explains why the job is waiting."""
         return str(self._schedulers.call(services_pb2.ExplainJobRequest(name=self.name)).summary)
 
-    def terminate(self) -> Job:
-        """Terminates (cancels) the job. Has no effect on a finished job."""
+    def cancel(self) -> Job:
+        """Cancels the job. Has no effect on a finished job."""
         self.message = self._schedulers.call(services_pb2.TerminateJobRequest(name=self.name))
         return self
 
+    terminate = cancel
+
     def delete(self) -> None:
-        """Deletes the job, terminating it first if necessary."""
+        """Deletes the job, cancelling it first if necessary."""
         self._schedulers.resolve(_operations.delete(self))
 
     def hold(self) -> Job:
@@ -152,10 +154,12 @@ class JobArray(ArrayStatus[Job]):
         self._schedulers.resolve(self._wait(timeout, check))
         return self
 
-    def terminate(self) -> JobArray:
-        """Terminates (cancels) all unfinished jobs."""
+    def cancel(self) -> JobArray:
+        """Cancels all unfinished jobs."""
         self._schedulers.resolve(self._change("terminate"))
         return self
+
+    terminate = cancel
 
     def delete(self) -> None:
         """Deletes all jobs."""

@@ -5,6 +5,7 @@ Each argument has the meaning of the flag of `trainyard run` that the README lis
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -255,8 +256,8 @@ def fixed_parameters(options: Mapping[str, Any]) -> dict[str, str]:
 def set_memory(spec: job_pb2.JobSpec, value: Any) -> None:
     """Applies a size that is rounded up to gigabytes, an exact one such as `1500MiB`, or `all`."""
     text = str(value).strip().lower()
-    exact = re.fullmatch("([0-9]+) *mib", text)
-    mib = int(exact[1]) if exact else 0
+    exact = re.fullmatch("([0-9]+) *(m)ib", text) or re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) *([gt])ib?", text)
+    mib = math.ceil(float(exact[1]) * 1024 ** "mgt".index(exact[2])) if exact else 0
     rounded = -(-mib * 2**20 // 10**9) if exact or text == "all" else gigabytes(value, "memory")
     for key, amount in {"memory_gb": rounded, "memory_mib": mib, "all_memory": text == "all"}.items():
         set_key(spec, f"resources_per_node.{key}", amount, "memory")

@@ -40,7 +40,7 @@ class JobStatus:
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code, or None if the job has not finished or was terminated."""
+        """The exit code, or None if the job has not finished or was cancelled."""
         info = self.message.execution_info
         return int(info.exit_code) if info.HasField("exit_code") else None
 

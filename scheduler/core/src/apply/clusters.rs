@@ -212,7 +212,7 @@ impl State {
             return Err(Refusal::precondition(
                 name,
                 format!(
-                    "{} jobs on {name} have not ended, {first} among them; terminate them, wait for them, or force the deletion to cancel them",
+                    "{} jobs on {name} have not ended, {first} among them; cancel them, wait for them, or force the deletion to cancel them",
                     jobs.len()
                 ),
             ));

@@ -241,7 +241,7 @@ fn of_job(job: &Job) -> String {
                 _ => "running".to_owned(),
             }
         }
-        ExecutionState::Terminating => "terminating".to_owned(),
+        ExecutionState::Terminating => "cancelling".to_owned(),
         ExecutionState::Succeeded => "succeeded".to_owned(),
         ExecutionState::Failed if is_cancelled(job) => CANCELLED.to_owned(),
         ExecutionState::Failed => {

@@ -168,7 +168,7 @@ fn check_retention(name: &str, retention: Option<&RetentionPolicy>) -> Result<()
         return Err(Refusal::invalid_field(
             name,
             "retention.maxAge",
-            "must not be negative; write P30D, or leave it out to keep jobs of any age",
+            "must not be negative; write 30d, or leave it out to keep jobs of any age",
         ));
     }
     Ok(())

@@ -409,7 +409,7 @@ let more = plural::count(more as u64, "more job");
         }
         Some(Reason::SitePaused(pause)) => outage::describe(pause),
         Some(Reason::NoSuitableNodes(r)) => r.message.clone(),
-        Some(Reason::BeginTime(begin)) => format!("the job's begin time is {}", time::format(begin)),
+        Some(Reason::BeginTime(begin)) => format!("the job's begin time is {}", time::readable(begin)),
         Some(Reason::Held(_)) => "the job is held".to_owned(),
         None => "unknown".to_owned(),
     };

@@ -8,6 +8,7 @@
 use std::fmt;
 
 use trainyard_proto::v1::{GpuSource, Hello, Inventory, Node};
+use trainyard_shared::text::duration;
 
 use crate::rules::lease::Silence;
 use crate::state::nodes::is_live;
@@ -58,16 +59,16 @@ impl fmt::Display for Doubt {
             ),
             Doubt::Unproven(twin, silence) => write!(
                 f,
-                "{} was served by other hardware, at {}, until {} s ago, and its tasks may still be running: the host at {} is \
+                "{} was served by other hardware, at {}, until {} ago, and its tasks may still be running: the host at {} is \
                  accepted {}if you confirm with `trainyard node lost -n {}` that the other host is off; to \
                  use both hosts, create a separate certificate for one of them with `trainyard-scheduler issue --node NAME`",
                 twin.node,
                 twin.served_at,
-                silence.for_ms / 1000,
+                duration::length(silence.for_ms / 1000),
                 twin.refused,
                 silence.lost_in_ms.map_or_else(
                     || "only ".to_owned(),
-                    |ms| format!("after {} s, or immediately ", ms.div_ceil(1000))
+                    |ms| format!("after {}, or immediately ", duration::length(ms.div_ceil(1000)))
                 ),
                 twin.node.trim_start_matches("nodes/"),
             ),

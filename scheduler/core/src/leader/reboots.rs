@@ -11,6 +11,7 @@ use trainyard_proto::v1::{
     RebootHereRequest, RebootHereResponse,
 };
 use trainyard_shared::health::reboot::{is_ordered, is_pending, phase};
+use trainyard_shared::text::duration;
 
 use crate::rules::reboots::offered_gpus;
 use crate::state::State;
@@ -195,9 +196,10 @@ fn after_order(
     now_s: u64,
 ) -> Option<(Phase, String)> {
     let timeout_s = reboot.timeout.unwrap_or_default().seconds.unsigned_abs();
+    let timeout = duration::length(timeout_s);
     let is_late = now_s.saturating_sub(seen.ordered_s) > timeout_s;
     let Some(response) = &seen.response else {
-        let text = format!("the agent did not come back within {timeout_s} s");
+        let text = format!("the agent did not come back within {timeout}");
         return is_late.then_some((Phase::Failed, text));
     };
     if !response.has_rebooted && !response.problem.is_empty() {
@@ -205,8 +207,8 @@ fn after_order(
     }
     if !response.has_rebooted || node.boot_id == reboot.boot_id {
         let text = match response.has_rebooted {
-            true => format!("the agent did not register again within {timeout_s} s"),
-            false => format!("the host did not reboot within {timeout_s} s; check reboot_command"),
+            true => format!("the agent did not register again within {timeout}"),
+            false => format!("the host did not reboot within {timeout}; check reboot_command"),
         };
         return is_late.then_some((Phase::Failed, text));
     }

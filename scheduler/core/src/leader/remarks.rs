@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
     AttemptNode, JobExplanation, Node, NodeCondition, NodeConditionSeverity, SilentNode,
 };
 use trainyard_shared::health;
+use trainyard_shared::text::duration;
 
 use crate::leader::sessions::Remark;
 use crate::model::attempt::phase_of;
@@ -66,14 +67,17 @@ pub fn add_silent_nodes(
                 lost_time: lost,
             });
             let fate = match silence.lost_in_ms {
-                Some(ms) => format!("will be marked as lost within {} s", ms.div_ceil(1000)),
+                Some(ms) => format!(
+                    "will be marked as lost within {}",
+                    duration::length(ms.div_ceil(1000))
+                ),
                 None => "may still be running the job".to_owned(),
             };
             explanation.summary = format!(
-                "{}; {} has not responded for {} s and {fate}",
+                "{}; {} has not responded for {} and {fate}",
                 explanation.summary,
                 node.node,
-                silence.for_ms / 1000,
+                duration::length(silence.for_ms / 1000),
             );
         }
     }

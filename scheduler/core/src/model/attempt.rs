@@ -326,7 +326,7 @@ pub(crate) fn fail(attempt: &mut Attempt, error: BatchAiError, now: &Timestamp) 
 pub(crate) fn terminated(cause: TerminateCause) -> BatchAiError {
     let (code, message) = match cause {
         TerminateCause::Unspecified | TerminateCause::Requested => {
-            ("JobTerminated", "The job was terminated on request.")
+            ("JobTerminated", "The job was cancelled on request.")
         }
         TerminateCause::WallClock => (
             WALL_CLOCK,

@@ -161,6 +161,8 @@ impl Level {
     pub const HARDWARE_CHOICE: Self = Self(11);
     /// Messages are stored in today's wording: see `wording`.
     pub const PLAIN_MESSAGES: Self = Self(12);
+    /// Stored messages have times and durations as people write them, and say "cancel".
+    pub const READABLE_TIMES: Self = Self(14);
     /// A command can run on every node, torchrun can run a module, and an input directory can have a mount path.
     pub const LAUNCH_OPTIONS: Self = Self(12);
     /// An exit after the warning signal counts as a timeout for a job that is retried after one.

@@ -52,9 +52,9 @@ pub(crate) fn check_time(cluster: &Cluster, time: &Duration) -> Result<(), Field
         message: format!(
             "{} is longer than the maximum time of cluster {}, {}; ask for less, or ask an owner of workspace {} to raise the maximum with \
              `trainyard cluster policy --max-time`",
-            duration::format(time),
+            duration::exact(time),
             last_segment(&cluster.name),
-            duration::format(&max),
+            duration::exact(&max),
             last_segment(workspace_of(&cluster.name)),
         ),
     })
@@ -224,7 +224,7 @@ fn limit_time(cluster: &Cluster, spec: &mut JobSpec) -> Result<(), FieldViolatio
             message: format!(
                 "must be shorter than the default time of cluster {}, {}; shorten it, or set maxWallClockTime",
                 last_segment(&cluster.name),
-                duration::format(&default),
+                duration::exact(&default),
             ),
         });
     }

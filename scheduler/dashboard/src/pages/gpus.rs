@@ -162,8 +162,8 @@ fn terminate(visitor: &Visitor, holding: &Holding) -> Markup {
     };
     html! {
         @if holding.is_wasteful() && visitor.rights().end(&job) {
-            @let question = format!("Terminate {} of {}?", last(&job.name), job.user);
-            (button(visitor, &format!("{}/terminate", href(&job.name)), "Terminate", Some(&question)))
+            @let question = format!("Cancel {} of {}?", last(&job.name), job.user);
+            (button(visitor, &format!("{}/terminate", href(&job.name)), "Cancel job", Some(&question)))
         }
     }
 }

@@ -33,6 +33,7 @@ pub(crate) fn badge(job: &Job) -> Markup {
 pub(crate) fn job_badge(word: &str) -> Markup {
     match word {
         "idle" => html! { span.state.warning { "idle" } },
+        "terminating" => html! { span.state.terminating { "cancelling" } },
         word => badge_of(word),
     }
 }

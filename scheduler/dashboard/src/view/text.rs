@@ -11,7 +11,7 @@ use trainyard_shared::text::{plural, time};
 pub(crate) use trainyard_shared::names::{ids, last_segment as last};
 pub(crate) use trainyard_shared::text::hex::encode as hex;
 pub(crate) use trainyard_shared::text::size::format as bytes;
-pub(crate) use trainyard_shared::text::time::seconds_between as seconds;
+pub(crate) use trainyard_shared::text::time::{readable as exact, seconds_between as seconds};
 
 /// The present time.
 pub(crate) fn now() -> Timestamp {
@@ -174,15 +174,6 @@ pub(crate) fn moment(at: Option<&Timestamp>) -> Markup {
     }
 }
 
-/// `2026-01-31 12:00:00 UTC`.
-pub(crate) fn exact(at: &Timestamp) -> String {
-    let whole = Timestamp {
-        seconds: at.seconds,
-        nanos: 0,
-    };
-    time::format(&whole).replace('T', " ").replace('Z', " UTC")
-}
-
 /// `12,345`.
 pub(crate) fn number(value: u64) -> String {
     let digits = value.to_string();
@@ -243,8 +234,8 @@ mod tests {
         ] {
             assert_eq!(length(seconds), text);
         }
-        assert_eq!(bytes(1_536), "1.5 KiB");
-        assert_eq!(bytes(48 << 30), "48 GiB");
+        assert_eq!(bytes(1_536), "1.5 kB");
+        assert_eq!(bytes(48 << 30), "52 GB");
         assert_eq!(count(1, "job"), "1 job");
         assert_eq!(count(1_234_567, "job"), "1,234,567 jobs");
         assert_eq!(count(2, "entry"), "2 entries");

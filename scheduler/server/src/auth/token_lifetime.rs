@@ -51,7 +51,7 @@ pub fn end_of_new(
         None => "is more than ten years in the future; choose an earlier time".to_owned(),
         Some(seconds) => format!(
             "is later than this site's max_token_lifetime of {} allows; choose an earlier time",
-            duration::format(&Duration { seconds, nanos: 0 })
+            duration::exact(&Duration { seconds, nanos: 0 })
         ),
     };
     Err(status::invalid_field("token.expire_time", text))
@@ -114,7 +114,7 @@ mod tests {
         let new = |token| end_of_new(&limit(30), &token, day(0));
         assert_eq!(new(Token::default()).unwrap(), day(30));
         assert_eq!(new(token(30)).unwrap(), day(30));
-        assert!(new(token(31)).unwrap_err().message().contains("P30D"));
+        assert!(new(token(31)).unwrap_err().message().contains("30d"));
         let too_late = end_of_new(&LoginConfig::default(), &token(4_000), day(0));
         assert!(too_late.unwrap_err().message().contains("ten years"));
     }

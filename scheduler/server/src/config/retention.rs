@@ -29,7 +29,7 @@ pub(super) fn check(
             let wrong = |problem| at(text.span().start, format!("keep_jobs_for: {problem}"));
             let length = duration::parse(text.get_ref()).map_err(|e| wrong(e.to_string()))?;
             if length.seconds < 0 || length.nanos < 0 {
-                let problem = "must not be negative; use a duration such as P90D, or none to keep jobs forever";
+                let problem = "must not be negative; use a duration such as 90d, or none to keep jobs forever";
                 return Err(wrong(problem.to_owned()));
             }
             Some(length)

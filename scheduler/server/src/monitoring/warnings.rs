@@ -10,6 +10,7 @@ use nix::sys::statvfs::statvfs;
 use prost_types::Timestamp;
 use trainyard_core::witnesses;
 use trainyard_shared::names::last_segment;
+use trainyard_shared::text::size;
 use trainyard_shared::text::time;
 
 use crate::auth::token_lifetime;
@@ -140,13 +141,12 @@ pub fn certificate_expiry(context: &Context) -> Timestamp {
 
 /// The log may grow to its bound, and a new snapshot lies beside the old one.
 fn of_disk(free: u64, state: u64) -> Option<String> {
-    let mib = |bytes: u64| bytes >> 20;
     let need = LOG_MAX.saturating_add(state);
     (free < need).then(|| {
         format!(
-            "its disk has {} MiB left, and may need {} MiB: free space or enlarge the disk, because the scheduler stops when the disk is full",
-            mib(free),
-            mib(need)
+            "its disk has {} left, and may need {}: free space or enlarge the disk, because the scheduler stops when the disk is full",
+            size::format(free),
+            size::format(need)
         )
     })
 }
@@ -157,7 +157,7 @@ fn of_certificate(end: &Timestamp, now_s: i64) -> Option<String> {
         format!(
             "its certificate expires on {}, after which all connections to it fail: issue a new certificate with `trainyard-scheduler \
              issue --member`, and restart the scheduler",
-            time::format(end)
+            time::readable(end)
         )
     })
 }
@@ -181,10 +181,9 @@ pub fn history_warnings(context: &Context) -> Vec<String> {
     state.into_iter().chain(memory).collect()
 }
 
-/// `1.2 GiB of the 2.0 GiB`, from half of the limit on.
+/// `1.2 GB of the 2.1 GB`, from half of the limit on.
 fn size(used: u64, limit: u64) -> Option<String> {
-    let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
-    (used >= limit / 2).then(|| format!("{:.1} GiB of the {:.1} GiB", gib(used), gib(limit)))
+    (used >= limit / 2).then(|| format!("{} of the {}", size::format(used), size::format(limit)))
 }
 
 /// Bytes of memory that this process takes, and that it may take: what its control group allows, or the host has.
@@ -220,7 +219,7 @@ mod tests {
     fn a_warning_comes_from_half_of_the_limit_on() {
         const GIB: u64 = 1 << 30;
         assert_eq!(size(GIB - 1, 2 * GIB), None);
-        let said = Some("1.0 GiB of the 2.0 GiB".to_owned());
+        let said = Some("1.1 GB of the 2.1 GB".to_owned());
         assert_eq!(size(GIB, 2 * GIB), said);
         assert!(size(3 * GIB, 2 * GIB).is_some());
     }
@@ -231,7 +230,7 @@ mod tests {
         assert_eq!(of_disk(600 * MIB, 80 * MIB), None);
         let said = of_disk(500 * MIB, 80 * MIB).unwrap_or_default();
         assert!(
-            said.contains("has 500 MiB left, and may need 592 MiB"),
+            said.contains("has 524 MB left, and may need 621 MB"),
             "{said}"
         );
         let end = Timestamp {
@@ -240,7 +239,10 @@ mod tests {
         };
         assert_eq!(of_certificate(&end, 5 * 86_400), None);
         let said = of_certificate(&end, 7 * 86_400).unwrap_or_default();
-        assert!(said.contains("expires on 1970-01-21T00:00:00Z"), "{said}");
+        assert!(
+            said.contains("expires on 1970-01-21 00:00:00 UTC"),
+            "{said}"
+        );
     }
 
     #[test]

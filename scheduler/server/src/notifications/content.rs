@@ -211,9 +211,7 @@ impl Content {
 }
 
 fn whole_seconds(at: Option<Timestamp>) -> String {
-    at.map_or_else(String::new, |at| {
-        time::format(&Timestamp { nanos: 0, ..at })
-    })
+    at.map_or_else(String::new, |at| time::readable(&at))
 }
 
 fn is_end(it: &Notification) -> bool {

@@ -204,7 +204,7 @@ impl Notifier {
         {
             warnings.push(format!(
                 "notifications were dropped, most recently at {} ({} in total): see `trainyard notification list --all`",
-                time::format(&Timestamp { nanos: 0, ..last }),
+                time::readable(&last),
                 totals.dropped
             ));
         }

@@ -348,7 +348,7 @@ pub fn warning(context: &Context) -> Option<String> {
         let since = newest
             .creation_time
             .as_ref()
-            .map_or_else(String::new, time::format);
+            .map_or_else(String::new, time::readable);
         let behind = outdated_certificates(context);
         return Some(match behind.is_empty() {
             true => format!(
@@ -371,7 +371,7 @@ pub fn warning(context: &Context) -> Option<String> {
     (days < WARNED_DAYS).then(|| {
         format!(
             "the certificate authority expires on {}, and all certificates expire with it: run `trainyard cert authority replace` to create a new CA",
-            time::format(&end)
+            time::readable(&end)
         )
     })
 }

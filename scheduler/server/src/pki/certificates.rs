@@ -80,7 +80,8 @@ pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Resu
     let now = context.clock.now();
     let refused = match revoked.time_of(&name, &shown.serial, shown.issued_s) {
         Some(time) => status::unauthenticated(format!(
-            "this certificate of {name} was revoked at {time}: to get a new certificate, join again with a new join token, or ask an administrator"
+            "this certificate of {name} was revoked at {}: to get a new certificate, join again with a new join token, or ask an administrator",
+            trainyard_shared::text::time::readable(&time)
         )),
         None if is_expired_client(shown, &now) => status::unauthenticated(format!(
             "this certificate of {name} has expired; ask an administrator for a new one"

@@ -205,7 +205,7 @@ async fn whoever_shows_nothing_or_a_wrong_token_is_refused_with_the_reason() {
     };
     let refused = access.create_token(too_late).await.unwrap_err();
     assert!(
-        refused.message().contains("max_token_lifetime of P365D"),
+        refused.message().contains("max_token_lifetime of 365d"),
         "{refused}"
     );
     group.stop().await;

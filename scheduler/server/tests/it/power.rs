@@ -191,7 +191,7 @@ async fn a_host_that_cannot_be_switched_on_says_why() {
     logged(dir.path(), 3).await;
     let failed = becomes(&group, 0, PowerState::Failed).await;
     assert!(
-        failed.state_reason.contains("did not connect within 8 s"),
+        failed.state_reason.contains("did not connect within 8s"),
         "{failed:?}"
     );
     group.stop().await;

@@ -152,7 +152,7 @@ fn every_mistake_is_found_with_its_field() {
             "/constraints/maxWallClockTime",
             json!(3600),
             "constraints.maxWallClockTime",
-            "\"PT1H30M\"",
+            "\"1h30m\"",
         ),
         (
             "/constraints/maxWallClockTime",

@@ -45,7 +45,7 @@ fn files_come_and_go_whole_and_stay_in_their_storage() {
         .attempt(file("put", &[&path("set"), "logs:data"]))
         .unwrap();
     assert!(
-        sent.status == 0 && sent.stderr.contains("2 files, 5.7 MiB sent"),
+        sent.status == 0 && sent.stderr.contains("2 files, 6.0 MB sent"),
         "{sent:?}"
     );
     assert_eq!(

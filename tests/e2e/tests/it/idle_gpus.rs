@@ -81,7 +81,7 @@ fn an_idle_job_is_warned_and_then_stopped_for_a_waiting_job() {
     );
     let show = vec!["cluster", "show", "-w", WORKSPACE, "-n", CLUSTER];
     let shown = cluster.command(&show).unwrap();
-    assert!(shown.contains("stop after PT2S"), "{shown}");
+    assert!(shown.contains("stop after 2s"), "{shown}");
     let shown = cluster.json(show).unwrap();
     assert_eq!(text(&shown, "/schedulingPolicy/order"), "fifo");
 }

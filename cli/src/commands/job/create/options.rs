@@ -38,18 +38,18 @@ pub(crate) struct OptionArgs {
     /// Kinds of failure to retry [default: all except wallclock]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CAUSE")]
     retry_on: Vec<Cause>,
-    /// Time limit (timeout) for each attempt, such as P1D, PT1H30M, 1.12:00:00 or 3600s [default: the value in the job file, the
+    /// Time limit (timeout) for each attempt, such as 1d, 1h30m or 1-12:00:00 [default: the value in the job file, the
     /// cluster's default, or 7 days]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
-    /// Grace period between the stop signal and killing the tasks, for example to save a checkpoint, such as PT2M [default: the site's
+    /// Grace period between the stop signal and killing the tasks, for example to save a checkpoint, such as 2m [default: the site's
     /// setting, 10 s]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     stop_grace_time: Option<Duration>,
     /// Signal that asks the tasks to stop, such as SIGINT [default: SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
-    /// Send SIGUSR1 this long before the time limit expires, if the job handles that signal, such as PT5M
+    /// Send SIGUSR1 this long before the time limit expires, if the job handles that signal, such as 5m
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     warning_time: Option<Duration>,
     /// Signal to send at --warning-time instead of SIGUSR1
@@ -216,14 +216,14 @@ impl OptionArgs {
             constraints(spec, &|it| it.max_wall_clock_time = Some(time));
             given.push((
                 "constraints.maxWallClockTime".into(),
-                format!("--max-wall-clock-time {}", duration::format(&time)),
+                format!("--max-wall-clock-time {}", duration::exact(&time)),
             ));
         }
         if let Some(time) = self.stall_timeout {
             constraints(spec, &|it| it.stall_timeout = Some(time));
             given.push((
                 "constraints.stallTimeout".into(),
-                format!("--stall-timeout {}", duration::format(&time)),
+                format!("--stall-timeout {}", duration::exact(&time)),
             ));
         }
         if let Some(path) = &self.progress_file {
@@ -247,7 +247,7 @@ impl OptionArgs {
             constraints(spec, &|it| it.stop_grace_time = Some(time));
             given.push((
                 "constraints.stopGraceTime".into(),
-                format!("--stop-grace-time {}", duration::format(&time)),
+                format!("--stop-grace-time {}", duration::exact(&time)),
             ));
         }
         if let Some(signal) = &self.stop_signal {
@@ -261,7 +261,7 @@ impl OptionArgs {
             constraints(spec, &|it| it.warning_time = Some(time));
             given.push((
                 "constraints.warningTime".into(),
-                format!("--warning-time {}", duration::format(&time)),
+                format!("--warning-time {}", duration::exact(&time)),
             ));
         }
         if let Some(signal) = &self.warning_signal {

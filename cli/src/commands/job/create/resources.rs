@@ -21,7 +21,8 @@ pub(super) struct ResourceArgs {
     /// Number of CPUs to reserve on each node; without --gpus, the job is CPU-only
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     cpus: Option<u32>,
-    /// Memory to reserve on each node: a size such as 16G, rounded up to whole gigabytes, an exact one such as 1500MiB, or all; without --gpus, the job is CPU-only
+    /// Memory to reserve on each node: a size such as 16G, rounded up to whole GB (10^9 bytes), an exact one such as 1500MiB or 16GiB, or
+    /// all; without --gpus, the job is CPU-only
     #[arg(long, alias = "mem", value_name = "SIZE", value_parser = memory)]
     memory: Option<Memory>,
     /// Start no earlier than after a delay such as 2h, or at a local time such as 22:00 or 2031-05-17T22:00
@@ -105,6 +106,15 @@ fn memory(text: &str) -> Result<Memory, String> {
     {
         return Ok(Memory::Mib(mib));
     }
+    // A GiB is more than a gigabyte, so it is requested exactly.
+    if ["gi", "gib", "ti", "tib"]
+        .iter()
+        .any(|unit| lower.ends_with(unit))
+        && let Ok(Ok(mib @ 1..)) =
+            size::parse(text).map(|bytes| u32::try_from(bytes.div_ceil(1 << 20)))
+    {
+        return Ok(Memory::Mib(mib));
+    }
     match text.trim().parse::<f64>() {
         Ok(number) if number > 0.0 => {
             Err(format!("the size needs a unit; write {text}M or {text}G"))
@@ -169,7 +179,7 @@ impl ResourceArgs {
         }
         if let Some(time) = self.time {
             spec.constraints.get_or_insert_default().max_wall_clock_time = Some(time);
-            let flag = format!("--time {}", duration::format(&time));
+            let flag = format!("--time {}", duration::exact(&time));
             applied.flag("constraints.maxWallClockTime", flag);
         }
         if let Some(priority) = self.priority {
@@ -209,6 +219,7 @@ mod tests {
     fn memory_needs_a_unit() {
         assert_eq!(memory("16000M"), Ok(Memory::Gigabytes(16)));
         assert_eq!(memory("16000MiB"), Ok(Memory::Mib(16_000)));
+        assert_eq!(memory("1.5GiB"), Ok(Memory::Mib(1536)));
         assert_eq!(memory("0MiB"), Ok(Memory::Gigabytes(0)));
         assert!(memory("16000").unwrap_err().contains("16000M or 16000G"));
     }

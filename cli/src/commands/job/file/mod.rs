@@ -183,9 +183,9 @@ mod tests {
         ];
         assert_eq!(
             table(&files),
-            "NAME        TYPE          SIZE  MODIFIED              NODE\n\
-             models      directory        -  1970-01-01T00:00:00Z  n1\n\
-             stdout.txt  file       2.0 KiB  1970-01-01T00:01:00Z  -\n"
+            "NAME        TYPE         SIZE  MODIFIED              NODE\n\
+             models      directory       -  1970-01-01T00:00:00Z  n1\n\
+             stdout.txt  file       2.0 kB  1970-01-01T00:01:00Z  -\n"
         );
     }
 }

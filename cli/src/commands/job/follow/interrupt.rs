@@ -31,7 +31,7 @@ fn read() -> Choice {
         let mut stderr = std::io::stderr().lock();
         let asked = write!(
             stderr,
-            "\ntrainyard: (d)etach and leave the job running, (t)erminate it, or (c)ontinue to follow? [d] "
+            "\ntrainyard: (d)etach and leave the job running, (c)ontinue to follow it, or (x) cancel it? [d] "
         );
         let asked = asked.and_then(|()| stderr.flush());
         drop(stderr);
@@ -52,6 +52,8 @@ fn meant(answer: &str) -> Option<Choice> {
         word if "detach".starts_with(word) => Some(Choice::Detach),
         word if "terminate".starts_with(word) => Some(Choice::Terminate),
         word if "continue".starts_with(word) => Some(Choice::Continue),
+        // `c` alone must stay the harmless choice.
+        word if word == "x" || "cancel".starts_with(word) => Some(Choice::Terminate),
         _ => None,
     }
 }
@@ -67,7 +69,10 @@ mod tests {
             ("d\n", Some(Choice::Detach)),
             ("T\n", Some(Choice::Terminate)),
             ("cont\n", Some(Choice::Continue)),
-            ("x\n", None),
+            ("c\n", Some(Choice::Continue)),
+            ("cancel\n", Some(Choice::Terminate)),
+            ("x\n", Some(Choice::Terminate)),
+            ("y\n", None),
         ] {
             assert_eq!(meant(answer), choice, "{answer:?}");
         }

@@ -458,7 +458,7 @@ impl Follow {
         let flags = flags(&self.name);
         self.say("detached; the job continues");
         self.say(&format!("follow it: trainyard job logs --follow {flags}"));
-        self.say(&format!("cancel it: trainyard job terminate {flags}"));
+        self.say(&format!("cancel it: trainyard job cancel {flags}"));
         Error::Interrupted
     }
 

@@ -43,7 +43,7 @@ impl Narrator {
         if state != self.state {
             match state {
                 ExecutionState::Queued => lines.push(Line::Queued),
-                ExecutionState::Terminating => lines.push(Line::Lasts("terminating".to_owned())),
+                ExecutionState::Terminating => lines.push(Line::Lasts("cancelling".to_owned())),
                 // Attempts say more than `running`; the result stands at the end.
                 ExecutionState::Unspecified
                 | ExecutionState::Running

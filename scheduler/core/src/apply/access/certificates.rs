@@ -10,6 +10,7 @@ use crate::apply::context::{Applied, Context, incomplete};
 use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::model::time;
+use crate::model::wording;
 use crate::state::State;
 use crate::state::nodes::is_live;
 
@@ -184,6 +185,8 @@ impl State {
             .as_mut()
             .ok_or_else(|| incomplete("join token"))?;
         if let Some(end) = token.expire_time.filter(|end| time::passed(end, now)) {
+            let [end, now] =
+                [&end, now].map(|at| wording::moment(at, self.level, Timestamp::to_string));
             return Err(refuse(format!(
                 "this join token expired at {end}, and the schedulers' clock says {now}"
             )));
@@ -218,6 +221,7 @@ impl State {
             // The second finds a host whose name another host has taken.
             let revoked = self.newest_revoked(holder).filter(|_| has_admitted);
             if let Some(time) = revoked.or_else(|| self.revoked(holder, "", last_s?)) {
+                let time = wording::moment(&time, self.level, Timestamp::to_string);
                 return Err(refuse(format!(
                     "this join token admitted {holder} before, whose certificate was revoked at {time}"
                 )));

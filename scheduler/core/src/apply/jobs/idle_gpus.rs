@@ -9,6 +9,7 @@ use trainyard_shared::text::{duration, time};
 
 use crate::apply::context::Context;
 use crate::model::job::{cluster_of, clusters_of, is_startable};
+use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal};
 use crate::rules::access::audit::OK;
 use crate::rules::idle_gpus::is_overdue;
@@ -101,7 +102,12 @@ impl State {
             return;
         };
         let seconds = time::seconds_between(&idle.start_time.unwrap_or_default(), &context.now);
-        let idle_time = duration::format(&prost_types::Duration {
+        let write = if self.level < Level::READABLE_TIMES {
+            duration::format
+        } else {
+            duration::exact
+        };
+        let idle_time = write(&prost_types::Duration {
             seconds: i64::try_from(seconds).unwrap_or(i64::MAX),
             nanos: 0,
         });

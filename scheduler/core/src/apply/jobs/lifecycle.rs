@@ -51,6 +51,7 @@ use crate::model::job::{cluster_of, is_early, is_node_test, is_over};
 use crate::model::levels::Level;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::model::subtasks;
+use crate::model::wording;
 use crate::model::{attempt, cause, restarts, retry};
 use crate::rules::scaling::is_deleting;
 use crate::rules::{job_limits, resolve};
@@ -321,7 +322,9 @@ impl State {
         name: &str,
         cause: TerminateCause,
     ) -> bool {
-        self.end_job_with(context, name, cause, attempt::terminated(cause))
+        let mut error = attempt::terminated(cause);
+        error.message = wording::stored(error.message, self.level);
+        self.end_job_with(context, name, cause, error)
     }
 
     /// As [`State::end_job`], with an error that says more.

@@ -7,6 +7,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{AttemptNode, GpuQuarantine};
 use trainyard_shared::health::JOBS_FAIL_ON_GPU;
 use trainyard_shared::names::last_segment;
+use trainyard_shared::text::duration;
 
 use crate::apply::context::Context;
 use crate::apply::nodes::hardware::withhold_gpus;
@@ -206,7 +207,10 @@ fn describe(node: &str, quarantine: &GpuQuarantine) -> String {
     let state = if quarantine.on_probation {
         "on probation until a job succeeds on it".to_owned()
     } else {
-        format!("quarantined for {} s", length_s(quarantine.round))
+        format!(
+            "quarantined for {}",
+            duration::length(length_s(quarantine.round))
+        )
     };
     format!(
         "GPU {index} is {state}: jobs failed on it while others ran on the node's other GPUs. Last failure: {reason}. The GPU returns automatically; to keep it out of service, run `trainyard node drain -n {node} --gpu {index}`"

@@ -31,6 +31,7 @@ use crate::model::job::workspace_of;
 use crate::model::levels::Level;
 use crate::model::outcome::Change;
 use crate::model::time;
+use crate::model::wording;
 use crate::rules::node_failures::{Support, name_gpus};
 use crate::state::index::failed_checks::{budget, is_doubtful};
 use crate::state::node_failures::GPUS;
@@ -324,7 +325,7 @@ impl State {
         let place = node.conditions.iter().position(|it| it.name == JOBS_FAIL);
         let since = place.and_then(|place| node.conditions.remove(place).time);
         let since = since.unwrap_or(context.now);
-        (node.conditions).extend(to.iter().map(|it| condition(name, it, since)));
+        (node.conditions).extend(to.iter().map(|it| condition(name, it, since, self.level)));
         node.quarantine = to;
         node.faults = 0;
         node.faults_since = Some(context.now);
@@ -461,9 +462,14 @@ pub(super) fn length_s(round: u32) -> u64 {
 }
 
 /// How a quarantine shows among the node's conditions.
-fn condition(node: &str, quarantine: &NodeQuarantine, since: Timestamp) -> NodeCondition {
+fn condition(
+    node: &str,
+    quarantine: &NodeQuarantine,
+    since: Timestamp,
+    level: Level,
+) -> NodeCondition {
     let (node, reason) = (last_segment(node), &quarantine.reason);
-    let seconds = length_s(quarantine.round);
+    let length = wording::length(length_s(quarantine.round), level);
     let jobs = match quarantine.partial && !quarantine.user.is_empty() {
         true => format!("jobs of {}", quarantine.user),
         false => "jobs".to_owned(),
@@ -477,8 +483,8 @@ fn condition(node: &str, quarantine: &NodeQuarantine, since: Timestamp) -> NodeC
     };
     let state = match (quarantine.on_probation, quarantine.partial) {
         (true, _) => "on probation until a job succeeds on it".to_owned(),
-        (false, true) => format!("quarantined for such jobs for {seconds} s"),
-        (false, false) => format!("quarantined for {seconds} s"),
+        (false, true) => format!("quarantined for such jobs for {length}"),
+        (false, false) => format!("quarantined for {length}"),
     };
     let severity = match quarantine.on_probation || quarantine.partial {
         true => NodeConditionSeverity::Warning,

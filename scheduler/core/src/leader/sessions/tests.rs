@@ -134,7 +134,7 @@ fn the_boot_of_other_hardware_proves_nothing() {
     let copy = agent("b", "2", "2");
     let verdict = table.admit(&state, &copy, 20_000).unwrap_err();
     assert!(matches!(verdict, Doubt::Unproven(..)), "{verdict:?}");
-    assert!(verdict.to_string().contains("325 s"), "{verdict}");
+    assert!(verdict.to_string().contains("5m25s"), "{verdict}");
     assert_eq!(table.admit(&state, &agent("a", "2", "3"), 20_000), Ok(()));
     // Once the tasks of the first host are dead, its place may be taken.
     let (lost, _) = table.expire_leases(&state, 345_000);

@@ -65,6 +65,11 @@ impl<'a> Reader<'a> {
         let text = self.value(word)?;
         let error = |message| at(self.text, value_at, message);
         let is_job_state = (kind, field) == (Kind::Job, Field::State);
+        let text = if is_job_state && text.eq_ignore_ascii_case("cancelling") {
+            "terminating".to_owned()
+        } else {
+            text
+        };
         let field = match text.to_ascii_lowercase().as_str() {
             CANCELLED | "canceled" if is_job_state => Field::Cancelled,
             "stalled" if is_job_state => Field::Stalled,

@@ -75,7 +75,7 @@ impl State {
             Ok(reply) => (OK, details(command, reply)),
             Err(refusal) => (
                 reason(refusal.kind),
-                wording::stored(refusal.message.clone(), self.level),
+                wording::stored_refusal(refusal, self.level),
             ),
         };
         let mut record = AuditRecord {

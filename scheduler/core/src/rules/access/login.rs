@@ -11,6 +11,7 @@ use trainyard_shared::text;
 
 use crate::model::outcome::Refusal;
 use crate::model::time;
+use crate::model::wording;
 use crate::state::State;
 
 /// Whether an invitation or a sign-in has expired.
@@ -38,7 +39,10 @@ impl State {
             "was already used".to_owned()
         } else if has_expired(permit.expire_time.as_ref(), now) {
             let end = permit.expire_time.unwrap_or_default();
-            format!("expired at {}", text::time::format(&end))
+            format!(
+                "expired at {}",
+                wording::moment(&end, self.level, text::time::format)
+            )
         } else {
             return Ok(permit.user.clone());
         };

@@ -142,7 +142,7 @@ fn time_limits_get_the_default_and_stay_within_the_maximum() {
         .submit("long", "ann", with_time(waiting(), 7_201))
         .unwrap_err();
     assert!(
-        refusal.message.contains("PT2H") && refusal.message.contains("an owner of workspace w"),
+        refusal.message.contains(", 2h;") && refusal.message.contains("an owner of workspace w"),
         "{refusal}"
     );
 

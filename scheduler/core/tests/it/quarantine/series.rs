@@ -59,7 +59,7 @@ fn a_bad_node_of_a_full_cluster_is_quarantined_after_a_few_unrelated_jobs() {
             unless_long(|_, node| End::Exit(i64::from(node != "n3"), i32::from(node == "n3")));
         site.submit_unrelated("job", users, 40);
         site.run_for(5, &end);
-        assert!(site.has_condition("n3", "JobsFail: quarantined for 15 s: unrelated jobs"));
+        assert!(site.has_condition("n3", "JobsFail: quarantined for 15s: unrelated jobs"));
         site.run(&end);
         let failed = site.failed();
         assert!(

@@ -17,7 +17,7 @@ pub(super) fn outcome(attempt: &Attempt) -> (&'static str, &'static str) {
         AttemptOutcome::Unspecified => ("running", "running"),
         AttemptOutcome::Succeeded => ("succeeded", "succeeded"),
         AttemptOutcome::Failed => ("failed", "failed"),
-        AttemptOutcome::Terminated => ("terminated", "cancelled"),
+        AttemptOutcome::Terminated => ("cancelled", "cancelled"),
         AttemptOutcome::NodeLost => ("node lost", "lost"),
         AttemptOutcome::Preempted => ("preempted", "queued"),
     }

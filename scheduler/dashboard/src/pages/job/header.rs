@@ -45,7 +45,7 @@ pub(super) fn title(visitor: &Visitor, job: &Job, now: &Timestamp) -> Markup {
                     @if job.held { (action("release", "Release", None)) } @else { (action("hold", "Hold", None)) }
                 }
                 @if rights.end(job) && matches!(state, ExecutionState::Queued | ExecutionState::Running) {
-                    (action("terminate", "Terminate", Some("Terminate this job?")))
+                    (action("terminate", "Cancel job", Some("Cancel this job?")))
                 }
                 @if rights.retry(job) && state == ExecutionState::Failed { (action("retry", "Retry", None)) }
             }

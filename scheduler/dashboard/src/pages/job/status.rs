@@ -220,7 +220,7 @@ fn options(options: &[StartOption]) -> String {
         Change::NodeCount(nodes) => count((*nodes).into(), "node"),
         Change::GpusPerNode(gpus) => format!("{} per node", count((*gpus).into(), "GPU")),
         Change::MaxWallClockTime(limit) => {
-            format!("a time limit of {} or less", duration::format(limit))
+            format!("a time limit of {} or less", duration::exact(limit))
         }
         Change::Cluster(cluster) => format!("cluster {}", ids(cluster)),
     });

@@ -36,7 +36,7 @@ const QUICK_FILTERS: [(&str, &str, &[&str], bool); 9] = [
     ("idle", "Idle", &["idle"], false),
     ("queued", "Waiting", &["queued", "held"], true),
     ("held", "Held", &["held"], false),
-    ("terminating", "Terminating", &["terminating"], false),
+    ("terminating", "Cancelling", &["terminating"], false),
     ("failed", "Failed", &["failed"], true),
     ("succeeded", "Succeeded", &["succeeded"], true),
     ("cancelled", "Cancelled", &["cancelled"], false),

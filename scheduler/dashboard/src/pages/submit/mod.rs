@@ -35,7 +35,7 @@ use draft::{Draft, Place, Remark};
 use form::{Choices, Form};
 use verdict::{Outlook, Verdict};
 
-const EXAMPLE: &str = "nodeCount: 1\nresourcesPerNode:\n  gpus: 1\nconstraints:\n  maxWallClockTime: PT1H\n\
+const EXAMPLE: &str = "nodeCount: 1\nresourcesPerNode:\n  gpus: 1\nconstraints:\n  maxWallClockTime: 1h\n\
                        stdOutErrPathPrefix: $AZ_BATCHAI_JOB_TEMP_DIR\ncustomToolkitSettings:\n  commandLine: nvidia-smi\n";
 
 /// The empty form or file, or the file of an existing job.

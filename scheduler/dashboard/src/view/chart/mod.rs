@@ -232,11 +232,8 @@ impl Chart<'_> {
             Unit::Percent => "%".to_owned(),
             Unit::Bytes => {
                 let peak = Range::of(self.points().map(|(_, y)| y)).map_or(0.0, |it| it.to);
-                let units = [(40, "TiB"), (30, "GiB")].into_iter();
-                let mut units = units.map(|(bits, name)| (2_f64.powi(bits), name));
-                let (size, name) = units
-                    .find(|(size, _)| peak >= *size)
-                    .unwrap_or((1_048_576.0, "MiB"));
+                let mut units = [(1e12, "TB"), (1e9, "GB")].into_iter();
+                let (size, name) = units.find(|(size, _)| peak >= *size).unwrap_or((1e6, "MB"));
                 for (_, y) in self.series.iter_mut().flat_map(|it| &mut it.points) {
                     *y /= size;
                 }
@@ -431,13 +428,13 @@ mod tests {
 
     #[test]
     fn bars_are_stacked_and_bytes_get_a_unit() {
-        let layer = |gib: f64| Series::new("", vec![(0.0, gib * 2_f64.powi(30))]);
+        let layer = |gb: f64| Series::new("", vec![(0.0, gb * 1e9)]);
         let text = drawn(Kind::StackedBars, Unit::Bytes, vec![layer(1.0), layer(3.0)]);
         assert!(
             text.contains("M100.0 200.0H900.0V150.0") && text.contains("M100.0 150.0H900.0V0.0"),
             "{text}"
         );
-        assert!(text.contains(">4 GiB<"), "{text}");
+        assert!(text.contains(">4 GB<"), "{text}");
     }
 
     #[test]

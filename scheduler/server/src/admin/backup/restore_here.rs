@@ -71,8 +71,8 @@ pub async fn recover(args: &RecoverArgs) -> Result<String, RestoreError> {
     if now.seconds < taken.seconds.saturating_sub(CLOCK_SLACK_S) {
         return Err(usage(format!(
             "this host's clock shows {}, but the backup is from {}: set the clock first",
-            time::format(&now),
-            time::format(&taken)
+            time::readable(&now),
+            time::readable(&taken)
         )));
     }
     let place = &args.place;
@@ -116,7 +116,7 @@ pub async fn recover(args: &RecoverArgs) -> Result<String, RestoreError> {
 
     let first = format!(
         "restored the site as of {}: this host is scheduler {} at {address}; {}",
-        time::format(&taken),
+        time::readable(&taken),
         site.member_id,
         place.start()
     );

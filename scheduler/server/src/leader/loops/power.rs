@@ -15,6 +15,7 @@ use trainyard_core::Reply;
 use trainyard_core::power::{self, PowerAction, PowerOrder, PowerPolicy, PowerTask};
 use trainyard_proto::store::v1::{SetPower, command::Kind};
 use trainyard_proto::v1::PowerState;
+use trainyard_shared::text::duration;
 
 use super::retry::{NextStep, after, until};
 use crate::config::PowerConfig;
@@ -132,13 +133,13 @@ async fn follow(context: &Context, policy: &PowerPolicy, orders: Vec<PowerOrder>
 }
 
 fn given_up(from: PowerState, policy: &PowerPolicy) -> String {
-    let seconds = policy.wake_deadline_ms / 1000;
+    let deadline = duration::length(policy.wake_deadline_ms / 1000);
     match from {
         PowerState::Stopping => format!(
-            "the host is still connected {seconds} s after the request to switch it off; check power.stop_command, then run `trainyard node retry`"
+            "the host is still connected {deadline} after the request to switch it off; check power.stop_command, then run `trainyard node retry`"
         ),
         _ => format!(
-            "the host did not connect within {seconds} s after it was switched on; check the host and its agent, then run `trainyard node retry`"
+            "the host did not connect within {deadline} after it was switched on; check the host and its agent, then run `trainyard node retry`"
         ),
     }
 }

@@ -1,9 +1,10 @@
 //! The client for a workspace's storage: list, read, write and delete. A copy resumes after a lost connection. The file gets its final
 //! name only when it is complete and its checksum matches.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ring::digest::{Context as Digest, SHA256};
@@ -12,10 +13,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 use trainyard_proto::v1::storage_service_client::StorageServiceClient;
 use trainyard_proto::v1::{
-    StorageDelete, StorageList, StorageRead, StorageRequest, StorageResponse, StorageStart,
-    StorageWrite, storage_request, storage_response::Kind, storage_start::Operation,
+    FileCheck, StorageDelete, StorageList, StorageRead, StorageRequest, StorageResponse,
+    StorageStart, StorageWrite, storage_request, storage_response::Kind, storage_start::Operation,
 };
+use trainyard_shared::copy::{CheckedReader, Flaw, has_log_name};
 
+use super::changes::Tries;
 use super::destination::PartialFile;
 use super::progress::Progress;
 use super::source::Listing;
@@ -47,8 +50,8 @@ enum CopyFailure {
     Connection(Status),
     /// Somebody else writes the file, or this copy did before its connection broke.
     Locked(Status),
-    /// What was there is of no use: it begins anew.
-    Changed(String),
+    /// The file no longer has the bytes that were copied.
+    Changed,
     /// It cannot be done.
     Fatal(Error),
 }
@@ -61,7 +64,7 @@ impl From<Status> for CopyFailure {
             Code::Unavailable | Code::Unknown | Code::Cancelled => Self::Connection(status),
             _ if broken => Self::Connection(status),
             Code::Aborted => Self::Locked(status),
-            Code::DataLoss | Code::OutOfRange => Self::Changed(status.message().to_owned()),
+            Code::DataLoss | Code::OutOfRange => Self::Changed,
             _ => Self::Fatal(status.into()),
         }
     }
@@ -76,7 +79,6 @@ impl From<io::Error> for CopyFailure {
 /// Tries that come after each other.
 struct Retries {
     last: Instant,
-    changed: bool,
     /// Whether a connection broke.
     broke: bool,
 }
@@ -85,7 +87,6 @@ impl Retries {
     fn new() -> Self {
         Self {
             last: Instant::now(),
-            changed: false,
             broke: false,
         }
     }
@@ -94,10 +95,9 @@ impl Retries {
     async fn again(&mut self, broken: CopyFailure, moved: bool) -> Result<(), Error> {
         match broken {
             CopyFailure::Fatal(error) => return Err(error),
-            CopyFailure::Changed(text) if std::mem::replace(&mut self.changed, true) => {
-                return Err(Error::failure(text));
+            CopyFailure::Changed => {
+                return Err(Error::failure(format!("the file {}", Flaw::Changed)));
             }
-            CopyFailure::Changed(_) => return Ok(()),
             CopyFailure::Locked(status) if !self.broke => return Err(status.into()),
             CopyFailure::Connection(ref status) | CopyFailure::Locked(ref status) => {
                 self.broke = true;
@@ -230,7 +230,7 @@ impl Storage {
         }
     }
 
-    /// Copies an open file there, unless it is there. Returns whether the copy has the file's permissions and modification time.
+    /// Uploads a file that nothing writes to, unless it is there. Returns whether the copy has the file's permissions and modification time.
     pub(crate) async fn put_open(
         &self,
         file: &File,
@@ -238,25 +238,67 @@ impl Storage {
         progress: &Progress,
     ) -> Result<bool, Error> {
         let unreadable = |error: io::Error| Error::failure(format!("{remote}: {error}"));
+        let (digest, _) = sha256_of(file).map_err(unreadable)?;
+        let asked = write_request(
+            &file.metadata().map_err(unreadable)?,
+            digest.finish().as_ref().to_vec(),
+        );
+        // The node discards the damaged rest of an earlier upload at the first try.
+        for _ in 0..2 {
+            if let Some(applied) = self.put_version(file, remote, &asked, progress).await? {
+                return Ok(applied);
+            }
+        }
+        Err(Error::failure(format!(
+            "{remote} does not match its checksum after the upload; check the storage"
+        )))
+    }
+
+    /// Like [`Self::put_open`], for a file that may change. Nothing was uploaded if the check has a [`Flaw`].
+    pub(crate) async fn put_file(
+        &self,
+        path: &Path,
+        remote: &str,
+        progress: &Progress,
+    ) -> Result<(bool, FileCheck), Error> {
+        let mut tries = Tries::new();
+        loop {
+            let owned = path.to_owned();
+            let examined = tokio::task::spawn_blocking(move || examine(&owned)).await;
+            let examined = examined.unwrap_or_else(|error| Err(error.into()));
+            let (file, asked, mut check) = examined.map_err(|error| failed(path, &error))?;
+            if Flaw::of(&check).is_none() {
+                match self.put_version(&file, remote, &asked, progress).await? {
+                    Some(applied) => return Ok((applied, check)),
+                    None => check.is_changed = true,
+                }
+            }
+            if !tries.again(&check).await {
+                return Ok((false, check));
+            }
+        }
+    }
+
+    /// Uploads the bytes that `asked` describes. `None`: the file no longer has them.
+    async fn put_version(
+        &self,
+        file: &File,
+        remote: &str,
+        asked: &StorageWrite,
+        progress: &Progress,
+    ) -> Result<Option<bool>, Error> {
         let mut tries = Retries::new();
         loop {
-            let status = file.metadata().map_err(unreadable)?;
-            let (digest, size) = sha256_of(file).map_err(unreadable)?;
-            let asked = StorageWrite {
-                size,
-                sha256: digest.finish().as_ref().to_vec(),
-                executable: status.permissions().mode() & 0o100 != 0,
-                attributes: Some(attributes(&status)),
-            };
             let mut moved = 0;
             match self
-                .put_once(file, remote, asked, progress, &mut moved)
+                .put_once(file, remote, asked.clone(), progress, &mut moved)
                 .await
             {
                 Ok(applied) => {
-                    progress.skip(size.saturating_sub(moved));
-                    return Ok(applied);
+                    progress.skip(asked.size.saturating_sub(moved));
+                    return Ok(Some(applied));
                 }
+                Err(CopyFailure::Changed) => return Ok(None),
                 Err(broken) => tries.again(broken, moved > 0).await?,
             }
         }
@@ -278,12 +320,12 @@ impl Storage {
             let sending = async {
                 match offset {
                     Some(at) if at < size => {
-                        let count = file.read_at(&mut block, at)?;
+                        // A log may have grown since its checksum was computed.
+                        let wanted = usize::try_from(size - at)
+                            .map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
+                        let count = file.read_at(&mut block[..wanted], at)?;
                         if count == 0 {
-                            let text = format!(
-                                "{remote}: the file became shorter during the upload; upload it again"
-                            );
-                            return Err(io::Error::other(text));
+                            return Err(CopyFailure::Changed);
                         }
                         let data = block[..count].to_vec();
                         let kind = Some(storage_request::Kind::Data(data));
@@ -291,7 +333,7 @@ impl Storage {
                         if to.send(StorageRequest { kind }).await.is_err() {
                             std::future::pending::<()>().await;
                         }
-                        Ok::<usize, io::Error>(count)
+                        Ok::<usize, CopyFailure>(count)
                     }
                     _ => std::future::pending().await,
                 }
@@ -319,19 +361,20 @@ impl Storage {
         remote: &str,
         part: &PartialFile,
         progress: &Progress,
-    ) -> Result<(), Error> {
+    ) -> Result<FileCheck, Error> {
         let mut tries = Retries::new();
         loop {
             let mut moved = 0;
-            let Err(broken) = self.get_once(remote, part, progress, &mut moved).await else {
-                return Ok(());
-            };
-            if matches!(broken, CopyFailure::Changed(_)) {
-                part.file
-                    .set_len(0)
-                    .map_err(|error| failed(&part.path, &error))?;
+            match self.get_once(remote, part, progress, &mut moved).await {
+                Ok(check) => return Ok(check),
+                Err(CopyFailure::Changed) => {
+                    return Ok(FileCheck {
+                        is_changed: true,
+                        ..FileCheck::default()
+                    });
+                }
+                Err(broken) => tries.again(broken, moved > 0).await?,
             }
-            tries.again(broken, moved > 0).await?;
         }
     }
 
@@ -341,7 +384,7 @@ impl Storage {
         part: &PartialFile,
         progress: &Progress,
         moved: &mut u64,
-    ) -> Result<(), CopyFailure> {
+    ) -> Result<FileCheck, CopyFailure> {
         let local = |error| CopyFailure::Fatal(failed(&part.path, &error));
         let mut file = &part.file;
         let (mut digest, offset) = sha256_of(file).map_err(local)?;
@@ -366,17 +409,37 @@ impl Storage {
                     progress.add(data.len());
                 }
                 Some(Kind::End(end)) if digest.clone().finish().as_ref() == end.sha256 => {
-                    return Ok(());
+                    let unchecked = FileCheck {
+                        is_log: has_log_name(remote),
+                        ..FileCheck::default()
+                    };
+                    return Ok(end.check.unwrap_or(unchecked));
                 }
-                Some(Kind::End(_)) => {
-                    let text = format!("{remote} changed during the download; download it again");
-                    return Err(CopyFailure::Changed(text));
-                }
+                Some(Kind::End(_)) => return Err(CopyFailure::Changed),
                 Some(_) => {}
                 None => return Err(Status::unavailable("the connection ended early").into()),
             }
         }
     }
+}
+
+fn write_request(status: &Metadata, sha256: Vec<u8>) -> StorageWrite {
+    StorageWrite {
+        size: status.len(),
+        sha256,
+        executable: status.permissions().mode() & 0o100 != 0,
+        attributes: Some(attributes(status)),
+    }
+}
+
+/// Opens a local file, and computes its checksum. Blocks.
+fn examine(path: &Path) -> io::Result<(File, StorageWrite, FileCheck)> {
+    let file = File::open(path)?;
+    let mut reader = CheckedReader::new(&file)?;
+    let status = reader.status().clone();
+    reader.skip_to(status.len(), drop)?;
+    let check = reader.finish(&path.to_string_lossy(), drop)?;
+    Ok((file, write_request(&status, check.sha256.clone()), check))
 }
 
 /// The SHA-256 state after reading the whole file, and the size of the file.

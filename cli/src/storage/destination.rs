@@ -157,6 +157,24 @@ impl PartialFile {
         Ok(attributes.is_none_or(|attributes| apply(&self.file, &attributes).is_ok()))
     }
 
+    /// Keeps the data as `NAME.incomplete`, so that it cannot replace or be mistaken for the whole file. Returns that path.
+    pub(crate) fn keep_incomplete(self) -> Result<PathBuf, Error> {
+        let mut name = self.name.clone().into_os_string();
+        name.push(".incomplete");
+        let path = self.path.with_file_name(&name);
+        let part = part_name(self.name.as_os_str());
+        renameat(&self.directory, &part, &self.directory, name.as_os_str())
+            .map_err(|error| failed(&path, &error.into()))?;
+        Ok(path)
+    }
+
+    /// Discards the data.
+    pub(crate) fn clear(&self) -> Result<(), Error> {
+        self.file
+            .set_len(0)
+            .map_err(|error| failed(&self.path, &error))
+    }
+
     /// Removes the file unless it has data to resume from.
     pub(crate) fn abandon(self) {
         if self.file.metadata().is_ok_and(|status| status.len() == 0) {

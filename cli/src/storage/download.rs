@@ -1,18 +1,21 @@
 //! Downloads a selection: directories first, then files and links, and last the attributes of the directories, which writing into them
 //! would change.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use trainyard_proto::v1::FileAttributes;
+use trainyard_proto::v1::{FileAttributes, FileCheck};
+use trainyard_shared::copy::Flaw;
 use trainyard_shared::text::file_name;
 
+use super::changes::{self, Before, GROWING, Tries};
 use super::destination::Destination;
 use super::progress::Progress;
 use super::selection::{Item, Selection};
 use super::source::Source;
 use super::transfer::all;
-use super::warnings::{SPECIAL_BITS, has_special_bits};
+use super::warnings::{SPECIAL_BITS, Warnings, has_special_bits};
 use crate::error::Error;
 
 /// Downloads the selected entries into the directory `to`, and prints the warnings and a summary.
@@ -25,6 +28,7 @@ pub(crate) async fn download(
     let Selection {
         items,
         mut warnings,
+        directories: listed,
     } = selection;
     let unknown = items
         .iter()
@@ -68,16 +72,13 @@ pub(crate) async fn download(
         let (source, destination, progress) =
             (source.clone(), Arc::clone(&destination), progress.clone());
         async move {
-            let applied = copy(&source, &item, &destination, &path, &progress).await?;
-            Ok((!applied).then_some(path))
+            let outcome = copy(&source, &item, &destination, &path, &progress).await?;
+            Ok((path, item, outcome))
         }
     });
-    let mut refused: Vec<PathBuf> = all("files", steps, &progress)
-        .await?
-        .into_iter()
-        .flatten()
-        .collect();
+    let outcomes = all("files", steps, &progress).await?;
     progress.stop();
+    let (mut refused, flawed) = review(source, outcomes, listed, &mut warnings).await;
     for (path, item) in directories.into_iter().rev() {
         if !destination.put_directory(&path, item.info.attributes)? {
             refused.push(path);
@@ -87,29 +88,107 @@ pub(crate) async fn download(
         warnings.add(path, "did not keep its permissions or modification time, because the local file system refused them");
     }
     warnings.print();
+    changes::refuse(flawed, count)?;
     progress.finish(count);
     Ok(())
 }
 
-/// Copies a file or link. Returns false if the file system refused its attributes.
+/// What became of a file or link.
+enum Outcome {
+    /// It has its name. A link has no check.
+    Copied {
+        has_attributes: bool,
+        check: Option<FileCheck>,
+    },
+    /// It has not, for the reason in this text.
+    Flawed(String),
+}
+
+/// Warns about what changed during the download. Returns the paths whose attributes were refused, and the files that are not whole.
+async fn review(
+    source: &impl Source,
+    outcomes: Vec<(PathBuf, Item, Outcome)>,
+    directories: BTreeMap<String, BTreeSet<String>>,
+    warnings: &mut Warnings,
+) -> (Vec<PathBuf>, Warnings) {
+    let (mut refused, mut flawed, mut changed) =
+        (Vec::new(), Warnings::default(), Warnings::default());
+    let mut before = Before {
+        directories,
+        ..Before::default()
+    };
+    let has_several = outcomes.len() > 1;
+    for (path, item, outcome) in outcomes {
+        match outcome {
+            Outcome::Flawed(text) => flawed.add(&path, &text),
+            Outcome::Copied {
+                has_attributes,
+                check,
+            } => {
+                if check.as_ref().is_some_and(|check| check.is_being_written) {
+                    warnings.add(&path, GROWING);
+                }
+                // Only a second listing shows the change of a file that the node has not checked.
+                if let Some(check) = check.filter(|check| has_several || check.sha256.is_empty()) {
+                    before.files.insert(item.remote, (item.info, check.is_log));
+                }
+                refused.extend((!has_attributes).then_some(path));
+            }
+        }
+    }
+    before.compare(source, &mut changed).await;
+    // First, because only some warnings are shown.
+    warnings.0.splice(..0, changed.0);
+    (refused, flawed)
+}
+
+/// Copies a file or link.
 async fn copy(
     source: &impl Source,
     item: &Item,
     destination: &Destination,
     path: &Path,
     progress: &Progress,
-) -> Result<bool, Error> {
+) -> Result<Outcome, Error> {
     if let Some(link) = &item.info.link {
         let target = file_name::decode(&link.target);
-        return destination.put_link(path, &target, &link.attributes.unwrap_or_default());
+        let has_attributes =
+            destination.put_link(path, &target, &link.attributes.unwrap_or_default())?;
+        return Ok(Outcome::Copied {
+            has_attributes,
+            check: None,
+        });
     }
     progress.name(&item.remote);
     let part = destination.begin_file(path, item.info.attributes.is_some())?;
-    match source.fetch(&item.remote, &part, progress).await {
-        Ok(()) => part.finish(item.info.attributes),
-        Err(error) => {
-            part.abandon();
-            Err(error)
+    let mut tries = Tries::new();
+    let check = loop {
+        let check = match source.fetch(&item.remote, &part, progress).await {
+            Ok(check) => check,
+            Err(error) => {
+                part.abandon();
+                return Err(error);
+            }
+        };
+        if check.is_changed {
+            part.clear()?;
         }
-    }
+        if !tries.again(&check).await {
+            break check;
+        }
+    };
+    Ok(match Flaw::of(&check) {
+        None => Outcome::Copied {
+            has_attributes: part.finish(item.info.attributes)?,
+            check: Some(check),
+        },
+        Some(flaw @ Flaw::Changed) => {
+            part.abandon();
+            Outcome::Flawed(format!("{flaw}, so the copy was discarded"))
+        }
+        Some(flaw @ Flaw::Unfinished) => {
+            let kept = file_name::encode(part.keep_incomplete()?.as_path());
+            Outcome::Flawed(format!("{flaw}; what it has so far is in {kept}"))
+        }
+    })
 }

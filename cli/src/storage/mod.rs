@@ -4,6 +4,7 @@
 //! leaves out. [`tree`] reads a local directory for [`upload`] and for `--context`. [`selection`] reads a remote directory for
 //! [`download`], and [`destination`] writes the local files.
 
+pub(crate) mod changes;
 pub(crate) mod client;
 pub(crate) mod destination;
 pub(crate) mod download;

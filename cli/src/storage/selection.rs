@@ -3,7 +3,7 @@
 //! A link to another selected entry stays a link. A link to something else that the node can read is replaced with that content, so that
 //! downloading `latest.pt` gives the checkpoint. Any other link is copied as it is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
 use trainyard_proto::v1::FileInfo;
@@ -33,6 +33,8 @@ pub(crate) struct Item {
 pub(crate) struct Selection {
     pub(crate) items: BTreeMap<PathBuf, Item>,
     pub(crate) warnings: Warnings,
+    /// The remote directories that are selected with all their entries, and the names of those entries.
+    pub(super) directories: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Selection {
@@ -66,7 +68,12 @@ impl Selection {
         let mut matched = false;
         let mut waiting = vec![String::new()];
         while let Some(directory) = waiting.pop() {
-            for item in children(source, &join(base, &directory)).await? {
+            let found = children(source, &join(base, &directory)).await?;
+            if pattern == "*" {
+                self.directories
+                    .insert(join(base, &directory), names(&found));
+            }
+            for item in found {
                 let path = join(&directory, &item.info.name);
                 if pattern::matches(pattern, &path) {
                     matched = true;
@@ -93,8 +100,13 @@ impl Selection {
                 continue;
             }
             if item.info.is_directory && !is_link {
-                let found = children(source, &item.remote).await?.into_iter();
-                waiting.extend(found.map(|child| (local.join(decode(&child.info.name)), child)));
+                let found = children(source, &item.remote).await?;
+                self.directories.insert(item.remote.clone(), names(&found));
+                waiting.extend(
+                    found
+                        .into_iter()
+                        .map(|child| (local.join(decode(&child.info.name)), child)),
+                );
             }
             // A path that one argument names and another selects as a link is copied with its content.
             if !is_link || !self.items.contains_key(&local) {
@@ -152,6 +164,10 @@ impl Selection {
         });
         broken.collect()
     }
+}
+
+fn names(items: &[Item]) -> BTreeSet<String> {
+    items.iter().map(|item| item.info.name.clone()).collect()
 }
 
 /// The entries of a remote directory. Refuses a name that is not one path component.
@@ -213,7 +229,12 @@ mod tests {
             Ok(listing)
         }
 
-        async fn fetch(&self, _: &str, _: &PartialFile, _: &Progress) -> Result<(), Error> {
+        async fn fetch(
+            &self,
+            _: &str,
+            _: &PartialFile,
+            _: &Progress,
+        ) -> Result<trainyard_proto::v1::FileCheck, Error> {
             Err(Error::failure("only listings are served"))
         }
     }

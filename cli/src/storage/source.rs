@@ -3,7 +3,8 @@
 use std::ffi::OsString;
 use std::io::Write;
 
-use trainyard_proto::v1::{FileInfo, ListJobFilesRequest, StreamLogsRequest};
+use trainyard_proto::v1::{FileCheck, FileInfo, ListJobFilesRequest, StreamLogsRequest};
+use trainyard_shared::copy::Received;
 use trainyard_shared::text::file_name;
 
 use super::client::Storage;
@@ -58,13 +59,13 @@ pub(crate) trait Source: Clone + Send + Sync + 'static {
         Ok(entries.find(|file| file.name == name))
     }
 
-    /// Downloads the content of a file.
+    /// Downloads the content of a file, and returns what happened to the file meanwhile.
     fn fetch(
         &self,
         path: &str,
         to: &PartialFile,
         progress: &Progress,
-    ) -> impl Future<Output = Result<(), Error>> + Send;
+    ) -> impl Future<Output = Result<FileCheck, Error>> + Send;
 }
 
 impl Source for Storage {
@@ -92,7 +93,12 @@ impl Source for Storage {
         }))
     }
 
-    async fn fetch(&self, path: &str, to: &PartialFile, progress: &Progress) -> Result<(), Error> {
+    async fn fetch(
+        &self,
+        path: &str,
+        to: &PartialFile,
+        progress: &Progress,
+    ) -> Result<FileCheck, Error> {
         self.get(path, to, progress).await
     }
 }
@@ -123,9 +129,15 @@ impl Source for JobDirectory {
         }
     }
 
-    async fn fetch(&self, path: &str, to: &PartialFile, progress: &Progress) -> Result<(), Error> {
+    async fn fetch(
+        &self,
+        path: &str,
+        to: &PartialFile,
+        progress: &Progress,
+    ) -> Result<FileCheck, Error> {
         let (directory, file) = path.rsplit_once('/').unwrap_or(("", path));
-        let request = StreamLogsRequest {
+        let request = |verify| StreamLogsRequest {
+            verify,
             name: self.top.name.clone(),
             file: file.to_owned(),
             attempt: self.top.attempt,
@@ -134,15 +146,27 @@ impl Source for JobDirectory {
             ..StreamLogsRequest::default()
         };
         let local = |error| failed(&to.path, &error);
-        // There is no checksum that could verify the data of an earlier download.
+        // Logs and older agents have no checksum that could verify the data of an earlier download.
         to.file.set_len(0).map_err(local)?;
-        let mut chunks = self.api.client().stream_logs(request);
         let copied = async {
-            while let Some(chunk) = chunks.message().await? {
-                (&to.file).write_all(&chunk.data).map_err(local)?;
-                progress.add(chunk.data.len());
+            let mut chunks = self.api.client().stream_logs(request(true));
+            let mut next = chunks.message().await;
+            // Older schedulers refuse the field.
+            if next
+                .as_ref()
+                .is_err_and(|status| status.code() == tonic::Code::InvalidArgument)
+            {
+                chunks = self.api.client().stream_logs(request(false));
+                next = chunks.message().await;
             }
-            Ok(())
+            let mut received = Received::new(file, 0);
+            while let Some(chunk) = next? {
+                (&to.file).write_all(&chunk.data).map_err(local)?;
+                received.add(&chunk);
+                progress.add(chunk.data.len());
+                next = chunks.message().await;
+            }
+            Ok(received.check().clone())
         };
         copied.await.inspect_err(|_| drop(to.file.set_len(0)))
     }

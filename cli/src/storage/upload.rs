@@ -1,14 +1,16 @@
 //! Uploads local files and directories to a storage: directories first, then files and links, and last the attributes of the directories,
 //! which writing into them would change.
 
-use std::fs::File;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tonic::Code;
 use trainyard_proto::v1::storage_start::Operation;
 use trainyard_proto::v1::{FileAttributes, FileLink, StorageMake};
+use trainyard_shared::copy::{Flaw, has_log_name};
 use trainyard_shared::text::file_name;
 
+use super::changes::{self, GROWING, MIXED};
 use super::client::Storage;
 use super::progress::Progress;
 use super::transfer::all;
@@ -54,6 +56,10 @@ enum Outcome {
     LinkReplaced,
     /// The node cannot create links.
     LinkSkipped,
+    /// The first part of a log was uploaded.
+    Growing,
+    /// The file was not uploaded.
+    Flawed(Flaw),
 }
 
 /// Uploads the entries, and prints the warnings and a summary.
@@ -88,10 +94,46 @@ pub(crate) async fn upload(
         outcomes.extend(all("directories", level.iter().map(|it| step(it, 0)), &progress).await?);
     }
     progress.stop();
+    let flawed = review(directories.iter().chain(&files), &outcomes, &mut warnings);
     report(outcomes, &mut warnings);
     warnings.print();
+    changes::refuse(flawed, files.len())?;
     progress.finish(files.len());
     Ok(())
+}
+
+/// Warns about the entries that changed during the upload, and returns the files that were not uploaded.
+fn review<'a>(
+    entries: impl Iterator<Item = &'a Entry>,
+    outcomes: &[(Outcome, PathBuf)],
+    warnings: &mut Warnings,
+) -> Warnings {
+    let outcomes: BTreeMap<_, _> = outcomes
+        .iter()
+        .map(|(outcome, path)| (path, outcome))
+        .collect();
+    let (mut flawed, mut changed) = (Warnings::default(), Warnings::default());
+    for entry in entries {
+        let path = &entry.source;
+        let is_intact = |now: Entry| {
+            now == *entry || now.size > entry.size && has_log_name(&path.to_string_lossy())
+        };
+        match outcomes.get(&entry.below) {
+            Some(Outcome::Flawed(flaw)) => {
+                flawed.add(path, &format!("{flaw}, so it was not uploaded"))
+            }
+            Some(Outcome::Growing) => warnings.add(path, GROWING),
+            _ if outcomes.len() == 1 || matches!(entry.kind, Kind::Link(_)) => {}
+            _ if Entry::following(path, &entry.below)
+                .ok()
+                .flatten()
+                .is_some_and(is_intact) => {}
+            _ => changed.add(path, MIXED),
+        }
+    }
+    // First, because only some warnings are shown.
+    warnings.0.splice(..0, changed.0);
+    flawed
 }
 
 fn report(mut outcomes: Vec<(Outcome, PathBuf)>, warnings: &mut Warnings) {
@@ -118,7 +160,7 @@ fn report(mut outcomes: Vec<(Outcome, PathBuf)>, warnings: &mut Warnings) {
                 );
                 continue;
             }
-            Outcome::Complete | Outcome::WithoutAttributes => continue,
+            _ => continue,
         };
         warnings.add(
             path,
@@ -133,11 +175,16 @@ async fn send(storage: &Storage, entry: &Entry, progress: &Progress) -> Result<O
     let remote = file_name::encode(&entry.below);
     progress.name(&remote);
     let put = async || {
-        let file = File::open(&entry.source).map_err(|error| failed(&entry.source, &error))?;
-        storage.put_open(&file, &remote, progress).await
+        let (applied, check) = storage.put_file(&entry.source, &remote, progress).await?;
+        Ok::<_, Error>(match Flaw::of(&check) {
+            Some(flaw) => Outcome::Flawed(flaw),
+            None if check.is_being_written => Outcome::Growing,
+            None if applied => Outcome::Complete,
+            None => Outcome::WithoutAttributes,
+        })
     };
     let applied = match &entry.kind {
-        Kind::File => put().await?,
+        Kind::File => return put().await,
         Kind::Directory => directory(storage, &remote, entry.attributes).await?,
         Kind::Link(target) => {
             let link = Operation::Link(FileLink {
@@ -146,7 +193,10 @@ async fn send(storage: &Storage, entry: &Entry, progress: &Progress) -> Result<O
             });
             match storage.change(&remote, link).await {
                 Err(error) if is_unknown(&error) && entry.source.is_file() => {
-                    return put().await.map(|_| Outcome::LinkReplaced);
+                    return put().await.map(|outcome| match outcome {
+                        Outcome::Flawed(_) => outcome,
+                        _ => Outcome::LinkReplaced,
+                    });
                 }
                 Err(error) if is_unknown(&error) => return Ok(Outcome::LinkSkipped),
                 changed => changed?,

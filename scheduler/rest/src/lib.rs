@@ -16,6 +16,7 @@
 
 mod body;
 mod context;
+mod download;
 mod error;
 pub mod grpc;
 pub mod handlers;

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, Bytes};
+use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::header::{
-    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY, CONTENT_TYPE, RANGE,
-    X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG,
+    RANGE, X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
@@ -21,11 +21,13 @@ use tonic::{Code, Status};
 use trainyard_http::User;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{FileInfo, Job, ListJobFilesRequest, StreamLogsRequest};
+use trainyard_shared::copy::{Received, has_log_name};
 use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::text::time;
 
 use crate::context::Context;
 use crate::context::links::{File, Useless};
+use crate::download::{Download, may_continue, tag};
 use crate::error::ApiError;
 use crate::grpc::kinds::{Jobs, Kind as _};
 use crate::grpc::retry::with_retries;
@@ -216,17 +218,19 @@ async fn fetch(
     if job.uid != file.uid {
         return Err(gone());
     }
-    let mut size = size_of(&user, &file).await?.ok_or_else(gone)?;
+    let mut info = describe(&user, &file).await?.ok_or_else(gone)?;
     let range = headers.get(RANGE).and_then(|range| range.to_str().ok());
     let range = range.and_then(Range::parse);
     if let Some(Range::From(start, _)) = range
-        && start >= size
+        && start >= info.size_bytes
         && is_growing(&job, &file)
         && wait_for(&user, &file, start).await
     {
-        size = size_of(&user, &file).await?.ok_or_else(gone)?;
+        info = describe(&user, &file).await?.ok_or_else(gone)?;
     }
-    let part = match range {
+    let (size, version) = (info.size_bytes, tag(&info));
+    let may_continue = may_continue(headers, &info)?;
+    let part = match range.filter(|_| may_continue) {
         None => None,
         Some(range) => match range.of(size) {
             Some(part) => Some(part),
@@ -235,14 +239,19 @@ async fn fetch(
         },
     };
     let (start, end) = part.unwrap_or((0, size));
-    let body = if start == end {
+    let body = if start == end && has_log_name(&file.name) {
         Body::empty()
     } else {
-        read(&user, &file, start, end).await?
+        read(user, file, info, start, end).await?
     };
     let mut response = body.into_response();
     let headers = response.headers_mut();
     headers.insert(CONTENT_LENGTH, HeaderValue::from(end - start));
+    headers.extend(
+        HeaderValue::from_str(&version)
+            .ok()
+            .map(|value| (ETAG, value)),
+    );
     for (header, value) in HEADERS {
         headers.insert(header, HeaderValue::from_static(value));
     }
@@ -275,12 +284,10 @@ fn is_growing(job: &Job, file: &File) -> bool {
     !has_ended(job) && last.is_some_and(|attempt| attempt.number == file.attempt)
 }
 
-async fn size_of(user: &User, file: &File) -> Result<Option<u64>, ApiError> {
+async fn describe(user: &User, file: &File) -> Result<Option<FileInfo>, ApiError> {
     let files = listed(user, file).await?;
-    let found = files.iter().find(|info| info.name == file.name);
-    Ok(found
-        .filter(|info| !info.is_directory)
-        .map(|info| info.size_bytes))
+    let found = files.into_iter().find(|info| info.name == file.name);
+    Ok(found.filter(|info| !info.is_directory))
 }
 
 fn request(file: &File, offset: u64, follow: bool) -> StreamLogsRequest {
@@ -311,23 +318,43 @@ async fn wait_for(user: &User, file: &File, start: u64) -> bool {
 }
 
 /// The bytes from `start` to `end`, as they come.
-async fn read(user: &User, file: &File, start: u64, end: u64) -> Result<Body, ApiError> {
+async fn read(
+    user: User,
+    file: File,
+    listed: FileInfo,
+    start: u64,
+    end: u64,
+) -> Result<Body, ApiError> {
+    // A check reads the whole file, which is too much for a program that follows a log.
+    let is_followed =
+        has_log_name(&file.name) && (start > 0 || file.output_directory_id == STDOUTERR);
+    let verify = end == listed.size_bytes && !is_followed;
     let stream = with_retries(|| {
         let mut jobs = JobServiceClient::new(user.calls());
-        let request = request(file, start, false);
+        let request = StreamLogsRequest {
+            verify,
+            ..request(&file, start, false)
+        };
         async move { jobs.stream_logs(request).await }
     });
-    let mut left = end - start;
-    // Nobody reads what lies behind the end, or was added meanwhile.
-    let pieces = stream.await?.map_while(move |piece| {
-        (left > 0).then(|| {
-            let mut data: Bytes = piece?.data;
-            data.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-            left -= data.len() as u64;
-            Ok::<_, Status>(data)
+    let mut received = Received::new(&file.name, start);
+    let pieces = stream.await?.map(move |message| {
+        message.map(|message| {
+            received.add(&message);
+            (
+                message.data,
+                message.check.map(|_| received.check().clone()),
+            )
         })
     });
-    Ok(Body::from_stream(pieces))
+    let current = async move { describe(&user, &file).await.ok().flatten() };
+    let download = Download {
+        listed,
+        start,
+        end,
+        awaits_check: verify,
+    };
+    Ok(download.body(pieces, current).await?)
 }
 
 /// A part of a file, as a client asks for it. Several parts at a time are answered by the whole file.

@@ -17,6 +17,7 @@ use trainyard_proto::v1::{
 };
 
 use super::request::MAX_BYTES;
+use crate::download::Download;
 use crate::error::ApiError;
 use crate::grpc::retry::with_retries;
 
@@ -28,6 +29,7 @@ const CONSISTENCY: &str = "trainyard-consistency";
 const QUEUED: usize = 4;
 
 /// See the module.
+#[derive(Clone)]
 pub(super) struct Storage {
     user: User,
     /// Workspaces with it, and its name there. The first in which the user may do what is asked for counts.
@@ -170,27 +172,31 @@ impl Storage {
     }
 
     /// The bytes of a file from `start` to `end`, as they come.
-    pub(super) async fn read(&self, path: &str, start: u64, end: u64) -> Result<Body, Status> {
+    pub(super) async fn read(
+        &self,
+        path: &str,
+        listed: FileInfo,
+        start: u64,
+        end: u64,
+    ) -> Result<Body, Status> {
         let operation = Operation::Read(StorageRead { offset: start });
         let (_, answers) = self.call(path, &operation).await?;
-        let data = answers.filter_map(|answer| match answer {
-            Ok(StorageResponse {
-                kind: Some(Kind::Data(data)),
-            }) => Some(Ok(data)),
-            Ok(_) => None,
-            Err(status) => Some(Err(status)),
-        });
-        let mut left = end.saturating_sub(start);
-        // The file may have grown meanwhile.
-        let pieces = data.map_while(move |data| {
-            (left > 0).then(|| {
-                let mut data = Bytes::from(data?);
-                data.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-                left -= data.len() as u64;
-                Ok::<_, Status>(data)
+        let pieces = answers.map(|answer| {
+            answer.map(|answer| match answer.kind {
+                Some(Kind::Data(data)) => (Bytes::from(data), None),
+                Some(Kind::End(last)) => (Bytes::new(), last.check),
+                _ => (Bytes::new(), None),
             })
         });
-        Ok(Body::from_stream(pieces))
+        let (storage, path) = (self.clone(), path.to_owned());
+        let current = async move { storage.entry(&path).await.ok() };
+        let download = Download {
+            awaits_check: end == listed.size_bytes,
+            listed,
+            start,
+            end,
+        };
+        download.body(pieces, current).await
     }
 }
 

@@ -15,6 +15,7 @@ use super::client::Storage;
 use super::request::{FileRequest, Service, unsupported};
 use super::responses;
 use crate::body;
+use crate::download::may_continue;
 use crate::error::ApiError;
 use crate::handlers::job_files::Range;
 
@@ -147,14 +148,16 @@ pub(super) async fn read(req: &FileRequest, storage: &Storage) -> Result<Respons
         "" => req.header(RANGE.as_str()),
         range => range,
     };
-    let part = match Range::parse(range).filter(|_| !is_head) {
+    let may_continue = !is_head && may_continue(&req.headers, &file)?;
+    let part = match Range::parse(range).filter(|_| may_continue) {
         None => None,
         Some(range) => Some(range.of(size).ok_or_else(|| no_such_place(&req.path))?),
     };
     let (start, end) = part.unwrap_or((0, size));
-    let body = match is_head || start == end {
-        true => Body::empty(),
-        false => storage.read(&req.path, start, end).await?,
+    let body = if is_head {
+        Body::empty()
+    } else {
+        storage.read(&req.path, file.clone(), start, end).await?
     };
     let mut response = body.into_response();
     let headers = response.headers_mut();

@@ -7,6 +7,7 @@ use trainyard_proto::v1::FileInfo;
 use trainyard_shared::text::time;
 
 use super::request::{FileRequest, Service};
+use crate::download::tag;
 use crate::error::ApiError;
 
 /// Versions of the protocol differ in nothing that is answered here: the client's own is repeated.
@@ -26,20 +27,20 @@ pub(super) fn made(status: StatusCode, file: Option<&FileInfo>) -> Response {
 pub(super) fn stamp(headers: &mut HeaderMap, file: Option<&FileInfo>) {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = now.map_or(0, |now| i64::try_from(now.as_secs()).unwrap_or(0));
-    let (seconds, size) = file.map_or((now, 0), |file| (file.modified_seconds, file.size_bytes));
+    let new = FileInfo {
+        modified_seconds: now,
+        ..FileInfo::default()
+    };
+    let file = file.unwrap_or(&new);
     let values = [
-        (LAST_MODIFIED, time::http(seconds)),
-        (ETAG, tag(seconds, size)),
+        (LAST_MODIFIED, time::http(file.modified_seconds)),
+        (ETAG, tag(file)),
     ];
     for (name, value) in values {
         if let Ok(value) = HeaderValue::from_str(&value) {
             headers.insert(name, value);
         }
     }
-}
-
-fn tag(seconds: i64, size: u64) -> String {
-    format!("\"0x{seconds:X}{size:08X}\"")
 }
 
 /// What all answers have.
@@ -118,7 +119,7 @@ fn entry(service: Service, file: &FileInfo) -> String {
     let (name, size) = (escape(&file.name), file.size_bytes);
     let (modified, tag) = (
         time::http(file.modified_seconds),
-        tag(file.modified_seconds, size),
+        tag(file),
     );
     match (service, file.is_directory) {
         (Service::Files, true) => format!("<Directory><Name>{name}</Name></Directory>"),

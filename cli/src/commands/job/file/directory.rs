@@ -1,7 +1,7 @@
 //! The flags that select a job and one of its directories for `trainyard job file`.
 
 use clap::Args;
-use trainyard_proto::v1::{GetJobRequest, ListJobFilesRequest};
+use trainyard_proto::v1::{GetJobRequest, Job, ListJobFilesRequest};
 use trainyard_shared::names::JobName;
 
 use crate::api::Api;
@@ -10,20 +10,17 @@ use crate::args::job_name::{NameArg, array_members};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::text::last_segment;
+use crate::results::spec::WORKDIR;
 use crate::storage::source::JobDirectory;
 
 #[derive(Debug, Args)]
 pub(crate) struct JobDirectoryArgs {
     #[command(flatten)]
     name: NameArg,
-    /// `stdouterr` for the logs, or the ID of an output directory
-    #[arg(
-        short = 'd',
-        long = "output-directory-id",
-        value_name = "ID",
-        default_value = "stdouterr"
-    )]
-    pub(crate) directory_id: String,
+    /// `stdouterr` for the logs, `workdir`, or the ID of an output directory [default: stdouterr; for `get FILE` and `rm`, the
+    /// directory that has the file]
+    #[arg(short = 'd', long = "output-directory-id", value_name = "ID")]
+    pub(crate) directory_id: Option<String>,
     /// Subdirectory within that directory
     #[arg(short, long, value_name = "DIR", default_value = ".")]
     pub(crate) path: String,
@@ -33,6 +30,14 @@ pub(crate) struct JobDirectoryArgs {
 }
 
 impl JobDirectoryArgs {
+    /// The ID of the directory.
+    pub(super) fn id(&self) -> String {
+        self.directory_id
+            .as_deref()
+            .unwrap_or("stdouterr")
+            .to_owned()
+    }
+
     /// Resource name of the job.
     pub(crate) async fn name(&self, context: &Context) -> Result<JobName, Error> {
         let name = self.name.find(context).await?;
@@ -51,7 +56,7 @@ impl JobDirectoryArgs {
     pub(super) async fn select(&self, context: &Context) -> Result<JobDirectory, Error> {
         let top = ListJobFilesRequest {
             name: self.name.find(context).await?.to_string(),
-            output_directory_id: self.directory_id.clone(),
+            output_directory_id: self.id(),
             directory: below(&self.path),
             attempt: self.attempt.unwrap_or(0),
             ..ListJobFilesRequest::default()
@@ -74,6 +79,15 @@ pub(super) async fn members(api: &Api, name: &str) -> Result<Vec<String>, Error>
         // The request for the files reports any other error.
         _ => Ok(Vec::new()),
     }
+}
+
+/// The IDs of the directories in which a job's results may be.
+pub(super) fn result_directories(job: &Job) -> Vec<String> {
+    let outputs = job.spec.iter().flat_map(|spec| &spec.output_directories);
+    let ids = outputs
+        .map(|output| output.id.as_str())
+        .filter(|id| *id != WORKDIR);
+    ids.chain([WORKDIR]).map(str::to_owned).collect()
 }
 
 async fn refuse_array(api: &Api, name: &str) -> Result<(), Error> {

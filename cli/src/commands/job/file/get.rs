@@ -4,9 +4,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use trainyard_proto::v1::GetJobRequest;
 use trainyard_shared::text::file_name::decode;
 
-use super::directory::{JobDirectoryArgs, below, members};
+use super::directory::{JobDirectoryArgs, below, members, result_directories};
+use crate::api::errors::is_not_found;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::note;
@@ -14,7 +16,7 @@ use crate::output::text::last_segment;
 use crate::storage::download::download;
 use crate::storage::pattern;
 use crate::storage::selection::Selection;
-use crate::storage::source::{JobDirectory, argument};
+use crate::storage::source::{JobDirectory, argument, join};
 
 #[derive(Debug, Args)]
 pub(crate) struct GetArgs {
@@ -40,18 +42,26 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
         .into_iter()
         .map(|it| below(&argument(it)))
         .collect();
+    let may_search = !asked.is_empty() && args.place.directory_id.is_none();
     if asked.is_empty() {
         asked.push(String::new());
     }
     let mut job = args.place.select(context).await?;
     let members = members(&job.api, &job.top.name).await?;
     if members.is_empty() {
-        return get(&job, &asked, &args.to).await;
+        return get(&job, &asked, may_search, &args.to).await;
     }
     let mut failed = 0;
     for member in &members {
         job.top.name.clone_from(member);
-        match get(&job, &asked, &args.to.join(last_segment(member))).await {
+        match get(
+            &job,
+            &asked,
+            may_search,
+            &args.to.join(last_segment(member)),
+        )
+        .await
+        {
             Ok(()) => {}
             Err(Error::Interrupted) => return Err(Error::Interrupted),
             Err(error) => {
@@ -69,9 +79,64 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
     }
 }
 
-/// Downloads the files of one job.
-async fn get(job: &JobDirectory, asked: &[String], to: &Path) -> Result<(), Error> {
-    let name = &job.top.name;
+/// Downloads the files of one job. With `may_search`, files that are not among the logs come from the one directory that has them.
+async fn get(
+    job: &JobDirectory,
+    asked: &[String],
+    may_search: bool,
+    to: &Path,
+) -> Result<(), Error> {
+    let (name, own) = (&job.top.name, &job.top.output_directory_id);
+    let problem = match select(job, asked).await {
+        Ok(Ok(selection)) => return download(job, selection, to).await,
+        Ok(Err(missing)) => format!(
+            "{name} has no {missing} in the directory {}",
+            join(own, &job.top.directory)
+        ),
+        Err(Error::Remote(status)) if may_search && is_not_found(&status) => {
+            Error::Remote(status).to_string()
+        }
+        Err(error) => return Err(error),
+    };
+    let mut ids = result_directories(
+        &job.api
+            .get_job(GetJobRequest { name: name.clone() })
+            .await?,
+    );
+    ids.retain(|id| id != own);
+    let mut found = Vec::new();
+    for id in &ids {
+        let mut other = job.clone();
+        other.top.output_directory_id.clone_from(id);
+        // A directory that cannot be read is named below, and `-d` then shows why.
+        if let Ok(Ok(selection)) = select(&other, asked).await {
+            found.push((id, other, selection));
+        }
+    }
+    if may_search
+        && found.len() == 1
+        && let Some((id, other, selection)) = found.pop()
+    {
+        note(&format!(
+            "{}: downloading from the directory {id}",
+            last_segment(name)
+        ));
+        return download(&other, selection, to).await;
+    }
+    let flags: Vec<String> = found.iter().map(|(id, ..)| format!("-d {id}")).collect();
+    let remedy = if flags.is_empty() {
+        format!(
+            "`trainyard job file list -d ID` lists a directory: {}",
+            [vec![own.clone()], ids.clone()].concat().join(", ")
+        )
+    } else {
+        format!("pass {}", flags.join(" or "))
+    };
+    Err(Error::failure(format!("{problem}; {remedy}")))
+}
+
+/// The entries that the arguments select, or the words for what is missing.
+async fn select(job: &JobDirectory, asked: &[String]) -> Result<Result<Selection, String>, Error> {
     let mut selection = Selection::default();
     let mut found = false;
     for wanted in asked {
@@ -80,15 +145,10 @@ async fn get(job: &JobDirectory, asked: &[String], to: &Path) -> Result<(), Erro
         found |= match rest {
             Some(rest) => selection.add_matches(job, &base, &rest, &local).await?,
             None if selection.add_path(job, &base, &local).await? => true,
-            None => {
-                let text = format!("{name} has no file {wanted} in this directory");
-                return Err(Error::failure(text));
-            }
+            None => return Ok(Err(format!("file {wanted}"))),
         };
     }
-    if !found {
-        let text = format!("{name} has no matching files in this directory");
-        return Err(Error::failure(text));
-    }
-    download(job, selection, to).await
+    Ok(found
+        .then_some(selection)
+        .ok_or_else(|| "matching files".to_owned()))
 }

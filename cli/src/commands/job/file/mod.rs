@@ -1,7 +1,8 @@
-//! `trainyard job file`: list, stream, get. Also copies one file to stdout for `job logs --file` and `job show --env`.
+//! `trainyard job file`: list, stream, get, rm. Also copies one file to stdout for `job logs --file` and `job show --env`.
 
 pub(crate) mod directory;
 pub(crate) mod get;
+mod rm;
 
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub(crate) enum Command {
     List(ListArgs),
     /// Download files and directories of a job
     Get(get::GetArgs),
+    /// Delete files of a job from its storage, such as a damaged checkpoint
+    Rm(rm::RmArgs),
     /// Print a file and follow it until the job finishes
     Stream(StreamArgs),
 }
@@ -53,6 +56,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
     match command {
         Command::List(args) => list(context, args.place).await?,
         Command::Get(args) => get::run(context, args).await?,
+        Command::Rm(args) => rm::run(context, args).await?,
         Command::Stream(args) => {
             let place = args.place;
             let request = StreamLogsRequest {
@@ -61,7 +65,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 offset: 0,
                 follow: true,
                 attempt: place.attempt.unwrap_or(0),
-                output_directory_id: place.directory_id,
+                output_directory_id: place.id(),
                 directory: below(&place.path),
                 verify: false,
             };

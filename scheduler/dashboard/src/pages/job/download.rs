@@ -12,8 +12,9 @@ use http::HeaderValue;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use trainyard_proto::v1::StreamLogsResponse;
+use trainyard_proto::v1::StreamLogsRequest;
 use trainyard_proto::v1::job_service_client::JobServiceClient;
+use trainyard_shared::copy::{Flaw, Received};
 use trainyard_shared::daemon::spawn;
 
 use super::address::{FileQuery, value};
@@ -59,11 +60,12 @@ pub(crate) async fn download(
     let job = name(&ids)?;
     let wanted = FileQuery::read(&query);
     let mut client = JobServiceClient::new(visitor.calls());
+    let mut request = StreamLogsRequest {
+        verify: true,
+        ..wanted.request(&job, 0, false)
+    };
     // A refusal is told before the first byte.
-    let mut pieces = client
-        .stream_logs(wanted.request(&job, 0, false))
-        .await?
-        .into_inner();
+    let mut pieces = client.stream_logs(request.clone()).await?.into_inner();
     let first = pieces.message().await?;
     let inline = first
         .as_ref()
@@ -72,7 +74,7 @@ pub(crate) async fn download(
     let mut next = first.map(Ok);
     let (sender, receiver) = mpsc::channel::<Result<_, io::Error>>(1);
     spawn::spawn(async move {
-        let mut offset = 0;
+        let mut received = Received::new(&request.file, 0);
         let mut resumed = 0;
         loop {
             let piece = match next.take() {
@@ -80,19 +82,22 @@ pub(crate) async fn download(
                 None => pieces.message().await,
             };
             let error = match piece {
-                Ok(None) => return,
-                Ok(Some(StreamLogsResponse {
-                    offset: at, data, ..
-                })) => {
-                    offset = at + data.len() as u64;
-                    if sender.send(Ok(data)).await.is_err() {
+                Ok(None) => match Flaw::of(received.check()) {
+                    Some(flaw) => tonic::Status::data_loss(format!("{} {flaw}", request.file)),
+                    None => return,
+                },
+                Ok(Some(piece)) => {
+                    received.add(&piece);
+                    request.attempt = piece.attempt;
+                    request.offset = piece.offset + piece.data.len() as u64;
+                    if sender.send(Ok(piece.data)).await.is_err() {
                         return;
                     }
                     continue;
                 }
                 Err(status) => status,
             };
-            // The browser must see a broken download, and never a short file.
+            // The browser must see a broken download, and never a short or torn file.
             if !is_broken(&error) || resumed == RESUMED {
                 let _ = sender
                     .send(Err(io::Error::other(error.message().to_owned())))
@@ -101,8 +106,7 @@ pub(crate) async fn download(
             }
             resumed += 1;
             tokio::time::sleep(Duration::from_millis(500)).await;
-            let request = wanted.request(&job, offset, false);
-            match client.stream_logs(request).await {
+            match client.stream_logs(request.clone()).await {
                 Ok(again) => pieces = again.into_inner(),
                 // The old stream would now say that it has ended, as if the file were whole.
                 Err(status) => next = Some(Err(status)),

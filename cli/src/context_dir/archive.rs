@@ -1,12 +1,15 @@
 //! Packs files into a tar archive that only its owner can read. Unchanged files always give the same bytes: the archive has no owners, and
 //! no real times of directories.
 
+use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
-use std::io::{self, BufWriter, Read, Seek};
+use std::io::{self, BufWriter, Seek};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tar::{Builder, EntryType, Header};
+use trainyard_proto::v1::FileCheck;
+use trainyard_shared::copy::CheckedReader;
 
 use crate::error::Error;
 use crate::storage::client::sha256_of;
@@ -21,23 +24,38 @@ pub(super) struct Archive {
     pub(super) size: u64,
     /// SHA-256 in hexadecimal.
     pub(super) digest: String,
+    /// What happened to each regular file while it was packed.
+    pub(super) checks: BTreeMap<PathBuf, FileCheck>,
 }
 
-/// Packs these entries.
-pub(super) fn make(files: &[Entry]) -> Result<Archive, Error> {
+/// Packs these entries, and the generated files in `extra` by their paths.
+pub(super) fn make(files: &[Entry], extra: &[(String, String)]) -> Result<Archive, Error> {
     let temporary = |error| failed(&std::env::temp_dir(), &error);
     let file = tempfile::tempfile().map_err(temporary)?;
     // The upload preserves the mode.
     file.set_permissions(Permissions::from_mode(0o600))
         .map_err(temporary)?;
     let mut builder = Builder::new(BufWriter::with_capacity(1 << 20, file));
+    let mut checks = BTreeMap::new();
     for file in files {
-        append(&mut builder, file).map_err(|error| failed(&file.source, &error))?;
+        let check = append(&mut builder, file).map_err(|error| failed(&file.source, &error))?;
+        checks.extend(check.map(|check| (file.below.clone(), check)));
     }
-    finish(builder).map_err(temporary)
+    for (path, text) in extra {
+        let mut header = Header::new_gnu();
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mode(0o644);
+        header.set_mtime(DIRECTORY_TIME);
+        header.set_size(text.len() as u64);
+        builder
+            .append_data(&mut header, path, text.as_bytes())
+            .map_err(temporary)?;
+    }
+    finish(builder, checks).map_err(temporary)
 }
 
-fn append(builder: &mut Builder<BufWriter<File>>, file: &Entry) -> io::Result<()> {
+fn append(builder: &mut Builder<BufWriter<File>>, file: &Entry) -> io::Result<Option<FileCheck>> {
     let mut header = Header::new_gnu();
     header.set_uid(0);
     header.set_gid(0);
@@ -49,25 +67,35 @@ fn append(builder: &mut Builder<BufWriter<File>>, file: &Entry) -> io::Result<()
     match &file.kind {
         Kind::Link(target) => {
             header.set_entry_type(EntryType::Symlink);
-            return builder.append_link(&mut header, name, target);
+            return builder
+                .append_link(&mut header, name, target)
+                .map(|()| None);
         }
         Kind::Directory => {
             header.set_entry_type(EntryType::Directory);
             header.set_mtime(DIRECTORY_TIME);
-            return builder.append_data(&mut header, name, io::empty());
+            return builder
+                .append_data(&mut header, name, io::empty())
+                .map(|()| None);
         }
         Kind::File => header.set_entry_type(EntryType::Regular),
     }
-    let content = File::open(&file.source)?;
-    // The content must have the size in the header, even if the file changes meanwhile.
-    let mut content = content.take(file.size);
-    builder.append_data(&mut header, name, &mut content)?;
-    match content.limit() {
-        0 => Ok(()),
-        _ => Err(io::Error::other(
-            "the file became shorter while it was read; try again",
-        )),
-    }
+    let content = match File::open(&file.source) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Ok(Some(FileCheck {
+                is_changed: true,
+                ..FileCheck::default()
+            }));
+        }
+        opened => opened?,
+    };
+    let mut reader = CheckedReader::new(&content)?;
+    let size = reader.status().len();
+    header.set_size(size);
+    builder.append_data(&mut header, name, &mut reader)?;
+    let mut check = reader.finish(&file.below.to_string_lossy(), drop)?;
+    check.is_changed |= size < file.size;
+    Ok(Some(check))
 }
 
 /// The name to give to the crate `tar`, which refuses some long names that are not UTF-8. Such a name is written here as a GNU long name,
@@ -87,12 +115,20 @@ fn header_name<'a>(builder: &mut Builder<BufWriter<File>>, path: &'a Path) -> io
     Ok(Path::new("long-name"))
 }
 
-fn finish(builder: Builder<BufWriter<File>>) -> io::Result<Archive> {
+fn finish(
+    builder: Builder<BufWriter<File>>,
+    checks: BTreeMap<PathBuf, FileCheck>,
+) -> io::Result<Archive> {
     let mut file = builder.into_inner()?.into_inner()?;
     let (digest, size) = sha256_of(&file)?;
     file.rewind()?;
     let digest = trainyard_shared::text::hex::encode(digest.finish().as_ref());
-    Ok(Archive { file, size, digest })
+    Ok(Archive {
+        file,
+        size,
+        digest,
+        checks,
+    })
 }
 
 #[cfg(test)]
@@ -118,7 +154,7 @@ mod tests {
         std::fs::set_permissions(from.join("run.sh"), Permissions::from_mode(0o700)).unwrap();
         std::os::unix::fs::symlink("run.sh", from.join("link")).unwrap();
         let files = walk(&from);
-        let first = make(&files).unwrap();
+        let first = make(&files, &[]).unwrap();
         let status = std::process::Command::new("tar")
             .args(["-xpf", "-", "-C"])
             .arg(&to)
@@ -131,10 +167,10 @@ mod tests {
 
         std::fs::create_dir(to.join("d".repeat(90)).join(".git")).unwrap();
         let copied = walk(&to);
-        assert_eq!(make(&copied).unwrap().digest, first.digest);
+        assert_eq!(make(&copied, &[]).unwrap().digest, first.digest);
         std::fs::write(to.join("run.sh"), "#!/bin/sh\n\n").unwrap();
         let changed = walk(&to);
-        assert_ne!(make(&changed).unwrap().digest, first.digest);
+        assert_ne!(make(&changed, &[]).unwrap().digest, first.digest);
     }
 
     #[test]
@@ -151,7 +187,7 @@ mod tests {
         let status = std::process::Command::new("tar")
             .args(["-xpf", "-", "-C"])
             .arg(to.path())
-            .stdin(make(&files).unwrap().file)
+            .stdin(make(&files, &[]).unwrap().file)
             .status();
         assert!(status.unwrap().success());
         for name in [OsStr::new(&name), latin1] {
@@ -161,12 +197,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_shrinks_is_an_error() {
+    fn a_file_that_shrinks_is_changed() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("log"), "long").unwrap();
         let files = walk(dir.path());
         std::fs::write(dir.path().join("log"), "l").unwrap();
-        let error = make(&files).err().unwrap();
-        assert!(error.to_string().contains("became shorter"), "{error}");
+        assert!(make(&files, &[]).unwrap().checks[Path::new("log")].is_changed);
     }
 }

@@ -4,34 +4,36 @@
 //! however many jobs use it. [`crate::results::spec`] makes the job unpack it.
 
 mod archive;
+mod command;
+mod contents;
 mod git;
+mod needs;
+mod python;
+mod snapshot;
 mod walk;
+mod words;
 
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use trainyard_proto::v1::JobSpec;
+use trainyard_proto::v1::{JobSpec, ParameterSweep};
 use trainyard_shared::names::WorkspaceName;
 
 use crate::api::Api;
 use crate::error::Error;
-use crate::output::console::warn;
+use crate::output::console::{note, warn};
 use crate::output::text::bytes;
 use crate::results::spec::{StoredArchive, add_context, lasting_prefix};
 use crate::results::storage::{self, WorkspaceStorage};
 use crate::results::{OutputArgs, OutputNeeds};
 use crate::storage::client::Storage;
 use crate::storage::progress::Progress;
-use crate::storage::tree::{Entry, Kind};
 use crate::storage::warnings::Warnings;
+pub(crate) use command::commit;
+use snapshot::Snapshot;
 
-/// Bytes of the files of a context.
-const MAX_BYTES: u64 = 1 << 30;
 /// Bytes that the working directories of one array take on the storage without `--unpack-on storage`.
 const MAX_ARRAY_BYTES: u64 = 10 << 30;
-/// Files that are left out of the list of the largest.
-const NAMED: usize = 3;
 
 /// The flags of it.
 #[derive(Debug, Clone, Default, Args)]
@@ -69,12 +71,14 @@ impl ContextArgs {
     pub(crate) async fn add_to(
         &self,
         spec: &mut JobSpec,
+        sweep: Option<&ParameterSweep>,
         api: &Api,
         workspace: &WorkspaceName,
         needs: OutputNeeds,
         secret_files: &[PathBuf],
     ) -> Result<(), Error> {
         let Some(directory) = &self.context else {
+            warn(&needs::script_formats(spec));
             let output = &self.output;
             return output.add_to(spec, api, workspace, needs, None).await;
         };
@@ -83,9 +87,10 @@ impl ContextArgs {
                 "--context: the job file already sets workingDirectory; remove it from the file, or omit --context",
             ));
         }
-        let mut files = files_of(directory)?;
-        warn(&remove_secrets(&mut files, secret_files));
-        let archive = archive::make(&files)?;
+        let mut snapshot = snapshot::take(directory, spec, secret_files)?;
+        std::mem::take(&mut snapshot.warnings).print();
+        adapt(spec, sweep, &snapshot, needs.is_dry_run)?;
+        let archive = &snapshot.archive;
         let storage = self.storage(api, workspace).await?;
         let output = &self.output;
         output
@@ -105,13 +110,14 @@ impl ContextArgs {
                     "other users may be able to read {path}, because the storage refused its permissions or the node runs an older release"
                 )]);
             }
-            progress.finish(files.iter().filter(|it| it.kind != Kind::Directory).count());
+            progress.finish(snapshot.files);
         }
         let stored = StoredArchive {
             storage: &storage,
             path: &path,
             digest: &archive.digest,
             size: archive.size,
+            has_hook: snapshot.has_hook,
         };
         let jobs = needs.jobs;
         let mut prefix = lasting_prefix(spec);
@@ -125,7 +131,14 @@ impl ContextArgs {
                 bytes(archive.size.saturating_mul(jobs))
             )]);
         }
-        add_context(spec, &stored, prefix);
+        let place = add_context(spec, &stored, prefix);
+        command::describe(
+            spec,
+            place,
+            &snapshot.contents,
+            snapshot.revision,
+            snapshot.has_hook,
+        );
         Ok(())
     }
 
@@ -153,72 +166,33 @@ impl ContextArgs {
     }
 }
 
-/// What belongs to the context, in order; refuses one that is too large.
-fn files_of(directory: &Path) -> Result<Vec<Entry>, Error> {
-    if !directory.is_dir() {
-        let text = format!("--context: {} is not a directory", directory.display());
-        return Err(Error::usage(text));
+/// Points the job's command at the snapshot, and names what the snapshot lacks. A dry run only warns.
+fn adapt(
+    spec: &mut JobSpec,
+    sweep: Option<&ParameterSweep>,
+    snapshot: &Snapshot,
+    is_dry_run: bool,
+) -> Result<(), Error> {
+    for file in command::redirect(spec, &snapshot.contents, snapshot.has_hook) {
+        let original = snapshot.contents.root.join(file);
+        note(&format!(
+            "trainyard: the job uses the context's copy of {}",
+            original.display()
+        ));
     }
-    let mut warnings = Warnings::default();
-    let files = walk::walk(directory, MAX_BYTES, &mut warnings)?;
-    warnings.print();
-    let size: u64 = files.iter().map(|file| file.size).sum();
-    if size <= MAX_BYTES {
-        return Ok(files);
+    let parameters = sweep.map_or(&[][..], |sweep| &sweep.parameters);
+    let mut found = needs::search(spec, parameters, &snapshot.contents);
+    match found.error {
+        Some(problem) if !is_dry_run => return Err(Error::usage(format!("--context: {problem}"))),
+        problem => found.warnings.extend(problem),
     }
-    let mut largest: Vec<_> = files.iter().collect();
-    largest.sort_by_key(|file| std::cmp::Reverse(file.size));
-    let largest: Vec<String> = largest
-        .iter()
-        .take(NAMED)
-        .map(|file| format!("{} ({})", file.below.display(), bytes(file.size)))
-        .collect();
-    Err(Error::failure(format!(
-        "--context: {} contains {}, but the limit is {}; the largest files are {}. Add the files that the job does not need to \
-         .trainyardignore, and upload data with `trainyard file put`",
-        directory.display(),
-        bytes(size),
-        bytes(MAX_BYTES),
-        largest.join(", ")
-    )))
-}
-
-/// Removes the entries that are one of these files, under any name. Returns a warning for each.
-fn remove_secrets(files: &mut Vec<Entry>, secrets: &[PathBuf]) -> Vec<String> {
-    let identity = |path: &PathBuf| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-    let secrets: Vec<_> = secrets.iter().filter_map(identity).collect();
-    let is_secret = |file: &mut Entry| {
-        !secrets.is_empty() && identity(&file.source).is_some_and(|it| secrets.contains(&it))
-    };
-    let warning = |file: Entry| {
-        let name = file.below.display();
-        format!(
-            "{name} is not uploaded with the context, because it contains secrets; the job gets them from the flag instead"
-        )
-    };
-    files.extract_if(.., is_secret).map(warning).collect()
+    Warnings(found.warnings).print();
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn files_with_secrets_are_left_out_under_every_name() {
-        let dir = tempfile::tempdir().unwrap();
-        let at = |name: &str| dir.path().join(name);
-        for name in [".env", "train.py"] {
-            std::fs::write(at(name), "x").unwrap();
-        }
-        std::fs::hard_link(at(".env"), at("copy")).unwrap();
-        let mut files = files_of(dir.path()).unwrap();
-        assert_eq!(remove_secrets(&mut files, &[at("./.env")]).len(), 2);
-        files.retain(|it| it.kind == Kind::File);
-        assert_eq!(
-            Vec::from_iter(files.iter().map(|it| &it.below)),
-            [Path::new("train.py")]
-        );
-    }
 
     #[test]
     fn a_large_array_is_unpacked_on_the_nodes_unless_the_flag_says_otherwise() {

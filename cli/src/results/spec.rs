@@ -29,6 +29,9 @@ const PLACE: &str = "$AZ_BATCHAI_JOB_TEMP/context";
 /// The job's own copy of the archive, which no other user can replace between the check and the unpacking.
 const COPY: &str = "$AZ_BATCHAI_JOB_TEMP/context.tar";
 
+/// The directory in the archive that makes Python import from the context. It is moved out of the working directory, next to it.
+pub(crate) const IMPORT_HOOK: &str = ".trainyard-python";
+
 /// An uploaded context.
 pub(crate) struct StoredArchive<'a> {
     pub(crate) storage: &'a WorkspaceStorage,
@@ -37,6 +40,8 @@ pub(crate) struct StoredArchive<'a> {
     /// SHA-256 in hexadecimal.
     pub(crate) digest: &'a str,
     pub(crate) size: u64,
+    /// Whether it contains [`IMPORT_HOOK`].
+    pub(crate) has_hook: bool,
 }
 
 /// The job's output directory with this ID.
@@ -88,7 +93,15 @@ pub(crate) fn lasting_prefix(spec: &JobSpec) -> Option<String> {
 }
 
 /// Makes the context the job's working directory: under `prefix` for all nodes and attempts, or else a new copy on each node.
-pub(crate) fn add_context(spec: &mut JobSpec, archive: &StoredArchive<'_>, prefix: Option<String>) {
+/// Returns its path in the job, without a link at the end.
+pub(crate) fn add_context(
+    spec: &mut JobSpec,
+    archive: &StoredArchive<'_>,
+    prefix: Option<String>,
+) -> String {
+    let place = prefix.as_ref().map_or(PLACE.to_owned(), |_| {
+        format!("$AZ_BATCHAI_OUTPUT_{WORKDIR}")
+    });
     let root = mount(spec, archive.storage, CONTEXT_MOUNT);
     let own = spec.job_preparation.take().unwrap_or_default().command_line;
     let command_line = match prefix {
@@ -109,6 +122,7 @@ pub(crate) fn add_context(spec: &mut JobSpec, archive: &StoredArchive<'_>, prefi
     spec.job_preparation = Some(JobPreparation {
         command_line: command_line.trim_end().to_owned(),
     });
+    place
 }
 
 /// The shell commands that unpack the archive into the current directory, or exit. `root`: where its storage is mounted.
@@ -119,12 +133,19 @@ fn unpack(root: &str, archive: &StoredArchive<'_>) -> String {
     let changed = format!(
         "the context {path} is not the archive that was submitted (SHA-256 mismatch); submit the job again"
     );
-    [
+    let mut lines = vec![
         format!("head -c {size} \"{root}/{path}\" >\"{COPY}\" || exit"),
-        format!("[ \"$(sha256sum <\"{COPY}\")\" = '{digest}  -' ] || {{ echo '{changed}' >&2; exit 1; }}"),
+        format!(
+            "[ \"$(sha256sum <\"{COPY}\")\" = '{digest}  -' ] || {{ echo '{changed}' >&2; exit 1; }}"
+        ),
         format!("tar -xpof \"{COPY}\" && rm \"{COPY}\" || exit"),
-    ]
-    .join("\n")
+    ];
+    lines.extend(
+        archive
+            .has_hook
+            .then(|| format!("rm -rf ../{IMPORT_HOOK} && mv {IMPORT_HOOK} .. || exit")),
+    );
+    lines.join("\n")
 }
 
 /// The job preparation for a working directory on the storage.
@@ -218,6 +239,7 @@ mod tests {
         let archive = StoredArchive {
             storage: &share(),
             path: "a.tar",
+            has_hook: false,
             digest: std::str::from_utf8(&digest.stdout[..64]).unwrap(),
             size: fs::metadata(root.join(OUTPUT_MOUNT).join("a.tar"))
                 .unwrap()

@@ -123,7 +123,11 @@ impl<F: Filter> Walk<'_, F> {
             .and_then(|listing| listing.map(|entry| Ok(entry?.path())).collect());
         for path in paths.map_err(|error| failed(directory, &error))? {
             let unreadable = |error| failed(&path, &error);
-            let status = path.symlink_metadata().map_err(unreadable)?;
+            let status = match path.symlink_metadata() {
+                // Such as the temporary file of an editor.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                status => status.map_err(unreadable)?,
+            };
             if !self.filter.includes(&path, status.is_dir()) {
                 continue;
             }

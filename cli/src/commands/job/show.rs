@@ -385,6 +385,7 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
             "Output file",
             escape::line(&file_pattern::script_output(job).unwrap_or_default()),
         )
+        .add("Commit", escape::line(&crate::context_dir::commit(job)))
         .add("Logs", &files.logs)
         .add_all("Output", files.output.iter().cloned())
         .add_all("Workdir", files.working_directory.iter().cloned());

@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
             let workspace = scope::workspace(&api, &args.experiment.workspace).await?;
             args.job.mounts.add_to(spec, &api, &workspace).await?;
         }
-        output::add_for_dry_run(context, args, spec, needs).await?;
+        output::add_for_dry_run(context, args, spec, sweep.as_ref(), needs).await?;
         print(context.output(), spec, sweep.as_ref())?;
         return Ok(0);
     }
@@ -67,7 +67,14 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
         scope::keep_suitable(&api, &experiment, clusters, spec).await?;
     }
     args.brought
-        .add_to(spec, &api, &workspace, needs, &args.job.secret_files())
+        .add_to(
+            spec,
+            sweep.as_ref(),
+            &api,
+            &workspace,
+            needs,
+            &args.job.secret_files(),
+        )
         .await?;
     if let Some(said) = place.remark() {
         note(&format!("trainyard: {said}"));

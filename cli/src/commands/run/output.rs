@@ -29,6 +29,7 @@ pub(super) async fn add_for_dry_run(
     context: &Context,
     args: &RunArgs,
     spec: &mut JobSpec,
+    sweep: Option<&ParameterSweep>,
     needs: OutputNeeds,
 ) -> Result<(), Error> {
     let brought = &args.brought;
@@ -36,7 +37,14 @@ pub(super) async fn add_for_dry_run(
         let api = context.api()?;
         let workspace = scope::workspace(&api, &args.experiment.workspace).await?;
         brought
-            .add_to(spec, &api, &workspace, needs, &args.job.secret_files())
+            .add_to(
+                spec,
+                sweep,
+                &api,
+                &workspace,
+                needs,
+                &args.job.secret_files(),
+            )
             .await
     };
     if brought.context.is_some() || brought.output.names_storage() {

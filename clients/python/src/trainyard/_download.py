@@ -5,18 +5,23 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import time
 import uuid
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from ._errors import NotFoundError, TrainyardError
+from ._archive import LOG_NAME
+from ._errors import InvalidArgumentError, NotFoundError, TrainyardError
 from ._logs import listing, stream_file
 from ._messages import warn
 from ._status import JobStatus
-from ._steps import Steps
+from ._steps import Pause, Steps
 from .v1 import services_pb2
 
 MAX_DEPTH = 32
+PATIENCE_S, PAUSE_S = 5.0, 0.5
+"""How long a changing file is tried. It is tried at least twice."""
+Found = list[tuple[list[str], services_pb2.FileInfo]]
 
 
 def fits(pattern: list[str], path: list[str], *, is_directory: bool) -> bool:
@@ -29,14 +34,14 @@ def fits(pattern: list[str], path: list[str], *, is_directory: bool) -> bool:
     return is_match and fits(pattern[1:], path[1:], is_directory=is_directory)
 
 
-def find(job: JobStatus, directory: str, pattern: list[str], attempt: int) -> Steps[list[tuple[list[str], services_pb2.FileInfo]]]:
+def find(job: JobStatus, directory: str, pattern: list[str], attempt: int, *, is_quiet: bool = False) -> Steps[Found]:
     """Returns the files and directories that match, with their paths."""
     found = []
     waiting: list[list[str]] = [[]]
     while waiting:
         above = waiting.pop()
         answer = yield from listing(job, directory, "/".join(above), attempt)
-        for file in answer.unreadable:
+        for file in [] if is_quiet else answer.unreadable:
             if fits(pattern, path := [*above, file.name], is_directory=False):
                 warn(f"{job.name}: {'/'.join(path)} is skipped, because it is a special file or a link that cannot be followed")
         for file in answer.files:
@@ -48,7 +53,8 @@ def find(job: JobStatus, directory: str, pattern: list[str], attempt: int) -> St
             if len(path) > MAX_DEPTH:
                 raise TrainyardError(f"{'/'.join(path)} is nested too deeply, possibly because of a symbolic link; name the files you want")
             if file.is_directory and file.HasField("link") and set(file.link.target.split("/")) <= {".", "..", ""}:
-                warn(f"{job.name}: {'/'.join(path)} is skipped, because it links to a directory that contains it")
+                if not is_quiet:
+                    warn(f"{job.name}: {'/'.join(path)} is skipped, because it links to a directory that contains it")
                 continue
             if file.is_directory:
                 waiting.append(path)
@@ -62,7 +68,7 @@ def download(
 ) -> Steps[list[Path]]:
     """See `Job.download`."""
     pattern = [part for part in os.fspath(path).split("/") if part not in ("", ".")]
-    problems, copies = [], []
+    problems, copies, flaws, checks = [], [], [], {}
     for candidate in [directory] if directory else result_directories(job):
         try:
             found = yield from find(job, candidate, pattern, attempt)
@@ -76,12 +82,31 @@ def download(
                 request = services_pb2.StreamLogsRequest(
                     name=job.name, output_directory_id=candidate, directory="/".join(parts[:-1]), file=file.name, attempt=attempt
                 )
-                yield from copy(request, file, target)
+                checks["/".join(parts)], flaw = yield from copy(request, file, target)
                 copies.append(target)
+                flaws += [f"{'/'.join(parts)} {flaw}"] if flaw else []
+        if flaws:
+            raise TrainyardError(f"{job.name}: {'; '.join(flaws)}; download again when the writing has finished", code="DATA_LOSS")
         if found:
+            compare(job, found, (yield from find(job, candidate, pattern, attempt, is_quiet=True)), checks)
             return copies
         problems.append(f"{job.name} has no {'file ' + '/'.join(pattern) if pattern else 'files'} in the directory {candidate}")
     raise NotFoundError("; ".join(dict.fromkeys(problems)), code="NOT_FOUND")
+
+
+def compare(job: JobStatus, before: Found, after: Found, checks: dict[str, services_pb2.FileCheck]) -> None:
+    """Warns about what changed during a download. Each file may be whole, and yet the shards of a checkpoint may be of different steps."""
+    known = {"/".join(parts): file for parts, file in before}
+    for path, now in (("/".join(parts), file) for parts, file in after if not file.is_directory):
+        if path not in checks:
+            warn(f"{job.name}: {path} was created during the copy and is not part of it; copy the changed directory again")
+            continue
+        old, check = known[path], checks[path]
+        is_same = (old.size_bytes, old.modified_seconds, old.attributes) == (now.size_bytes, now.modified_seconds, now.attributes)
+        if check.is_being_written:
+            warn(f"{job.name}: {path} is still being written; the copy has what was written so far")
+        elif not (is_same or check.is_log and now.size_bytes > old.size_bytes or len(checks) == 1 and check.sha256):
+            warn(f"{job.name}: {path} changed during the copy, so the copied files may not belong together; copy them again")
 
 
 def result_directories(job: JobStatus) -> list[str]:
@@ -94,12 +119,35 @@ def local_name(name: str) -> str:
     return os.fsdecode(re.sub(b"\xef\xbf\xbd([89A-F][0-9A-F])", lambda it: bytes([int(it[1], 16)]), name.encode()))
 
 
-def copy(request: services_pb2.StreamLogsRequest, file: services_pb2.FileInfo, target: Path) -> Steps[None]:
-    """Copies one file, with its permissions and modification time if the node reports them."""
+def fetch(request: services_pb2.StreamLogsRequest, partial: Path) -> Steps[services_pb2.FileCheck]:
+    """Downloads a file once, and returns what happened to it meanwhile."""
+    request.offset, request.verify = 0, True
+    with partial.open("wb") as content:
+        try:
+            check = yield from stream_file(request, content.write)
+        except InvalidArgumentError:
+            # Older schedulers refuse the field.
+            request.verify = False
+            check = yield from stream_file(request, content.write)
+    return check or services_pb2.FileCheck(is_log=bool(LOG_NAME.search(request.file)))
+
+
+def copy(request: services_pb2.StreamLogsRequest, file: services_pb2.FileInfo, target: Path) -> Steps[tuple[services_pb2.FileCheck, str]]:
+    """Copies one file, with its permissions and modification time if the node reports them. Also returns why it is not whole."""
     partial = target.with_name(f".{uuid.uuid4().hex}.trainyard-part")
     try:
-        with partial.open("xb") as content:
-            yield from stream_file(request, content.write)
+        deadline, has_time = time.monotonic() + PATIENCE_S, True
+        check = yield from fetch(request, partial)
+        while has_time and (check.is_changed or check.is_being_written and not check.is_log):
+            yield Pause(PAUSE_S)
+            check = yield from fetch(request, partial)
+            has_time = time.monotonic() < deadline
+        if check.is_changed:
+            return check, "changed while it was copied, so the copy was discarded"
+        flaw = ""
+        if check.is_being_written and not check.is_log:
+            target = target.with_name(f"{target.name}.incomplete")
+            flaw = f"is still being written and may change; what it has so far is in {target}"
         if file.HasField("attributes"):
             modified = file.attributes.modified_seconds * 10**9 + file.attributes.modified_nanos
             # Some file systems store neither.
@@ -107,5 +155,6 @@ def copy(request: services_pb2.StreamLogsRequest, file: services_pb2.FileInfo, t
                 partial.chmod(file.attributes.mode & 0o777)
                 os.utime(partial, ns=(modified, modified))
         partial.replace(target)
+        return check, flaw
     finally:
         partial.unlink(missing_ok=True)

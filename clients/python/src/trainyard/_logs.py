@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import hashlib
 import re
 from dataclasses import dataclass
 from typing import Callable
@@ -58,20 +59,30 @@ def files(job: JobStatus, directory: str, below: str, attempt: int) -> Steps[lis
     return [File(f.name, f.size_bytes, f.is_directory, f.node) for f in answer.files]
 
 
-def stream_file(request: services_pb2.StreamLogsRequest, consume: Callable[[bytes], object]) -> Steps[None]:
-    """Passes a file's bytes to `consume`, and emits what it returns. Advances the request, so that a broken stream resumes."""
-    stream = Next(request)
+def stream_file(request: services_pb2.StreamLogsRequest, consume: Callable[[bytes], object]) -> Steps[services_pb2.FileCheck | None]:
+    """Passes a file's bytes to `consume`, and emits what it returns. Advances the request, so that a broken stream resumes.
+
+    Returns what happened to the file meanwhile, if the request has `verify` and the node tells.
+    """
+    stream, check = Next(request), None
+    digest = hashlib.sha256() if request.verify else None
     while (chunk := (yield stream)) is not None:
         if chunk.after_gap:
-            request.offset = max(request.offset, chunk.offset)
+            request.offset, digest = max(request.offset, chunk.offset), None
         if chunk.offset > request.offset:
             raise TrainyardError(f"{chunk.file} of {request.name} has no bytes from {request.offset} to {chunk.offset}", code="DATA_LOSS")
         # A resumed stream may start before the requested offset.
         data = chunk.data[request.offset - chunk.offset :]
         request.attempt, request.file = request.attempt or chunk.attempt, request.file or chunk.file
         request.offset += len(data)
+        if digest:
+            digest.update(data)
+        if chunk.HasField("check"):
+            check = chunk.check
+            check.is_changed |= digest is not None and digest.digest() != check.sha256
         if data and (value := consume(data)):
             yield Emit(value)
+    return check
 
 
 def read(job: JobStatus, file: str, follow: bool, attempt: int, directory: str) -> Steps[None]:
@@ -80,7 +91,7 @@ def read(job: JobStatus, file: str, follow: bool, attempt: int, directory: str) 
     request = services_pb2.StreamLogsRequest(
         name=job.name, file=file, follow=follow, attempt=attempt, output_directory_id=directory, directory=below
     )
-    return stream_file(request, bytes)
+    yield from stream_file(request, bytes)
 
 
 class Log:

@@ -16,7 +16,9 @@ from ._archive import Archive, pack
 from ._errors import TrainyardError, invalid
 from ._job_file import DEFAULT_ACCOUNT
 from ._messages import warn, word
+from ._needs import Search, script_formats
 from ._options import pairs, secret_files
+from ._redirect import IMPORT_HOOK, describe, needs_hook, redirect
 from ._steps import Blocking, Steps
 from ._upload import upload, write_problem
 from .v1 import access_pb2, inside_pb2, job_pb2, services_pb2
@@ -65,6 +67,8 @@ class Storages:
         needs_output = needs_output or "context" in options or "output_storage" in options
         for option in options.keys() & {"context_storage", "unpack_on"} if "context" not in options else ():
             raise invalid(option, "applies only to a job with a context")
+        for text in script_formats(self._spec) if "context" not in options else ():
+            warn(text)
         if not needs_output and "mounts" not in options:
             return
         workspace = yield services_pb2.GetWorkspaceRequest(name=self._workspace)
@@ -73,7 +77,7 @@ class Storages:
         self._all += [Storage(it.name.rpartition("/")[2], True) for it in page.file_servers]
         self._add_mounts()
         if "context" in options:
-            yield from self._add_context(size_of(sweep))
+            yield from self._add_context(sweep)
         elif needs_output:
             yield from self._add_output(None)
 
@@ -138,7 +142,7 @@ class Storages:
             first = job_pb2.JobSpec(environment_variables=[{"name": "TRAINYARD_OUTPUT", "value": f"$AZ_BATCHAI_OUTPUT_{output.id}"}])
             spec.environment_variables.insert(0, first.environment_variables[0])
 
-    def _add_context(self, jobs: int) -> Steps[None]:
+    def _add_context(self, sweep: job_pb2.ParameterSweep | None) -> Steps[None]:
         spec, options = self._spec, self._options
         if spec.working_directory:
             raise invalid("context", "the job already has a working directory; remove that, or omit context")
@@ -146,8 +150,9 @@ class Storages:
             raise invalid("unpack_on", "write storage or node")
         storage = self._named(options.get("context_storage") or os.environ.get("TRAINYARD_CONTEXT_STORAGE") or None, "context")
         directory = Path(word(options["context"], "context")).expanduser()
-        archive: Archive = yield Blocking(lambda _: pack(directory, secret_files(options)))
+        archive: Archive = yield Blocking(lambda _: pack(directory, secret_files(options), needs_hook=needs_hook(spec)))
         with archive.file:
+            yield Blocking(lambda _: self._adapt(archive, sweep))
             yield from self._add_output(storage)
             path = f"{(yield from self._user_directory())}/{archive.digest.hex()}.tar"
             start = inside_pb2.StorageStart(workspace=self._workspace, storage=storage.name, path=path)
@@ -155,13 +160,23 @@ class Storages:
             if not self._dry_run:
                 yield Blocking(lambda schedulers: upload(schedulers, start, archive.file))
         unpack = unpack_command(storage.mount(spec, CONTEXT_MOUNT, reuse=OUTPUT_MOUNT), path, archive)
-        prefix, own = self._lasting_prefix(archive.size * jobs), spec.job_preparation.command_line.rstrip()
+        prefix, own = self._lasting_prefix(archive.size * size_of(sweep)), spec.job_preparation.command_line.rstrip()
         if prefix:
             spec.output_directories.add(id=WORKDIR, path_prefix=prefix, path_suffix="context")
             spec.job_preparation.command_line = shared_preparation(unpack, own)
         else:
             spec.job_preparation.command_line = f'mkdir -p "{PLACE}" && cd "{PLACE}" || exit\n{unpack}\n{own}'.rstrip()
         spec.working_directory = PLACE
+        describe(spec, f"$AZ_BATCHAI_OUTPUT_{WORKDIR}" if prefix else PLACE, archive.contents, archive.revision, has_hook=archive.has_hook)
+
+    def _adapt(self, archive: Archive, sweep: job_pb2.ParameterSweep | None) -> None:
+        """Points the job's command at the context, and names what the context lacks. A dry run only warns."""
+        redirect(self._spec, archive.contents, has_hook=archive.has_hook)
+        found = Search(self._spec, sweep, archive.contents)
+        if found.error and not self._dry_run:
+            raise invalid("context", found.error)
+        for text in filter(None, [*found.warnings.values(), found.error]):
+            warn(f"context: {text}")
 
     def _lasting_prefix(self, total_bytes: int) -> str | None:
         """Returns the path prefix of a working directory that all nodes and attempts share, or None for a copy on each node."""
@@ -194,9 +209,10 @@ def size_of(sweep: job_pb2.ParameterSweep | None) -> int:
 def unpack_command(root: str, path: str, archive: Archive) -> str:
     """Returns the shell commands that verify a private copy of the archive and unpack it into the current directory."""
     changed = f"the context {path} is not the archive that was submitted (SHA-256 mismatch); submit the job again"
+    move = f"\nrm -rf ../{IMPORT_HOOK} && mv {IMPORT_HOOK} .. || exit" if archive.has_hook else ""
     return f"""head -c {archive.size} "{root}/{path}" >"{COPY}" || exit
 [ "$(sha256sum <"{COPY}")" = '{archive.digest.hex()}  -' ] || {{ echo '{changed}' >&2; exit 1; }}
-tar -xpof "{COPY}" && rm "{COPY}" || exit"""
+tar -xpof "{COPY}" && rm "{COPY}" || exit{move}"""
 
 
 def shared_preparation(unpack: str, own: str) -> str:

@@ -125,6 +125,7 @@ pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error
     directory
         .add_to(
             &mut wanted.spec,
+            wanted.sweep.as_ref(),
             &api,
             &workspace,
             needs,

@@ -1,0 +1,191 @@
+//! Points a job at its context: changes the paths of scripts and configuration files in the submitted directory to those of their copies,
+//! and sets the variables that describe the context. Paths of data and results stay, because the job may mean the original.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use trainyard_proto::v1::{EnvironmentVariable, Job, JobSpec};
+use trainyard_shared::job::shell::{for_shell, quote};
+
+use super::contents::{Contents, is_source};
+use super::git::Revision;
+use super::words::{self, is_output, key_and_value};
+use crate::results::spec::IMPORT_HOOK;
+
+/// The variable with the path of the job's copy.
+const CONTEXT: &str = "TRAINYARD_CONTEXT";
+const SOURCE: &str = "TRAINYARD_CONTEXT_SOURCE";
+const COMMIT: &str = "TRAINYARD_GIT_COMMIT";
+const DIRTY: &str = "TRAINYARD_GIT_DIRTY";
+pub(super) const PYTHONPATH: &str = "PYTHONPATH";
+
+/// The fields of the job's toolkit that are paths, and those that are shell text.
+fn fields(spec: &mut JobSpec) -> (Vec<&mut String>, Vec<&mut String>) {
+    macro_rules! toolkits {
+        ($($settings:ident: [$($path:ident),*], [$($line:ident),*];)*) => {$(
+            if let Some(settings) = &mut spec.$settings {
+                return (vec![$(&mut settings.$path),*], vec![$(&mut settings.$line),*]);
+            }
+        )*};
+    }
+    toolkits! {
+        custom_toolkit_settings: [], [command_line];
+        custom_mpi_settings: [], [command_line];
+        torchrun_settings: [python_script_file_path], [command_line_args];
+        py_torch_settings: [python_script_file_path], [command_line_args];
+        horovod_settings: [python_script_file_path], [command_line_args];
+        chainer_settings: [python_script_file_path], [command_line_args];
+        caffe2_settings: [python_script_file_path], [command_line_args];
+        caffe_settings: [python_script_file_path, config_file_path], [command_line_args];
+        cntk_settings: [python_script_file_path, config_file_path], [command_line_args];
+        tensor_flow_settings: [python_script_file_path],
+            [master_command_line_args, worker_command_line_args, parameter_server_command_line_args];
+    }
+    Default::default()
+}
+
+/// A command line that names the same files as the job's toolkit.
+pub(super) fn line(spec: &JobSpec) -> String {
+    let mut words = Vec::new();
+    if spec.custom_toolkit_settings.is_none() && spec.custom_mpi_settings.is_none() {
+        words.push("python".to_owned());
+    }
+    if let Some(torchrun) = &spec.torchrun_settings {
+        words.push(torchrun.python_interpreter_args.clone());
+        words.extend(
+            (!torchrun.python_module.is_empty()).then(|| format!("-m {}", torchrun.python_module)),
+        );
+    }
+    let mut spec = spec.clone();
+    let (paths, lines) = fields(&mut spec);
+    words.extend(paths.into_iter().map(|path| for_shell(path)));
+    words.extend(lines.into_iter().map(std::mem::take));
+    words.join(" ")
+}
+
+pub(super) fn variable<'a>(spec: &'a JobSpec, name: &str) -> Option<&'a str> {
+    let found = spec
+        .environment_variables
+        .iter()
+        .rfind(|variable| variable.name == name);
+    found.map(|variable| variable.value.as_str())
+}
+
+/// Whether the job gets the import hook. An image has its own environment and `PYTHONPATH`, unless the job replaces them.
+pub(super) fn needs_hook(spec: &JobSpec, contents: &Contents) -> bool {
+    let is_chosen = [PYTHONPATH, "VIRTUAL_ENV", "CONDA_PREFIX"]
+        .iter()
+        .any(|name| variable(spec, name).is_some());
+    let is_secret = spec.secrets.iter().any(|secret| secret.name == PYTHONPATH);
+    contents.has_python()
+        && !is_secret
+        && (spec.container_settings.is_none() || is_chosen || line(spec).contains("PYTHONPATH=/"))
+}
+
+/// Whether this value of `PYTHONPATH` keeps the import hook.
+pub(super) fn keeps_hook(value: &str) -> bool {
+    value.contains(PYTHONPATH) || value.contains(IMPORT_HOOK)
+}
+
+/// Changes the paths in the job's command and variables. Returns the files concerned.
+pub(super) fn redirect(
+    spec: &mut JobSpec,
+    contents: &Contents,
+    has_hook: bool,
+) -> BTreeSet<PathBuf> {
+    let mut files = BTreeSet::new();
+    let mut copy_of = |key: &str, value: &str| {
+        let path = contents.relative(value).filter(|path| {
+            !is_output(key) && contents.has(path) && is_source(&contents.root.join(path))
+        })?;
+        let name = path.to_str().filter(|name| !name.contains('$'))?.to_owned();
+        files.insert(path);
+        Some(name)
+    };
+    for variable in &mut spec.environment_variables {
+        if let Some(name) = copy_of(&variable.name, &variable.value) {
+            variable.value = format!("${CONTEXT}/{name}");
+        }
+    }
+    let (paths, lines) = fields(spec);
+    for path in paths {
+        if let Some(name) = copy_of("", path) {
+            *path = format!("${CONTEXT}/{name}");
+        }
+    }
+    // A here-document is not shell text, and the line of an interactive job only displays its command.
+    for line in lines
+        .into_iter()
+        .filter(|line| !line.contains("<<") && !line.starts_with(": "))
+    {
+        let words = words::split(line);
+        for (index, word) in words.iter().enumerate().rev() {
+            let (key, value) = key_and_value(
+                words[..index].last().map_or("", |before| &before.text),
+                &word.text,
+            );
+            let start = word.text.strip_suffix(value).unwrap_or_default();
+            if has_hook && line[word.span.clone()].starts_with("PYTHONPATH=") && !keeps_hook(value)
+            {
+                line.insert_str(
+                    word.span.start + start.len(),
+                    &format!("\"${CONTEXT}\"/../{IMPORT_HOOK}:"),
+                );
+            } else if (start.is_empty() || quote(start) == start)
+                && let Some(name) = copy_of(key, value)
+            {
+                line.replace_range(
+                    word.span.clone(),
+                    &format!("{start}\"${CONTEXT}\"/{}", quote(&name)),
+                );
+            }
+        }
+    }
+    files
+}
+
+/// Sets the variables of the context, whose path in the job is `place`.
+pub(super) fn describe(
+    spec: &mut JobSpec,
+    place: String,
+    contents: &Contents,
+    revision: Option<Revision>,
+    has_hook: bool,
+) {
+    let mut own = vec![
+        (CONTEXT, place),
+        (SOURCE, contents.root.to_string_lossy().replace('$', "\\$")),
+    ];
+    if let Some(Revision { commit, is_dirty }) = revision {
+        own.extend([(COMMIT, commit), (DIRTY, u8::from(is_dirty).to_string())]);
+    }
+    let new = |(name, value): (&str, String)| EnvironmentVariable {
+        name: name.to_owned(),
+        value,
+    };
+    let variables = &mut spec.environment_variables;
+    variables
+        .retain(|variable| ![CONTEXT, SOURCE, COMMIT, DIRTY].contains(&variable.name.as_str()));
+    // First, so that the job's other variables can refer to them.
+    variables.splice(..0, own.into_iter().map(new));
+    if has_hook {
+        let hook = format!("${CONTEXT}/../{IMPORT_HOOK}:");
+        match variables
+            .iter_mut()
+            .rfind(|variable| variable.name == PYTHONPATH)
+        {
+            Some(variable) => variable.value.insert_str(0, &hook),
+            None => variables.push(new((PYTHONPATH, format!("{hook}${PYTHONPATH}")))),
+        }
+    }
+}
+
+/// The commit that the job's context was taken from, for `job show`. Empty if there is none.
+pub(crate) fn commit(job: &Job) -> String {
+    let value = |name| job.spec.as_ref().and_then(|spec| variable(spec, name));
+    match (value(COMMIT), value(DIRTY)) {
+        (Some(commit), Some("0")) => format!("{commit} (clean)"),
+        (Some(commit), Some("1")) => format!("{commit} (dirty: with uncommitted changes)"),
+        (commit, _) => commit.unwrap_or_default().to_owned(),
+    }
+}

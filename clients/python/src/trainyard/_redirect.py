@@ -1,0 +1,114 @@
+"""Points a job at its context: changes the paths of scripts and configuration files in the submitted directory to those of their copies,
+and sets the variables that describe the context. Paths of data and results stay, because the job may mean the original.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, NamedTuple
+
+from ._contents import Contents, is_source
+from ._environment import literal, quote
+from ._messages import warn
+from .v1 import job_pb2
+
+IMPORT_HOOK = ".trainyard-python"
+"""The directory in the archive that makes Python import from the context. It is moved out of the working directory, next to it."""
+VARIABLES = ("TRAINYARD_CONTEXT", "TRAINYARD_CONTEXT_SOURCE", "TRAINYARD_GIT_COMMIT", "TRAINYARD_GIT_DIRTY")
+TOKEN = re.compile(r"""#[^\n]*|([;|&<>()\n])|((?:[^\s;|&<>()'"\\]|\\.|'[^']*'|"(?:\\.|[^"\\])*")+)""", re.DOTALL)
+QUOTED = re.compile(r"""\\\n|\\(.)|"((?:\\.|[^"\\])*)"|'([^']*)'""", re.DOTALL)
+OUTPUT = re.compile(r'^(>|-o)$|open\(.*"w|(?<![a-z])(out|log|save|dump|write|result|report|export|dest|cache|tee)')
+
+
+class Word(NamedTuple):
+    """A word of shell text without its quotes, or one character of an operator."""
+
+    text: str
+    before: str
+    span: tuple[int, int]
+    is_operator: bool
+
+    def key_and_value(self) -> tuple[str, str]:
+        """Splits `--key=value`. The key of any other word is the flag or redirection before it."""
+        key, equals, value = self.text.partition("=")
+        return (key, value) if equals else (self.before if re.fullmatch("[->][^=]*|tee", self.before) else "", self.text)
+
+
+def split(line: str) -> list[Word]:
+    """Splits shell text well enough to find the files that it names. Nothing is expanded."""
+    words: list[Word] = []
+    for token in TOKEN.finditer(line):
+        if text := token[1] or QUOTED.sub(lambda part: part[1] or part[3] or re.sub(r"\\(.)", r"\1", part[2] or ""), token[2] or ""):
+            words.append(Word(text, words[-1].text if words else "", token.span(), bool(token[1])))
+    return words
+
+
+def is_output(key: str) -> bool:
+    """Whether a flag, a key or a line of code suggests that its path is written and not read."""
+    return bool(OUTPUT.search(key.lower()))
+
+
+def fields(spec: job_pb2.JobSpec, part: str) -> list[tuple[Any, str, str]]:
+    """Returns the settings, the name and the value of each field of the job's toolkit whose name contains `part`."""
+    toolkits = [value for field, value in spec.ListFields() if field.name.endswith("_settings") and field.name != "slurm_settings"]
+    return [(settings, field.name, value) for settings in toolkits for field, value in settings.ListFields() if part in field.name]
+
+
+def command_line(spec: job_pb2.JobSpec) -> str:
+    """Returns a command line that names the same files as the job's toolkit."""
+    torchrun, is_custom = spec.torchrun_settings, spec.HasField("custom_toolkit_settings") or spec.HasField("custom_mpi_settings")
+    words = [] if is_custom else ["python", torchrun.python_interpreter_args, torchrun.python_module and f"-m {torchrun.python_module}"]
+    return " ".join(words + [quote(path) for *_, path in fields(spec, "file_path")] + [line for *_, line in fields(spec, "command_line")])
+
+
+def needs_hook(spec: job_pb2.JobSpec) -> bool:
+    """Whether Python code needs the import hook. An image has its own environment and PYTHONPATH, unless the job replaces them."""
+    is_chosen = any(variable.name in ("PYTHONPATH", "VIRTUAL_ENV", "CONDA_PREFIX") for variable in spec.environment_variables)
+    is_secret = any(secret.name == "PYTHONPATH" for secret in spec.secrets)
+    return not is_secret and (not spec.HasField("container_settings") or is_chosen or "PYTHONPATH=/" in command_line(spec))
+
+
+def keeps_hook(value: str) -> bool:
+    """Whether this value of PYTHONPATH keeps the import hook."""
+    return "PYTHONPATH" in value or IMPORT_HOOK in value
+
+
+def redirect(spec: job_pb2.JobSpec, contents: Contents, *, has_hook: bool) -> None:
+    """Changes the paths in the job's command and variables."""
+
+    def copy_of(key: str, value: str) -> str:
+        path = contents.relative(value)
+        if not path or is_output(key) or not contents.has(path) or not is_source(contents.root / path) or "$" in str(path):
+            return ""
+        warn(f"context: the job uses the context's copy of {contents.root / path}")
+        return str(path)
+
+    for variable in spec.environment_variables:
+        if name := copy_of(variable.name, variable.value):
+            variable.value = f"$TRAINYARD_CONTEXT/{name}"
+    for settings, field, path in fields(spec, "file_path"):
+        if name := copy_of("", path):
+            setattr(settings, field, f"$TRAINYARD_CONTEXT/{name}")
+    for settings, field, line in fields(spec, "command_line"):
+        # A here-document is not shell text.
+        for word in [] if "<<" in line else reversed(split(line)):
+            (key, value), (first, last) = word.key_and_value(), word.span
+            start = word.text.removesuffix(value)
+            if has_hook and line.startswith("PYTHONPATH=", first) and not keeps_hook(value):
+                line = f'{line[:first]}{start}"$TRAINYARD_CONTEXT"/../{IMPORT_HOOK}:{line[first + len(start) :]}'
+            elif (not start or quote(start) == start) and (name := copy_of(key, value)):
+                line = f'{line[:first]}{start}"$TRAINYARD_CONTEXT"/{quote(name)}{line[last:]}'
+        setattr(settings, field, line)
+
+
+def describe(spec: job_pb2.JobSpec, place: str, contents: Contents, revision: tuple[str, bool] | None, *, has_hook: bool) -> None:
+    """Sets the variables of the context, whose path in the job is `place`."""
+    source = str(contents.root).encode(errors="replace").decode()
+    values = [place, literal(source), *([revision[0], str(int(revision[1]))] if revision else [])]
+    # First, so that the job's other variables can refer to them.
+    variables = [*zip(VARIABLES, values), *((own.name, own.value) for own in spec.environment_variables if own.name not in VARIABLES)]
+    del spec.environment_variables[:]
+    added = {name: spec.environment_variables.add(name=name, value=value) for name, value in variables}
+    if has_hook:
+        path = added.get("PYTHONPATH") or spec.environment_variables.add(name="PYTHONPATH", value="$PYTHONPATH")
+        path.value = f"$TRAINYARD_CONTEXT/../{IMPORT_HOOK}:{path.value}"

@@ -191,6 +191,33 @@ async fn read(client: &mut Client, request: ReadNodeFileRequest) -> Result<Strin
 }
 
 #[tokio::test]
+async fn a_resumed_download_ends_with_the_checksum_of_the_whole_file() {
+    let node = Node::start().await;
+    let content = b"old weights\0\0";
+    fs::write(node.dir.path().join("model/last.pt"), content).unwrap();
+    let mut client = node.member().await;
+    for (offset, rest) in [(4, &content[4..]), (99, &content[..0])] {
+        let request = ReadNodeFileRequest {
+            offset,
+            verify: true,
+            ..ask("MODEL", "", "last.pt")
+        };
+        let mut stream = client.read_node_file(request).await.unwrap().into_inner();
+        let (mut data, mut check) = (Vec::new(), None);
+        while let Some(next) = chunk(&mut stream).await {
+            data.extend_from_slice(&next.data);
+            check = next.check;
+        }
+        let check = check.unwrap();
+        assert_eq!((data.as_slice(), check.is_changed), (rest, rest.is_empty()));
+        assert_eq!(
+            check.sha256,
+            ring::digest::digest(&ring::digest::SHA256, content).as_ref()
+        );
+    }
+}
+
+#[tokio::test]
 async fn lines_arrive_as_they_are_written_and_the_stream_ends_with_the_writer() {
     let node = Node::start().await;
     let mut client = node.member().await;

@@ -117,10 +117,7 @@ pub(super) fn list(req: &FileRequest, files: &[FileInfo], next: &str) -> Respons
 
 fn entry(service: Service, file: &FileInfo) -> String {
     let (name, size) = (escape(&file.name), file.size_bytes);
-    let (modified, tag) = (
-        time::http(file.modified_seconds),
-        tag(file),
-    );
+    let (modified, tag) = (time::http(file.modified_seconds), tag(file));
     match (service, file.is_directory) {
         (Service::Files, true) => format!("<Directory><Name>{name}</Name></Directory>"),
         (Service::Files, false) => format!(

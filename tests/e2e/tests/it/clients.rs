@@ -90,6 +90,44 @@ fn the_package_for_python_builds_the_same_jobs_as_the_command() {
 }
 
 #[test]
+fn both_clients_run_the_context_and_name_what_it_lacks() {
+    let cluster = Cluster::builder().start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let package = python_package(cluster.folder());
+    let project = cluster.open_folder("projects").unwrap();
+    run_python(
+        &cluster,
+        &package,
+        &["tests/contexts.py", project.to_str().unwrap()],
+    );
+}
+
+#[test]
+fn nightly_both_clients_refuse_copies_that_are_not_whole() {
+    let cluster = Cluster::builder().start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let package = python_package(cluster.folder());
+    let project = cluster.open_folder("projects").unwrap();
+    run_python(
+        &cluster,
+        &package,
+        &["tests/copies.py", project.to_str().unwrap()],
+    );
+}
+
+#[test]
+#[ignore = "needs tests/setup-frameworks"]
+fn the_editable_installs_of_real_build_backends_import_the_context() {
+    let cluster = Cluster::builder().start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let package = python_package(cluster.folder());
+    let project = cluster.open_folder("projects").unwrap();
+    let tools = repository().join("target/frameworks/editable");
+    let [project, tools] = [&project, &tools].map(|path| path.to_str().unwrap());
+    run_python(&cluster, &package, &["tests/contexts.py", project, tools]);
+}
+
+#[test]
 fn the_package_for_python_survives_a_killed_leader() {
     let mut cluster = Cluster::builder().schedulers(3).start().unwrap();
     cluster.open_workspace(1).unwrap();

@@ -1,0 +1,201 @@
+"""Checks that jobs of the command and of the package run their context, and that both name what it lacks: `python3 contexts.py DIRECTORY`.
+
+Needs the installation of `parity.py`, whose jobs can read DIRECTORY. With a second argument, the environment `editable` of
+`tests/setup-frameworks`, it tests the editable installs of real build backends instead.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import unittest
+import uuid
+import warnings
+from pathlib import Path
+from typing import Any
+
+from trainyard import Client, InvalidArgumentError, Job
+from trainyard.v1 import services_pb2
+
+SITE = f"lib/python3.{sys.version_info.minor}/site-packages"
+GIT = "git -c user.name=t -c user.email=t@example.org -c commit.gpgSign=false"
+PROJECT = {
+    ".gitignore": "*local*\n*.so\n/data/\n/wandb/\n/runs/\n",
+    "plain.py": "import wandb\r\nopen('local.yaml', 'w')\r\n",
+    "train.py": "from lib import (\n    model,\n)\n",
+    "lib/__init__.py": "",
+    "lib/model.py": "from . import local_layers\n",
+    "reads.py": "config = load('base.yaml')\n",
+    "base.yaml": "vocabulary: data/words.txt\n",
+    "outer.sh": "cd conf && . ./local.sh\n",
+    "dos.sh": "#!/bin/sh\r\ntrue\r\n",
+    "bom.sh": "\ufeff#!/bin/sh\n",
+    "reset.sh": "export PYTHONPATH=.\n",
+    "native/__init__.py": "",
+    **dict.fromkeys("lib/local_layers.py local.py local.yaml conf/local.sh conf/model/local.yaml native/ops.abi3.so".split(), ""),
+    **dict.fromkeys("data/words.txt wandb/debug.log runs/1 ../beside.yaml".split(), ""),
+}
+NEEDS = {
+    "python plain.py --report_to wandb --output_dir runs/ >local.yaml": "",
+    "python local.py": "uses local.py, which is ignored",
+    "python plain.py --config=local.yaml": "add `!/local.yaml`",
+    "python plain.py model=local": "conf/model/local.yaml",
+    "python plain.py --data data": "add `!/data`",
+    "python -m train": "lib/model.py uses lib/local_layers.py",
+    "bash -c 'python reads.py'": "base.yaml uses data/words.txt",
+    "python -c 'import native'": "native/ops.abi3.so",
+    "bash outer.sh": "outer.sh uses conf/local.sh",
+    "bash dos.sh": "dos.sh has DOS line breaks",
+    "true && ./bom.sh": "bom.sh starts with a byte-order mark",
+    "cat ../beside.yaml": "outside the context",
+    "cat dangling": "whose target does not exist",
+    "cd ROOT && python plain.py": "sees later edits",
+    "python ROOT/plain.py": "uses the context's copy",
+    "PYTHONPATH=ROOT bash reset.sh": "reset.sh discards the job's PYTHONPATH",
+}
+
+
+def write(files: dict[str, str]) -> None:
+    for name, text in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_bytes(text.encode())
+
+
+def shell(line: str) -> str:
+    return subprocess.run(line, shell=True, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
+def command(*arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([os.environ["TRAINYARD_TEST_COMMAND"], *arguments], capture_output=True, text=True, stdin=subprocess.DEVNULL)
+
+
+class Project(unittest.TestCase):
+    """Runs each test in an empty directory."""
+
+    maxDiff = None
+
+    def setUp(self) -> None:
+        self.top = Path(tempfile.mkdtemp(dir=sys.argv[1])).resolve()
+        self.top.chmod(0o755)
+        self.root = self.top / "project"
+        self.root.mkdir()
+        os.chdir(self.root)
+        warnings.simplefilter("ignore")
+        self.client = Client()
+        self.workspace = self.client.call(services_pb2.ListWorkspacesRequest()).workspaces[0]
+        cluster = self.client.call(services_pb2.ListClustersRequest(parent=self.workspace.name)).clusters[0].name
+        os.environ.update(TRAINYARD_WORKSPACE=self.workspace.name.rpartition("/")[2], TRAINYARD_CLUSTER=cluster, TRAINYARD_EXPERIMENT="e")
+        for name in ("VIRTUAL_ENV", "CONDA_PREFIX"):
+            os.environ.pop(name, None)
+
+    def submit(self, line: str, **options: Any) -> list[Job]:
+        """Submits the directory with each client. The command starts when `outputs` is called."""
+        line, name = f"until [ -e {self.top}/go ]; do sleep 0.1; done; {line}", f"j{uuid.uuid4().hex}"
+        job = self.client.run(line, gpus=0, context=".", **options)
+        flags = [f"--{key.replace('_', '-')}={value}" for key, value in options.items()]
+        done = command("run", "-d", "-n", name, "-g", "0", "--context", ".", *flags, "--", line)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return [job, self.client.jobs.get(name)]
+
+    def outputs(self, jobs: list[Job]) -> set[str]:
+        (self.top / "go").touch()
+        return {" ".join("".join(job.wait().logs()).split()) for job in jobs}
+
+
+class Contexts(Project):
+    def warned(self, line: str) -> list[str]:
+        """Returns the warnings about a command, on which both clients must agree, as on the job."""
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            job = self.client.dry_run(line, context=".")
+        texts = [str(warning.message).removeprefix("context: ") for warning in caught]
+        done = command("run", "--dry-run", "-o", "json", "--context", ".", "--", line)
+        self.assertEqual(re.findall("^(?:warning|trainyard): (.*)", done.stderr, re.MULTILINE), texts)
+        for key in ("environmentVariables", "customToolkitSettings"):
+            self.assertEqual(json.loads(done.stdout)[key], job[key])
+        return texts
+
+    def test_what_the_context_lacks_is_named(self) -> None:
+        write(PROJECT)
+        Path("dangling").symlink_to("nothing")
+        for line, text in NEEDS.items():
+            with self.subTest(line):
+                found = self.warned(line.replace("ROOT", str(self.root)))
+                self.assertEqual([text in warning for warning in found], [True] if text else [], found)
+        for line, text in {"python local.py": "is ignored", "./dos.sh": "line breaks", "./outer.sh": "not executable"}.items():
+            self.assertRaisesRegex(InvalidArgumentError, text, self.client.run, line, context=".")
+            self.assertRegex(command("run", "--context", ".", "--", line).stderr, f"error: .*{text}")
+
+    def test_the_commit_and_content_that_was_not_fetched(self) -> None:
+        write({"init.pt": "version https://git-lfs.github.com/spec/v1\n", ".gitignore": "*.log\n", "a.log": ""})
+        shell(f"git init -q && git add . && mkdir vendor && git update-index --add --cacheinfo 160000,{'1' * 40},vendor")
+        commit = shell(f"{GIT} commit -qm first && git rev-parse HEAD")
+        self.assertRegex(" ".join(self.warned("true")), "vendor is a submodule.*init.pt is a Git LFS pointer")
+        for change, is_dirty in [("true", 0), ("touch new", 1), ("rm new init.pt", 1)]:
+            shell(change)
+            jobs = self.submit("echo $TRAINYARD_GIT_COMMIT $TRAINYARD_GIT_DIRTY")
+            self.assertEqual(self.outputs(jobs), {f"{commit} {is_dirty}"})
+            self.assertIn(f"{commit} ({'dirty' if is_dirty else 'clean'}", command("job", "show", jobs[0].name).stdout)
+
+    def test_later_edits_do_not_reach_the_job(self) -> None:
+        shell(f"{sys.executable} -m venv --without-pip .venv")
+        modules = ["src/pkg/__init__.py", "src/space/part.py", "extra/by_variable.py", "more/by_code.py", "site/sitecustomize.py"]
+        script = f"""import importlib.util, sys
+sys.path.insert(0, '{self.root}/more')
+import pkg.generated, space.part, by_variable, by_code, installed
+print(importlib.util.find_spec('pkg.later'), open(sys.argv[1]).read())"""
+        write({**dict.fromkeys(modules, "print('old')"), "bin/train.py": script, "a b.yaml": "old", ".gitignore": ".venv\ngenerated.py"})
+        write({f".venv/{SITE}/pkg.pth": f"{self.root}/src", f".venv/{SITE}/installed.py": "", "src/pkg/generated.py": ""})
+        line = f"PYTHONPATH={self.root}/extra:site python {self.root}/bin/train.py '{self.root}/a b.yaml'; ls -A | grep -c trainyard; true"
+        jobs = self.submit(line, venv=".venv") + self.submit(line, venv=".venv", unpack_on="node")
+        write(dict.fromkeys([*modules, "bin/train.py", "a b.yaml", "src/pkg/later.py"], "print('new')"))
+        self.assertEqual(self.outputs(jobs), {"old old old old old None old 0"})
+
+    def test_the_source_may_be_gone_and_the_path_gains_no_entry(self) -> None:
+        script = "import os, sys, pkg; print(os.getcwd() in sys.path)"
+        write({"src/pkg.py": "print('old')", "bin/train.py": script, f"../user/{SITE}/pkg.pth": f"{self.root}/src"})
+        jobs = self.submit(f"PYTHONUSERBASE={self.top}/user {sys.executable} bin/train.py")
+        self.root.rename(self.top / "moved")
+        self.assertEqual(self.outputs(jobs), {"old False"})
+
+
+class Backends(Project):
+    def test_every_editable_install_imports_the_context(self) -> None:
+        tools = sys.argv[2]
+        pip = "python -m pip -q install --no-index --no-deps --no-build-isolation -e ."
+        for backend, package, settings, install in [
+            ("setuptools.build_meta", "src/pkg", "", pip),
+            ("setuptools.build_meta", "pkg", "", pip),
+            ("setuptools.build_meta", "src/pkg", "", f"{pip} --config-settings editable_mode=strict"),
+            ("setuptools.build_meta", "src/pkg", "", "python -W ignore setup.py -q develop --no-deps"),
+            ("hatchling.build", "src/pkg", "", pip),
+            ("hatchling.build", "pkg", "[tool.hatch.build]\ndev-mode-exact = true", pip),
+            ("poetry.core.masonry.api", "pkg", "", pip),
+            ("flit_core.buildapi", "src/pkg", "", pip),
+            ("pdm.backend", "src/pkg", "", pip),
+            ("uv_build", "src/pkg", "", f"{tools}/bin/uv -q pip install --offline --no-cache --no-build-isolation -e ."),
+        ]:
+            with self.subTest(backend=backend, package=package, install=install):
+                self.setUp()
+                system = f"[build-system]\nrequires = []\nbuild-backend = '{backend}'"
+                project = "[project]\nname = 'pkg'\nversion = '1'\ndescription = ''\nscripts = {fit = 'pkg.cli:main'}"
+                cli = "import importlib.metadata as m\ndef main(): print('old', m.version('pkg'))"
+                files = {f"{package}/__init__.py": "print('old')", f"{package}/cli.py": cli}
+                write({"pyproject.toml": f"{system}\n{project}\n{settings}", ".gitignore": ".venv\nbuild\n*.egg-info\n*.so", **files})
+                if backend.startswith("setuptools"):
+                    native = '{static PyModuleDef m = {PyModuleDef_HEAD_INIT, "native"}; return PyModule_Create(&m);}'
+                    setup = "from setuptools import *\nsetup(ext_modules=[Extension('pkg.native', ['native.c'])])"
+                    write({"native.c": f"#include <Python.h>\nPyMODINIT_FUNC PyInit_native(void) {native}", "setup.py": setup})
+                    write({f"{package}/cli.py": f"from . import native\n{cli}"})
+                shell(f"{sys.executable} -m venv --without-pip .venv && cp -r {tools}/{SITE}/editables .venv/{SITE}")
+                shell(f". .venv/bin/activate && PATH=$PATH:{tools}/bin PYTHONPATH={tools}/{SITE} {install}")
+                jobs = self.submit("fit", venv=".venv")
+                write({name: text.replace("old", "edited") for name, text in files.items()})
+                self.assertEqual(shell(".venv/bin/fit").split(), ["edited", "edited", "1"])
+                self.assertEqual(self.outputs(jobs), {"old old 1"})
+
+
+if __name__ == "__main__":
+    unittest.main(argv=[sys.argv[0], "Backends" if sys.argv[2:] else "Contexts"])

@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
     blocker::Reason,
 };
 use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing::{self, WantedGpus};
 use trainyard_shared::job::hardware::{self, NodePattern, Requirement, Requirements};
 use trainyard_shared::job::sweep;
@@ -252,7 +253,14 @@ impl State {
             needed = Requirements::of(spec);
             needed.0.retain(|it| !matches!(it, Requirement::AllGpus));
         }
-        let field = needed.0.first().map_or("nodeSelector", Requirement::field);
+        let field = needed.0.first().map_or(
+            if hardware::is_selective(spec) {
+                "nodeSelector"
+            } else {
+                "nodeCount"
+            },
+            Requirement::field,
+        );
         let mut needs: Vec<String> = needed.0.iter().map(ToString::to_string).collect();
         let part = Part::of(spec);
         if all.iter().any(|node| !part.is_within(capacity::size(node))) {
@@ -261,8 +269,10 @@ impl State {
             let amounts = amounts.iter().filter(|(number, _)| *number > 0);
             needs.extend(amounts.map(|(number, resource)| amount(*number, resource)));
         }
+        let is_mixed = Architecture::are_mixed(all.iter().copied().map(Architecture::of));
         let nodes = match capacity::fewest_nodes(spec) {
             1 => "a node".to_owned(),
+            nodes if is_mixed => format!("{nodes} nodes of one architecture"),
             nodes => format!("{nodes} nodes"),
         };
         let with = if needs.is_empty() { "" } else { " with " };
@@ -315,10 +325,14 @@ fn selectors(spec: &JobSpec, sweep: Option<&ParameterSweep>) -> Vec<Option<Box<N
 fn kinds(nodes: &[&Node]) -> String {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     let mut labels = BTreeSet::new();
-    for inventory in nodes.iter().filter_map(|node| node.inventory.as_ref()) {
+    let is_mixed = Architecture::are_mixed(nodes.iter().copied().map(Architecture::of));
+    for (node, inventory) in nodes
+        .iter()
+        .filter_map(|node| Some((node, node.inventory.as_ref()?)))
+    {
         labels.extend(inventory.labels.iter().map(String::as_str));
         let gpus = inventory.gpus.len();
-        let kind = match inventory.gpus.iter().min_by_key(|gpu| gpu.memory_bytes) {
+        let mut kind = match inventory.gpus.iter().min_by_key(|gpu| gpu.memory_bytes) {
             None => "no GPU".to_owned(),
             Some(_) if inventory.gpus.iter().any(|gpu| gpu.card.is_some()) => {
                 divided_kind(&inventory.gpus)
@@ -333,6 +347,9 @@ fn kinds(nodes: &[&Node]) -> String {
                 memory => format!("{gpus} × {} of {memory} GB", gpu.model),
             },
         };
+        if is_mixed {
+            kind = format!("{kind} on {}", Architecture::of(node));
+        }
         *kinds.entry(kind).or_default() += 1;
     }
     let kinds = kinds

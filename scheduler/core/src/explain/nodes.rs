@@ -38,7 +38,8 @@ impl State {
         };
         let mut reasons = BTreeSet::new();
         let mut staying = 0;
-        let (requirements, mut unsuitable) = (Requirements::of(spec), Vec::new());
+        let (requirements, mut unsuitable) =
+            (Requirements::of(spec).on(look.architecture), Vec::new());
         for node in nodes_of(self, &cluster.name) {
             if node.leaving {
                 found.leaving += 1;
@@ -77,7 +78,9 @@ impl State {
             }
         }
         found.unsuitable = u32::try_from(unsuitable.len()).unwrap_or(u32::MAX);
-        found.unmet = hardware::unmet(spec, &unsuitable).to_string();
+        found.unmet = hardware::unmet(spec, &unsuitable)
+            .on(look.architecture)
+            .to_string();
         // An auto-scaling cluster asks for the rest in the next plan.
         let goal = match scaling::auto(cluster) {
             Some(_) => scaling::ceiling(cluster).min(scaling::goal(cluster).max(wanted)),

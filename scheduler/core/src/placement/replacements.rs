@@ -49,7 +49,7 @@ pub(super) fn replacements(
         let reserved = TeamNodes::new(state, cluster, now);
         let claimed = claimed(state, cluster);
         let places = replaceable(attempt);
-        let requirements = Requirements::of(spec);
+        let requirements = Requirements::of(spec).on(state.architecture_of(attempt));
         let gpus = WantedGpus::of(spec);
         let lacking = room.without_usable_gpus(gpus);
         let suits = |node: &str| {
@@ -95,7 +95,10 @@ fn someone_waits(state: &State, cluster: &str) -> bool {
         return false;
     };
     let bounds = ClusterSize::of(state, held);
-    if !state.indexes.incomplete.is_empty() || state.indexes.selective.contains_key(cluster) {
+    if !state.indexes.incomplete.is_empty()
+        || state.indexes.architectures.are_mixed()
+        || state.indexes.selective.contains_key(cluster)
+    {
         let selection = Selection::new(state, held);
         let queue = state.indexes.queues.get(cluster).into_iter().flatten();
         let mut specs = queue.filter_map(|(_, job)| job.model().spec.as_ref());

@@ -4,7 +4,8 @@
 //! inventory matches. Otherwise the node has the class that its agent reports. The result must depend only on the node and the declared
 //! classes, so that it can be resolved again whenever they change.
 
-use trainyard_proto::v1::{Cluster, Gpu, ImageReference, Inventory, Node, NodeClass};
+use trainyard_proto::v1::{Attempt, Cluster, Gpu, ImageReference, Inventory, Node, NodeClass};
+use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::names::last_segment;
 
@@ -94,6 +95,23 @@ impl State {
             return Err(Mismatch::User);
         }
         Ok(())
+    }
+
+    /// The architecture of a running attempt. No attempt continues without its first node.
+    pub(crate) fn architecture_of(&self, attempt: &Attempt) -> Option<Architecture> {
+        self.nodes
+            .get(&attempt.nodes.first()?.node)
+            .map(Architecture::of)
+    }
+
+    /// Whether these nodes differ in architecture, and so cannot run one attempt.
+    pub(crate) fn mixes_architectures<'a>(&self, nodes: impl Iterator<Item = &'a str>) -> bool {
+        self.indexes.architectures.are_mixed()
+            && Architecture::are_mixed(
+                nodes
+                    .filter_map(|name| self.nodes.get(name))
+                    .map(Architecture::of),
+            )
     }
 
     /// The sizes of all nodes that the cluster may hold, wherever they are now.

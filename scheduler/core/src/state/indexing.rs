@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use trainyard_proto::v1::{ExecutionState, Job, ProvisioningState};
 use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::job::hardware::{Requirement, lacking_gpus};
 
@@ -321,6 +322,9 @@ impl State {
             } else {
                 self.indexes.without_slurm.remove(&name);
             }
+            self.indexes
+                .architectures
+                .set(&name, node.map(Architecture::of));
             let Some(node) = node.filter(|node| !node.cluster.is_empty()) else {
                 continue;
             };
@@ -342,6 +346,7 @@ impl State {
         self.indexes.incomplete.clear();
         self.indexes.divided.clear();
         self.indexes.without_slurm.clear();
+        self.indexes.architectures.clear();
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         for name in names {
             self.nodes.touch(&name);

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeSelector};
+use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::{
     Requirement, Requirements, is_selective, lacking_gpus, least_gpu_memory_gb, takes_whole_nodes,
@@ -31,8 +32,11 @@ pub(crate) struct Selection<'a> {
 }
 
 /// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and whether all GPUs of a node are needed; and
-/// whether the job rules out older agents.
-type Need = (u32, Option<u32>, bool, bool);
+/// whether the job rules out older agents, and whether it could mix architectures.
+type Need = (u32, Option<u32>, bool, bool, bool);
+
+/// Numbers of nodes by size and architecture.
+type Sizes = BTreeMap<(Part, Architecture), u32>;
 
 #[derive(Debug, Clone, Default)]
 struct Known {
@@ -41,6 +45,8 @@ struct Known {
     has_divided: Option<bool>,
     /// The same for nodes with GPUs that are out of service.
     has_incomplete: Option<bool>,
+    /// Whether it can have nodes of several architectures.
+    is_mixed: Option<bool>,
     count: usize,
 }
 
@@ -52,18 +58,31 @@ pub(crate) struct Supply {
     /// Places in the fleet of the nodes that do not meet them.
     unsuitable: Vec<usize>,
     /// Suitable nodes of the cluster, by size.
-    held: BTreeMap<Part, u32>,
+    held: Sizes,
     /// Suitable nodes that it could get, by size.
-    obtainable: BTreeMap<Part, u32>,
+    obtainable: Sizes,
+    /// Whether the jobs are gangs, and the cluster can have several architectures.
+    pub(crate) could_mix: bool,
     vacancies: u32,
     ceiling: u32,
 }
 
 impl Supply {
-    /// The most nodes with room for such a part that the cluster can have at one time.
+    /// The most nodes with room for such a part that one job can have.
     pub(crate) fn most(&self, part: Part) -> u32 {
-        let large_enough = |sizes: &BTreeMap<Part, u32>| -> u32 {
-            let fitting = sizes.iter().filter(|(size, _)| part.is_within(**size));
+        if !self.could_mix {
+            return self.most_of(part, None);
+        }
+        let each = Architecture::ALL.map(|architecture| self.most_of(part, Some(architecture)));
+        each.into_iter().max().unwrap_or(0)
+    }
+
+    /// The most nodes with room for such a part that the cluster can have at one time. `None`: of any architecture.
+    pub(crate) fn most_of(&self, part: Part, architecture: Option<Architecture>) -> u32 {
+        let large_enough = |sizes: &Sizes| -> u32 {
+            let fitting = sizes.iter().filter(|((size, own), _)| {
+                part.is_within(*size) && architecture.is_none_or(|wanted| wanted == *own)
+            });
             fitting.map(|(_, nodes)| nodes).sum()
         };
         let more = large_enough(&self.obtainable).min(self.vacancies);
@@ -117,7 +136,8 @@ impl<'a> Selection<'a> {
         let needs_slurm =
             spec.slurm_settings.is_some() && !self.state.indexes.without_slurm.is_empty();
         let needs_several = gpus.is_some_and(|it| it.is_several());
-        if !(is_selective(spec) || needs_several || needs_all || needs_slurm) {
+        let could_mix = spec.node_count > 1 && self.is_mixed();
+        if !(is_selective(spec) || needs_several || needs_all || needs_slurm || could_mix) {
             return None;
         }
         let none = NodeSelector::default();
@@ -128,6 +148,7 @@ impl<'a> Selection<'a> {
             gpus.and_then(|it| it.count),
             needs_all,
             needs_slurm,
+            could_mix,
         );
         let supplies = known.supplies.entry(key).or_default();
         if let Some(supply) = supplies.get(selector) {
@@ -136,7 +157,10 @@ impl<'a> Selection<'a> {
         known.count += 1;
         let mut requirements = Requirements::of(spec);
         (requirements.0).retain(|it| needs_all || !matches!(it, Requirement::AllGpus));
-        let supply = Arc::new(self.evaluate(&requirements, known.count));
+        let supply = Arc::new(Supply {
+            could_mix,
+            ..self.evaluate(&requirements, known.count)
+        });
         supplies.insert(selector.clone(), Arc::clone(&supply));
         Some(supply)
     }
@@ -169,6 +193,20 @@ impl<'a> Selection<'a> {
                 .known
                 .borrow_mut()
                 .has_incomplete
+                .get_or_insert_with(can_have)
+    }
+
+    /// Whether the cluster has or could get nodes of several architectures. Having several nodes is then a requirement.
+    fn is_mixed(&self) -> bool {
+        let can_have = || {
+            let held = self.fleet_nodes.iter().map(|node| node.architecture);
+            Architecture::are_mixed(held.chain(self.obtainable().map(Architecture::of)))
+        };
+        self.state.indexes.architectures.are_mixed()
+            && *self
+                .known
+                .borrow_mut()
+                .is_mixed
                 .get_or_insert_with(can_have)
     }
 
@@ -206,14 +244,25 @@ impl<'a> Selection<'a> {
                 None => supply.unsuitable.push(place),
                 Some(node) if node.leaving => {}
                 Some(Cow::Owned(node)) => {
-                    *supply.held.entry(capacity::size(&node)).or_default() += 1
+                    *supply
+                        .held
+                        .entry((capacity::size(&node), fleet_node.architecture))
+                        .or_default() += 1
                 }
-                Some(_) => *supply.held.entry(fleet_node.size).or_default() += 1,
+                Some(_) => {
+                    *supply
+                        .held
+                        .entry((fleet_node.size, fleet_node.architecture))
+                        .or_default() += 1
+                }
             }
         }
         let obtainable = self.obtainable().map(|node| self.counted(node));
         for node in obtainable.filter(|node| requirements.allow(node)) {
-            *supply.obtainable.entry(capacity::size(&node)).or_default() += 1;
+            *supply
+                .obtainable
+                .entry((capacity::size(&node), Architecture::of(&node)))
+                .or_default() += 1;
         }
         supply
     }

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{NodeAssignment, NodeRelease, ReleaseCause};
 use trainyard_proto::v1::{Cluster, Job, Node, NodeDeallocationOption, PowerState};
+use trainyard_shared::job::architecture::Architecture;
 
 use crate::model::capacity::{self, count, place};
 use crate::model::levels::Level;
@@ -181,7 +182,8 @@ impl<'a> Pool<'a, '_> {
     fn fitting(&self, short: &mut ShortCluster<'a>, most: u32) -> Vec<&'a Node> {
         let most = most.min(short.missing);
         let mut fitting = std::mem::take(&mut short.kept);
-        let enough = match self.is_mapped && most > 0 {
+        let is_mixed = self.state.indexes.architectures.are_mixed();
+        let enough = match (self.is_mapped || is_mixed) && most > 0 {
             true => usize::MAX,
             false => place(most),
         };
@@ -199,7 +201,25 @@ impl<'a> Pool<'a, '_> {
                 fitting.push(*node);
             }
         }
+        if is_mixed && most > 0 {
+            self.prefer_alike(short.cluster, &mut fitting, most);
+        }
         self.nearest(short, fitting, most)
+    }
+
+    /// Drops the nodes that would make the cluster mix architectures, as far as `most` nodes remain.
+    fn prefer_alike(&self, cluster: &Cluster, nodes: &mut Vec<&'a Node>, most: u32) {
+        let held: Vec<&Node> = self.state.staying(&cluster.name).collect();
+        let best = Architecture::best_by(|architecture| {
+            (architecture.count_in(&held), architecture.count_in(nodes))
+        });
+        nodes.sort_by_key(|node| Architecture::of(node) != best);
+        let choices = if self.is_mapped {
+            best.count_in(nodes)
+        } else {
+            0
+        };
+        nodes.truncate(choices.max(place(most)));
     }
 
     /// So many of these nodes, close to each other and to those of the cluster that are idle.

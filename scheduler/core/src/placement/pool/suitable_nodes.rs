@@ -3,19 +3,21 @@
 //!
 //! The deciding job is the first job with requirements that could get all of its nodes now. If that job still needs nodes, the cluster
 //! takes nodes only for that job. Otherwise it takes nodes for the first waiting job and for any job that could get all of its nodes. The
-//! cluster never takes a node that it would return, so nodes do not move back and forth.
+//! cluster never takes a node that it would return, so nodes do not move back and forth. Where nodes differ in architecture, one
+//! architecture is chosen for each gang and treated as one of its requirements.
 
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::{NodeRelease, ReleaseCause};
 use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeDeallocationOption, PowerState};
+use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::hardware::Requirements;
 
 use crate::model::capacity::{self, Part, Shape, count, place};
 use crate::model::job::cluster_of;
 use crate::placement::nodes::cluster_size::ClusterSize;
-use crate::placement::nodes::selection::Selection;
+use crate::placement::nodes::selection::{Selection, Supply};
 use crate::placement::pool::targets;
 use crate::rules::admission::Admission;
 use crate::rules::{node_reservations, scaling};
@@ -47,6 +49,7 @@ impl<'a> SuitableNodes<'a> {
         let indexes = &state.indexes;
         let is_any_node = !indexes.selective.contains_key(&cluster.name)
             && indexes.divided.is_empty()
+            && !indexes.architectures.are_mixed()
             && indexes.incomplete.is_empty()
             && (indexes.without_slurm.is_empty()
                 || indexes.without_slurm.len() == state.node_count());
@@ -64,30 +67,38 @@ impl<'a> SuitableNodes<'a> {
             let spec = job.spec.as_ref()?;
             let gpus = capacity::gpus_of(spec, bounds.largest.gpus);
             let can_run = !bounds.exclude(spec) && !selection.excludes(Some(spec));
-            (can_run && admission.admits(state, job, gpus).is_ok()).then_some((spec, true))
+            (can_run && admission.admits(state, job, gpus).is_ok()).then_some((spec, None))
         });
         let short = state.indexes.short.iter();
         let elastic = short
             .filter_map(|name| state.jobs.open(name))
             .filter(|job| cluster_of(job) == cluster.name)
-            .filter_map(|job| Some((job.spec.as_ref()?, false)));
+            .filter_map(|job| Some((job.spec.as_ref()?, Some(job.attempts.last()?))));
         let mut groups = BTreeMap::new();
         let mut checked = BTreeMap::new();
+        let mut architectures = BTreeMap::new();
         let mut any_node = false;
         // No earlier job with requirements could get all of its nodes now.
         let mut is_first = true;
-        for (spec, is_queued) in waiting.chain(elastic) {
-            let (group, _) = selection.group(Some(spec));
-            if group == 0 {
+        for (spec, running) in waiting.chain(elastic) {
+            let Some(supply) = selection.supply(Some(spec)) else {
                 any_node = true;
                 continue;
-            }
+            };
+            let architecture = match running {
+                _ if !supply.could_mix => None,
+                Some(attempt) => state.architecture_of(attempt),
+                None => *architectures
+                    .entry((supply.id, Shape::of(spec)))
+                    .or_insert_with(|| gang_architecture(state, cluster, spec, &supply, now)),
+            };
+            let group = (supply.id, architecture);
             if groups.contains_key(&group) {
                 continue;
             }
-            if is_queued {
+            if running.is_none() {
                 let known = checked.entry((group, Shape::of(spec)));
-                match *known.or_insert_with(|| lacking(state, cluster, spec, now)) {
+                match *known.or_insert_with(|| lacking(state, cluster, spec, architecture, now)) {
                     Some(nodes) if is_first => {
                         (intake.lacking, is_first) = (nodes, false);
                         if nodes > 0 {
@@ -106,7 +117,10 @@ impl<'a> SuitableNodes<'a> {
             }
         }
         if intake.lacking > 0 || !any_node {
-            intake.wanted = groups.into_values().map(Requirements::of).collect();
+            intake.wanted = groups
+                .into_iter()
+                .map(|((_, architecture), spec)| Requirements::of(spec).on(architecture))
+                .collect();
         }
         intake
     }
@@ -145,25 +159,84 @@ impl<'a> SuitableNodes<'a> {
     }
 }
 
-/// How many more suitable nodes a job needs than the cluster has; `None` if the pool does not have that many.
-fn lacking(state: &State, cluster: &Cluster, spec: &JobSpec, now: &Timestamp) -> Option<u32> {
-    let (requirements, part) = (Requirements::of(spec), Part::of(spec));
-    let suits = |node: &&Node| {
+/// The nodes that suit a job: those of the cluster, and those that it could take from the pool.
+fn candidates<'a>(
+    state: &'a State,
+    cluster: &'a Cluster,
+    requirements: &'a Requirements<'a>,
+    part: Part,
+    now: &'a Timestamp,
+) -> (
+    impl Iterator<Item = &'a Node>,
+    impl Iterator<Item = &'a Node>,
+) {
+    let suits = move |node: &&Node| {
         requirements.allow(node)
             && part.is_within(capacity::size(node))
             && !node_reservations::is_useless(state, cluster, node, now)
     };
     let held = state.staying(&cluster.name).filter(suits);
-    let held = count(held.filter(|node| scaling::is_usable(node)).count());
-    let lacking = capacity::fewest_nodes(spec).saturating_sub(held);
     let pool = state.indexes.pool.iter();
     let available = pool
-        .filter_map(|name| state.nodes.get(name))
-        .filter(|node| {
+        .filter_map(move |name| state.nodes.get(name))
+        .filter(move |node| {
             let is_off = matches!(node.power_state(), PowerState::Off | PowerState::Waking);
             (capacity::is_ready(node) || is_off) && suits(node) && state.fit(cluster, node).is_ok()
         });
+    (held.filter(|node| scaling::is_usable(node)), available)
+}
+
+/// How many more suitable nodes a job needs than the cluster has; `None` if the pool does not have that many.
+fn lacking(
+    state: &State,
+    cluster: &Cluster,
+    spec: &JobSpec,
+    architecture: Option<Architecture>,
+    now: &Timestamp,
+) -> Option<u32> {
+    let requirements = Requirements::of(spec).on(architecture);
+    let (held, available) = candidates(state, cluster, &requirements, Part::of(spec), now);
+    let lacking = capacity::fewest_nodes(spec).saturating_sub(count(held.count()));
     (count(available.take(place(lacking)).count()) == lacking).then_some(lacking)
+}
+
+/// The architecture whose nodes the cluster collects for a queued gang; `None`: the gang has enough free nodes already. Taking a node
+/// of the chosen architecture, or returning one of another, must never change the choice.
+fn gang_architecture(
+    state: &State,
+    cluster: &Cluster,
+    spec: &JobSpec,
+    supply: &Supply,
+    now: &Timestamp,
+) -> Option<Architecture> {
+    let (requirements, shape) = (Requirements::of(spec), Shape::of(spec));
+    let (held, pool) = candidates(state, cluster, &requirements, shape.part, now);
+    let (held, pool): (Vec<&Node>, Vec<&Node>) = (held.collect(), pool.collect());
+    let mut free = held.clone();
+    free.retain(|node| {
+        shape
+            .part
+            .is_in(capacity::free(node, state.indexes.holdings.get(&node.name)).left())
+    });
+    if Architecture::has_alike(free.iter().copied().map(Architecture::of), shape.fewest) {
+        return None;
+    }
+    let busy = state
+        .staying(&cluster.name)
+        .filter(|node| state.is_busy(&node.name));
+    let has_room = count(busy.count()).saturating_add(shape.fewest) <= scaling::ceiling(cluster);
+    Some(Architecture::best_by(|architecture| {
+        let [held, free, pool] =
+            [&held, &free, &pool].map(|nodes| count(architecture.count_in(nodes)));
+        let starts_now = has_room && free + pool >= shape.fewest;
+        let is_possible = supply.most_of(shape.part, Some(architecture)) >= shape.fewest;
+        (
+            is_possible,
+            starts_now,
+            (held + pool).min(shape.nodes),
+            held,
+        )
+    }))
 }
 
 /// Counts the nodes that auto-scaling wants for each set of requirements, since free GPUs of unsuitable nodes do not help those jobs.
@@ -180,7 +253,9 @@ pub(crate) struct Budgets<'a> {
 pub(crate) struct Budget {
     nodes: u32,
     /// The most suitable nodes that the cluster can have.
-    pub(crate) most: u32,
+    most: u32,
+    /// The most of them that one job can have.
+    pub(crate) widest: u32,
     pub(crate) free_gpus: u32,
     pub(crate) free_cpus: u32,
 }
@@ -202,11 +277,20 @@ impl<'a> Budgets<'a> {
         Some(self.groups.entry(supply.id).or_insert_with(|| {
             let requirements = Requirements::of(spec);
             let mut budget = Budget {
-                most: supply.most(Part::default()),
+                most: supply.most_of(Part::default(), None),
+                widest: supply.most(Part::default()),
                 ..Budget::default()
             };
             let busy = state.staying(&cluster.name);
-            for node in busy.filter(|node| state.is_busy(&node.name) && requirements.allow(node)) {
+            let mut busy: Vec<&Node> = busy
+                .filter(|node| state.is_busy(&node.name) && requirements.allow(node))
+                .collect();
+            if supply.could_mix {
+                // Free GPUs of different architectures do not add up for a gang.
+                let common = Architecture::best_by(|architecture| architecture.count_in(&busy));
+                busy.retain(|node| Architecture::of(node) == common);
+            }
+            for node in busy {
                 let free = capacity::free(node, state.indexes.holdings.get(&node.name)).left();
                 budget.nodes += 1;
                 budget.free_gpus = budget.free_gpus.saturating_add(free.gpus);

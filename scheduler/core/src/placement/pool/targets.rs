@@ -151,7 +151,7 @@ pub(crate) fn needed(
         let mut budget = budgets.of(spec);
         let (most, free_gpus, free_cpus) = match &mut budget {
             Some(own) => (
-                own.most.min(maximum),
+                own.widest.min(maximum),
                 &mut own.free_gpus,
                 &mut own.free_cpus,
             ),

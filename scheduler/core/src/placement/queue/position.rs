@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::start_option::Change;
 use trainyard_proto::v1::{Cluster, ResourceId, StartEstimate, StartOption};
+use trainyard_shared::job::architecture::Architecture;
 
 use crate::model::capacity::{Part, Shape};
 use crate::model::job::workspace_of;
@@ -34,6 +35,8 @@ pub(crate) struct QueuePosition {
     pub(crate) found: Decision,
     /// Nodes that could take a part of it now, whatever is kept for others.
     pub(crate) free: u32,
+    /// The architecture that `free` counts, for a gang in a cluster with several.
+    pub(crate) architecture: Option<Architecture>,
     /// Nodes that have room for it too, but which it avoids.
     pub(crate) avoided: Vec<String>,
     /// What is free of each node that accepts jobs, once the jobs before it have started.
@@ -68,7 +71,7 @@ pub(crate) fn queue_position(
     for (index, waits) in walk.queue(now).enumerate() {
         let is_asked = waits.job.name() == job;
         let (mut free, mut avoided, mut reserved) = (0, Vec::new(), Vec::new());
-        let mut room = BTreeMap::new();
+        let (mut room, mut architecture) = (BTreeMap::new(), None);
         if is_asked {
             let (part, mut all) = (waits.shape.part, walk.avoided(&waits));
             reserved.extend(walk.reserved.against(job, waits.length.limit));
@@ -76,7 +79,9 @@ pub(crate) fn queue_position(
             // A node that is only reserved later is free now.
             let closed = reserved.iter().filter(|(_, wait)| *wait == 0);
             let closed = closed.map(|(node, _)| *node).chain(all.iter().copied());
-            free = walk.room.count(part, &closed.collect::<Vec<_>>());
+            let closed: Vec<&str> = closed.collect();
+            architecture = walk.room.closest_architecture(&waits.shape, &closed);
+            free = walk.room.count(part, architecture, &closed);
             let nodes = walk.room.nodes().filter(|(_, free)| part.is_in(*free));
             let names = nodes.map(|(node, _)| &*node.name);
             let unsuitable = walk.selection.unsuitable(waits.job.model().spec.as_ref());
@@ -121,6 +126,7 @@ pub(crate) fn queue_position(
             length,
             found,
             free,
+            architecture,
             avoided,
             room,
             starts_alone,
@@ -157,7 +163,11 @@ fn smaller<'a>(
         }));
     }
     let Shape { part, fewest, .. } = waits.shape;
-    let free = walk.room.count(part, &avoided);
+    let free = walk
+        .room
+        .architectures(fewest)
+        .map(|architecture| walk.room.count(part, architecture, &avoided));
+    let free = free.max().unwrap_or(0);
     let fewer = Shape::new(part, free);
     if free > 0 && free < fewest && walk.could_start(&fewer, waits.length, &avoided) {
         changes.push(Change::NodeCount(free));

@@ -90,14 +90,25 @@ impl<'a> Walk<'a> {
         self.keep(self.policy.depth.max(1).min(before.unwrap_or(usize::MAX)));
         let mut avoided = self.avoided(waits);
         avoided.extend(self.rival_claims(waits));
-        let nodes = self
-            .room
-            .unreserved(waits.shape.part, self.now, waits.length);
-        let nodes: Vec<(usize, &FleetNode)> = nodes
-            .filter(|(_, node)| !avoided.contains(&&*node.name))
-            .collect();
         let count = usize::try_from(waits.shape.fewest).unwrap_or(usize::MAX);
-        choose(&nodes, waits.shape.part, count, victims)
+        let choices = self
+            .room
+            .architectures(waits.shape.fewest)
+            .filter_map(|architecture| {
+                let nodes = self
+                    .room
+                    .unreserved(waits.shape.part, self.now, waits.length);
+                let nodes: Vec<(usize, &FleetNode)> = nodes
+                    .filter(|(_, node)| node.is_of(architecture) && !avoided.contains(&&*node.name))
+                    .collect();
+                choose(&nodes, waits.shape.part, count, victims)
+            });
+        choices.min_by_key(|(_, chosen)| {
+            let costs = chosen
+                .iter()
+                .filter_map(|name| Some(victims.get(name)?.cost));
+            costs.fold(0, i64::saturating_add)
+        })
     }
 
     /// The running jobs that may be preempted for this one, and those that are stopping.

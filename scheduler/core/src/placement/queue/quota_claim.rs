@@ -1,6 +1,7 @@
 //! Reserves quota for one waiting job, if its cluster can run it.
 
 use trainyard_proto::v1::{Cluster, Node, NodeState};
+use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::hardware::Requirements;
 
 use crate::model::capacity::{self, Shape};
@@ -89,7 +90,7 @@ fn can_run(
         ) && shape.part.is_within(capacity::size(node))
             && is_open(node)
     };
-    let fewest = usize::try_from(shape.fewest).unwrap_or(usize::MAX);
     let usable = state.staying(&cluster.name).chain(more).filter(is_usable);
-    !ClusterSize::of(state, cluster).excludes(shape) && usable.take(fewest).count() == fewest
+    !ClusterSize::of(state, cluster).excludes(shape)
+        && Architecture::has_alike(usable.map(Architecture::of), shape.fewest)
 }

@@ -12,6 +12,7 @@ use prost_types::Timestamp;
 use trainyard_proto::store::v1::StartNode;
 use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::{Cluster, NodeState};
+use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 
 use crate::model::capacity::{Part, Shape};
@@ -376,8 +377,7 @@ impl<'a> Walk<'a> {
                 && shape.part.is_within(node.size)
                 && !avoided.contains(&&*node.name)
         });
-        let fewest = usize::try_from(shape.fewest).unwrap_or(usize::MAX);
-        others.take(fewest).count() >= fewest
+        Architecture::has_alike(others.map(|node| node.architecture), shape.fewest)
     }
 
     /// Keeps room for those before a job that waits, which the walk has just come to: what it would have to respect now.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use trainyard_proto::v1::Node;
+use trainyard_shared::job::architecture::Architecture;
 
 use crate::model::capacity::{self, Holding, Part};
 use crate::model::run_time::Run;
@@ -19,6 +20,8 @@ pub(crate) struct Fleet {
     sizes: BTreeMap<Part, u32>,
     /// Where they are in the network, once a plan has asked.
     domains: OnceLock<Option<Domains>>,
+    /// Whether they differ in architecture, once a plan has asked.
+    is_mixed: OnceLock<bool>,
     /// When what runs on them ends, once a plan has asked.
     end_times: OnceLock<EndTimes>,
 }
@@ -36,6 +39,7 @@ pub(crate) struct FleetNode {
     pub(crate) name: Arc<str>,
     /// Its place in the network, if somebody said.
     label: Arc<str>,
+    pub(crate) architecture: Architecture,
     /// All that it has.
     pub(crate) size: Part,
     /// What nobody holds.
@@ -45,6 +49,13 @@ pub(crate) struct FleetNode {
     /// Whether there are times in which it is kept for some.
     pub(crate) is_reserved: bool,
     pub(crate) held: Vec<Held>,
+}
+
+impl FleetNode {
+    /// `None` stands for any architecture.
+    pub(crate) fn is_of(&self, architecture: Option<Architecture>) -> bool {
+        architecture.is_none_or(|wanted| wanted == self.architecture)
+    }
 }
 
 /// What an attempt holds of a node.
@@ -64,6 +75,12 @@ impl Fleet {
         let labels = || self.fleet_nodes.iter().map(|fleet_node| &*fleet_node.label);
         let domains = self.domains.get_or_init(|| Domains::new(labels()));
         domains.as_ref()
+    }
+
+    /// Whether the nodes differ in architecture.
+    pub(crate) fn is_mixed(&self) -> bool {
+        let all = self.fleet_nodes.iter().map(|node| node.architecture);
+        *self.is_mixed.get_or_init(|| Architecture::are_mixed(all))
     }
 
     /// When what runs on the nodes ends.
@@ -95,6 +112,7 @@ impl Fleet {
         let fleet_node = |name, label| FleetNode {
             name,
             label,
+            architecture: Architecture::of(node),
             size: capacity::size(node),
             free: capacity::free(node, holdings).left(),
             serves: capacity::is_ready(node),
@@ -122,6 +140,9 @@ impl Fleet {
                 let new = fleet_node(Arc::clone(&known.name), label);
                 if let Some(end_times) = self.end_times.get_mut() {
                     end_times.change(place, &known.held, &new.held);
+                }
+                if new.architecture != known.architecture {
+                    self.is_mixed = OnceLock::new();
                 }
                 *known = new;
                 (known.size, Some(old))
@@ -151,6 +172,7 @@ impl Fleet {
     /// Nodes get other places.
     fn shift(&mut self) {
         self.domains = OnceLock::new();
+        self.is_mixed = OnceLock::new();
         self.end_times = OnceLock::new();
     }
 

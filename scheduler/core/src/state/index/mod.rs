@@ -1,6 +1,7 @@
 //! Indexes derived from the resources. They can always be rebuilt and are never part of a snapshot. `state::indexing` keeps them up to
 //! date.
 
+mod architectures;
 pub(crate) mod demand;
 pub(crate) mod end_times;
 pub(crate) mod failed_checks;
@@ -56,6 +57,8 @@ pub(crate) struct Indexes {
     pub(crate) divided: BTreeSet<String>,
     /// Nodes whose agents cannot run jobs with `slurm_settings`. As up to date as `fleets`.
     pub(crate) without_slurm: BTreeSet<String>,
+    /// As up to date as `fleets`.
+    pub(crate) architectures: architectures::Architectures,
     /// Nodes that no cluster holds.
     pub(crate) pool: BTreeSet<String>,
     /// Jobs whose latest attempt has not ended, and what they hold.

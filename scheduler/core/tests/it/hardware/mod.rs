@@ -1,5 +1,6 @@
 //! Jobs with hardware requirements, and jobs that wait in several clusters.
 
+mod architectures;
 mod clusters;
 mod divided;
 mod random;
@@ -53,7 +54,15 @@ pub(crate) fn check_new_allocations(
             let node = state.node(&name).unwrap();
             let cluster = spec.cluster.as_ref().unwrap();
             let is_named = spec.clusters.is_empty() || spec.clusters.contains(cluster);
-            if !suits(spec, &node) || node.cluster != cluster.id || !is_named {
+            let first = state
+                .node(&job.attempts.last().unwrap().nodes[0].node)
+                .unwrap();
+            let is_arm = |node: &Node| node.inventory.as_ref().unwrap().architecture == "aarch64";
+            if is_arm(&first) != is_arm(&node)
+                || !suits(spec, &node)
+                || node.cluster != cluster.id
+                || !is_named
+            {
                 return Err(format!("{} got {name}: {spec:?}, {node:?}", job.name));
             }
         }
@@ -91,7 +100,17 @@ fn site() -> World {
 }
 
 /// Registers a node with two GPUs of this model and size in MiB. All nodes are of one class.
-fn node(w: &mut World, name: &str, (model, mib): (&str, u64), labels: &[&str]) {
+fn node(w: &mut World, name: &str, gpu: (&str, u64), labels: &[&str]) {
+    node_of(w, name, "", gpu, labels);
+}
+
+fn node_of(
+    w: &mut World,
+    name: &str,
+    architecture: &str,
+    (model, mib): (&str, u64),
+    labels: &[&str],
+) {
     let gpu = |index| Gpu {
         index,
         model: model.to_owned(),
@@ -102,6 +121,7 @@ fn node(w: &mut World, name: &str, (model, mib): (&str, u64), labels: &[&str]) {
         node: name.to_owned(),
         inventory: Some(Inventory {
             cpus: 8,
+            architecture: architecture.to_owned(),
             gpus: vec![gpu(0), gpu(1)],
             labels: texts(labels),
             ..Inventory::default()

@@ -69,6 +69,15 @@ fn finish_one(w: &mut World, rng: &mut Rng) -> bool {
 
 #[test]
 fn every_accepted_job_runs_and_only_on_suitable_nodes() {
+    run_sites(false);
+}
+
+#[test]
+fn every_accepted_gang_runs_on_one_architecture() {
+    run_sites(true);
+}
+
+fn run_sites(is_mixed: bool) {
     // Seed 81 has clusters that each hold a part of a gang.
     for seed in [81]
         .into_iter()
@@ -78,9 +87,14 @@ fn every_accepted_job_runs_and_only_on_suitable_nodes() {
         let mut w = site();
         for index in 0..8 {
             let labels: Vec<&str> = LABELS.into_iter().filter(|_| rng.bool()).collect();
-            node(
+            node_of(
                 &mut w,
                 &format!("n{index}"),
+                if is_mixed && rng.bool() {
+                    "aarch64"
+                } else {
+                    ""
+                },
                 rng.choice([T4, A100]).unwrap(),
                 &labels,
             );

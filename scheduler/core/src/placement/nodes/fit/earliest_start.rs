@@ -24,7 +24,11 @@ impl<'a> FreeCapacity<'a> {
     ) -> Option<Reservation<'a>> {
         let count = usize::try_from(waits.shape.fewest).ok()?;
         let current = self.reserve_on(waits, now, avoided, nodes);
-        let enough = count.saturating_add(avoided.len());
+        let enough = if self.could_mix(waits.shape.fewest) {
+            self.fleet_nodes.len()
+        } else {
+            count.saturating_add(avoided.len())
+        };
         let mut times = self.free_times(waits.shape.part, enough, now, waits.length);
         if with_away && current.is_none() {
             for index in self.away.clone() {
@@ -107,6 +111,25 @@ impl<'a> FreeCapacity<'a> {
 
     /// The earliest reservation among nodes that are free from these times on.
     fn earliest(
+        &mut self,
+        waits: &Waiting<'_>,
+        times: Vec<(i64, usize)>,
+    ) -> Option<Reservation<'a>> {
+        if !self.could_mix(waits.shape.fewest) {
+            return self.earliest_alike(waits, times);
+        }
+        let choices = self
+            .architectures(waits.shape.fewest)
+            .filter_map(|architecture| {
+                let mut alike = times.clone();
+                alike.retain(|(_, index)| self.is_of(*index, architecture));
+                self.earliest_alike(waits, alike)
+            });
+        choices.min_by_key(|reservation| reservation.from)
+    }
+
+    /// [`Self::earliest`] for nodes of one architecture.
+    fn earliest_alike(
         &mut self,
         waits: &Waiting<'_>,
         mut times: Vec<(i64, usize)>,

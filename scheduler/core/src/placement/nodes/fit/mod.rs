@@ -4,15 +4,18 @@
 //! reserved for waiting jobs. A job gets all of its nodes or none. A job that needs only part of a node goes to the fullest node on which
 //! it fits, so that whole nodes stay free.
 
+mod architectures;
 mod divided;
 mod earliest_start;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::store::v1::StartNode;
 use trainyard_proto::v1::{EstimateBasis, Node};
 use trainyard_shared::health::effective_start;
+use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 
 use crate::model::capacity::{self, Free, Part, Shape};
@@ -234,8 +237,15 @@ impl<'a> FreeCapacity<'a> {
     }
 
     /// Nodes that could take such a part now, whatever is kept for others, except the `avoided` ones.
-    pub(crate) fn count(&self, part: Part, avoided: &[&str]) -> u32 {
-        let fitting = self.nodes().filter(|(_, free)| part.is_in(*free));
+    pub(crate) fn count(
+        &self,
+        part: Part,
+        architecture: Option<Architecture>,
+        avoided: &[&str],
+    ) -> u32 {
+        let fitting = self
+            .nodes()
+            .filter(|(node, free)| part.is_in(*free) && node.is_of(architecture));
         let allowed = fitting.filter(|(node, _)| !avoided.contains(&&*node.name));
         u32::try_from(allowed.count()).unwrap_or(u32::MAX)
     }
@@ -345,12 +355,18 @@ impl<'a> FreeCapacity<'a> {
         };
         let network = self.domains.filter(|_| wanted > 1);
         let enough = network.map_or(wanted, |_| usize::MAX);
-        let fitting = self.fitting(shape.part).filter(fits);
-        let mut chosen: Vec<usize> = fitting.take(enough).collect();
-        match network {
-            Some(domains) => chosen = domains.closest(&chosen, wanted),
-            None => chosen.sort_unstable(),
-        }
+        let choices = self.architectures(shape.nodes).map(|architecture| {
+            let alike = self
+                .fitting(shape.part)
+                .filter(|index| self.is_of(*index, architecture));
+            let mut chosen: Vec<usize> = alike.filter(&fits).take(enough).collect();
+            match network {
+                Some(domains) => chosen = domains.closest(&chosen, wanted),
+                None => chosen.sort_unstable(),
+            }
+            chosen
+        });
+        let chosen = choices.min_by_key(|chosen| Reverse(chosen.len()))?;
         (chosen.len() >= fewest && fewest > 0).then_some(chosen)
     }
 

@@ -41,6 +41,7 @@
 //! mounted. Each attempt has its own shared directory, because the rendezvous files of the previous attempt would mislead its ranks.
 
 mod apptainer;
+pub(crate) mod conflicts;
 mod dirs;
 pub mod environment;
 mod error;

@@ -489,3 +489,28 @@ fn the_cluster_may_choose_the_network_between_its_nodes() {
         ["eth0", "eth0", "1"]
     );
 }
+
+#[test]
+fn a_default_that_would_break_the_job_is_left_out() {
+    let sets = |name: &str, nodes: usize, command: &str| {
+        let mut assignment = assignment(TWO, 0, spec());
+        assignment.nodes.truncate(nodes);
+        assignment.interconnect = Some(Interconnect {
+            interface: "ib0".into(),
+            infiniband: Some(true),
+        });
+        let toolkit = &mut assignment.spec.as_mut().unwrap().custom_toolkit_settings;
+        toolkit.get_or_insert_default().command_line = command.to_owned();
+        let layout = Layout::new(&Dirs::new("/d".into()), &assignment, &facts()).unwrap();
+        layout.environment().contains_key(name)
+    };
+    assert!(sets("NCCL_NET", 2, "NCCL_IB_DISABLE=0 train"));
+    assert!(!sets("NCCL_NET", 2, "NCCL_IB_DISABLE=1 train"));
+    assert!(!sets("NCCL_NET", 1, "train"));
+    assert!(sets("APPTAINERENV_TMPDIR", 1, "apptainer exec a.sif train"));
+    assert!(!sets(
+        "APPTAINERENV_TMPDIR",
+        1,
+        "apptainer exec -B $TMPDIR a.sif train"
+    ));
+}

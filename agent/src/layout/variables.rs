@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use trainyard_proto::v1::{Assignment, Interconnect, volume};
+use trainyard_proto::v1::{Assignment, volume};
 use trainyard_shared::client::local::JOB_SOCKET_VARIABLE;
 use trainyard_shared::client::step_socket::STEP_SOCKET_VARIABLE;
 
 use super::facts::NodeFacts;
 use super::paths::last_segment;
-use super::{Layout, RUN_PROGRAM, apptainer, mpi, temp, threads};
+use super::{Layout, RUN_PROGRAM, apptainer, conflicts, mpi, temp, threads};
 use crate::attempt::traces;
 use crate::isolation::paths::UserPath;
 use crate::layout::environment::{
@@ -16,7 +16,8 @@ use crate::layout::environment::{
 };
 
 /// What frameworks read to find the network between the nodes.
-fn network(wanted: Option<&Interconnect>, facts: &NodeFacts) -> Vec<(&'static str, String)> {
+fn network(assignment: &Assignment, facts: &NodeFacts) -> Vec<(&'static str, String)> {
+    let wanted = assignment.interconnect.as_ref();
     let mut found = Vec::new();
     let chosen = wanted.map(|wanted| wanted.interface.clone());
     let interface = chosen
@@ -37,7 +38,7 @@ fn network(wanted: Option<&Interconnect>, facts: &NodeFacts) -> Vec<(&'static st
             found.push(("UCX_NET_DEVICES", interface));
         }
     }
-    if rdma == Some(true) {
+    if rdma == Some(true) && assignment.nodes.len() > 1 {
         // Otherwise NCCL silently falls back to TCP.
         found.push(("NCCL_NET", "IB".to_owned()));
     }
@@ -187,13 +188,14 @@ impl Layout {
                 variables.push(("RAY_TMPDIR", "/tmp".to_owned()));
             }
         }
-        variables.extend(network(assignment.interconnect.as_ref(), facts));
+        variables.extend(network(assignment, facts));
         // Without a GPU of its own, a job that shares the node must not see those of others either.
         if !gpus.is_empty() || !self.whole_node {
             // The indexes are NVML's, which counts by bus; CUDA counts by speed unless told so.
             variables.push(("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()));
             variables.push(("CUDA_VISIBLE_DEVICES", visible_devices(gpus)));
         }
+        conflicts::resolve(&mut variables, assignment, facts);
         let mut environment = facts.image.clone().unwrap_or_default();
         environment.extend(
             variables

@@ -10,6 +10,7 @@ use trainyard_shared::text::hex;
 
 use super::variables::{NEVER_INHERITED, Variables};
 use super::{Job, settings_of};
+use crate::layout::conflicts::contradicts;
 use crate::layout::environment::Environment;
 use crate::process::shim::SlurmTask;
 
@@ -76,6 +77,10 @@ pub(super) fn compose<'e>(
     let path = [b"PATH=", &*with_programs(job, path, &inherited)].concat();
     given.retain(|entry| !entry.starts_with(b"PATH="));
     defaults.retain(|name, _| value(&given, name).is_none() && !fixed.contains_key(name));
+    defaults.retain(|name, _| {
+        job.facts.site.environment.contains_key(name)
+            || !given.iter().any(|entry| contradicts(entry, name))
+    });
     let added = defaults.iter().map(|(name, it)| format!("{name}={it}"));
     let added: Vec<Vec<u8>> = added.map(String::into_bytes).collect();
     let marked = added.iter().filter(|entry| is_of_node(entry));

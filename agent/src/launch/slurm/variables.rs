@@ -9,7 +9,8 @@ use crate::layout::environment::{Environment, visible_devices};
 use crate::layout::{NodeFacts, last_segment};
 
 /// Starts of the names of variables that describe a job or a step only if they are present, and are therefore never inherited.
-pub(super) const NEVER_INHERITED: [&str; 10] = [
+pub(super) const NEVER_INHERITED: [&str; 11] = [
+    "ROCR_VISIBLE_DEVICES=",
     "SLURM_ARRAY_",
     "SLURM_GPUS_ON_NODE=",
     "SLURM_JOB_GPUS=",

@@ -41,6 +41,8 @@ pub struct GpuAccess {
     uuids: Vec<String>,
     /// The value of `ROCR_VISIBLE_DEVICES`; `None`: the node has no AMD GPUs.
     rocr: Option<String>,
+    /// Whether that value selects all GPUs that the job can open. The variable is then left out: verl refuses it beside HIP's.
+    omits_rocr: bool,
     /// Device nodes, or directories of them, that its container needs.
     pub devices: Vec<String>,
     /// Lines for the execution log.
@@ -70,6 +72,11 @@ impl GpuAccess {
                 .to_string()
             });
             access.rocr = Some(numbers.collect::<Vec<_>>().join(","));
+            access.omits_rocr = own.is_filtered
+                || own.whole_node
+                    && (0..)
+                        .zip(devices())
+                        .all(|(position, device)| device.ordinal == position);
             access.order = order();
             access.devices.extend(devices().map(AmdDevice::path));
             if !held.is_empty() {
@@ -140,6 +147,9 @@ impl GpuAccess {
                 if !is_chosen(name) {
                     environment.insert(name.to_owned(), value.clone());
                 }
+            }
+            if self.omits_rocr && !is_chosen(ROCR) {
+                environment.remove(ROCR);
             }
         }
         let uuid = |number: &str| {
@@ -275,7 +285,7 @@ mod tests {
         assert_eq!(named(&open, &all, &[CUDA, ROCR]), "1 1 7");
         assert_eq!(open.container_devices(false), ["/dev/dri", "/dev/kfd"]);
         let filtered = GpuAccess::new(&cards, part(&[2], true));
-        assert_eq!(named(&filtered, &[(CUDA, "0")], &[]), "0 0 0");
+        assert_eq!(named(&filtered, &[(CUDA, "0"), (ROCR, "7")], &[]), "0 0 -");
         assert_eq!(
             filtered.container_devices(true),
             ["/dev/dri/renderD131", "/dev/kfd"]

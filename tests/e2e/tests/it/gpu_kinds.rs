@@ -138,13 +138,13 @@ fn a_job_opens_its_own_amd_gpus_only() {
     let gpus = wait_gpus(&cluster, 3);
     assert_eq!(text(&gpus, "/0/model"), "AMD Instinct MI300X");
     let (gate, seen) = hold(&cluster, "one");
-    assert_eq!(seen, "[0|0|0] kfd renderD129 .");
+    assert_eq!(seen, "[0|0|] kfd renderD129 .");
     assert_eq!(run(&cluster, "none", &look(json!({"gpus": 0}))), "[||] .");
 
     let variables = ["HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"];
     let variables = variables.map(|name| json!({"name": name, "value": "5"}));
     let two = look(json!({"gpus": 2})).set("environmentVariables", json!(variables));
-    let own = "[0,1|0,1|0,1] kfd renderD130 renderD131 .";
+    let own = "[0,1|0,1|] kfd renderD130 renderD131 .";
     assert_eq!(run(&cluster, "two", &two), own);
     let image = Image::make("amd", TOOLS, &[]);
     assert_eq!(run(&cluster, "contained", &in_image(two, &image.0)), own);

@@ -7,7 +7,7 @@ use super::problem::Problem;
 use super::runner::Runner;
 use super::step::{Step, interruptible};
 use crate::container::{Container, has_program};
-use crate::node::health::infiniband::{ACTIVE, PortsRequest, READ_MAX};
+use crate::node::health::infiniband;
 use crate::os::network::has_fabric;
 
 /// The library by which NCCL uses InfiniBand, and where distributions install it.
@@ -37,18 +37,14 @@ impl Runner {
     /// Sends a gang elsewhere if its cluster demands InfiniBand and all ports of this node are down.
     pub(super) async fn check_infiniband(&mut self) -> Step<()> {
         let is_needed = self.wants_infiniband() == Some(true) && self.assignment.nodes.len() > 1;
-        if !is_needed || self.progress.launched || !has_fabric() {
-            return Ok(());
-        }
-        let asking = self.host.helper.ask_within(PortsRequest, READ_MAX);
-        let ports = interruptible(&mut self.goal, asking)
-            .await?
-            .unwrap_or_default();
-        if ports.is_empty() || ports.values().any(|state| state == ACTIVE) {
+        if !is_needed
+            || self.progress.launched
+            || !interruptible(&mut self.goal, infiniband::is_cut_off(&self.host)).await?
+        {
             return Ok(());
         }
         let error = io::Error::other(
-            "the cluster demands it, but no port is active; check them with `ibstat`",
+            "the cluster demands it, but no port is active; check them with `ibstat`, or run `trainyard node accept` if the node uses only its Ethernet ports (RoCE)",
         );
         Err(Problem::node(&self.assignment, "InfiniBand", &error).into())
     }
@@ -66,7 +62,7 @@ impl Runner {
             return;
         }
         let effect = match self.wants_infiniband() {
-            Some(true) => "fail",
+            Some(true) if self.assignment.nodes.len() > 1 => "fail",
             _ => "use TCP instead",
         };
         self.log.line(&format!(

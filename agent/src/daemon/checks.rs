@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access};
 use trainyard_shared::tls::{Identity, Role};
 
-use super::data_dir;
 use super::error::{DaemonError, data};
+use super::{data_dir, platform};
 use crate::config::Config;
+use crate::os::network;
 use crate::os::user::{self, TaskUser};
-use crate::os::{network, sys};
 
 /// Everything that `check-config` finds wrong on this host beyond the settings themselves.
 #[must_use]
 pub fn mistakes(config: &Config) -> Vec<DaemonError> {
     let mut wrong = Vec::new();
-    wrong.extend(kernel().err());
+    wrong.extend(platform::check().err().map(DaemonError::Platform));
     wrong.extend(identity(config).err());
     let user = TaskUser::resolve(config.task_user.as_deref());
     let further = TaskUser::resolve_further(&config.task_users);
@@ -44,14 +44,6 @@ pub fn mistakes(config: &Config) -> Vec<DaemonError> {
         wrong.push(DaemonError::NoAddress(config.schedulers.join(", ")));
     }
     wrong
-}
-
-/// Whether the kernel can watch processes: without that no task could be started.
-pub(super) fn kernel() -> Result<(), DaemonError> {
-    match sys::pidfd_open(std::process::id().cast_signed()) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(DaemonError::Kernel(error)),
-    }
 }
 
 /// The certificate, if it is this node's.

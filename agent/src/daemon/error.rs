@@ -6,17 +6,16 @@ use std::path::{Path, PathBuf};
 use trainyard_shared::tls::{Role, TlsError};
 
 use super::data_dir::OwnerError;
+use super::platform::PlatformError;
 use crate::os::user::UserError;
 use crate::process::helper::HelperError;
 
 /// Why the daemon cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// The kernel is too old, or forbids it.
-    #[error(
-        "this host's kernel cannot watch processes (pidfd_open: {0}), so no job could run; Linux 5.3 or newer is required"
-    )]
-    Kernel(io::Error),
+    /// The host lacks something that every job needs.
+    #[error(transparent)]
+    Platform(#[from] PlatformError),
     /// The identity is missing or wrong.
     #[error("tls_dir: {0}")]
     Tls(#[from] TlsError),
@@ -120,7 +119,7 @@ impl DaemonError {
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         match self {
-            DaemonError::Kernel(_)
+            DaemonError::Platform(_)
             | DaemonError::Tls(_)
             | DaemonError::NotThisNode { .. }
             | DaemonError::User(_)

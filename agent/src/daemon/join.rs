@@ -54,6 +54,10 @@ pub struct JoinArgs {
 /// # Errors
 /// One sentence with the way out.
 pub async fn run(args: &JoinArgs) -> Result<(), String> {
+    if !args.no_jobs {
+        // Before the token is used up.
+        super::platform::check().map_err(|error| error.to_string())?;
+    }
     let node = match &args.node {
         Some(node) => node.clone(),
         None => host_name().map_err(|error| error.to_string())?,

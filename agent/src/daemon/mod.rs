@@ -10,6 +10,7 @@ pub mod join;
 pub mod leftovers;
 mod login_node;
 pub mod monitoring;
+mod platform;
 mod prepare;
 mod registration;
 pub mod reload;

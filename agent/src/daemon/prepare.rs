@@ -15,7 +15,7 @@ use trainyard_shared::daemon::spawn;
 use trainyard_shared::rpc::addresses;
 use trainyard_shared::tls::{Identity, Live};
 
-use super::checks::{absolute, closed, identity, kernel};
+use super::checks::{absolute, closed, identity};
 use super::data_dir;
 use super::error::{DaemonError, data};
 use crate::attempt::traces;
@@ -83,7 +83,7 @@ pub(super) struct Prepared {
 
 /// Prepares the node. Nothing of an earlier life is touched but its lease, if that is of an earlier boot.
 pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
-    kernel()?;
+    super::platform::check()?;
     let identity = identity(config)?;
     let tls = Live::new(identity.clone())?;
     let dirs = Dirs::new(absolute(&config.data_dir)?);
@@ -130,6 +130,8 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     for gap in &isolation_gaps {
         warn!("{}; to fix this, {}", gap.problem, gap.fix);
     }
+    let mut environment = config.environment.clone();
+    environment.extend(crate::node::rdma_ports::management_variable(&helper).await);
     let facts = NodeFacts {
         owners: owners(config, &dirs, &users.default),
         attempt_user: None,
@@ -150,7 +152,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         link_dir: link_dir(),
         traces: traces.ratio(),
         site: Site {
-            environment: config.environment.clone(),
+            environment,
             job_socket: config.job_credentials.then(|| dirs.job_socket()),
             cpus: std::thread::available_parallelism().map_or(0, usize::from),
             memory_bytes: crate::node::inventory::memory_bytes(),

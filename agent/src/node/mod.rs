@@ -10,6 +10,7 @@ mod link_capacity;
 pub mod metrics;
 pub(crate) mod progress;
 pub(crate) mod ranks;
+pub(crate) mod rdma_ports;
 pub(crate) mod reboot;
 pub(crate) mod repair;
 pub mod setup;

@@ -9,7 +9,14 @@
  *   used I*1000+N      used memory in percent
  *   process INDEX      process 1 computes on it
  *   replaced INDEX     another card, with another UUID, is in its slot
+ *   slowdown INDEX     its hardware lowers its clocks
+ *   nvlinks I*1000+N   so many of its 18 NVLinks are down
+ *   lanes I*1000+N     the width of its x16 PCIe link. All links then run at generation 1 of 4
+ *   fabric_health N    the health mask of all GPUs
+ *   coherent INDEX     its memory is a NUMA node
  */
+static unsigned nvlinks_down[MAX], lanes[MAX], fabric_health;
+static char has_nvlinks, has_lanes, slowdown[MAX], coherent[MAX];
 static unsigned recovery[MAX], busy[MAX], used[MAX], fabric, fabric_status;
 static char has_recovery, has_busy, has_used, remap[MAX], ecc[MAX], hot[MAX], process[MAX], replaced[MAX];
 
@@ -23,6 +30,11 @@ static void read_health(const char *word, unsigned number) {
   if (!strcmp(word, "hot")) hot[number % MAX] = 1;
   if (!strcmp(word, "process")) process[number % MAX] = 1;
   if (!strcmp(word, "replaced")) replaced[number % MAX] = 1;
+  if (!strcmp(word, "slowdown")) slowdown[number % MAX] = 1;
+  if (!strcmp(word, "coherent")) coherent[number % MAX] = 1;
+  if (!strcmp(word, "nvlinks")) has_nvlinks = 1, nvlinks_down[gpu] = value;
+  if (!strcmp(word, "lanes")) has_lanes = 1, lanes[gpu] = value;
+  if (!strcmp(word, "fabric_health")) fabric_health = number;
   if (!strcmp(word, "fabric")) fabric = number;
   if (!strcmp(word, "fabric_status")) fabric_status = number;
 }
@@ -61,13 +73,35 @@ int nvmlDeviceGetGpuFabricInfoV(void *handle, struct fabric *info) {
   (void)handle;
   if (info->version != (sizeof *info | 2 << 24)) return 25;
   info->state = fabric;
+  info->health = fabric_health;
   info->status = fabric_status;
   return fabric ? SUCCESS : NOT_SUPPORTED;
 }
 
 int nvmlDeviceGetCurrentClocksEventReasons(void *handle, unsigned long long *reasons) {
-  *reasons = hot[index_of(handle) % MAX] ? 0x40 : 0;
+  *reasons = hot[index_of(handle) % MAX] ? 0x40 : slowdown[index_of(handle) % MAX] ? 0x8 : 0;
   return SUCCESS;
+}
+
+int nvmlDeviceGetNvLinkState(void *handle, unsigned link, unsigned *is_active) {
+  *is_active = link >= nvlinks_down[index_of(handle) % MAX];
+  return has_nvlinks && link < 18 ? SUCCESS : NOT_SUPPORTED;
+}
+
+#define PCIE(name, expression) \
+  int nvmlDeviceGet##name(void *handle, unsigned *value) { \
+    (void)handle; \
+    *value = expression; \
+    return has_lanes ? SUCCESS : NOT_SUPPORTED; \
+  }
+PCIE(CurrPcieLinkWidth, lanes[index_of(handle) % MAX] ? lanes[index_of(handle) % MAX] : 16)
+PCIE(MaxPcieLinkWidth, 16)
+PCIE(CurrPcieLinkGeneration, 1)
+PCIE(MaxPcieLinkGeneration, 4)
+
+int nvmlDeviceGetNumaNodeId(void *handle, unsigned *node) {
+  *node = 1;
+  return coherent[index_of(handle) % MAX] ? SUCCESS : NOT_SUPPORTED;
 }
 
 int nvmlDeviceGetUtilizationRates(void *handle, unsigned *rates) {

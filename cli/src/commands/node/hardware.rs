@@ -16,7 +16,14 @@ use crate::output::text::{age, short};
 const ACCEPT_LOOKS: u32 = 50;
 const ACCEPT_PACE: Duration = Duration::from_millis(200);
 /// The conditions that accepting the hardware clears.
-const ACCEPTABLE: [&str; 3] = ["GpuNotOffered", "GpuReplaced", "InfinibandPortDown"];
+const ACCEPTABLE: [&str; 6] = [
+    "GpuNotOffered",
+    "GpuNvlinkDegraded",
+    "GpuPcieDegraded",
+    "InfinibandPortDegraded",
+    "GpuReplaced",
+    "InfinibandPortDown",
+];
 
 /// Drains or undrains GPUs.
 pub(super) async fn change_gpus(

@@ -62,7 +62,7 @@ fn tool(node: &TestedNode) -> Result<Tool, &'static str> {
     )
 }
 
-/// Groups nodes by cluster, class and tool. Nodes that would be alone are grouped across clusters and classes, and the rest are skipped.
+/// Groups nodes by architecture, cluster, class and tool. Nodes that would be alone are grouped across clusters and classes, and the rest are skipped.
 pub(super) fn groups(
     nodes: &mut [TestedNode],
     cluster_of: impl Fn(&str) -> String,
@@ -78,7 +78,17 @@ pub(super) fn groups(
         match tool(node) {
             Ok(tool) => {
                 let gpus = gpus.filter(|_| tool.backend != Backend::Gloo);
-                alike.entry((tool, gpus, home)).or_default().push(place);
+                let architecture = node
+                    .inventory
+                    .as_ref()
+                    .map(|inventory| inventory.architecture.clone());
+                // Agents of earlier releases report none.
+                let architecture =
+                    architecture.filter(|name| !["", "x86_64"].contains(&name.as_str()));
+                alike
+                    .entry((tool, (gpus, architecture), home))
+                    .or_default()
+                    .push(place);
             }
             Err(why) => node.checks.push(check("network", "", Skipped, why)),
         }
@@ -86,8 +96,11 @@ pub(super) fn groups(
     let alone: Vec<_> = alike
         .extract_if(.., |_, members| members.len() == 1)
         .collect();
-    for ((tool, gpus, _), members) in alone {
-        alike.entry((tool, gpus, None)).or_default().extend(members);
+    for ((tool, hardware, _), members) in alone {
+        alike
+            .entry((tool, hardware, None))
+            .or_default()
+            .extend(members);
     }
     let mut groups = Vec::new();
     for ((tool, ..), mut members) in alike {
@@ -258,16 +271,28 @@ impl Group {
         }
     }
 
-    /// Whether a node with InfiniBand used it.
+    /// Whether a node with InfiniBand or RoCE used it.
     fn check_transport(&self, member: usize, node: &mut TestedNode) {
         let ports = fact(node, "infiniband");
         let Some(networks) = self.networks.get(&member) else {
             return;
         };
-        if ports.is_empty() || fact(node, "infiniband_disabled") == "1" {
+        let roce = fact(node, "roce");
+        let has_only_roce = roce.contains("ACTIVE") && !ports.contains("ACTIVE");
+        if ports.is_empty() && (!has_only_roce || networks.is_empty())
+            || fact(node, "infiniband_disabled") == "1"
+        {
             return;
         }
-        let (outcome, message) = if networks.contains("Socket") {
+        let (outcome, message) = if networks.contains("Socket") && ports.is_empty() {
+            // Many Ethernet adapters support RoCE in networks that are not set up for it.
+            (
+                Warning,
+                format!(
+                    "NCCL used TCP sockets although the node has RoCE ports; install libibverbs and its providers where the job runs, or set interconnect.infiniband to false in the cluster ({roce})"
+                ),
+            )
+        } else if networks.contains("Socket") {
             let advice = match ports.contains("ACTIVE") {
                 true => {
                     "install libibverbs and its providers where the job runs, and check NCCL_IB_HCA"
@@ -282,6 +307,11 @@ impl Group {
             )
         } else if networks.is_empty() {
             (Skipped, "InfiniBand was not measured; that needs PyTorch for GPUs or nccl-tests (see --image)".to_owned())
+        } else if has_only_roce && !ports.is_empty() {
+            (
+                Warning,
+                format!("NCCL used Ethernet ports, because no InfiniBand port is active ({ports})"),
+            )
         } else {
             (
                 Passed,
@@ -303,9 +333,13 @@ mod tests {
 
     /// Two nodes with NCCL, after one all-reduce that printed this.
     fn report(infiniband: &str, printed: &str, automatic: bool) -> NodeTestReport {
+        report_with(("infiniband", infiniband), printed, automatic)
+    }
+
+    fn report_with(ports: (&str, &str), printed: &str, automatic: bool) -> NodeTestReport {
         let facts = [
             ("host_tool", "pytorch"),
-            ("infiniband", infiniband),
+            ports,
             ("interface_mbps", "100000"),
         ];
         let node = |name: &str| TestedNode {
@@ -347,6 +381,28 @@ mod tests {
             "transport",
             Failed
         ));
+    }
+
+    #[test]
+    fn sockets_on_a_node_with_roce_are_a_warning() {
+        let printed = "NCCL INFO Using network Socket\n# Avg bus bandwidth : 2.5\n";
+        let warns = |ports| {
+            has(
+                &report_with(("roce", ports), printed, false).nodes[0],
+                "transport",
+                Warning,
+            )
+        };
+        assert!(warns("mlx5_0:1 ACTIVE") && !warns("mlx5_0:1 DOWN"));
+    }
+
+    #[test]
+    fn nodes_of_different_architectures_are_not_paired() {
+        let mut nodes = report("", "", false).nodes;
+        for (architecture, count) in [("x86_64", 1), ("aarch64", 0)] {
+            nodes[0].inventory.as_mut().unwrap().architecture = architecture.to_owned();
+            assert_eq!(groups(&mut nodes, str::to_owned, 0.0).len(), count);
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The jobs of a node test. Settings reach the scripts as environment variables, and must never become shell text.
 
+use std::collections::BTreeMap;
+
 use prost_types::Duration;
 use trainyard_proto::v1::{
     ContainerSettings, CustomMpiSettings, CustomToolkitSettings, EnvironmentVariable, GpuSource,
@@ -8,7 +10,10 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::gpu_sharing;
 
 const COMMON: &str = include_str!("scripts/common.bash");
-const HOST: &str = include_str!("scripts/host.bash");
+const HOST: &str = concat!(
+    include_str!("scripts/dcgm.bash"),
+    include_str!("scripts/host.bash")
+);
 const CONTAINER: &str = include_str!("scripts/container.bash");
 const PAIR: &str = include_str!("scripts/pair.bash");
 const CUDA_PY: (&str, &str) = ("CUDA_PY", include_str!("scripts/cuda.py"));
@@ -60,6 +65,12 @@ pub(super) fn host(
         _ => 4 * 3_600,
     };
     let gpus = gpu_sharing::for_whole_node(&inventory.gpus);
+    let mut models: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for gpu in &gpus {
+        let name = format!("{}={}", gpu_sharing::card_of(gpu.index), gpu.uuid);
+        models.entry(&gpu.model).or_default().push(name);
+    }
+    let models: Vec<String> = models.values().map(|gpus| gpus.join(" ")).collect();
     let gpus: Vec<String> = gpus.iter().map(|gpu| gpu.index.to_string()).collect();
     let variables = [
         ("TEST_PYTHON", request.python.clone()),
@@ -67,13 +78,14 @@ pub(super) fn host(
         ("TEST_VOLUMES", volumes.join("\n")),
         ("TEST_GPUS", gpus.join(",")),
         ("TEST_GPU_KIND", gpu_kind(inventory).to_owned()),
+        ("TEST_DCGM_GPUS", models.join("\n")),
         ("TEST_DCGM_LEVEL", level.to_string()),
         ("TEST_DCGM_SECONDS", dcgm_s.to_string()),
     ];
     job(
         script(&[CUDA_PY, ALL_REDUCE_PY], HOST),
         &variables,
-        LONG_S + dcgm_s,
+        LONG_S + dcgm_s * i64::try_from(models.len().max(1)).unwrap_or(1),
     )
 }
 
@@ -151,5 +163,46 @@ fn job(command_line: String, variables: &[(&str, String)], limit_s: i64) -> JobS
             ..JobConstraints::default()
         })),
         ..JobSpec::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use trainyard_proto::v1::NodeCheckOutcome::{Failed, Warning};
+
+    use super::*;
+    use crate::node_test::findings::Output;
+
+    /// Knows the GPU `GPU-b` as 5, finds it faulty, and refuses to examine GPU 2.
+    const DCGMI: &str = r#"
+        timeout() { "${@:4}"; }
+        dcgmi() {
+            case $* in
+            discovery*) printf '%s\n' '| 5 | Name: A |' '|   | Device UUID: GPU-b |' ;;
+            *'-i 0,5') printf '| %-9s | %-46s |\n' memory Fail '' 'GPU5: Fail' Warning \
+                'A long message about the memory that is wrapp' 'ed here.' '' 'GPU0: Pass' ;;
+            *'-i 2') echo 'Not supported'; return 226 ;;
+            esac
+        }
+        check_dcgm"#;
+
+    #[test]
+    fn dcgm_examines_each_model_and_its_refusal_is_no_failure() {
+        let script = [COMMON, include_str!("scripts/dcgm.bash"), DCGMI].concat();
+        let mut bash = Command::new("bash");
+        bash.args(["-c", script.as_str()])
+            .env("TEST_DCGM_GPUS", "0=GPU-a 1=GPU-b\n2=GPU-c");
+        let printed = bash.env("TEST_DCGM_LEVEL", "1").output().unwrap().stdout;
+        let checks = Output::parse(&String::from_utf8_lossy(&printed)).checks;
+        assert_eq!(
+            (checks[0].outcome(), checks[1].outcome()),
+            (Failed, Warning)
+        );
+        assert_eq!(
+            checks[0].message,
+            "dcgmi diag -r 1 -i 0,5: memory Fail GPU5: Fail Warning A long message about the memory that is wrapped here."
+        );
     }
 }

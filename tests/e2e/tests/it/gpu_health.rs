@@ -132,6 +132,37 @@ fn a_gpu_that_is_gone_after_a_boot_keeps_whole_node_jobs_away_until_it_is_accept
 }
 
 #[test]
+fn degraded_links_are_warnings_and_neither_power_saving_nor_the_page_cache_is_a_fault() {
+    let healthy = "count 3\nfabric 3\nnvlinks 0\nlanes 16\ncoherent 2\nused 2060\n";
+    let mut site = Site::start(healthy);
+    site.expect(3, &[]);
+
+    let degraded = format!("{healthy}nvlinks 1002\nlanes 1008\nbusy 1090\n");
+    site.restart(
+        &format!("{degraded}slowdown 0\nfabric_health 1\nrecovery 5\n"),
+        false,
+    );
+    site.expect(
+        3,
+        &[
+            "16 of 18 NVLinks",
+            "x8 instead of x16 and generation 1",
+            "hardware slowdown",
+            "degraded bandwidth",
+            "IMEX",
+        ],
+    );
+    site.cluster
+        .submit("whole", &JobFile::custom(DEVICES))
+        .unwrap();
+    assert_eq!(site.output_of("whole"), "0,1,2");
+
+    site.restart(&degraded, false);
+    site.node(&["accept"]);
+    site.expect(3, &[]);
+}
+
+#[test]
 fn a_job_that_hangs_on_a_failed_gpu_moves_and_the_gpu_waits_for_a_retry() {
     let mut site = Site::start("count 2\n");
     let command = format!("{DEVICES}; test $TRAINYARD_ATTEMPT = 2 || sleep 600");

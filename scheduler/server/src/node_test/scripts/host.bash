@@ -68,25 +68,6 @@ check_cuda() {
     done
 }
 
-check_dcgm() {
-    local failures
-    if ! have dcgmi; then
-        report skipped dcgm "" "dcgmi is not installed; install NVIDIA's datacenter-gpu-manager"
-        return
-    fi
-    limited 20 dcgmi --version && fact dcgm "${last##*: }"
-    limited "$TEST_DCGM_SECONDS" dcgmi diag -r "$TEST_DCGM_LEVEL"
-    local status=$?
-    failures=$(grep -E '\|[^|]*\<Fail\>|^\| *(Error|Warning)' <<<"$said" | tr -s '| ' ' ')
-    if [[ $said == *"unable to establish a connection"* ]]; then
-        report skipped dcgm "" "DCGM's host engine is not running; run systemctl enable --now nvidia-dcgm"
-    elif ((status != 0)) || [[ $failures == *Fail* ]]; then
-        report failed dcgm "" "dcgmi diag -r $TEST_DCGM_LEVEL: ${failures:-$last}"
-    else
-        report passed dcgm "" "dcgmi diag -r $TEST_DCGM_LEVEL"
-    fi
-}
-
 # An all-reduce between the GPUs of this node. The scheduler reads the bandwidth from the output.
 check_nccl() {
     if have all_reduce_perf; then
@@ -106,16 +87,24 @@ check_nccl() {
     fi
 }
 
-report_network() {
-    local port ports='' interface=${GLOO_SOCKET_IFNAME-}
+# Prints the RDMA ports whose link layer is $1, without those that only manage NVSwitches.
+rdma_ports() {
+    local port device state ports=''
     for port in /sys/class/infiniband/*/ports/*; do
-        if [[ $(cat "$port/link_layer" 2>/dev/null) == InfiniBand ]]; then
-            local device=${port%/ports/*} state
+        device=${port%/ports/*}
+        device=${device##*/}
+        if [[ $(cat "$port/link_layer" 2>/dev/null) == "$1" && ,${TRAINYARD_NVSWITCH_ADAPTERS-}, != *,"$device",* ]]; then
             state=$(cat "$port/state")
-            ports+="${ports:+, }${device##*/}:${port##*/} ${state#*: } $(cat "$port/rate" 2>/dev/null)"
+            ports+="${ports:+, }$device:${port##*/} ${state#*: } $(cat "$port/rate" 2>/dev/null)"
         fi
     done
-    fact infiniband "$ports"
+    echo "$ports"
+}
+
+report_network() {
+    local interface=${GLOO_SOCKET_IFNAME-}
+    fact infiniband "$(rdma_ports InfiniBand)"
+    fact roce "$(rdma_ports Ethernet)"
     fact infiniband_disabled "${NCCL_IB_DISABLE-}"
     fact interface "$interface"
     fact interface_mbps "$(cat "/sys/class/net/$interface/speed" 2>/dev/null)"

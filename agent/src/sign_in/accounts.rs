@@ -204,4 +204,51 @@ mod group_tests {
         let groups = &found.accounts[0].groups;
         assert!(groups.contains(&own) && !groups.contains(&"stale-gid".to_owned()));
     }
+
+    #[test]
+    #[ignore = "needs permission to mount"]
+    fn a_group_with_a_hundred_thousand_members_is_found() {
+        use nix::mount::{MsFlags, mount};
+        use nix::sched::{CloneFlags, unshare};
+
+        let members: Vec<_> = (0..100_000)
+            .map(|n| format!("user{n}@lab.example"))
+            .collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let groups = format!(
+            "large:x:7001:{},root\nlater:x:7002:root\n",
+            members.join(",")
+        );
+        std::fs::write(&file, groups).unwrap();
+        // Only this thread sees the file.
+        let look_up = move || {
+            let none = None::<&str>;
+            unshare(CloneFlags::CLONE_NEWNS).unwrap();
+            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+            mount(
+                Some(file.path()),
+                "/etc/group",
+                none,
+                MsFlags::MS_BIND,
+                none,
+            )
+            .unwrap();
+            // A running nscd would answer from the host's file.
+            mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::empty(), none).unwrap();
+            let request = AccountsRequest {
+                wanted: Wanted::Uid(0),
+                role_groups: vec!["large".to_owned()],
+                known_gids: BTreeMap::new(),
+            };
+            request.perform().unwrap()
+        };
+        let found = std::thread::spawn(look_up).join().unwrap();
+        assert_eq!(found.gids, [("large".to_owned(), 7001)].into());
+        for name in ["large", "later"] {
+            assert!(
+                found.accounts[0].groups.contains(&name.to_owned()),
+                "{name}"
+            );
+        }
+    }
 }

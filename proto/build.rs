@@ -82,6 +82,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     config.boxed(".trainyard.v1.Attempt.idle_gpus");
     config.boxed(".trainyard.v1.Attempt.partly_idle_gpus");
+    config.boxed(".trainyard.v1.SharedDirectory.remote");
     config.boxed(".trainyard.v1.Stall.evidence");
     config.boxed(".trainyard.v1.Node.reboot");
     config.boxed(".trainyard.v1.Node.repair");

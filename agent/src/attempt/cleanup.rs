@@ -76,6 +76,7 @@ impl Runner {
                 "the rest of this log cannot be copied to the share: {error}"
             ));
         }
+        stuck::reported(&host, &key, &job, self.finish_uploads()).await;
         stuck::reported(&host, &key, &job, self.remove_all()).await;
         self.log
             .line(&format!("cleaned in {} ms", started.elapsed().as_millis()));
@@ -260,7 +261,8 @@ impl Runner {
     /// that a mount has to answer, what they write there is given up.
     async fn outlast(&mut self) {
         let left = std::mem::take(&mut self.left);
-        let given_up = Instant::now() + self.host.helper.deadline();
+        let started = Instant::now();
+        let given_up = started + self.host.helper.deadline();
         let mut pause = RETRY_MIN;
         let mut said = false;
         let mut last = String::new();
@@ -280,7 +282,11 @@ impl Runner {
             };
             tokio::time::sleep(rest).await;
             pause = (pause * 2).min(RETRY_MAX);
-            if Instant::now() >= given_up && left.iter().any(Leftover::is_alive) {
+            // Giving up would also end the uploads to an object store.
+            if Instant::now() >= given_up
+                && started.elapsed() >= self.upload_wait()
+                && left.iter().any(Leftover::is_alive)
+            {
                 let (outcome, again) = self.give_up_writes(pids).await;
                 if outcome != last {
                     self.log.line(&outcome);

@@ -55,6 +55,7 @@ mod task_options;
 mod tasks;
 mod timing;
 pub mod traces;
+mod uploads;
 
 use std::sync::Arc;
 

@@ -47,6 +47,7 @@ impl Runner {
             };
             self.mount_one(&mount, mounting).await?;
         }
+        self.progress.status.has_write_cache = !self.cached_mounts(layout).is_empty();
         Ok(())
     }
 

@@ -27,6 +27,8 @@ const GPU_FAULT: &str = "GpuFault";
 const STORAGE_TIMEOUT: &str = "StorageTimeout";
 /// Value of the detail `cause` when the job would fail in the same way on every node: schedulers try no other.
 const JOB_DEFINITION: &str = "JobDefinition";
+/// Code of files that did not reach an object store.
+pub(super) const UPLOAD_FAILED: &str = "UploadFailed";
 
 pub(super) const LAUNCH_ERROR: &str = "LaunchError";
 pub(super) const DIRECTORY_ERROR: &str = "OutputDirectoryError";
@@ -274,6 +276,16 @@ impl Problem {
             details.push(detail("cause", STORAGE_TIMEOUT));
         }
         Problem::new(error.code(), error.to_string(), details)
+    }
+
+    /// Files of the job did not reach an object store.
+    pub(super) fn upload(assignment: &Assignment, message: &str) -> Problem {
+        let node = node_name(assignment);
+        Problem::new(
+            UPLOAD_FAILED,
+            format!("{node}: {message}."),
+            vec![detail("node", node)],
+        )
     }
 
     /// The job's container cannot be had on this node.

@@ -17,6 +17,7 @@ use trainyard_proto::v1::{
     Subtasks, TaskTotals,
 };
 use trainyard_shared::job::log_metrics::last_value;
+use trainyard_shared::job::remote_storage;
 use trainyard_shared::text::hex;
 
 use crate::container::Container;
@@ -165,6 +166,9 @@ pub struct Status {
     /// See the protocol.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub account: String,
+    /// See the protocol.
+    #[serde(default)]
+    pub has_write_cache: bool,
 }
 
 /// Stores a message as a text.
@@ -235,6 +239,7 @@ impl Status {
             subtasks: status.subtasks.as_deref().cloned().unwrap_or_default(),
             task_totals: status.task_totals.as_deref().copied().unwrap_or_default(),
             account: status.account.clone(),
+            has_write_cache: status.has_write_cache,
         }
     }
 
@@ -273,6 +278,7 @@ impl Status {
             phase: phase.into(),
             exit_code: self.exit_code,
             exit_signal: self.exit_signal,
+            has_write_cache: self.has_write_cache,
             errors: self
                 .errors
                 .iter()
@@ -376,6 +382,9 @@ pub fn begin(dir: &Path, assignment: &Assignment) -> io::Result<()> {
         .mode(0o700)
         .create(dir)?;
     let mut stored = assignment.clone();
+    for volumes in [&mut stored.cluster_volumes, &mut stored.job_volumes] {
+        remote_storage::in_volumes(volumes).for_each(|remote| remote.credentials = None);
+    }
     if let Some(spec) = &mut stored.spec {
         spec.secrets.clear();
         if let Some(slurm) = &mut spec.slurm_settings {

@@ -284,7 +284,9 @@ impl Runner {
         self.prepare_slurm(&layout).await?;
         let layout = self.contain(layout).await?;
         self.prepare(&layout).await?;
+        self.upload_preparation(&layout).await?;
         self.barrier().await?;
+        self.refresh_listings(&layout);
         self.begin_step(traces::Step::Run);
         self.launch(&layout).await.map(Some)
     }

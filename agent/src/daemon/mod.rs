@@ -68,6 +68,8 @@ use registration::Registration;
 
 /// Longest that a TLS handshake with this node may take.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+/// Longest that a stopping agent waits for the unmounts of file requests.
+const CLOSE_MAX: Duration = Duration::from_secs(2);
 /// Events between session and supervisor.
 const EVENTS_QUEUED: usize = 16;
 /// Where less than this part of the disk is free, what jobs left makes room for the next one.
@@ -116,7 +118,11 @@ pub async fn run(config: Config, read: reload::Read) -> Result<StopSignal, Daemo
         node.trusted.renewal(),
         (Arc::clone(&lease), node.host.observed.clone()),
     ));
-    serve(config, node, recovered, lease).await
+    let host = Arc::clone(&node.host);
+    let stopped = serve(config, node, recovered, lease).await;
+    let closing = host.on_demand.close(&host.helper, &host.mounted);
+    let _ = tokio::time::timeout(CLOSE_MAX, closing).await;
+    stopped
 }
 
 /// Work that an earlier life of the agent left, taken up again.
@@ -284,7 +290,11 @@ async fn start_services(
         host.share.clone(),
         node.watcher.clone(),
     )
-    .with_shared(host.dirs.clone(), host.facts.clone());
+    .with_shared(
+        host.dirs.clone(),
+        host.facts.clone(),
+        Arc::<Host>::clone(host),
+    );
     let metrics =
         metrics::sampler::Service::new(Arc::clone(host), identity.cluster_id().to_owned());
     let steps = StepService::new(Arc::clone(host), identity.cluster_id().to_owned());

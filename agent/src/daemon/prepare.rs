@@ -216,6 +216,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         dirs,
         steps: Default::default(),
         remote: Remote::new(watcher.clone(), Some((tls.clone(), trusted.gate()))),
+        on_demand: Default::default(),
         cluster_mounts: ClusterMounts::default(),
         driver,
         gpu_filter,

@@ -21,7 +21,7 @@ impl MountPoint {
     /// Whether the volume of a job is a directory that a user chose, rather than a host path or a whole export.
     pub(super) fn is_chosen(&self) -> bool {
         match &self.volume.source {
-            Some(volume::Source::HostPath(_)) => false,
+            Some(volume::Source::HostPath(_) | volume::Source::Remote(_)) => false,
             Some(volume::Source::Nfs(nfs)) => !nfs.directory.is_empty(),
             Some(volume::Source::MountCommand(_)) | None => true,
         }

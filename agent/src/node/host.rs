@@ -1,8 +1,11 @@
 //! The parts of the agent that all attempts, the setup and the exports of a node share.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use tonic::Status;
 use tracing::warn;
+use trainyard_proto::v1::SharedDirectory;
 use trainyard_shared::daemon::traces::Traces;
 
 use crate::container::{Extras, Runtime};
@@ -21,6 +24,7 @@ use crate::rpc::remote_run::Remote;
 use crate::rpc::steps;
 use crate::session::observed::ObservedState;
 use crate::storage::disk::state::Disk;
+use crate::storage::on_demand::{Access, Mounter, OnDemand};
 use crate::storage::volumes::{ClusterMounts, MountRecord};
 
 /// Everything that work on this node needs. Made once, when the agent starts.
@@ -62,6 +66,8 @@ pub struct Host {
     pub cluster_mounts: ClusterMounts,
     /// What the agent has mounted.
     pub mounted: MountRecord,
+    /// The storage that is mounted for file requests.
+    pub on_demand: OnDemand,
     /// The GPUs as they are now.
     pub driver: Driver,
     /// Restricts jobs to their own GPUs.
@@ -78,6 +84,26 @@ pub struct Host {
     pub metrics: Metrics,
     /// Takes spans of jobs to a collector.
     pub traces: Traces,
+}
+
+#[tonic::async_trait]
+impl Mounter for Host {
+    async fn mount_on_demand(
+        &self,
+        place: &SharedDirectory,
+    ) -> Result<Option<Arc<Access>>, Status> {
+        let Some(volume) = &place.remote else {
+            return Ok(None);
+        };
+        let user = self
+            .facts
+            .user(place.run_as_root, &place.task_user, &place.user);
+        let user = user.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let opened = self
+            .on_demand
+            .open(&self.helper, &self.mounted, volume, &user.credentials);
+        opened.await.map(Some)
+    }
 }
 
 impl Host {

@@ -3,6 +3,7 @@
 
 pub mod disk;
 pub mod nfs_server;
+pub mod on_demand;
 pub mod removed;
 pub mod volumes;
 pub mod workdir;

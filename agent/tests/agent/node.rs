@@ -192,6 +192,7 @@ pub(crate) fn host(place: &Place) -> Host {
         bindings: Default::default(),
         steps: Default::default(),
         remote: Remote::new(Watcher::start().unwrap(), None),
+        on_demand: Default::default(),
         cluster_mounts: ClusterMounts::default(),
         mounted,
         driver: Driver::default(),

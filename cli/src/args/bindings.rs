@@ -2,14 +2,16 @@
 
 use trainyard_proto::v1::storage_binding::Target;
 use trainyard_proto::v1::{
-    FileServerDirectory, HostImage, ImageBinding, StorageBinding, image_binding,
+    FileServerDirectory, HostImage, ImageBinding, RemoteStorage, StorageBinding,
+    StorageCredentials, image_binding,
 };
+use trainyard_shared::job::remote_storage::{self, Location, Service};
 
 /// How `--bind-storage` is written.
 const STORAGE_FORM: &str =
-    "expected SHARE=hostPath:/DIR or SHARE=FILESERVER:/DIR (or ACCOUNT/SHARE=...)";
+    "expected SHARE=hostPath:/DIR, SHARE=FILESERVER:/DIR or SHARE=URL (or ACCOUNT/SHARE=...)";
 
-/// Parses `SHARE=hostPath:/DIR` or `SHARE=FILESERVER[:/DIR]`.
+/// Parses `SHARE=hostPath:/DIR`, `SHARE=FILESERVER[:/DIR]` or `SHARE=URL`. A URL is validated later, because clap would repeat a key in it.
 pub(crate) fn storage(text: &str) -> Result<StorageBinding, String> {
     let (share, target) = text.split_once('=').ok_or(STORAGE_FORM)?;
     if share.is_empty() || target.is_empty() {
@@ -28,6 +30,11 @@ pub(crate) fn storage(text: &str) -> Result<StorageBinding, String> {
             ));
         }
         Target::HostPath(directory.to_owned())
+    } else if directory.starts_with("//") && is_scheme(kind) {
+        Target::Remote(RemoteStorage {
+            url: target.to_owned(),
+            ..RemoteStorage::default()
+        })
     } else if kind.is_empty() {
         return Err(STORAGE_FORM.to_owned());
     } else {
@@ -40,6 +47,65 @@ pub(crate) fn storage(text: &str) -> Result<StorageBinding, String> {
         share: share.to_owned(),
         target: Some(target),
     })
+}
+
+/// Includes likely mistakes, which would otherwise be taken for file servers.
+fn is_scheme(word: &str) -> bool {
+    remote_storage::SCHEMES.contains(&word)
+        || [
+            "http",
+            "https",
+            "glusterfs",
+            "gs",
+            "az",
+            "s3a",
+            "abfss",
+            "wasbs",
+        ]
+        .contains(&word)
+}
+
+/// Adds the credentials that a binding lacks from the usual variables of its store, whose names get `prefix`. Returns the names.
+pub(crate) fn add_credentials(
+    remote: &mut RemoteStorage,
+    prefix: &str,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<Option<String>, String> {
+    let location = Location::parse(&remote.url).ok();
+    let Some(location) =
+        location.filter(|it| it.needs_credentials() && remote.credentials.is_none())
+    else {
+        return Ok(None);
+    };
+    let value = |name: &str| {
+        variable(&format!("{prefix}{name}"))
+            .unwrap_or_default()
+            .trim()
+            .to_owned()
+    };
+    let mut keys = StorageCredentials::default();
+    let names = if location.service == Service::S3 {
+        if !value("AWS_SESSION_TOKEN").is_empty() {
+            return Err(format!(
+                "{prefix}AWS_SESSION_TOKEN is set, but temporary credentials would expire during jobs; unset it, and use an access key"
+            ));
+        }
+        keys.access_key_id = value("AWS_ACCESS_KEY_ID");
+        keys.secret_access_key = value("AWS_SECRET_ACCESS_KEY");
+        format!("{prefix}AWS_ACCESS_KEY_ID and {prefix}AWS_SECRET_ACCESS_KEY")
+    } else {
+        keys.account_key = value("AZURE_STORAGE_KEY");
+        keys.sas_token = value("AZURE_STORAGE_SAS_TOKEN");
+        format!("either {prefix}AZURE_STORAGE_KEY or {prefix}AZURE_STORAGE_SAS_TOKEN")
+    };
+    if location.check(&keys).is_err() {
+        let url = remote_storage::without_options(&remote.url);
+        return Err(format!(
+            "{url} needs credentials; set {names} in the environment, or add the option `anonymous` to the URL of a public store"
+        ));
+    }
+    remote.credentials = Some(keys);
+    Ok(Some(names.replace("either ", "")))
 }
 
 /// Parses `IMAGE=host` or `IMAGE=OTHER_IMAGE`.
@@ -78,6 +144,7 @@ pub(crate) fn storage_text(binding: &StorageBinding) -> String {
                 at.directory.trim_start_matches('/')
             )
         }
+        Some(Target::Remote(remote)) => format!("{}={}", binding.share, remote.url),
         None => format!("{}=?", binding.share),
     }
 }
@@ -111,6 +178,7 @@ mod tests {
             "logs=hostPath:/srv/logs",
             "account/logs=nfs1:/a/b",
             "data=nfs1:/",
+            "data=s3://sets/a?endpoint=https://store.example&readOnly",
         ] {
             assert_eq!(storage_text(&storage(text).unwrap()), text);
         }

@@ -153,6 +153,7 @@ fn unpack(root: &str, archive: &StoredArchive<'_>) -> String {
 /// Of the nodes that see the same directory, the first to create the attempt's lock unpacks the archive, unless an earlier attempt did,
 /// and runs the job's `own` preparation. The others wait, so they never see half of either. If the first node fails, the attempt ends on
 /// all nodes, and the next attempt has a new lock. The `ls` makes an NFS client ask its server again.
+/// An object store has no locks, so there the first node of the job unpacks, and the others wait at the barrier.
 fn prepare_shared(unpack: &str, own: &str) -> String {
     let own = match own {
         "" => String::new(),
@@ -161,6 +162,7 @@ fn prepare_shared(unpack: &str, own: &str) -> String {
     format!(
         r#"ty_state="${{AZ_BATCHAI_OUTPUT_{WORKDIR}%/*}}/.context"; ty_lock="$ty_state/attempt-$TRAINYARD_ATTEMPT"
 mkdir -p "$ty_state" && ln -sfn "$AZ_BATCHAI_OUTPUT_{WORKDIR}" "{PLACE}" && cd -P "{PLACE}" || exit
+case "$AZ_BATCHAI_IS_CURRENT_NODE_MASTER $(df --output=fstype . 2>/dev/null)" in false*rclone) exit 0;; esac
 if mkdir "$ty_lock" 2>/dev/null; then mkdir "$ty_lock/$TRAINYARD_NODE" || exit; fi
 if [ ! -d "$ty_lock/$TRAINYARD_NODE" ]; then
 until ls "$ty_lock" >/dev/null || exit; [ -e "$ty_lock/.done" ]; do sleep 0.2; done

@@ -20,6 +20,7 @@ pub mod mount_options;
 pub mod notifications;
 pub mod oom_kills;
 pub mod progress_signal;
+pub mod remote_storage;
 #[cfg(feature = "samples")]
 pub mod samples;
 pub mod secret_values;

@@ -6,7 +6,7 @@ use prost::Message;
 use trainyard_proto::v1::file_server::Kind;
 use trainyard_proto::v1::{
     AutoScaleSettings, Cluster, ExternalFileServer, FileServer, JobLimits, ManagedFileServer,
-    NodeDeallocationOption, QueueOrder, ScaleSettings, SchedulingPolicy, SetupTask,
+    NodeDeallocationOption, QueueOrder, RemoteStorage, ScaleSettings, SchedulingPolicy, SetupTask,
     UserAccountSettings, VmPriority, Workspace, image_binding, storage_binding,
 };
 
@@ -14,6 +14,7 @@ use super::checks::Checker;
 use super::job::{growth, secret_values, secrets, variables};
 use super::{mounts, submission};
 use crate::job::mount_options::{self, MountOptions, NFS_VERSIONS};
+use crate::job::remote_storage::Location;
 use crate::limits::MAX_NODES;
 use crate::names::{FileServerName, NodeName, WorkspaceName, check_node_id};
 use crate::violation::FieldViolation;
@@ -22,6 +23,23 @@ use crate::violation::FieldViolation;
 const MAX_DEPTH: u32 = 1_000;
 /// Longest note that a program keeps with a resource, in bytes.
 const MAX_ANNOTATION: usize = 8 * 1024;
+
+fn remote_storage(c: &mut Checker, remote: &RemoteStorage) {
+    match Location::parse(&remote.url) {
+        Err(error) => c.wrong("remote.url", error),
+        Ok(location) => {
+            if let Some(Err(error)) = remote.credentials.as_ref().map(|it| location.check(it)) {
+                c.wrong("remote.credentials", error);
+            }
+        }
+    }
+    if !remote.encrypted_credentials.is_empty() {
+        c.wrong(
+            "remote.encryptedCredentials",
+            "only the scheduler sets this; use credentials",
+        );
+    }
+}
 
 /// Everything that is wrong with a workspace, its name apart.
 #[must_use]
@@ -55,7 +73,8 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
         |c, binding| {
             share_name(c, &binding.share);
             match &binding.target {
-                None => c.wrong("", "required: either hostPath or fileServer"),
+                None => c.wrong("", "required: either hostPath or fileServer, or remote"),
+                Some(storage_binding::Target::Remote(remote)) => remote_storage(c, remote),
                 Some(storage_binding::Target::HostPath(path)) => {
                     c.absolute_path("hostPath", path, "an absolute path, such as /data/logs");
                     c.printable("hostPath", path);

@@ -29,6 +29,7 @@ fn an_attempt_is_found_again_without_its_secrets() {
         phase: AttemptNodePhase::Exited.into(),
         exit_code: Some(3),
         exit_signal: 9,
+        has_write_cache: true,
         account: "ann".to_owned(),
         errors: vec![BatchAiError {
             code: "JobFailed".to_owned(),

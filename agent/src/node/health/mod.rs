@@ -35,6 +35,8 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     }
     let observed = || host.observed.clone();
     spawn::spawn(volumes::watch(Arc::clone(host)));
+    let swept = Arc::clone(host);
+    spawn::spawn(async move { swept.on_demand.sweep(&swept.helper, &swept.mounted).await });
     spawn::spawn(outages::watch(Arc::clone(host)));
     spawn::spawn(infiniband::watch(Arc::clone(host)));
     spawn::spawn(processes::watch(host.helper.clone(), observed()));

@@ -113,7 +113,12 @@ fn report(host: &Arc<Host>, mount: MountEntry) {
 }
 
 async fn works(helper: &Helper, path: PathBuf, deadline: Duration) -> bool {
-    failure(&helper.ask_within(VolumeRequest { path }, deadline).await).is_none()
+    failure(
+        &helper
+            .ask_within(VolumeRequest { path, daemon: None }, deadline)
+            .await,
+    )
+    .is_none()
 }
 
 fn is_reported(host: &Host, mount: &MountEntry) -> bool {

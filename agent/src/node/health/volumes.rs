@@ -23,6 +23,7 @@ use crate::layout::MountPoint;
 use crate::node::condition::{error, warning};
 use crate::node::host::Host;
 use crate::process::helper::{Failure, HelperError, Request};
+use crate::storage::volumes::remote::{self, Daemon, Fault};
 use crate::storage::volumes::{self, MountError, MountOrigin};
 
 /// Between two looks.
@@ -41,6 +42,8 @@ const MIN_FREE_PART: u64 = 20;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct VolumeRequest {
     pub(super) path: PathBuf,
+    /// For a volume that the agent has mounted.
+    pub(super) daemon: Option<Daemon>,
 }
 
 /// What a volume says.
@@ -52,6 +55,8 @@ pub(crate) enum Volume {
     Fails(String),
     /// Its server knows it no more by the handle that the mount has. It never will again, but may know another mount.
     Stale,
+    /// Its daemon has exited, or its credentials are refused. Another mount may work.
+    Dead(String),
 }
 
 type Answer = Result<Volume, HelperError>;
@@ -65,6 +70,11 @@ impl Request for VolumeRequest {
     }
 
     fn perform(self) -> Result<Volume, Failure> {
+        match self.daemon.as_ref().map(remote::check) {
+            Some(Err(Fault::Outage(why))) => return Ok(Volume::Fails(why)),
+            Some(Err(Fault::Lasting(why))) => return Ok(Volume::Dead(why)),
+            Some(Ok(())) | None => {}
+        }
         Ok(match statvfs(&self.path) {
             Ok(found) => Volume::Works {
                 size: found.blocks().saturating_mul(found.fragment_size()),
@@ -95,13 +105,17 @@ pub(super) async fn watch(host: Arc<Host>) {
             if let Entry::Vacant(entry) = asked.entry(path.clone()) {
                 entry.insert(begun);
                 let helper = host.helper.clone();
+                let daemon = Some(host.mounted.daemon(&path));
                 // One that waits would keep a job's volume from being unmounted.
                 let most = match path.starts_with(host.dirs.mounts()) {
                     true => HELPER_MAX,
                     false => RESPONSE_TIMEOUT,
                 };
                 looks.spawn(async move {
-                    let request = VolumeRequest { path: path.clone() };
+                    let request = VolumeRequest {
+                        path: path.clone(),
+                        daemon,
+                    };
                     (path, helper.ask_within(request, most).await)
                 });
             }
@@ -119,7 +133,7 @@ pub(super) async fn watch(host: Arc<Host>) {
                 Some(Ok((path, answer))) = looks.join_next() => {
                     asked.remove(&path);
                     let is_clusters = path.starts_with(host.dirs.mounts());
-                    if is_clusters && matches!(answer, Ok(Volume::Stale)) {
+                    if is_clusters && matches!(answer, Ok(Volume::Stale | Volume::Dead(_))) {
                         host.cluster_mounts.say_stale(&path);
                     }
                     let before = found.remove(&path);
@@ -144,8 +158,8 @@ pub(super) async fn watch(host: Arc<Host>) {
     }
 }
 
-/// The volumes of the cluster that the node is set up for, or whose jobs run there; and what single jobs have mounted by NFS, each export
-/// once. (A helper that waits for another file system may not even die.)
+/// The volumes of the cluster that the node is set up for, or whose jobs run there; and what single jobs have mounted by NFS or through a binding, each
+/// file system once. (A helper that waits for another file system may not even die.)
 fn watched(host: &Host) -> BTreeSet<PathBuf> {
     let (of_clusters, of_jobs) = (host.dirs.mounts(), host.dirs.jobs());
     let mut seen = BTreeSet::new();
@@ -154,7 +168,8 @@ fn watched(host: &Host) -> BTreeSet<PathBuf> {
         Some(_) if path.starts_with(&of_clusters) => true,
         Some(MountOrigin::Mount(_)) if path.starts_with(&of_jobs) => {
             let device = volumes::device_at(path);
-            device.is_some_and(|device| device.is_nfs && seen.insert(device))
+            let has_daemon = host.mounted.daemon(path).exists();
+            device.is_some_and(|device| (device.is_in_kernel || has_daemon) && seen.insert(device))
         }
         Some(_) => false,
     };
@@ -170,6 +185,7 @@ pub(crate) async fn broken(host: &Host, points: Vec<MountPoint>) -> Option<Mount
         let helper = host.helper.clone();
         let request = VolumeRequest {
             path: point.target.clone(),
+            daemon: Some(host.mounted.daemon(&point.target)),
         };
         looks.spawn(async move { (point, helper.ask_within(request, RESPONSE_TIMEOUT).await) });
     }
@@ -189,7 +205,7 @@ pub(crate) async fn broken(host: &Host, points: Vec<MountPoint>) -> Option<Mount
 pub(super) fn failure(answer: &Answer) -> Option<String> {
     match answer {
         Ok(Volume::Works { .. }) => None,
-        Ok(Volume::Fails(why)) => Some(why.clone()),
+        Ok(Volume::Fails(why) | Volume::Dead(why)) => Some(why.clone()),
         Ok(Volume::Stale) => Some(Errno::ESTALE.desc().to_owned()),
         Err(HelperError::Deadline { .. }) => Some("no response".to_owned()),
         // The host itself is ill, and says so elsewhere.
@@ -285,7 +301,13 @@ mod tests {
         );
         let told = of_a_job(found).unwrap();
         assert_eq!(told.severity(), NodeConditionSeverity::Warning);
-        let there = VolumeRequest { path: "/".into() }.perform().ok().unwrap();
+        let there = VolumeRequest {
+            path: "/".into(),
+            daemon: None,
+        }
+        .perform()
+        .ok()
+        .unwrap();
         assert!(matches!(there, Volume::Works { size: 1.., .. }));
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tracing::{info, warn};
-use trainyard_proto::v1::{NodeSetupOrder, NodeSetupPhase};
+use trainyard_proto::v1::{NodeSetupOrder, NodeSetupPhase, volume};
 
 use super::decide::{Decision, decide};
 use super::plan::{Plan, Run};
@@ -213,7 +213,17 @@ impl Reconciler {
         for mount in mounts {
             let started = Instant::now();
             let what = format!("{} at {}", volumes::describe(mount), mount.target.display());
-            let (host, point) = (Arc::clone(&self.host), mount.clone());
+            let (host, mut point) = (Arc::clone(&self.host), mount.clone());
+            // The record has no credentials, or outdated ones.
+            if let Goal::Order(order) = &*self.goal.borrow()
+                && matches!(point.volume.source, Some(volume::Source::Remote(_)))
+                && let Some(newest) = order
+                    .volumes
+                    .iter()
+                    .find(|it| it.relative_mount_path == mount.volume.relative_mount_path)
+            {
+                point.volume.clone_from(newest);
+            }
             let mounting = async move {
                 let _turn = host.cluster_mounts.turn(&point.target).await;
                 // As root, like the setup task: the volumes are the cluster's, not a job's.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{
     BatchAiError, NameValuePair, NodeSetupOrder, NodeSetupPhase, NodeSetupStatus, ObservedSetup,
 };
+use trainyard_shared::job::remote_storage;
 
 use super::decide::Held;
 use crate::attempt::record::Problem;
@@ -106,6 +107,7 @@ impl Record {
             .mode(0o700)
             .create(dir)?;
         let mut order = self.order.clone();
+        remote_storage::in_volumes(&mut order.volumes).for_each(|remote| remote.credentials = None);
         if let Some(task) = &mut order.setup_task {
             task.secrets.clear();
         }

@@ -4,6 +4,7 @@
 //! Messages are relayed unchanged. A helper that stays silent when a response is due is stuck on the storage, and is killed.
 
 use std::process::Stdio;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -11,8 +12,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
+use trainyard_proto::v1::storage_start::Operation;
 use trainyard_proto::v1::{
-    NodeStorageRequest, SharedDirectory, StorageRequest, StorageResponse, storage_response::Kind,
+    NodeStorageRequest, SharedDirectory, StorageRequest, StorageResponse, storage_request,
+    storage_response::Kind,
 };
 
 use crate::isolation::paths::UserPath;
@@ -20,6 +23,7 @@ use crate::layout::environment::Environment;
 use crate::layout::{absolute, cluster_ids};
 use crate::node::host::Host;
 use crate::process::workspace_files::StorageLocation;
+use crate::storage::on_demand::{Access, Mounter};
 use crate::storage::volumes;
 use trainyard_shared::rpc::frame;
 
@@ -29,11 +33,14 @@ type ResponseSender = mpsc::Sender<Result<StorageResponse, Status>>;
 #[derive(Debug)]
 pub(super) struct StorageHelper {
     // Kills the helper when dropped.
-    _child: Child,
+    child: Child,
     input: ChildStdin,
     output: ChildStdout,
     deadline: Duration,
     root: UserPath,
+    /// The mount of remote storage.
+    access: Option<Arc<Access>>,
+    writes: bool,
 }
 
 /// Starts one.
@@ -46,7 +53,10 @@ pub(super) async fn begin(
         Status::unavailable(format!("the helper process failed: {error}"))
     };
     host.facts.owners.learn(&host.helper, &place.user).await;
-    let known = find(host, place)?;
+    let access = host.mount_on_demand(place).await?;
+    let known = find(host, place, access.as_deref())?;
+    let writes = !matches!(&first.kind, Some(storage_request::Kind::Start(start))
+        if matches!(start.operation, Some(Operation::List(_) | Operation::Read(_))));
     let argument = serde_json::to_string(&known).map_err(|error| failed(&error))?;
     let mut child = Command::new(host.share.program.path())
         .args(["store", &argument])
@@ -65,7 +75,9 @@ pub(super) async fn begin(
         .await
         .map_err(|error| failed(&error))?;
     Ok(StorageHelper {
-        _child: child,
+        child,
+        access,
+        writes,
         input,
         output,
         deadline: host.share.deadline,
@@ -74,7 +86,11 @@ pub(super) async fn begin(
 }
 
 /// Where the storage lies here, and the user who runs the client's jobs.
-fn find(host: &Host, place: &SharedDirectory) -> Result<StorageLocation, Status> {
+fn find(
+    host: &Host,
+    place: &SharedDirectory,
+    access: Option<&Access>,
+) -> Result<StorageLocation, Status> {
     let refuse = |error: crate::layout::LayoutError| Status::failed_precondition(error.to_string());
     let dirs = &host.dirs;
     let mounts = match place.cluster.as_str() {
@@ -86,13 +102,19 @@ fn find(host: &Host, place: &SharedDirectory) -> Result<StorageLocation, Status>
     };
     let text = mounts.to_string_lossy().into_owned();
     let environment: Environment = [("AZ_BATCHAI_MOUNT_ROOT".to_owned(), text)].into();
-    let root = absolute("path", &place.path, &environment).map_err(refuse)?;
+    let mounted = access.map(|access| access.target().to_owned());
+    let root = match &mounted {
+        Some(target) => UserPath::from(target),
+        None => absolute("path", &place.path, &environment).map_err(refuse)?,
+    };
     let exports = host.observed.exports().into_iter();
     let exports = exports.map(|export| export.directory);
     let exports = exports.filter(|directory| !directory.is_empty() && root.starts_with(directory));
     // The outermost one: users can replace the directories in it.
     let export = exports.min_by_key(String::len).map(Into::into);
-    let top = export.or_else(|| volumes::holding(&mounts, &root));
+    let top = mounted
+        .or(export)
+        .or_else(|| volumes::holding(&mounts, &root));
     // What the agent itself keeps is nobody's storage.
     let may = top.is_some() || !root.starts_with(&dirs.data);
     if !may {
@@ -115,7 +137,9 @@ impl StorageHelper {
     /// Goes on until all is done, or the client has left.
     pub(super) async fn run(self, requests: Streaming<NodeStorageRequest>, out: ResponseSender) {
         let StorageHelper {
-            _child,
+            mut child,
+            access,
+            writes,
             input,
             mut output,
             deadline,
@@ -157,6 +181,18 @@ impl StorageHelper {
                     Some(Kind::End(_)) => true,
                     _ => false,
                 };
+                if last
+                    && writes
+                    && let Some(access) = &access
+                {
+                    // The upload starts when the helper has closed its files.
+                    if tokio::time::timeout(deadline, child.wait()).await.is_err() {
+                        return Some(hung());
+                    }
+                    if let Err(status) = access.flush().await {
+                        return Some(status);
+                    }
+                }
                 if out.send(Ok(answer)).await.is_err() || last {
                     return None;
                 }

@@ -11,6 +11,7 @@ mod watch;
 mod zeros;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use prost::bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
@@ -38,6 +39,7 @@ use crate::process::job_files::{
 use crate::rpc::callers::admit_member;
 use crate::rpc::permits::{Permit, Permits};
 use crate::session::observed::{AttemptFiles, ObservedState};
+use crate::storage::on_demand::Mounter;
 use crate::storage::volumes;
 use crate::supervisor::reconcile::AttemptKey;
 #[cfg(test)]
@@ -97,8 +99,17 @@ impl Files {
 
     /// Also serves what jobs of other nodes wrote to storage that this node shares with them.
     #[must_use]
-    pub fn with_shared(mut self, dirs: Dirs, facts: NodeFacts) -> Files {
-        self.shared = Some(shared_storage::SharedStorage { dirs, facts });
+    pub(crate) fn with_shared(
+        mut self,
+        dirs: Dirs,
+        facts: NodeFacts,
+        mounter: Arc<dyn Mounter>,
+    ) -> Files {
+        self.shared = Some(shared_storage::SharedStorage {
+            dirs,
+            facts,
+            mounter,
+        });
         self
     }
 
@@ -282,7 +293,19 @@ impl Files {
             return Ok((own, true));
         }
         // The job's volume is unmounted, but this node may reach the same storage in another way.
-        let Ok(found) = self.find(key, id, shared).await else {
+        let finding = self.find(key, id, shared);
+        let found = if id != STDOUTERR && shared.is_some_and(|it| it.remote.is_some()) {
+            Some(finding.await?)
+        } else if shared.is_some_and(|it| it.remote.is_some()) && known.removed.logs.is_none() {
+            // The spool has the logs, also during an outage.
+            tokio::time::timeout(OTHER_FILES_MAX, finding)
+                .await
+                .ok()
+                .and_then(Result::ok)
+        } else {
+            finding.await.ok()
+        };
+        let Some(found) = found else {
             return Ok((own, true));
         };
         let (_, files) = tokio::sync::watch::channel(AttemptFiles {
@@ -305,7 +328,7 @@ impl Files {
         // This node may never have run a job of that user.
         let helper = Helper::new(&self.share.program, self.share.deadline);
         finder.facts.owners.learn(&helper, &shared.user).await;
-        finder.find(id, shared, &self.observed.exports())
+        finder.find(id, shared, &self.observed.exports()).await
     }
 
     /// Replaces a NOT_FOUND by the reason, if this node removed the directory.

@@ -4,6 +4,7 @@
 //! Reads with the rights of the job's user, and only below a directory that is named after the job's UUID or is its working directory.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tonic::Status;
 use trainyard_proto::v1::{ExportStatus, SharedDirectory};
@@ -14,6 +15,7 @@ use crate::isolation::paths::UserPath;
 use crate::layout::environment::Environment;
 use crate::layout::{Dirs, NodeFacts, absolute, cluster_ids};
 use crate::session::observed::AttemptFiles;
+use crate::storage::on_demand::Mounter;
 use crate::storage::volumes;
 
 /// What it takes to find them.
@@ -21,11 +23,12 @@ use crate::storage::volumes;
 pub(super) struct SharedStorage {
     pub(super) dirs: Dirs,
     pub(super) facts: NodeFacts,
+    pub(super) mounter: Arc<dyn Mounter>,
 }
 
 impl SharedStorage {
     /// The directory `id` of an attempt that was elsewhere.
-    pub(super) fn find(
+    pub(super) async fn find(
         &self,
         id: &str,
         shared: &SharedDirectory,
@@ -36,14 +39,21 @@ impl SharedStorage {
         let root = self.dirs.mounts().join(workspace).join(cluster);
         let text = root.to_string_lossy().into_owned();
         let environment: Environment = [("AZ_BATCHAI_MOUNT_ROOT".to_owned(), text)].into();
-        let path = absolute("path", &shared.path, &environment).map_err(refuse)?;
+        let access = self.mounter.mount_on_demand(shared).await?;
+        let mounted = access.map(|access| access.target().to_owned());
+        let path = match (&mounted, shared.path.strip_prefix('.')) {
+            (Some(target), Some(rest)) => format!("{}{rest}", target.display()),
+            _ => shared.path.clone(),
+        };
+        let path = absolute("path", &path, &environment).map_err(refuse)?;
         let exports = exports.iter().map(|export| &export.directory);
         let exports =
             exports.filter(|directory| !directory.is_empty() && path.starts_with(*directory));
         // The outermost one: users can replace the directories in it.
         let export = exports
             .min_by_key(|directory| directory.len())
-            .map(PathBuf::from);
+            .map(PathBuf::from)
+            .or(mounted);
         if export.is_none() && !self.may_hold(&root, &path) {
             return Err(no_directory(id));
         }

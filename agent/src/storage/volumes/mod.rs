@@ -1,4 +1,4 @@
-//! Mounts and unmounts the volumes of clusters and jobs: host paths, NFS, and file systems that a user's command mounts.
+//! Mounts and unmounts the volumes of clusters and jobs: host paths, NFS, [`remote`] storage, and file systems that a user's command mounts.
 //!
 //! Everything that touches a volume runs in a helper process with a deadline ([`Helper`]). The current mounts are read from
 //! `/proc/self/mountinfo`, never from the mount point, which hangs with its server. Must never remove anything except symbolic links and
@@ -12,15 +12,17 @@ mod command;
 mod interrupt;
 mod mounting;
 mod record;
+pub(crate) mod remote;
 mod requests;
 mod subdirectory;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tracing::{debug, warn};
 use trainyard_proto::v1::{NameValuePair, NfsVolume, volume};
-use trainyard_shared::job::mount_options;
+use trainyard_shared::job::{mount_options, remote_storage};
 
 use crate::isolation::paths::UserPath;
 use crate::layout::MountPoint;
@@ -35,10 +37,15 @@ pub(crate) use interrupt::InterruptRequest;
 pub use interrupt::{Interrupted, interrupt};
 pub(crate) use mounting::unmount_of_user;
 pub use record::{MountOrigin, MountRecord};
+use remote::Audience;
+use remote::uploads::Uploads;
 use requests::Source;
 pub use requests::Unmounted;
 pub(crate) use requests::{MountRequest, UnmountRequest, command_line};
 use subdirectory::Subdirectory;
+
+/// How long an unmount waits for uploads that make no progress.
+const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(5);
 
 /// Where a volume comes from, for the log: `SERVER:/EXPORT`, a directory of the node, or the program of the mount
 /// command. Its arguments are left out: they may hold a password.
@@ -47,6 +54,9 @@ pub fn describe(point: &MountPoint) -> String {
     match &point.volume.source {
         Some(volume::Source::HostPath(path)) => path.clone(),
         Some(volume::Source::Nfs(nfs)) => export(nfs),
+        Some(volume::Source::Remote(remote)) => {
+            remote_storage::without_options(&remote.url).to_owned()
+        }
         Some(volume::Source::MountCommand(command)) => {
             let program = command.split_whitespace().next().unwrap_or_default();
             // The first word may be a variable or part of a script, whose value is nobody else's business.
@@ -68,14 +78,15 @@ pub(crate) struct Device {
     pub(crate) number: String,
     /// Such as `SERVER:/EXPORT`.
     pub(crate) name: String,
-    pub(crate) is_nfs: bool,
+    /// Whether the kernel is the client of its server.
+    pub(crate) is_in_kernel: bool,
 }
 
 /// What is mounted at a directory. Does not touch it.
 pub(crate) fn device_at(target: &Path) -> Option<Device> {
     let found = mountinfo::find(target).ok()??;
     Some(Device {
-        is_nfs: found.kind.starts_with("nfs"),
+        is_in_kernel: found.kind.starts_with("nfs") || found.kind == "lustre",
         number: found.number,
         name: found.device,
     })
@@ -96,7 +107,17 @@ pub async fn mount(
     point: &MountPoint,
     user: &Credentials,
 ) -> Result<(), MountError> {
-    mount_for_job(helper, record, point, user, None).await
+    mount_for(helper, record, point, (Audience::Cluster, user), None).await
+}
+
+/// As [`mount`], for the file requests of `user`.
+pub(crate) async fn mount_for_requests(
+    helper: &Helper,
+    record: &MountRecord,
+    point: &MountPoint,
+    user: &Credentials,
+) -> Result<(), MountError> {
+    mount_for(helper, record, point, (Audience::Requests, user), None).await
 }
 
 /// As [`mount`]. A mount command runs as `task`, if there is one.
@@ -107,12 +128,37 @@ pub(crate) async fn mount_for_job(
     user: &Credentials,
     task: Option<TaskSpec>,
 ) -> Result<(), MountError> {
+    mount_for(helper, record, point, (Audience::Job, user), task).await
+}
+
+async fn mount_for(
+    helper: &Helper,
+    record: &MountRecord,
+    point: &MountPoint,
+    (audience, user): (Audience, &Credentials),
+    task: Option<TaskSpec>,
+) -> Result<(), MountError> {
     let refuse = |message| MountError::of(point, message, String::new());
     let unrecorded = |error: io::Error| refuse(format!("cannot update the mount record: {error}"));
     let _mounting = record.mounting.read().await;
     let target = &point.target;
     let known = record.get(target);
-    let mut request = request(point, user, known.is_some()).map_err(refuse)?;
+    let mut request = match &point.volume.source {
+        Some(volume::Source::Remote(volume)) => {
+            let mount = remote::Mount::new(
+                volume,
+                (audience, user),
+                record.daemon(target),
+                helper.deadline(),
+            );
+            MountRequest {
+                target: target.clone(),
+                source: Source::Remote(mount.map_err(refuse)?),
+                replaces: known.is_some(),
+            }
+        }
+        _ => request(point, user, known.is_some()).map_err(refuse)?,
+    };
     if let (Source::Command { command, .. }, Some(_)) = (&mut request.source, &task) {
         *command = None;
     }
@@ -124,11 +170,17 @@ pub(crate) async fn mount_for_job(
             }
             return record.put(target, MountOrigin::Found).map_err(unrecorded);
         }
+        // The helper replaces a mount whose daemon has failed.
+        Some(_) if record.daemon(target).exists() => record
+            .put(target, MountOrigin::Mount(None))
+            .map_err(unrecorded)?,
         Some(_) => {}
         None => {
             let made = match request.source {
                 Source::HostPath(_) => MountOrigin::Link,
-                Source::Nfs { .. } | Source::Command { .. } => MountOrigin::Mount(None),
+                Source::Nfs { .. } | Source::Command { .. } | Source::Remote(_) => {
+                    MountOrigin::Mount(None)
+                }
             };
             record.put(target, made).map_err(unrecorded)?;
         }
@@ -166,6 +218,14 @@ pub async fn unmount(
     let Some(made) = record.get(target) else {
         return Ok(Unmounted::Absent);
     };
+    let daemon = record.daemon(target);
+    if daemon.has_cache() {
+        // Attempts and requests have waited for their own files, but a setup task has not.
+        let mut uploads = Uploads::new(daemon.clone(), target, false);
+        if let Err(why) = uploads.finish(LAST_UPLOAD_WAIT).await {
+            warn!(target = %target.display(), "discarding {}: {why}", uploads.describe());
+        }
+    }
     let mounted = mountinfo::find(target).ok().flatten();
     let request = |lazy| UnmountRequest {
         target: target.to_owned(),
@@ -189,6 +249,19 @@ pub async fn unmount(
         };
     }
     let outcome = outcome.map_err(|error| unmount_error(target, error))?;
+    if daemon.exists() && !matches!(outcome, Unmounted::Kept(_)) {
+        let removed = tokio::task::spawn_blocking(move || daemon.remove()).await;
+        if let Ok(Err(error)) = removed {
+            let (message, output) = (
+                format!("cannot remove the volume's cache: {error}"),
+                String::new(),
+            );
+            return Err(unmount_error(
+                target,
+                HelperError::Failed { message, output },
+            ));
+        }
+    }
     let noted = match (&outcome, mounted) {
         // The next one who is done with it tries again.
         (Unmounted::Kept(_), _) => Ok(()),
@@ -267,7 +340,9 @@ fn request(point: &MountPoint, user: &Credentials, replaces: bool) -> Result<Mou
             command: Some(command.clone()),
             user: user.clone(),
         },
-        None => return Err("the volume has no source; upgrade the agent".to_owned()),
+        Some(volume::Source::Remote(_)) | None => {
+            return Err("the volume has no source; upgrade the agent".to_owned());
+        }
     };
     Ok(MountRequest {
         target: point.target.clone(),
@@ -316,7 +391,12 @@ impl MountError {
 
     fn from_helper(point: &MountPoint, error: HelperError) -> Self {
         let is_command = matches!(point.volume.source, Some(volume::Source::MountCommand(_)));
-        let is_timeout = matches!(error, HelperError::Deadline { .. }) && !is_command;
+        let is_timeout = !is_command
+            && match &error {
+                HelperError::Deadline { .. } => true,
+                HelperError::Failed { message, .. } => message.starts_with(remote::UNREACHABLE),
+                HelperError::Start(_) | HelperError::Answer(_) => false,
+            };
         let (mut message, output) = match error {
             HelperError::Deadline { deadline_ms, .. } => (
                 format!("no response within {} s", deadline_ms as f64 / 1000.0),
@@ -356,6 +436,10 @@ impl MountError {
             }
             Some(volume::Source::MountCommand(command)) => {
                 details.push(detail("command", command));
+                "MountError"
+            }
+            Some(volume::Source::Remote(remote)) => {
+                details.push(detail("url", &remote.url));
                 "MountError"
             }
             None => "MountError",

@@ -82,6 +82,16 @@ pub(super) fn mount(request: &MountRequest) -> Result<(), Failure> {
                 output: failure.output,
             })
         }
+        Source::Remote(remote) => {
+            let clear = || {
+                if find(target)?.is_some() {
+                    unmount_one(target, true)?;
+                }
+                make_mount_point(target, request.replaces)
+            };
+            let mounted = remote.run(target, || clear().map_err(|failure| failure.message));
+            mounted.map_err(Failure::new)
+        }
         Source::Command { command, user } => {
             if find(target)?.is_some() {
                 return Ok(());

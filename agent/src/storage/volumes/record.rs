@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::volume;
 
+use super::remote::Daemon;
 use crate::layout::MountPoint;
 use crate::os::file::replace;
 use crate::os::mountinfo::MountEntry;
@@ -126,6 +127,16 @@ impl MountRecord {
     pub fn get(&self, target: &Path) -> Option<MountOrigin> {
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.made.get(target).cloned()
+    }
+
+    /// The directory of the FUSE daemons that the agent starts.
+    pub(crate) fn remote_root(&self) -> PathBuf {
+        self.path.with_file_name("remote")
+    }
+
+    /// The daemon of a mount point, which exists only for remote storage.
+    pub(crate) fn daemon(&self, target: &Path) -> Daemon {
+        Daemon::new(&self.remote_root(), target)
     }
 
     /// How many volumes are mounted.

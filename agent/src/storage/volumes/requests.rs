@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::mounting;
 use super::record::MountOrigin;
+use super::remote;
 use super::subdirectory::Subdirectory;
 use crate::os::mountinfo;
 use crate::os::user::Credentials;
@@ -74,6 +75,7 @@ pub(super) enum Source {
         command: Option<String>,
         user: Credentials,
     },
+    Remote(remote::Mount),
 }
 
 impl Source {
@@ -84,7 +86,7 @@ impl Source {
                 mounted.kind.starts_with("nfs")
                     && mounted.device.trim_end_matches('/') == device.trim_end_matches('/')
             }
-            Source::HostPath(_) | Source::Command { .. } => false,
+            Source::HostPath(_) | Source::Command { .. } | Source::Remote(_) => false,
         }
     }
 }

@@ -6,6 +6,7 @@ use trainyard_proto::v1::{
     Cluster, FileServer, IdleExemption, IdleGpuPolicy, NodeClass, Quota, SetupTask, SiteGroup,
     SiteUser, UserLimits, VmPriority, Workspace, file_server,
 };
+use trainyard_shared::job::remote_storage;
 use trainyard_shared::names::{
     GroupName, NameError, NodeClassName, UserName, WorkspaceName, check_id, last_segment,
 };
@@ -215,6 +216,9 @@ impl Kind for Workspace {
             guaranteed_nodes: self.guaranteed_nodes,
             ..Self::default()
         };
+        for (_, remote) in remote_storage::in_bindings(&mut it.storage_bindings) {
+            remote.credentials = None;
+        }
         it.storage_bindings.sort_by(|a, b| a.share.cmp(&b.share));
         it.image_bindings.sort_by(|a, b| a.image.cmp(&b.image));
         it

@@ -15,6 +15,7 @@ mod roles;
 mod send;
 mod slurm;
 mod steps;
+mod storage_keys;
 #[cfg(test)]
 mod tests;
 
@@ -80,6 +81,7 @@ pub(crate) async fn apply(context: &Context, args: &ApplyArgs) -> Result<u8, Err
     fill_secrets(&mut file, |variable| std::env::var(variable).ok());
     let api = context.api()?;
     let current = Current::read(&api).await?;
+    storage_keys::fill(&mut file.parsed.message, &current.site, args.dry_run)?;
     let steps = checked_steps(&api, &file, &current, args.prune).await?;
     let output = context.output();
     if args.dry_run {

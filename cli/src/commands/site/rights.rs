@@ -70,7 +70,9 @@ fn needed<'a>(step: &'a Step, key: &str, before: &SiteFile) -> (Role, &'a str) {
         }
         Request::UpdateWorkspace(new) => old.is_some_and(|old| match key {
             "tags" | "retention" => true,
-            "storageBindings" => !adds_host_path(old, new) && !redirects_setup(before, old, new),
+            "storageBindings" => {
+                !adds_operator_storage(old, new) && !redirects_setup(before, old, new)
+            }
             "imageBindings" => !adds_image_file(old, new),
             _ => false,
         }),
@@ -84,13 +86,15 @@ fn needed<'a>(step: &'a Step, key: &str, before: &SiteFile) -> (Role, &'a str) {
     }
 }
 
-fn adds_host_path(old: &Workspace, new: &Workspace) -> bool {
+fn adds_operator_storage(old: &Workspace, new: &Workspace) -> bool {
     new.storage_bindings.iter().any(|binding| {
         matches!(binding.target, Some(storage_binding::Target::HostPath(_)))
             && old
                 .storage_bindings
                 .iter()
                 .all(|it| it.target != binding.target)
+            || matches!(binding.target, Some(storage_binding::Target::Remote(_)))
+                && !old.storage_bindings.contains(binding)
     })
 }
 

@@ -53,8 +53,9 @@ pub(crate) struct NameArg {
 #[derive(Debug, Default, Args)]
 pub(crate) struct SettingsArgs {
     /// Map a file share or blob container in job files to a directory on each node or on a file server. ACCOUNT/SHARE binds the share of
-    /// only that account. Can be repeated
-    #[arg(long, value_name = "SHARE=hostPath:/DIR|SHARE=FILESERVER:/DIR", value_parser = bindings::storage)]
+    /// only that account. A URL is gluster://SERVER/VOLUME, lustre://NID/FILESYSTEM, s3://BUCKET[?endpoint=URL] (with AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY set) or azure://ACCOUNT/CONTAINER (with AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN). Can be repeated
+    #[arg(long, value_name = "SHARE=hostPath:/DIR|SHARE=FILESERVER:/DIR|SHARE=URL", value_parser = bindings::storage)]
     bind_storage: Vec<StorageBinding>,
     /// Map an image in job files to another image, or to `host` to run without a container. Can be repeated
     #[arg(long, value_name = "IMAGE=host", value_parser = bindings::image)]
@@ -132,7 +133,7 @@ pub(crate) struct BindArgs {
     #[command(flatten)]
     workspace: WorkspaceArg,
     /// Map a file share or blob container in job files to a directory; can be repeated
-    #[arg(long, value_name = "SHARE=hostPath:/DIR|SHARE=FILESERVER:/DIR", value_parser = bindings::storage, required_unless_present = "image")]
+    #[arg(long, value_name = "SHARE=hostPath:/DIR|SHARE=FILESERVER:/DIR|SHARE=URL", value_parser = bindings::storage, required_unless_present = "image")]
     storage: Vec<StorageBinding>,
     /// Map an image in job files to another image, or to `host` to run without a container; can be repeated
     #[arg(long, value_name = "IMAGE=host", value_parser = bindings::image)]
@@ -277,7 +278,7 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
         retention: retention(None, &args.settings),
         location: args.location,
         tags: args.settings.tags.into_iter().collect(),
-        storage_bindings: args.settings.bind_storage,
+        storage_bindings: update::with_credentials(args.settings.bind_storage)?,
         image_bindings: args.settings.bind_image,
         allow_root: args.settings.allow_root.unwrap_or(false),
         weight: args.settings.weight,

@@ -3,7 +3,8 @@
 
 use prost_types::FieldMask;
 use tonic::Code;
-use trainyard_proto::v1::{GetWorkspaceRequest, UpdateWorkspaceRequest, Workspace};
+use trainyard_proto::v1::{GetWorkspaceRequest, StorageBinding, UpdateWorkspaceRequest, Workspace};
+use trainyard_shared::job::remote_storage;
 
 use super::{UpdateArgs, check, retention, shares};
 use crate::api::Api;
@@ -11,6 +12,7 @@ use crate::args::bindings;
 use crate::args::scope::workspace_name;
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::console::note;
 use crate::output::console::warn;
 use crate::output::text::last_segment;
 
@@ -97,6 +99,21 @@ fn is_empty(args: &UpdateArgs) -> bool {
         && args.untag.is_empty()
 }
 
+/// The bindings with the credentials of their object stores, from the environment.
+pub(super) fn with_credentials(
+    mut given: Vec<StorageBinding>,
+) -> Result<Vec<StorageBinding>, Error> {
+    for (share, remote) in remote_storage::in_bindings(&mut given) {
+        let added = bindings::add_credentials(remote, "", |name| std::env::var(name).ok());
+        if let Some(names) = added.map_err(Error::usage)? {
+            note(&format!(
+                "{share}: using {names} for all users of the workspace"
+            ));
+        }
+    }
+    Ok(given)
+}
+
 /// Applies what the arguments say.
 pub(super) fn change(workspace: &mut Workspace, args: &UpdateArgs) -> Result<(), Error> {
     for share in &args.unbind_storage {
@@ -116,7 +133,7 @@ pub(super) fn change(workspace: &mut Workspace, args: &UpdateArgs) -> Result<(),
     }
     bindings::merge(
         &mut workspace.storage_bindings,
-        &args.settings.bind_storage,
+        &with_credentials(args.settings.bind_storage.clone())?,
         |binding| &binding.share,
     );
     bindings::merge(

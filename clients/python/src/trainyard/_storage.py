@@ -224,6 +224,7 @@ def shared_preparation(unpack: str, own: str) -> str:
     own = f"(\n{own}\n) || exit\n" if own else ""
     return f"""ty_state="${{AZ_BATCHAI_OUTPUT_{WORKDIR}%/*}}/.context"; ty_lock="$ty_state/attempt-$TRAINYARD_ATTEMPT"
 mkdir -p "$ty_state" && ln -sfn "$AZ_BATCHAI_OUTPUT_{WORKDIR}" "{PLACE}" && cd -P "{PLACE}" || exit
+case "$AZ_BATCHAI_IS_CURRENT_NODE_MASTER $(df --output=fstype . 2>/dev/null)" in false*rclone) exit 0;; esac
 if mkdir "$ty_lock" 2>/dev/null; then mkdir "$ty_lock/$TRAINYARD_NODE" || exit; fi
 if [ ! -d "$ty_lock/$TRAINYARD_NODE" ]; then
 until ls "$ty_lock" >/dev/null || exit; [ -e "$ty_lock/.done" ]; do sleep 0.2; done

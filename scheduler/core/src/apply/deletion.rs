@@ -120,6 +120,7 @@ impl State {
         if self.experiments.remove(name).is_some() {
             context.changed(Change::Experiment(name.to_owned()));
         }
+        self.store_credentials(name, &mut []);
         if self.workspaces.remove(name).is_some() {
             if self.quotas.remove(&format!("{name}/quota")).is_some() {
                 self.follow_quotas();

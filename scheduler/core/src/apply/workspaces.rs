@@ -1,7 +1,8 @@
 //! Creates, updates and deletes workspaces.
 
 use trainyard_proto::store::v1::{CreateWorkspace, Delete, UpdateWorkspace};
-use trainyard_proto::v1::{ProvisioningState, RetentionPolicy, Workspace};
+use trainyard_proto::v1::{ProvisioningState, RetentionPolicy, StorageBinding, Workspace};
+use trainyard_shared::job::remote_storage;
 use trainyard_shared::names::WorkspaceName;
 
 use crate::apply::context::{Applied, Context, Prepared, alive, check_etag, incomplete, parse};
@@ -49,13 +50,14 @@ impl State {
         context: &mut Context,
         command: &CreateWorkspace,
     ) -> Applied {
-        let workspace = match self.prepare_workspace(context, command)? {
+        let mut workspace = match self.prepare_workspace(context, command)? {
             Prepared::Made(reply) => return Ok(*reply),
             Prepared::New(workspace) => *workspace,
         };
         let name = workspace.name.clone();
         self.requests
             .remember(&command.request_id, &name, &workspace.uid);
+        self.store_credentials(&name, &mut workspace.storage_bindings);
         self.workspaces.insert(name.clone(), workspace.clone());
         context.changed(Change::Workspace(name));
         Ok(Reply::Workspace(workspace))
@@ -118,6 +120,21 @@ impl State {
         check_retention(name, updated.retention.as_ref())?;
         check_weight(name, updated.weight)?;
         updated.etag = context.etag();
+        if remote_storage::in_bindings(&mut updated.storage_bindings)
+            .next()
+            .is_some()
+        {
+            // A node may be waiting for new credentials to mount a volume of its cluster.
+            let prefix = format!("{name}/clusters/");
+            for node in self
+                .nodes
+                .values()
+                .filter(|it| it.setup.is_some() && it.cluster.starts_with(&prefix))
+            {
+                context.changed(Change::Desired(node.name.clone()));
+            }
+        }
+        self.store_credentials(name, &mut updated.storage_bindings);
         self.workspaces.insert(name.clone(), updated.clone());
         context.changed(Change::Workspace(name.clone()));
         Ok(Reply::Workspace(updated))
@@ -137,6 +154,22 @@ impl State {
         self.check_no_guest_jobs(name)?;
         self.begin_deleting_workspace(context, name);
         Ok(Reply::None)
+    }
+
+    /// Moves the credentials out of the bindings that are about to replace those of a workspace. Stored credentials stay only with an
+    /// unchanged binding, so that they never reach another server.
+    pub(super) fn store_credentials(&mut self, workspace: &str, bindings: &mut [StorageBinding]) {
+        let current = self.workspaces.get(workspace).into_iter();
+        for old in current.flat_map(|current| &current.storage_bindings) {
+            if !bindings.contains(old) {
+                self.secrets
+                    .remove(&resolve::binding_name(workspace, &old.share));
+            }
+        }
+        for (share, remote) in remote_storage::in_bindings(bindings) {
+            let sealed = std::mem::take(&mut remote.encrypted_credentials);
+            self.keep_secrets(&resolve::binding_name(workspace, share), &sealed.into());
+        }
     }
 
     /// Bindings to file servers must name such of the workspace; those to come are refused, so that a typo shows at

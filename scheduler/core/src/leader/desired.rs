@@ -6,9 +6,10 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::names::JobName;
 
-use crate::model::attempt::{epoch_of, phase_for, phase_of};
+use crate::model::attempt::{epoch_of, phase_for, phase_of, ran_too_long};
 use crate::model::job::{cluster_of, node_is_involved, workspace_of};
 use crate::model::restarts::restart_count;
+use crate::model::uploads;
 use crate::rules::{node_class, resolve};
 use crate::state::nodes::is_live;
 use crate::state::{State, nodes_of};
@@ -72,7 +73,9 @@ impl State {
             let is_below = rest.is_empty() || rest.starts_with('/');
             match volume.source.filter(|_| is_below)? {
                 volume::Source::HostPath(path) => Some(format!("{path}{rest}")),
-                volume::Source::Nfs(_) | volume::Source::MountCommand(_) => None,
+                volume::Source::Nfs(_)
+                | volume::Source::MountCommand(_)
+                | volume::Source::Remote(_) => None,
             }
         });
         found.filter(|path| !path.contains('$'))
@@ -159,6 +162,7 @@ impl State {
                 Some(_) => crate::model::attempt::stop_cause(attempt).into(),
                 None => 0,
             },
+            upload_wait_seconds: uploads::wait_seconds(attempt, mine, ran_too_long(attempt)),
             interconnect: cluster.and_then(|c| c.interconnect.clone()),
             endpoints: self.endpoints(attempt),
             master_ended: attempt

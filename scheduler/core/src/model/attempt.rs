@@ -9,7 +9,8 @@
 //! An elastic attempt (`min_nodes`, torchrun's elastic range) continues after losing nodes, as long as its first node and enough others
 //! remain. It may also start with empty slots, which placement fills later.
 //!
-//! The outcome is decided when the attempt enters STOP. Until the attempt has ended, the outcome changes in only two cases: a failure
+//! The outcome is decided when the attempt enters STOP. Until the attempt has ended, the outcome changes in only three cases: a success
+//! does not get its files into an object store, a failure
 //! turns out to be the loss of a node, or a request to terminate overrides a failure, a loss, a preemption or the time limit (so that the
 //! job is not queued again). The scheduler owns the attempt's record. Each node's `status` is owned by that node's agent, except that the
 //! scheduler writes LOST.
@@ -24,7 +25,7 @@ use trainyard_shared::job::accessors::detail;
 
 use crate::model::job::workspace_of;
 use crate::model::levels::Level;
-use crate::model::{time, wording};
+use crate::model::{time, uploads, wording};
 
 /// Code of the error of a node that was lost; agents report it as well.
 pub(crate) const NODE_LOST: &str = "NodeLost";
@@ -125,11 +126,32 @@ pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
         )
     });
     if attempt.phase() == AttemptPhase::Stop && done {
+        revoke_unsaved_success(attempt);
         attempt.set_phase(AttemptPhase::Ended);
         let measured = measured_end(attempt).filter(|end| !time::are_near(end, now, REPORT_MS));
         attempt.end_time = Some(measured.unwrap_or(*now));
         attempt.release_time = measured.and(Some(*now));
     }
+}
+
+/// An attempt has not succeeded if a node could not upload its files, or was lost before it had.
+fn revoke_unsaved_success(attempt: &mut Attempt) {
+    let is_success = attempt.outcome() == AttemptOutcome::Succeeded;
+    let Some(node) = unsaved(attempt).filter(|_| is_success) else {
+        return;
+    };
+    let (outcome, error) = match uploads::error_of(node) {
+        Some(error) => (AttemptOutcome::Failed, error.clone()),
+        None => (AttemptOutcome::NodeLost, node_lost(&node.node)),
+    };
+    stop(attempt, outcome, None, vec![error]);
+}
+
+/// A node that may have the only copy of a file. Those that an elastic attempt continued without do not count.
+fn unsaved(attempt: &Attempt) -> Option<&AttemptNode> {
+    let counts = |it: &AttemptNodeStatus| it.has_write_cache && it.exit_code != Some(DONE_WITHOUT);
+    let mut nodes = attempt.nodes.iter();
+    nodes.find(|node| node.status.as_ref().is_some_and(counts))
 }
 
 /// The start plus the longest run time of any node. Unlike the leader's clock at the last report, it includes neither an outage nor the
@@ -304,7 +326,9 @@ pub(crate) fn terminate(
         | AttemptOutcome::Preempted
         | AttemptOutcome::Failed => true,
         AttemptOutcome::Terminated => ran_too_long(attempt) && cause != TerminateCause::WallClock,
-        AttemptOutcome::Succeeded => false,
+        AttemptOutcome::Succeeded => {
+            unsaved(attempt).is_some() && cause != TerminateCause::WallClock
+        }
     };
     if !undecided || attempt.phase() == AttemptPhase::Ended {
         return false;
@@ -486,12 +510,13 @@ pub(crate) fn blame_first(attempt: &mut Attempt) {
     }
 }
 
-/// What the nodes say of tasks that did not end in time.
+/// What the nodes say of tasks that did not end in time, and of files that were not uploaded.
 pub(crate) fn killed(attempt: &Attempt) -> impl Iterator<Item = &BatchAiError> {
     let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
     let errors = statuses.flat_map(|status| &status.errors);
-    let killed =
-        errors.filter(|error| error.code == TASKS_KILLED && !attempt.errors.contains(error));
+    let killed = errors.filter(|error| {
+        matches!(&*error.code, TASKS_KILLED | uploads::FAILED) && !attempt.errors.contains(error)
+    });
     killed.take(KILLED_MAX)
 }
 

@@ -68,6 +68,8 @@ pub(crate) fn failure(attempt: &Attempt) -> Option<(Failure, &BatchAiError, &str
         _ if has_cause(error, JOB_DEFINITION) => Failure::Job,
         JOB_FAILED | PREPARATION_FAILED if run_time_s(attempt) < QUICK_S => Failure::QuickExit,
         JOB_FAILED | PREPARATION_FAILED | JOB_STALLED | LOSS_IS_NAN => Failure::Job,
+        // Another run would end in the same way.
+        super::uploads::FAILED => Failure::Job,
         TASK_LOST => Failure::Interrupted,
         _ if attempt.launch_time.is_some() || attempt.exit_code.is_some() => Failure::Interrupted,
         NODE_ERROR => Failure::Node,
@@ -148,7 +150,7 @@ pub(crate) fn of(attempt: &Attempt, level: Level) -> FailureCause {
         }
         AttemptOutcome::Failed => match code {
             NODE_ERROR => FailureCause::Node,
-            DIRECTORY_ERROR => FailureCause::Storage,
+            DIRECTORY_ERROR | super::uploads::FAILED => FailureCause::Storage,
             TASK_LOST => FailureCause::Platform,
             JOB_STALLED => FailureCause::Stall,
             LOSS_IS_NAN => FailureCause::Nan,

@@ -15,6 +15,7 @@ mod requests;
 mod slurm;
 mod stalls;
 mod steps;
+mod storage;
 mod usage;
 mod user_limits;
 
@@ -155,6 +156,8 @@ impl Level {
     pub const SHARED_CLUSTERS: Self = Self(11);
     /// The state knows in which order clusters were shared with a workspace.
     pub const SHARE_ORDER: Self = Self(14);
+    /// Workspaces can bind GlusterFS, Lustre and object stores, and attempts wait for their uploads.
+    pub const REMOTE_STORAGE: Self = Self(14);
     /// Jobs have a size, users have limits on queued jobs and stored bytes, and workspaces have one on experiments.
     pub const SUBMISSION_LIMITS: Self = Self(14);
     /// Nodes have labels, and a job can choose its hardware and wait in several clusters.
@@ -287,6 +290,7 @@ pub fn level_of(kind: &Kind) -> Level {
         _ if stalls::has_evidence_or_signal(kind) => Level::PROVEN_HANGS,
         Kind::ReportAttempts(it) if it.attempts.iter().any(has_subtasks) => Level::SUBTASKS,
         Kind::RegisterNode(it) if reports_subtasks(it.hello.as_ref()) => Level::SUBTASKS,
+        _ if storage::binds_remote(kind) => Level::REMOTE_STORAGE,
         _ if steps::has_usage(kind) => Level::STEP_USAGE,
         Kind::UpdateSlurmConfig(it) if !it.default_mpi.is_empty() => Level::MPI_DEFAULT,
         _ if usage::reports(kind, usage::is_partly_idle) => Level::PARTLY_IDLE_GPUS,

@@ -20,5 +20,6 @@ pub(crate) mod run_time;
 pub(crate) mod samples;
 pub(crate) mod subtasks;
 pub(crate) mod time;
+pub(crate) mod uploads;
 pub(crate) mod wire_fields;
 pub(crate) mod wording;

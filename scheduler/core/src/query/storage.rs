@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    Cluster, FileServer, Job, NfsVolume, Node, NodeSetupPhase, SharedDirectory, StorageBinding,
-    Workspace, storage_binding, volume,
+    Cluster, FileServer, Job, NfsVolume, Node, NodeSetupPhase, RemoteVolume, SharedDirectory,
+    StorageBinding, Workspace, storage_binding, volume,
 };
 use trainyard_shared::job::variables::reference;
 
@@ -55,6 +55,13 @@ impl State {
         let places = match &source {
             volume::Source::HostPath(path) => {
                 self.on_hosts(owner, &[clusters, shared].concat(), path, everywhere, now)
+            }
+            volume::Source::Remote(remote) => {
+                let clusters = [clusters, shared].concat();
+                mounting(
+                    remote,
+                    self.on_hosts(owner, &clusters, ".", everywhere, now),
+                )
             }
             volume::Source::Nfs(nfs) => self.of_server(owner, &clusters, nfs),
             volume::Source::MountCommand(_) => Vec::new(),
@@ -105,6 +112,9 @@ impl State {
             .collect();
         let mut places = match &source {
             volume::Source::HostPath(top) => self.on_hosts(owner, &clusters, top, false, now),
+            volume::Source::Remote(remote) => {
+                mounting(remote, self.on_hosts(owner, &clusters, ".", false, now))
+            }
             volume::Source::Nfs(nfs) => {
                 clusters.retain(|cluster| workspace_of(&cluster.name) == workspace);
                 self.of_server(owner, &clusters, nfs)
@@ -243,6 +253,14 @@ impl State {
     }
 }
 
+/// The same places, whose nodes mount the storage for the request. An older agent refuses their relative path.
+fn mounting(remote: &RemoteVolume, mut places: Vec<StoragePlace>) -> Vec<StoragePlace> {
+    for place in &mut places {
+        place.directory.remote = Some(Box::new(remote.clone()));
+    }
+    places
+}
+
 /// What is left of a path below another one: nothing, or `/` and more.
 fn below<'a>(path: &'a str, above: &str) -> Option<&'a str> {
     let rest = path.strip_prefix(above.trim_end_matches('/'))?;
@@ -263,6 +281,7 @@ fn place(owner: &Workspace, node: &Node, cluster: Option<&Cluster>, path: String
                 node_class::user_of(cluster).to_owned()
             }),
             user: String::new(),
+            remote: None,
         },
     }
 }

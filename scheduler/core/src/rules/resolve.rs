@@ -3,8 +3,8 @@
 //! This is the only place that interprets bindings. Every error names the field and explains how to bind it.
 
 use trainyard_proto::v1::{
-    FileServer, JobSpec, MountVolumes, NfsVolume, StorageBinding, Volume, Workspace, file_server,
-    image_binding, storage_binding, volume,
+    FileServer, JobSpec, MountVolumes, NfsVolume, RemoteVolume, StorageBinding, Volume, Workspace,
+    file_server, image_binding, storage_binding, volume,
 };
 use trainyard_shared::job::bindings;
 use trainyard_shared::job::mount_options::MountOptions;
@@ -130,6 +130,11 @@ pub(crate) fn volumes(
     }
 }
 
+/// The name under which the state keeps the credentials of a binding.
+pub(crate) fn binding_name(workspace: &str, share: &str) -> String {
+    format!("{workspace}/storages/{share}")
+}
+
 /// The storage behind one binding of a workspace.
 pub(crate) fn binding_target(
     state: &State,
@@ -146,6 +151,11 @@ pub(crate) fn binding_target(
                 &directory.directory,
             )))
         }
+        Some(storage_binding::Target::Remote(remote)) => Ok(volume::Source::Remote(RemoteVolume {
+            url: remote.url.clone(),
+            binding: binding_name(&workspace.name, &binding.share),
+            credentials: None,
+        })),
         None => Err(format!("the binding of {} names no target", binding.share)),
     }
 }

@@ -71,6 +71,7 @@ mod summaries;
 mod suspension;
 mod teams;
 mod time_limits;
+mod uploads;
 mod usage;
 mod usage_history;
 mod witnesses;

@@ -81,6 +81,7 @@ pub(crate) fn bindings(workspaces: &[Workspace], names_workspaces: bool) -> Mark
                     td.name { @match &binding.target {
                         Some(Target::HostPath(path)) => { code { (path) } " " span.place { "on every node" } },
                         Some(Target::FileServer(it)) => { code { "/" (it.directory) } " " span.place { "on the file server " (last(&it.file_server)) } },
+                        Some(Target::Remote(it)) => { code { (it.url) } },
                         None => {},
                     } }
                 } } }

@@ -1,4 +1,4 @@
-//! Secrets of jobs and clusters: encrypted (*sealed*) before they reach the log, and decrypted for the nodes that need them.
+//! Secrets of jobs, clusters and storage: encrypted (*sealed*) before they reach the log, and decrypted for the nodes that need them.
 //!
 //! All schedulers have the same key, `secrets.pem`, next to their certificates. A secret is blank in its resource and stored separately
 //! in the state in encrypted form, so a scheduler's data, a backup or an API response reveals nothing.
@@ -17,8 +17,9 @@ use trainyard_core::State;
 use trainyard_proto::store::v1::SecretValues;
 use trainyard_proto::v1::{
     Desired, EnvironmentVariableWithSecretValue, JobSpec, NodeSetup, PrivateRegistryCredentials,
-    SlurmSettings,
+    RemoteStorage, RemoteVolume, SharedDirectory, SlurmSettings, StorageCredentials,
 };
+use trainyard_shared::job::remote_storage;
 use trainyard_shared::tls::{self, TlsError};
 
 use crate::rpc::status;
@@ -205,6 +206,13 @@ impl Keyring {
     /// Puts the secrets of all that a node shall hold in their places. What cannot be opened is said to the node, which tells the user.
     pub fn fill(&self, desired: &mut Desired, state: &State) {
         defer_large_scripts(desired, state);
+        let assignments = desired.assignments.iter_mut();
+        let lists = assignments.flat_map(|it| [&mut it.cluster_volumes, &mut it.job_volumes]);
+        for volumes in lists.chain(desired.setup.iter_mut().map(|order| &mut order.volumes)) {
+            for remote in remote_storage::in_volumes(volumes) {
+                remote.credentials = self.credentials_of(remote, state);
+            }
+        }
         for assignment in &mut desired.assignments {
             let needs_script = state.needs_script(assignment);
             if let Some(spec) = &mut assignment.spec {
@@ -229,6 +237,50 @@ impl Keyring {
             order.shortcoming = filled.err().map_or_else(String::new, |e| e.to_string());
             order.setup_task = setup.setup_task;
         }
+    }
+
+    /// Replaces the credentials of a binding with their sealed form.
+    ///
+    /// # Errors
+    /// This scheduler has no key.
+    pub fn seal_credentials(&self, remote: &mut RemoteStorage) -> Result<(), Status> {
+        if let Some(credentials) = remote.credentials.take() {
+            let values = remote_storage::values(&credentials).into_iter();
+            remote.encrypted_credentials = self.seal_or_refuse(&SecretValues {
+                variables: values
+                    .chain([remote.url.as_str()])
+                    .map(str::to_owned)
+                    .collect(),
+                ..SecretValues::default()
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Adds the credentials with which an agent mounts the storage of a directory.
+    pub fn unlock(&self, mut directory: SharedDirectory, state: &State) -> SharedDirectory {
+        if let Some(remote) = &mut directory.remote {
+            remote.credentials = self.credentials_of(remote, state);
+        }
+        directory
+    }
+
+    fn credentials_of(&self, remote: &RemoteVolume, state: &State) -> Option<StorageCredentials> {
+        let values = self.open(state.sealed_secrets(&remote.binding)?).ok()?;
+        let [
+            access_key_id,
+            secret_access_key,
+            account_key,
+            sas_token,
+            url,
+        ] = <[String; 5]>::try_from(values.variables).ok()?;
+        // The binding may have changed since the volume was resolved.
+        (url == remote.url).then_some(StorageCredentials {
+            access_key_id,
+            secret_access_key,
+            account_key,
+            sas_token,
+        })
     }
 
     fn put(&self, into: &mut impl HasSecrets, sealed: Option<&[u8]>) -> Result<(), DecryptError> {

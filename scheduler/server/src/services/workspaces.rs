@@ -12,6 +12,7 @@ use trainyard_proto::v1::{
     CreateWorkspaceRequest, DeleteWorkspaceRequest, GetWorkspaceRequest, ListWorkspacesRequest,
     ListWorkspacesResponse, Role, UpdateWorkspaceRequest, Workspace,
 };
+use trainyard_shared::job::remote_storage::{self, Location};
 use trainyard_shared::names::WorkspaceName;
 use trainyard_shared::validate;
 
@@ -48,6 +49,26 @@ impl Workspaces {
             shares: self.0.state().workspace_shares(&workspace.name),
             ..workspace
         }
+    }
+
+    /// Seals the credentials of the bindings. Only an unchanged binding can omit those that it needs.
+    fn seal_credentials(&self, wanted: &mut Workspace) -> Result<(), Status> {
+        let state = self.0.state();
+        let current = state.workspace(&wanted.name);
+        for (index, binding) in wanted.storage_bindings.iter().enumerate() {
+            if let Some(remote) = remote_storage::of(binding)
+                && remote.credentials.is_none()
+                && Location::parse(&remote.url).is_ok_and(|it| it.needs_credentials())
+                && !current.is_some_and(|it| it.storage_bindings.contains(binding))
+            {
+                return Err(status::invalid_field(
+                    &format!("storageBindings[{index}].remote.credentials"),
+                    "required for a new or changed URL; for a public store, add the option `anonymous` to the URL",
+                ));
+            }
+        }
+        remote_storage::in_bindings(&mut wanted.storage_bindings)
+            .try_for_each(|(_, remote)| self.0.secrets.seal_credentials(remote))
     }
 
     /// Refuses bindings that reach beyond the workspace or change the jobs of other users, unless the caller is an operator.
@@ -105,6 +126,7 @@ impl WorkspaceService for Workspaces {
         check(&name, &validate::workspace(&workspace))?;
         workspace.name = name.to_string();
         workspace.uid = new_uid();
+        self.seal_credentials(&mut workspace)?;
         // Decided here, so that the log holds it and every member does the same.
         let default = crate::replica::site_settings::in_force(&self.0).retention;
         workspace.retention = workspace.retention.or(default);
@@ -113,7 +135,13 @@ impl WorkspaceService for Workspaces {
             request_id: request.request_id,
         });
         match self.0.create(command, request.validate_only).await? {
-            Reply::Workspace(workspace) => Ok(Response::new(self.with_shares(workspace))),
+            Reply::Workspace(mut workspace) => {
+                // A dry run returns the bindings of the command.
+                for (_, remote) in remote_storage::in_bindings(&mut workspace.storage_bindings) {
+                    remote.encrypted_credentials.clear();
+                }
+                Ok(Response::new(self.with_shares(workspace)))
+            }
             other => Err(unexpected(&other)),
         }
     }
@@ -198,6 +226,7 @@ impl WorkspaceService for Workspaces {
         if changes != (false, false) {
             self.check_bindings(&mut workspace, changes).await?;
         }
+        self.seal_credentials(&mut workspace)?;
         let command = store::UpdateWorkspace {
             workspace: Some(workspace),
             update_mask: Some(mask),

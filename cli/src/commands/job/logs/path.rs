@@ -4,6 +4,7 @@ use trainyard_proto::v1::{
     GetClusterRequest, GetWorkspaceRequest, Job, MountVolumes, Workspace, storage_binding,
 };
 use trainyard_shared::job::bindings;
+use trainyard_shared::job::remote_storage::without_options;
 
 use crate::api::Api;
 
@@ -109,6 +110,7 @@ fn bound(workspace: &Workspace, account: &str, share: &str) -> Option<String> {
     Some(
         match bindings::bind(workspace, account, share)?.target.as_ref()? {
             storage_binding::Target::HostPath(path) => path.clone(),
+            storage_binding::Target::Remote(it) => without_options(&it.url).to_owned(),
             storage_binding::Target::FileServer(it) => on_server(&it.file_server, &it.directory),
         },
     )

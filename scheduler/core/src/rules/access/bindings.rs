@@ -3,6 +3,7 @@
 use trainyard_proto::v1::{Workspace, image_binding, storage_binding};
 use trainyard_shared::job::bindings::{bind, bind_image};
 use trainyard_shared::job::image::Reference;
+use trainyard_shared::job::remote_storage;
 
 use crate::model::job::workspace_of;
 use crate::rules::resolve;
@@ -14,6 +15,14 @@ impl State {
         if let Some(path) = added(host_paths, current, wanted) {
             return Some(format!(
                 "{path} is a directory on the hosts, which only an operator can bind; use a file server, or ask an operator"
+            ));
+        }
+        let bindings = wanted.storage_bindings.iter();
+        let mut changed = bindings.filter(|binding| !current.storage_bindings.contains(binding));
+        if let Some(remote) = changed.find_map(remote_storage::of) {
+            return Some(format!(
+                "nodes mount {} as root, so only an operator can bind it or change its credentials; ask an operator",
+                remote_storage::without_options(&remote.url)
             ));
         }
         if let Some(source) = added(image_sources, current, wanted) {
@@ -102,7 +111,7 @@ fn host_paths(workspace: &Workspace) -> Vec<&str> {
     bindings
         .filter_map(|binding| match binding.target.as_ref()? {
             storage_binding::Target::HostPath(path) => Some(path.as_str()),
-            storage_binding::Target::FileServer(_) => None,
+            storage_binding::Target::FileServer(_) | storage_binding::Target::Remote(_) => None,
         })
         .collect()
 }

@@ -37,6 +37,7 @@ impl Chaos {
                             }
                         }),
                         gpus_idle_seconds: order.idle_warning_seconds * u32::from(s.d > 50),
+                        has_write_cache: s.c.is_multiple_of(7),
                         time_limit_seconds: (s.d > 30).then_some(60),
                         usage: (s.d > 40).then(|| usage(s.b, s.c)),
                         ..AttemptNodeStatus::default()

@@ -130,7 +130,8 @@ impl Storages {
             may_repeat: true,
             ..Target::default()
         };
-        Ok((place, chosen.directory))
+        let directory = self.0.secrets.unlock(chosen.directory, &self.0.state());
+        Ok((place, directory))
     }
 }
 

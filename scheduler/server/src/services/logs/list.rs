@@ -50,6 +50,7 @@ pub async fn list(
         )
     };
     let (shared, others) = shared.unzip();
+    let shared = shared.map(|it| context.secrets.unlock(it, &context.state()));
     let others = others
         .into_iter()
         .flatten()

@@ -171,7 +171,8 @@ pub(super) fn shared(
 ) -> Option<(SharedDirectory, Vec<(String, String)>)> {
     let written = directory_on_share(job, wanted);
     let (nodes, run_as_root, task_user) = state.readers_of(job);
-    let directory = |cluster, path| SharedDirectory {
+    let directory = |cluster, path, remote| SharedDirectory {
+        remote,
         cluster,
         path,
         run_as_root,
@@ -187,7 +188,7 @@ pub(super) fn shared(
     let Some(first) = places.first().map(|place| place.directory.clone()) else {
         let nodes = nodes.into_iter();
         let nodes = nodes.map(|node| (node.name.clone(), node.agent_address.clone()));
-        return Some((directory(own_cluster, path?), nodes.collect()));
+        return Some((directory(own_cluster, path?, None), nodes.collect()));
     };
     // One request goes to all of them.
     let alike = places
@@ -197,7 +198,10 @@ pub(super) fn shared(
         .map(|place| (place.node, place.agent_address))
         .collect();
     let cluster = Some(first.cluster).filter(|it| !it.is_empty());
-    Some((directory(cluster.unwrap_or(own_cluster), first.path), nodes))
+    Some((
+        directory(cluster.unwrap_or(own_cluster), first.path, first.remote),
+        nodes,
+    ))
 }
 
 /// The nodes that are not lost, with the addresses of their agents.

@@ -235,7 +235,10 @@ impl Relay {
             offset: self.offset,
             follow: self.follow,
             verify: self.verify,
-            shared: found.shared.clone(),
+            shared: found
+                .shared
+                .clone()
+                .map(|it| self.context.secrets.unlock(it, &self.context.state())),
         };
         let mut chunks = match NodeFileServiceClient::new(channel)
             .read_node_file(request)

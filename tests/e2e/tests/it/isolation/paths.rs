@@ -174,7 +174,8 @@ const TABLE: &[(&str, Try)] = &[
     ("FileLink.target", Not("it is stored in a link, which is followed only like a link that a job made")),
     ("ListJobFilesRequest.after", Not("it is only compared with names")),
     ("StorageBlock.id StorageJoin.ids", Not("only its hash names a file")),
-    ("StorageBinding.host_path SetupTask.command_line SetupTask.std_out_err_path_prefix Interconnect.interface Cluster.vm_size \
+    ("RemoteStorage.url StorageCredentials.access_key_id StorageCredentials.secret_access_key StorageCredentials.account_key \
+      StorageCredentials.sas_token StorageBinding.host_path SetupTask.command_line SetupTask.std_out_err_path_prefix Interconnect.interface Cluster.vm_size \
       ImageReference.publisher ImageReference.offer ImageReference.sku ImageReference.version ImageReference.virtual_machine_image_id \
       UserAccountSettings.admin_user_name UserAccountSettings.admin_user_ssh_public_key UserAccountSettings.admin_user_password \
       Cluster.annotations FileServer.annotations ExternalFileServer.address ExternalFileServer.export ExternalFileServer.nfs_version \

@@ -191,10 +191,14 @@ impl Pass<'_> {
             operation: Some(operation),
             ..StorageStart::default()
         };
+        let directory = self
+            .context
+            .secrets
+            .unlock(place.directory.clone(), &self.context.state());
         let request = NodeStorageRequest {
             place: Some(SharedDirectory {
                 user: user.to_owned(),
-                ..place.directory.clone()
+                ..directory
             }),
             request: Some(StorageRequest {
                 kind: Some(storage_request::Kind::Start(start)),

@@ -1,0 +1,192 @@
+//! Mounts remote storage for requests that have no running job: `trainyard file`, and the files of finished jobs.
+//!
+//! Requests of one account for one binding share a mount until it has been idle for a while. The mount points are in a directory that only
+//! the agent can enter, so no job reaches them. A starting agent unmounts those of its predecessor like any unused volume.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::OnceCell;
+use tonic::Status;
+use tracing::warn;
+use trainyard_proto::v1::{RemoteVolume, SharedDirectory, Volume, volume};
+
+use super::volumes::remote::Daemon;
+use super::volumes::remote::uploads::{self, Uploads};
+use super::volumes::{self, MountRecord};
+use crate::layout::MountPoint;
+use crate::os::user::Credentials;
+use crate::process::helper::Helper;
+
+const IDLE: Duration = Duration::from_secs(60);
+const SWEEP_EVERY: Duration = Duration::from_secs(10);
+const MAX_MOUNTS: usize = 64;
+/// How long a request waits for an upload that makes no progress.
+const UPLOAD_WAIT: Duration = Duration::from_secs(20);
+
+/// A node as the services for files need it.
+#[tonic::async_trait]
+pub(crate) trait Mounter: std::fmt::Debug + Send + Sync {
+    /// Mounts the remote storage of a request, if it names any.
+    async fn mount_on_demand(&self, place: &SharedDirectory)
+    -> Result<Option<Arc<Access>>, Status>;
+}
+
+/// The mounts, each with the time of its last use.
+#[derive(Debug, Default)]
+pub struct OnDemand(Mutex<Vec<(Arc<Access>, Instant)>>);
+
+/// A mount, which stays while a request holds this or has a file open in it.
+#[derive(Debug)]
+pub(crate) struct Access {
+    volume: RemoteVolume,
+    uid: u32,
+    target: PathBuf,
+    daemon: Daemon,
+    mounted: OnceCell<()>,
+    /// An upload has failed, so the mount shows a file that the store does not have.
+    is_retired: AtomicBool,
+}
+
+impl Access {
+    pub(crate) fn target(&self) -> &Path {
+        &self.target
+    }
+
+    fn is_broken(&self) -> bool {
+        let has_exited =
+            self.mounted.initialized() && self.daemon.exists() && self.daemon.pid().is_none();
+        has_exited || self.is_retired.load(Ordering::Relaxed)
+    }
+
+    /// Returns when the store has the files that were written and closed.
+    pub(crate) async fn flush(&self) -> Result<(), Status> {
+        let mut uploads = Uploads::new(self.daemon.clone(), &self.target, true);
+        uploads.finish(UPLOAD_WAIT).await.map_err(|why| {
+            self.is_retired.store(true, Ordering::Relaxed);
+            Status::failed_precondition(format!(
+                "{why}; check the store and the binding's credentials, and try again"
+            ))
+        })
+    }
+}
+
+impl OnDemand {
+    fn mounts(&self) -> MutexGuard<'_, Vec<(Arc<Access>, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Mounts a volume for an account, unless it is mounted.
+    pub(crate) async fn open(
+        &self,
+        helper: &Helper,
+        record: &MountRecord,
+        volume: &RemoteVolume,
+        user: &Credentials,
+    ) -> Result<Arc<Access>, Status> {
+        let access = self.entry(record, volume, user.uid)?;
+        let mount = || async {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(record.remote_root())?;
+            let point = MountPoint {
+                volume: Volume {
+                    relative_mount_path: volume
+                        .binding
+                        .rsplit('/')
+                        .next()
+                        .unwrap_or_default()
+                        .to_owned(),
+                    source: Some(volume::Source::Remote(volume.clone())),
+                },
+                target: access.target.clone(),
+            };
+            let mounted = volumes::mount_for_requests(helper, record, &point, user).await;
+            mounted.map_err(|error| Status::failed_precondition(error.to_string()))
+        };
+        access.mounted.get_or_try_init(mount).await?;
+        Ok(access)
+    }
+
+    fn entry(
+        &self,
+        record: &MountRecord,
+        volume: &RemoteVolume,
+        uid: u32,
+    ) -> Result<Arc<Access>, Status> {
+        let mut mounts = self.mounts();
+        let fits =
+            |access: &Access| access.volume == *volume && access.uid == uid && !access.is_broken();
+        if let Some((access, used)) = mounts.iter_mut().find(|(access, _)| fits(access)) {
+            *used = Instant::now();
+            return Ok(Arc::clone(access));
+        }
+        if mounts.len() >= MAX_MOUNTS {
+            return Err(Status::unavailable(
+                "this node has too much storage mounted for file requests; try again in a minute",
+            ));
+        }
+        let target = record
+            .remote_root()
+            .join(format!("{:016x}", fastrand::u64(..)));
+        let access = Arc::new(Access {
+            volume: volume.clone(),
+            uid,
+            daemon: record.daemon(&target),
+            target,
+            mounted: OnceCell::new(),
+            is_retired: AtomicBool::new(false),
+        });
+        mounts.push((Arc::clone(&access), Instant::now()));
+        Ok(access)
+    }
+
+    /// Unmounts what is idle, and limits the logs of all FUSE daemons. Never returns.
+    pub(crate) async fn sweep(&self, helper: &Helper, record: &MountRecord) {
+        loop {
+            tokio::time::sleep(SWEEP_EVERY).await;
+            for target in record.targets() {
+                record.daemon(&target).limit_log();
+            }
+            for access in self.take_idle() {
+                let target = access.target.clone();
+                let open = tokio::task::spawn_blocking(move || uploads::open_files(&target)).await;
+                if access.is_broken() || open.is_ok_and(|open| open.is_empty()) {
+                    match volumes::unmount(helper, record, &access.target, None).await {
+                        Ok(_) => continue,
+                        Err(error) => warn!(%error, "cannot unmount idle storage"),
+                    }
+                    access.is_retired.store(true, Ordering::Relaxed);
+                }
+                self.mounts().push((access, Instant::now()));
+            }
+        }
+    }
+
+    /// Unmounts everything, because the agent stops.
+    pub(crate) async fn close(&self, helper: &Helper, record: &MountRecord) {
+        let mounts = std::mem::take(&mut *self.mounts());
+        for (access, _) in mounts {
+            access.daemon.signal(nix::sys::signal::Signal::SIGKILL);
+            let _ = volumes::unmount(helper, record, &access.target, None).await;
+        }
+    }
+
+    fn take_idle(&self) -> Vec<Arc<Access>> {
+        let mut idle = Vec::new();
+        self.mounts().retain(|(access, used)| {
+            let is_idle =
+                Arc::strong_count(access) == 1 && (used.elapsed() > IDLE || access.is_broken());
+            if is_idle {
+                idle.push(Arc::clone(access));
+            }
+            !is_idle
+        });
+        idle
+    }
+}

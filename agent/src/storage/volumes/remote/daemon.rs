@@ -1,0 +1,160 @@
+//! The FUSE daemon of a remote volume, and its private directory below `DATA/remote`: its record, its log and its cache.
+//!
+//! The daemon is no child of the agent and survives its restarts. Credentials exist only in the daemon's environment, which other users
+//! cannot read. Only the recorded process is ever signalled.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use trainyard_shared::text::hex;
+
+use crate::layout::environment::Environment;
+use crate::os::file::replace;
+use crate::os::removal::remove_tree;
+use crate::os::{clock, processes};
+
+const LOG_MAX_BYTES: u64 = 4 << 20;
+const LOG_TAIL_BYTES: u64 = 16 << 10;
+
+/// The daemon of one mount point. It need not exist.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Daemon {
+    pub(super) directory: PathBuf,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Record {
+    url: String,
+    boot_id: String,
+    pid: i32,
+    start: u64,
+}
+
+impl Daemon {
+    pub(crate) fn new(root: &Path, target: &Path) -> Self {
+        let hash = digest(&SHA256, target.as_os_str().as_encoded_bytes());
+        Self {
+            directory: root.join(hex::encode(&hash.as_ref()[..12])),
+        }
+    }
+
+    fn record(&self) -> Option<Record> {
+        let bytes = fs::read(self.directory.join("daemon.json")).ok()?;
+        let record: Record = serde_json::from_slice(&bytes).ok()?;
+        (record.boot_id == clock::boot_id()).then_some(record)
+    }
+
+    /// The storage for which it was started in this boot.
+    pub(crate) fn url(&self) -> Option<String> {
+        self.record().map(|record| record.url)
+    }
+
+    /// `None`: it is not running.
+    pub(crate) fn pid(&self) -> Option<i32> {
+        let record = self.record()?;
+        processes::is_alive(record.pid, record.start).then_some(record.pid)
+    }
+
+    pub(super) fn cache(&self) -> PathBuf {
+        self.directory.join("cache")
+    }
+
+    /// Whether writes reach the storage only after they have returned.
+    pub(crate) fn has_cache(&self) -> bool {
+        self.cache().exists()
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        if let Some(pid) = self.pid() {
+            let _ = kill(Pid::from_raw(pid), signal);
+        }
+    }
+
+    /// The variables of the running daemon.
+    pub(super) fn environment(&self) -> Option<Environment> {
+        let text = fs::read_to_string(format!("/proc/{}/environ", self.pid()?)).ok()?;
+        let pairs = text.split('\0').filter_map(|pair| pair.split_once('='));
+        let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        (!text.is_empty()).then(|| pairs.collect())
+    }
+
+    /// Starts it. It resumes the uploads of its predecessor, unless they are for other storage or from before a reboot.
+    pub(super) fn start(&self, url: &str, mut command: Command) -> io::Result<Child> {
+        if self.url().as_deref() != Some(url) {
+            self.remove()?;
+        }
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.directory)?;
+        let log = self.open_log()?;
+        log.set_len(0)?;
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
+        let child = command.current_dir("/").spawn()?;
+        let pid = i32::try_from(child.id()).map_err(io::Error::other)?;
+        let record = Record {
+            url: url.to_owned(),
+            boot_id: clock::boot_id(),
+            pid,
+            start: processes::get(pid).map_or(0, |process| process.start),
+        };
+        if let Err(error) = replace(
+            &self.directory.join("daemon.json"),
+            &serde_json::to_vec(&record)?,
+        ) {
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+            return Err(error);
+        }
+        Ok(child)
+    }
+
+    /// Kills it and deletes its cache.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        self.signal(Signal::SIGKILL);
+        remove_tree(&self.directory).map(drop)
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.directory.exists()
+    }
+
+    fn open_log(&self) -> io::Result<File> {
+        File::options()
+            .read(true)
+            .append(true)
+            .create(true)
+            .open(self.directory.join("log"))
+    }
+
+    /// The end of its log.
+    pub(super) fn log(&self) -> String {
+        let mut bytes = Vec::new();
+        let _ = self.open_log().and_then(|mut log| {
+            let start = log.metadata()?.len().saturating_sub(LOG_TAIL_BYTES);
+            log.seek(SeekFrom::Start(start))?;
+            log.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)
+        });
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// Empties a log that has grown too large.
+    pub(crate) fn limit_log(&self) {
+        if let Ok(log) = self.open_log()
+            && log
+                .metadata()
+                .is_ok_and(|status| status.len() > LOG_MAX_BYTES)
+        {
+            let _ = log.set_len(0);
+        }
+    }
+}

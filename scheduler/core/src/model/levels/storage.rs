@@ -1,0 +1,14 @@
+//! Finds the commands that need the feature level of remote storage. Nodes report write caches only after such a command.
+
+use trainyard_proto::store::v1::command::Kind;
+use trainyard_shared::job::remote_storage;
+
+pub(super) fn binds_remote(kind: &Kind) -> bool {
+    let workspace = match kind {
+        Kind::CreateWorkspace(create) => &create.workspace,
+        Kind::UpdateWorkspace(update) => &update.workspace,
+        _ => return false,
+    };
+    let mut bindings = workspace.iter().flat_map(|it| &it.storage_bindings);
+    bindings.any(|binding| remote_storage::of(binding).is_some())
+}

@@ -1,0 +1,301 @@
+//! Jobs on GlusterFS, S3 (SeaweedFS) and Azure Blob Storage (Azurite). Each server runs on its own host of the test's network.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+use trainyard_e2e::cluster::{
+    Cluster, Finished, Gate, JobFile, WORKSPACE, in_experiment, run, text,
+};
+use trainyard_e2e::{Daemon, output, wait_until};
+
+const TIMEOUT: Duration = Duration::from_secs(180);
+const DATA: &str = "$AZ_BATCHAI_JOB_MOUNT_ROOT/data";
+const AZURE_KEY: &str = "c2VjcmV0LW9mLXRoZS1hY2NvdW50";
+
+struct Site {
+    server: Daemon,
+    cluster: Cluster,
+    url: String,
+}
+
+impl Site {
+    fn start(kind: &'static str, nodes: usize) -> Site {
+        let here = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let programs = here.join("../../target/frameworks/storage/bin");
+        let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+        let mut cluster = Cluster::builder()
+            .nodes(nodes)
+            .host("store")
+            .prepare()
+            .unwrap();
+        cluster.scheduler(1).daemon.start().unwrap();
+        for node in cluster.nodes() {
+            node.daemon.set_env("PATH", &path);
+            node.daemon.start().unwrap();
+        }
+        cluster.wait_ready().unwrap();
+        cluster.open_workspace(nodes).unwrap();
+        let (host, directory) = (cluster.host("store"), cluster.folder().join("served"));
+        let (entrance, address) = (host.entrance(), host.address());
+        let server = Daemon::new(kind, cluster.folder().join("server.log"), move || {
+            let mut command = entrance.command(here.join("storage-server"));
+            command
+                .env("PATH", &path)
+                .arg(kind)
+                .arg(address.to_string())
+                .arg(&directory);
+            command
+        });
+        let url = match kind {
+            "s3" => format!("s3://data/lab?endpoint=http://{address}:8333"),
+            "azure" => format!("azure://account/data?endpoint=http://{address}:10000/account"),
+            _ => format!("gluster://{address}/data"),
+        };
+        let mut site = Site {
+            server,
+            cluster,
+            url,
+        };
+        site.start_server();
+        site.bind("writer");
+        site
+    }
+
+    fn start_server(&mut self) {
+        self.server.start().unwrap();
+        until("the server is ready", || {
+            self.server.log_since_start().unwrap().contains("ready")
+        });
+    }
+
+    fn bind(&self, s3_user: &str) {
+        let mut command = self.cluster.raw_command().unwrap();
+        command
+            .args(["workspace", "update", "-n", WORKSPACE, "--bind-storage"])
+            .arg(format!("data={}", self.url));
+        command
+            .env("AWS_ACCESS_KEY_ID", s3_user)
+            .env("AWS_SECRET_ACCESS_KEY", format!("secret-of-the-{s3_user}"));
+        command.env("AZURE_STORAGE_KEY", AZURE_KEY);
+        run(command).unwrap().success().unwrap();
+    }
+
+    fn file(&self, arguments: &[&str]) -> Finished {
+        self.cluster
+            .attempt([&["file"], arguments, &["-w", WORKSPACE]].concat())
+            .unwrap()
+    }
+
+    fn read(&self, name: &str) -> String {
+        let to = self.cluster.folder().join(format!("copy-of-{name}"));
+        self.file(&["get", &format!("data:{name}"), "--to", to.to_str().unwrap()])
+            .success()
+            .unwrap();
+        fs::read_to_string(to).unwrap()
+    }
+
+    fn succeeds(&self, name: &str) {
+        let job = self
+            .cluster
+            .wait_job(name, "has ended", |job| {
+                matches!(text(job, "/executionState"), "succeeded" | "failed")
+            })
+            .unwrap();
+        assert_eq!(text(&job, "/executionState"), "succeeded", "{job:#}");
+    }
+
+    fn fails(&self, name: &str, words: &str) {
+        assert_ne!(self.cluster.wait(name).unwrap(), 0);
+        let errors = self.cluster.show(name).unwrap()["executionInfo"]["errors"].to_string();
+        assert!(errors.contains(words), "{errors}");
+    }
+
+    fn wait_log(&self, name: &str, file: &str, words: &str) {
+        until(words, || {
+            self.cluster
+                .log(name, file)
+                .is_ok_and(|log| log.contains(words))
+        });
+    }
+
+    /// Starts a job that has written to an open file, and exits after the gate.
+    fn start_writer(&self, name: &str) -> Gate {
+        let gate = Gate::new(self.cluster.folder(), name).unwrap();
+        let command = format!(
+            "exec 3>{name}; echo result >&3; echo written; {}",
+            gate.wait_command()
+        );
+        self.cluster.submit(name, &job(&command)).unwrap();
+        self.wait_log(name, "stdout.txt", "written");
+        gate
+    }
+
+    fn restart_agents(&mut self) {
+        for node in self.cluster.nodes() {
+            node.daemon.kill().unwrap();
+            node.daemon.start().unwrap();
+            node.wait_ready().unwrap();
+        }
+    }
+
+    fn on_node(&mut self, script: &str) -> String {
+        output(
+            self.cluster
+                .node("node-1")
+                .host
+                .command("sh")
+                .args(["-c", script]),
+        )
+        .unwrap()
+    }
+
+    /// Each node reads an uploaded file and waits for the other node's. Logs and results are on the storage too.
+    fn run_on_two_nodes(&self) {
+        let input = self.cluster.write("input", "numbers\n").unwrap();
+        self.file(&["put", &input, "data:input"]).success().unwrap();
+        let exchange = format!(
+            "cd {DATA} && cp input part-$(hostname) && until test -s part-node-1 -a -s part-node-2; do sleep 0.2; done"
+        );
+        let both = job("cat part-* | tee sum >$AZ_BATCHAI_OUTPUT_model/weights")
+            .nodes(2)
+            .preparation(&exchange);
+        let both = both.log_below(DATA).set(
+            "outputDirectories",
+            json!([{"id": "model", "pathPrefix": DATA}]),
+        );
+        self.cluster.submit("both", &both).unwrap();
+        self.succeeds("both");
+        assert_eq!(self.read("sum"), "numbers\nnumbers\n");
+        let list = in_experiment(&["job", "file", "list"], &["-n", "both", "-d", "model"]);
+        assert!(self.cluster.command(list).unwrap().contains("weights"));
+    }
+}
+
+fn job(command: &str) -> JobFile {
+    let container =
+        json!({"accountName": "account", "containerName": "data", "relativeMountPath": "data"});
+    let job =
+        JobFile::custom(&format!("cd {DATA} || exit; {command}")).log_below("$AZ_BATCHAI_JOB_TEMP");
+    job.set("mountVolumes", json!({"azureBlobFileSystems": [container]}))
+}
+
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    wait_until(what, TIMEOUT, || Ok(holds().then_some(()))).unwrap();
+}
+
+#[test]
+#[ignore = "needs FUSE mounts"]
+fn nightly_jobs_share_a_gluster_volume_and_wait_out_its_outage() {
+    let mut site = Site::start("gluster", 2);
+    site.run_on_two_nodes();
+    let gate = site.start_writer("restarted");
+    site.restart_agents();
+    gate.open().unwrap();
+    site.succeeds("restarted");
+
+    site.server.kill().unwrap();
+    site.cluster
+        .submit("patient", &job("cp restarted again"))
+        .unwrap();
+    site.cluster
+        .wait_job("patient", "names the outage", |job| {
+            job.to_string().contains("cannot reach gluster://")
+        })
+        .unwrap();
+    site.start_server();
+    site.succeeds("patient");
+    assert_eq!(site.read("again"), "result\n");
+
+    site.url.push_str("-typo");
+    site.bind("");
+    site.file(&["ls", "data:"]).success().unwrap_err();
+    site.cluster.submit("typo", &job("true")).unwrap();
+    site.fails("typo", "no such volume");
+}
+
+fn a_job_succeeds_only_after_its_upload(kind: &'static str) {
+    let mut site = Site::start(kind, 2);
+    site.run_on_two_nodes();
+    let gate = site.start_writer("late");
+    site.cluster.host("store").cut().unwrap();
+    gate.open().unwrap();
+    site.wait_log("late", "execution.log", "waiting for the upload of 1 file");
+    site.restart_agents();
+    assert_eq!(
+        text(&site.cluster.show("late").unwrap(), "/executionState"),
+        "running"
+    );
+    site.cluster.host("store").heal().unwrap();
+    site.succeeds("late");
+    assert_eq!(site.read("late"), "result\n");
+}
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_a_job_on_s3_succeeds_only_after_its_upload() {
+    a_job_succeeds_only_after_its_upload("s3");
+}
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_a_job_on_azure_succeeds_only_after_its_upload() {
+    a_job_succeeds_only_after_its_upload("azure");
+}
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_keys_stay_secret_and_files_that_miss_the_store_are_kept() {
+    let mut site = Site::start("s3", 1);
+    let gate = site.start_writer("crash");
+    let folder = site.cluster.folder().display().to_string();
+    let files = site.on_node(&format!(
+        "grep -rls -D skip --exclude-dir=served secret-of-the {folder}; true"
+    ));
+    assert_eq!(files.trim(), "");
+    let environment = in_experiment(&["job", "exec"], &["-n", "crash", "--", "env"]);
+    for shown in [
+        site.on_node("ps -eww -o args"),
+        site.cluster.command(environment).unwrap(),
+        site.cluster
+            .command(["workspace", "show", "-n", WORKSPACE, "-o", "json"])
+            .unwrap(),
+    ] {
+        assert!(!shown.contains("secret-of-the"), "{shown}");
+    }
+    let record = site.on_node(&format!(
+        "find {folder} -path '*/remote/*/daemon.json' -exec cat {{}} +"
+    ));
+    let record: serde_json::Value = serde_json::from_str(&record).unwrap();
+    site.on_node(&format!("kill -9 {}", record["pid"]));
+    gate.open().unwrap();
+    site.fails("crash", "rclone has exited");
+    let kept = site.on_node(&format!(
+        "find {folder} -path '*/not-uploaded-0/lab/crash' -exec cat {{}} +"
+    ));
+    assert_eq!(kept.trim(), "result");
+
+    site.bind("stranger");
+    site.cluster.submit("stranger", &job("true")).unwrap();
+    site.fails("stranger", "check the credentials");
+
+    site.bind("reader");
+    site.cluster
+        .submit("reader", &job("echo result >refused"))
+        .unwrap();
+    site.fails("reader", "the store refused the upload");
+
+    site.bind("writer");
+    let gate = site.start_writer("cancelled");
+    site.server.kill().unwrap();
+    gate.open().unwrap();
+    site.wait_log("cancelled", "execution.log", "waiting for the upload");
+    site.cluster
+        .command(in_experiment(&["job", "terminate"], &["-n", "cancelled"]))
+        .unwrap();
+    site.fails("cancelled", "made no progress");
+    until("rclone has exited", || {
+        !site.on_node("ps -e -o args").contains("rclone mount")
+    });
+}

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Inventory, Node, NodeState};
 
+use super::finding::{Finding, MAX_NAMES, Severity, listed};
 use super::node::drain;
-use super::{Finding, MAX_NAMES, Severity, listed};
 use crate::names::last_segment;
 
 /// Its name, its value on a node (empty: unknown), and the remedy.

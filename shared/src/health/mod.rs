@@ -4,6 +4,7 @@
 //! They must never decide for themselves what is a problem. Pure: the time is a parameter.
 
 mod clusters;
+mod finding;
 mod node;
 pub mod outage;
 pub mod reboot;
@@ -18,6 +19,8 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{Member, Node};
 
 pub use clusters::of_clusters;
+use finding::listed;
+pub use finding::{Finding, Severity};
 pub use node::{
     JOBS_FAIL_ON_GPU, Kind, Problem, broken_gpus, drain, effective_start, failed_reboot,
     of_conditions, of_node, reason, silence, takes_jobs,
@@ -25,47 +28,6 @@ pub use node::{
 pub use schedulers::{last_backup, majority_clock, of_schedulers};
 
 use crate::names::last_segment;
-
-/// Most nodes that one finding names in its text.
-const MAX_NAMES: usize = 5;
-
-/// How bad a problem is, worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
-    /// Something does not work.
-    Error,
-    /// Everything works, but an administrator should act.
-    Warning,
-    /// Needs no action: a setting of the site, a drain, or a fault of a drained node.
-    Notice,
-}
-
-impl Severity {
-    /// The name in JSON and in metrics.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Error => "error",
-            Self::Warning => "warning",
-            Self::Notice => "notice",
-        }
-    }
-}
-
-/// A problem of the site.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    /// How bad it is.
-    pub severity: Severity,
-    /// What is wrong, and with which schedulers or nodes.
-    pub problem: String,
-    /// What to do about it; empty if `problem` says it.
-    pub remedy: String,
-    /// Resource names of the schedulers or nodes.
-    pub resources: Vec<String>,
-    /// Start of the drain or the pause, if the finding is one. Of several nodes, the earliest.
-    pub since: Option<Timestamp>,
-}
 
 /// All problems of the site, worst first. Nodes with the same problem share one finding. `members` is `None` for callers who may not
 /// list the schedulers.
@@ -102,14 +64,4 @@ pub fn of_site(members: Option<&[Member]>, nodes: &[Node], now: &Timestamp) -> V
     found.extend(of_clusters(nodes, now));
     found.sort_by_key(|finding| finding.severity);
     found
-}
-
-/// `node a`, or `7 nodes (a, b, c, d, e, and 2 more)`.
-fn listed(names: &[&str]) -> String {
-    let shown = names[..names.len().min(MAX_NAMES)].join(", ");
-    match names.len() {
-        1 => format!("node {shown}"),
-        all @ ..=MAX_NAMES => format!("{all} nodes ({shown})"),
-        all => format!("{all} nodes ({shown}, and {} more)", all - MAX_NAMES),
-    }
 }

@@ -8,7 +8,8 @@ use trainyard_proto::v1::{
     NodeRepairPhase, NodeReservation, NodeState, PowerState, WithheldGpuCause,
 };
 
-use super::{Severity, repair};
+use super::finding::Severity;
+use super::repair;
 use crate::job::gpu_sharing::card_of;
 use crate::names::last_segment;
 use crate::text::duration;

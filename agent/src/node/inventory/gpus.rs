@@ -297,7 +297,7 @@ pub struct Answer {
     pub occupancies: Vec<Occupancy>,
     /// The state of their links. It changes with the load, so it is not part of the offer.
     #[serde(default)]
-    pub links: Vec<super::links::Reading>,
+    pub links: Vec<super::links::reading::Reading>,
     /// Version of the driver; empty: unknown.
     #[serde(default)]
     pub driver_version: String,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::gpus::{Answer, Cause, FoundGpu, GpuLoad, Links, Occupancy, Remedy, WithheldGpu};
 use super::health;
 use super::kernel::{self, PCI_DEVICES};
-use super::links::Reading;
+use super::links::query;
 use super::{amd, mig};
 use crate::process::helper::{Failure, Request};
 
@@ -112,7 +112,7 @@ fn ask(nvml: &Nvml, count: u32) -> Answer {
         gpu.links = links;
     }
     for (gpu, (_, device)) in answer.gpus.iter().zip(&devices) {
-        answer.links.push(Reading::of(gpu, device));
+        answer.links.push(query::read(gpu, device));
         answer.occupancies.push(Occupancy {
             uuid: gpu.uuid.clone(),
             memory_bytes: health::used_memory(device),

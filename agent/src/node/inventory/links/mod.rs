@@ -3,14 +3,15 @@
 //! A degraded link is only a warning, because jobs still give correct results. A link that saves power, or was never connected, must not
 //! be reported.
 
-mod reading;
+pub(super) mod query;
+pub mod reading;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::NodeCondition;
 
-pub use self::reading::Reading;
+use self::reading::Reading;
 use super::gpus::{Fabric, FoundGpu, Offer, Recovery};
 use crate::node::condition::warning;
 use crate::node::link_capacity::LinkCapacity;

@@ -297,6 +297,7 @@ impl Options {
                 runtime: self.container_runtime,
                 ..ContainerSettings::default()
             },
+            allocation: None,
             http: None,
             traces: None,
             checks: Vec::new(),

@@ -71,6 +71,7 @@ impl Context {
         crate::api::clock::follow(&client);
         client.wait_through_outages(|text| note(&format!("trainyard: {text}")));
         if let Some(path) = found.named_by {
+            client.follow_config(&path);
             let _ = self.named.set((path, servers.clone()));
         }
         if let Some(tls_dir) = found.tls_dir {

@@ -14,6 +14,8 @@ NODES = {"n1": "fast", "n2": "fast", "n3": "big", "n4": "big"}  # With their fea
 CPUS, GPUS, MEMORY_MIB = 8, 4, 16000
 USER, UID = "ann", 47001
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+# The shell is the namespace's init process. Everything in the namespace ends with it, and it ends with this program.
+ISOLATED = "setpriv --pdeathsig KILL unshare --net --mount --uts --ipc --pid --mount-proc --kill-child bash -c".split()
 
 
 def call(*words, **options):

@@ -218,6 +218,7 @@ impl Runner {
         let mut views = self.goal.clone();
         let mut dismissal = None;
         let mut dismissed = false;
+        let mut interrupted = false;
         let mut time_limit = Box::pin(self.watch_time_limit());
         self.start_metrics();
         let mut hold = self.holds_allocation().then(Hold::new);
@@ -249,6 +250,7 @@ impl Runner {
                     () = self.host.driver.until_failure(super::gpus::held(&self.assignment)) => Event::GoalChanged,
                     () = until(dismissal), if !dismissed => Event::FollowersOverdue,
                     never = &mut time_limit => match never {},
+                    () = super::signals::allocation_check() => Event::GoalChanged,
                     () = tokio::time::sleep(memory::CHECK_EVERY) => Event::MemoryCheck,
                     () = tokio::time::sleep(allocation::CHECK_EVERY), if hold.is_some() => Event::GoalChanged,
                 }
@@ -289,6 +291,10 @@ impl Runner {
                                 problem,
                             } => (name, exit_code, problem),
                         };
+                    if self.is_interrupted(problem.is_some()) {
+                        interrupted = true;
+                        continue;
+                    }
                     let purpose = self.tasks.purpose(&name);
                     if name == launch::slurm::SCRIPT {
                         // Steps do not outlast their script.
@@ -311,6 +317,9 @@ impl Runner {
                     return self.exited(Some(exit_code), Some(problem));
                 }
             }
+        }
+        if interrupted {
+            return self.await_requeue().await;
         }
         // A node without a part of its own has no exit status: should it be lost, the job was not done with it.
         self.exited(self.tasks.had_work().then_some(0), None)

@@ -39,6 +39,7 @@ impl Runner {
                 },
                 event = event::next(&mut self.tasks, &mut self.orders) => event,
                 () = self.host.driver.until_failure(gpus), if uses_gpus => Event::GoalChanged,
+                () = super::signals::allocation_check() => Event::GoalChanged,
                 () = tokio::time::sleep(memory::CHECK_EVERY) => Event::MemoryCheck,
             };
             match event {

@@ -24,6 +24,7 @@ use trainyard_shared::daemon::traces;
 
 use crate::isolation::job_users::{AccountRules, JobUsers};
 use crate::node::inventory::image;
+use crate::os::allocation::Allocation;
 
 pub use checks::Check;
 pub use error::ConfigError;
@@ -97,6 +98,8 @@ pub struct Config {
     pub file_server: FileServer,
     /// What makes containers.
     pub container: ContainerSettings,
+    /// The part of the host that a private site has; `None`: the whole host.
+    pub allocation: Option<Allocation>,
     /// The port for monitoring; `None`: there is none.
     pub http: Option<HttpPort>,
     /// Where traces of jobs go; `None`: nowhere.
@@ -246,6 +249,8 @@ pub struct Settings {
     /// See [`Config::container`].
     #[serde(default)]
     pub container: ContainerSettings,
+    /// See [`Config::allocation`]. Default: none.
+    pub allocation: Option<Allocation>,
     /// See [`Config::http`]. Default: none.
     pub http: Option<HttpSettings>,
     /// See [`Config::traces`]. Default: none.
@@ -399,6 +404,7 @@ impl Settings {
                 allowed_registries: (self.container.allowed_registries)
                     .or(below.container.allowed_registries),
             },
+            allocation: self.allocation.or(below.allocation),
             http: self.http.or(below.http),
             traces: self.traces.or(below.traces),
             checks: first_given(self.checks, below.checks),
@@ -485,6 +491,7 @@ impl Settings {
                 roots: self.file_server.roots,
             },
             container: self.container,
+            allocation: self.allocation,
             http: match &self.http {
                 Some(http) => Some(http.port()?),
                 None => None,

@@ -252,12 +252,19 @@ async fn serve(
         }
     };
     match events {
+        Some(events) if config.allocation.is_some() => {
+            info!(
+                "{}: the allocation is ending; stopping its tasks",
+                asked.name()
+            );
+            shutdown::leave_allocation(host, events).await;
+        }
         Some(events) if systemd::host_goes_down().await => {
             info!(
                 "{}: the host is shutting down; stopping its tasks",
                 asked.name()
             );
-            shutdown::leave(host, events).await;
+            shutdown::leave(host, events, shutdown::STOP_MAX).await;
         }
         _ => info!(
             "{}: stopping; tasks keep running under their supervisors",

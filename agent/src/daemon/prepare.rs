@@ -39,7 +39,7 @@ use crate::os::confinement::Confinement;
 use crate::os::controllers::Controllers;
 use crate::os::file::replace_line;
 use crate::os::user::{Credentials, TaskUser};
-use crate::os::{clock, delegation, network, sys, systemd};
+use crate::os::{allocation, clock, delegation, network, sys, systemd};
 use crate::process::helper::Helper;
 use crate::process::job_files::JobFilesHelper;
 use crate::process::program::Program;
@@ -85,6 +85,9 @@ pub(super) struct Prepared {
 pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     super::platform::check()?;
     let identity = identity(config)?;
+    if let Some(allocated) = &config.allocation {
+        allocation::enter(allocated);
+    }
     let tls = Live::new(identity.clone())?;
     let dirs = Dirs::new(absolute(&config.data_dir)?);
     let wanted = TaskUsersRequest {
@@ -120,13 +123,21 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         }),
     };
     let confinement = Confinement::detect();
-    let controllers = delegation::controllers().await;
+    let controllers = match config.allocation {
+        // Tasks must stay in Slurm's cgroups.
+        Some(_) => None,
+        None => delegation::controllers().await,
+    };
     let gpu_filter = GpuFilter::detect(config, controllers.as_ref(), &confinement);
     let known_hosts = KnownHosts::load(&dirs.data);
     let address = own_address(config).await;
     let traces = traces::start(config).map_err(DaemonError::Traces)?;
-    let (isolation, isolation_gaps) =
+    let (isolation, mut isolation_gaps) =
         isolation::decide(config, &support(&dirs, &helper, &users.default).await);
+    if config.allocation.is_some() {
+        // A private site has one user.
+        isolation_gaps.clear();
+    }
     for gap in &isolation_gaps {
         warn!("{}; to fix this, {}", gap.problem, gap.fix);
     }
@@ -154,7 +165,11 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         site: Site {
             environment,
             job_socket: config.job_credentials.then(|| dirs.job_socket()),
-            cpus: std::thread::available_parallelism().map_or(0, usize::from),
+            inherited: allocation::environment(),
+            cpus: match &config.allocation {
+                Some(allocated) => allocated.cpus as usize,
+                None => std::thread::available_parallelism().map_or(0, usize::from),
+            },
             memory_bytes: crate::node::inventory::memory_bytes(),
         },
     };

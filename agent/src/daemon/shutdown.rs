@@ -22,12 +22,21 @@ use crate::process::shim::{self, Adopted, ExitRecord, Handle, Leftover};
 use crate::session::Event;
 
 /// Longest waits for tasks to stop, for them to be killed, and for the schedulers. The unit's `TimeoutStopSec` is more than their sum.
-const STOP_MAX: Duration = Duration::from_secs(40);
+pub(super) const STOP_MAX: Duration = Duration::from_secs(40);
 const KILL_MAX: Duration = Duration::from_secs(5);
 const TELL_MAX: Duration = Duration::from_secs(4);
+/// The longest grace time of a job. Slurm enforces its own limit.
+const GRACE_MAX: Duration = Duration::from_secs(3_600);
+
+/// As [`leave`], at the end of a Slurm allocation.
+pub(super) async fn leave_allocation(host: &Host, events: mpsc::Receiver<Event>) {
+    // A shim that gets Slurm's SIGTERM first knows that its task has the signal already.
+    tokio::time::sleep(shim::SLURM_SIGNAL_SPREAD).await;
+    leave(host, events, GRACE_MAX).await;
+}
 
 /// Stops all tasks and reports the shutdown over the session whose events these are.
-pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>) {
+pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>, stop_max: Duration) {
     let (lost, mut is_lost) = watch::channel(false);
     // The session renews the lease only while its events are taken.
     spawn::spawn(async move {
@@ -41,7 +50,7 @@ pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>) {
         let condition = error("ShuttingDown", "the host is shutting down".to_owned());
         host.observed.set_conditions("shutdown", vec![condition]);
     }
-    let _ = timeout(STOP_MAX, end_tasks(&host.dirs, Handle::stop)).await;
+    let _ = timeout(stop_max, end_tasks(&host.dirs, Handle::stop)).await;
     if timeout(KILL_MAX, end_tasks(&host.dirs, Handle::kill)).await != Ok(true) {
         warn!(
             "some tasks may still be running; their jobs will be queued again when the lease expires or the host has rebooted"

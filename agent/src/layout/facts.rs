@@ -69,6 +69,8 @@ pub struct NodeFacts {
 pub struct Site {
     /// The setting `environment`, before expansion.
     pub environment: Environment,
+    /// In a private site: the variables of its batch script, for jobs without a container.
+    pub inherited: Option<Environment>,
     /// Number of CPUs that jobs can use; 0: unknown.
     pub cpus: usize,
     /// Memory of the host; 0: unknown.

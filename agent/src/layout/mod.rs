@@ -162,7 +162,7 @@ pub struct Layout {
     /// Those of the job's volumes whose top directory a user chose.
     chosen_mounts: Vec<PathBuf>,
     /// Whether the user may choose among the node's GPUs.
-    whole_node: bool,
+    whole_host: bool,
     /// Whether apptainer has put the directory of the driver's libraries on `LD_LIBRARY_PATH`.
     has_apptainer_libraries: bool,
 }
@@ -244,7 +244,8 @@ impl Layout {
                 .collect(),
             mount_targets: Vec::new(),
             chosen_mounts: Vec::new(),
-            whole_node: node.whole_node,
+            // A private site shares its hosts with other Slurm jobs.
+            whole_host: node.whole_node && facts.site.inherited.is_none(),
             has_apptainer_libraries: facts.image.as_ref().is_some_and(apptainer::has_libraries),
             gpus: facts.gpu_numbers(&node.gpus),
             uid,

@@ -148,7 +148,7 @@ impl Layout {
             .map(|i| i.interface.as_str());
         let interface = interface.filter(|name| !name.is_empty());
         variables.extend(mpi::variables(reachable, interface, RUN_PROGRAM, as_root));
-        if !self.whole_node {
+        if !self.whole_host {
             variables.extend(mpi::SHARED_NODE.map(|(name, value)| (name, value.to_owned())));
         }
         let of_image = |name: &str| facts.image.as_ref()?.get(name).filter(|it| !it.is_empty());
@@ -190,7 +190,7 @@ impl Layout {
         }
         variables.extend(network(assignment, facts));
         // Without a GPU of its own, a job that shares the node must not see those of others either.
-        if !gpus.is_empty() || !self.whole_node {
+        if !gpus.is_empty() || !self.whole_host {
             // The indexes are NVML's, which counts by bus; CUDA counts by speed unless told so.
             variables.push(("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()));
             variables.push(("CUDA_VISIBLE_DEVICES", visible_devices(gpus)));
@@ -202,6 +202,20 @@ impl Layout {
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value)),
         );
+        let inherited = facts
+            .site
+            .inherited
+            .iter()
+            .filter(|_| facts.image.is_none());
+        for (name, value) in inherited.flatten() {
+            // A cluster's modules know its network better than the defaults above.
+            let is_of_network = ["NCCL_", "GLOO_", "UCX_", "FI_"]
+                .iter()
+                .any(|prefix| name.starts_with(prefix));
+            if is_of_network || !environment.contains_key(name) {
+                environment.insert(name.clone(), value.clone());
+            }
+        }
         let site = facts.site.environment.iter();
         let site = site.map(|(name, value)| (name.clone(), expand(value, &environment)));
         let mut site: Environment = site.collect();
@@ -213,7 +227,7 @@ impl Layout {
         // Other jobs hold the node's other GPUs.
         let held: Vec<(String, String)> = ["CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER"]
             .into_iter()
-            .filter(|_| !self.whole_node)
+            .filter(|_| !self.whole_host)
             .filter_map(|name| Some((name.to_owned(), environment.get(name)?.clone())))
             .collect();
         let variables = self

@@ -2,6 +2,7 @@
 //!
 //! Knows nothing about jobs and attempts.
 
+pub mod allocation;
 mod bpf;
 pub mod clock;
 pub mod confinement;

@@ -25,6 +25,7 @@ mod node;
 mod node_class;
 mod notification;
 mod pause;
+mod private;
 mod run;
 mod scheduler_addresses;
 mod site;
@@ -190,6 +191,8 @@ pub(crate) enum Noun {
     CompleteNames(completion::names::Command),
     /// Run schedulers and agents on this machine, for testing and evaluation
     Dev(dev::Command),
+    /// Run a site of your own inside a Slurm allocation, without root
+    Private(private::Command),
     /// Write the man pages and completion scripts, for packaging
     #[command(hide = true)]
     Manual(ManualArgs),
@@ -209,6 +212,7 @@ pub(crate) async fn execute(arguments: Arguments) -> Result<u8, Error> {
         cert::renew_if_due(&context).await;
         scheduler_addresses::learn(&context);
         login::warn_of_expiry(&context);
+        private::explain_outage(&context, &result).await;
     }
     result
 }
@@ -253,6 +257,7 @@ async fn dispatch(context: &Context, noun: Noun) -> Result<u8, Error> {
         Noun::CompleteNames(command) => {
             completion::names::run(context, &command, &Arguments::command()).await
         }
+        Noun::Private(command) => private::run(context, command).await,
         Noun::Dev(command) => dev::run(command).await,
         Noun::Manual(manual) => manual
             .write(&help::for_manual(Arguments::command()), COMMANDS)

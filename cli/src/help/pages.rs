@@ -79,7 +79,7 @@ pub(super) const PAGES: &[Page] = &[
                 "Daily use",
                 "run ps logs cancel job experiment file ssh-config notification usage",
             ),
-            ("Setup", "login logout config token completion dev"),
+            ("Setup", "login logout config token completion dev private"),
             (
                 "Administration of machines",
                 "status events node node-class cluster file-server pause resume",

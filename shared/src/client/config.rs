@@ -39,6 +39,8 @@ pub struct ConfigFile {
     pub token_file: Option<PathBuf>,
     /// The socket of this host's agent, which identifies the user if there is no API token. Relative as `tls_dir`.
     pub sign_in_socket: Option<PathBuf>,
+    /// Why `servers` is empty, as between the allocations of a private site.
+    pub unavailable: Option<String>,
 }
 
 /// Checks that `address` is `HOST:PORT`.
@@ -82,7 +84,10 @@ impl ConfigFile {
             content(format!("{}{hint}", error.to_string().trim_end()))
         })?;
         if file.servers.is_empty() {
-            return Err(content(ConfigError::NoServers.to_string()));
+            let unexplained = || content(ConfigError::NoServers.to_string());
+            return Err(file
+                .unavailable
+                .map_or_else(unexplained, ConfigError::Unavailable));
         }
         for server in &file.servers {
             check_address(server).map_err(|error| content(format!("servers: {error}")))?;

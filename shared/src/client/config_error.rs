@@ -84,6 +84,12 @@ pub enum ConfigError {
         /// The reason.
         String,
     ),
+    /// The configuration says that the site is not running.
+    #[error("{0}")]
+    Unavailable(
+        /// The reason, with the way out.
+        String,
+    ),
     /// An address is malformed.
     #[error(
         "{0:?} is not the address of a scheduler; write HOST:PORT, such as 10.0.0.4:7070 or [fd00::4]:7070"

@@ -1,12 +1,14 @@
 //! Keeps one connection to each scheduler, and chooses the scheduler to try next.
 
+use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
-use super::config::check_address;
+use super::config::{ConfigFile, check_address};
 use super::config_error::ConfigError;
 use super::credentials::{Calls, Credentials};
 use super::failure::{Failure, Kind, chain};
@@ -46,6 +48,8 @@ pub(super) struct Servers {
     endpoints: Vec<Endpoint>,
     credentials: Credentials,
     state: Mutex<State>,
+    /// The configuration that named them.
+    pub(super) file: OnceLock<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -78,6 +82,7 @@ impl Servers {
                 next_serial: 0,
             }),
             endpoints,
+            file: OnceLock::new(),
             credentials: credentials.clone(),
         })
     }
@@ -134,7 +139,9 @@ impl Servers {
                 if let Some((_, channel)) = &state.kept[index] {
                     return Ok((index, channel.clone()));
                 }
-                let endpoint = self.endpoints[index].clone();
+                let endpoint = self
+                    .moved()
+                    .unwrap_or_else(|| self.endpoints[index].clone());
                 attempts.spawn(async move { (index, connect(&endpoint).await) });
             }
             tokio::select! {
@@ -149,6 +156,17 @@ impl Servers {
                 () = tokio::time::sleep(STAGGER), if more => {}
                 else => return Err(Failure::all(failures)),
             }
+        }
+    }
+
+    /// Where the only scheduler is now, if the configuration names another address than it did.
+    fn moved(&self) -> Option<Endpoint> {
+        let [old] = self.addresses.as_slice() else {
+            return None;
+        };
+        match ConfigFile::load(self.file.get()?).ok()?.servers.as_slice() {
+            [new] if new != old => endpoint(new, &self.credentials).ok(),
+            _ => None,
         }
     }
 

@@ -16,6 +16,8 @@ use crate::text::lookalikes;
 
 /// The client configuration of `trainyard dev`, relative to its data directory.
 const DEV_CONFIG: &str = "clients/admin/config.toml";
+/// The client configuration of a private site, relative to its data directory.
+pub const PRIVATE_CONFIG: &str = "config.toml";
 /// The file of `trainyard config set`, next to the client configuration.
 pub const DEFAULTS_FILE: &str = "defaults.toml";
 
@@ -136,7 +138,15 @@ pub fn dev_data() -> Option<PathBuf> {
     Some(base?.join("trainyard/dev"))
 }
 
-/// The client configuration to use without `--config`: the user's own or, if they have none, that of `trainyard dev`. It may not exist.
+/// The default data directory of `trainyard private`.
+#[must_use]
+pub fn private_data() -> Option<PathBuf> {
+    let dev = dev_data().filter(|_| !nix::unistd::geteuid().is_root())?;
+    Some(dev.with_file_name("private"))
+}
+
+/// The client configuration to use without `--config`: the user's own or, if they have none, that of `trainyard dev` or of their
+/// private site. It may not exist.
 #[must_use]
 pub fn config_path() -> Option<PathBuf> {
     let own = ConfigFile::default_path();
@@ -149,7 +159,11 @@ pub fn config_path() -> Option<PathBuf> {
         return own;
     }
     let dev = dev_data().map(|data| data.join(DEV_CONFIG));
-    dev.filter(|path| path.exists()).or(own)
+    let private = private_data().map(|data| data.join(PRIVATE_CONFIG));
+    dev.into_iter()
+        .chain(private)
+        .find(|path| path.exists())
+        .or(own)
 }
 
 /// The host's configuration, if it is enough to sign in: a scheduler's host has no agent to identify the user.

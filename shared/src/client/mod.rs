@@ -144,6 +144,12 @@ impl Client {
         self.inner.outage.report_with(report);
     }
 
+    /// Makes a client of one scheduler read its address from this configuration whenever it connects. The scheduler of a private site
+    /// moves with each allocation.
+    pub fn follow_config(&self, path: &std::path::Path) {
+        self.inner.servers.file.get_or_init(|| path.to_owned());
+    }
+
     /// Ids of the authorities that count, as far as the schedulers have said it: the one that issues first.
     #[must_use]
     pub fn authorities(&self) -> Vec<String> {

@@ -5,6 +5,7 @@
 //! [`gpus`] decides what to offer. Must never fail: a node without GPUs, or with a hung driver, is still a node.
 
 pub mod access;
+mod allocated;
 mod amd;
 pub mod card;
 mod devices;
@@ -252,9 +253,12 @@ fn machine() -> Machine {
         .with_cpu(CpuRefreshKind::nothing())
         .with_memory(MemoryRefreshKind::nothing().with_ram());
     let system = System::new_with_specifics(wanted);
+    let cpus = u32::try_from(system.cpus().len().max(1)).unwrap_or(u32::MAX);
+    let allocated = crate::os::allocation::current();
+    let memory_mib = allocated.map(|part| part.memory_mib).filter(|mib| *mib > 0);
     Machine {
-        cpus: u32::try_from(system.cpus().len().max(1)).unwrap_or(u32::MAX),
-        memory_bytes: system.total_memory(),
+        cpus: allocated.map_or(cpus, |part| part.cpus),
+        memory_bytes: memory_mib.map_or(system.total_memory(), |mib| mib.saturating_mul(1 << 20)),
         os: System::long_os_version().unwrap_or_else(|| "Linux".to_owned()),
         kernel: System::kernel_version().unwrap_or_default(),
     }

@@ -111,6 +111,8 @@ pub(super) struct Poller {
     pub(super) shared: Arc<Shared>,
     orders: watch::Receiver<HardwareOrders>,
     memory: Memory,
+    /// The GPUs of a private site; `None`: all.
+    allocated: Option<Vec<String>>,
     /// The driver's last list.
     answer: Option<Answer>,
     /// GPUs that jobs held while that list was made.
@@ -144,6 +146,7 @@ impl Poller {
             }),
             orders,
             memory,
+            allocated: crate::os::allocation::current().map(|part| part.gpus.clone()),
             answer: None,
             held: BTreeSet::new(),
             fault: String::new(),
@@ -259,6 +262,9 @@ impl Poller {
                 None,
             ),
         };
+        if let Some(names) = &mut self.allocated {
+            super::allocated::restrict(&mut answer, names);
+        }
         self.loads.send_replace(std::mem::take(&mut answer.loads));
         if !answer.fault.is_empty() {
             self.fail(answer.fault);

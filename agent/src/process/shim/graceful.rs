@@ -40,6 +40,16 @@ impl Stop {
         }
     }
 
+    /// Notes that all processes have received SIGTERM from elsewhere. A second one could interrupt a checkpoint.
+    pub(super) fn skip_sigterm(&mut self, spec: &TaskSpec) {
+        if spec
+            .stop_signal
+            .is_none_or(|signal| signal == Signal::SIGTERM as i32)
+        {
+            self.open.clear();
+        }
+    }
+
     /// Descriptors that become readable when [`Self::advance`] has something to do.
     pub(super) fn awaited(&self) -> impl Iterator<Item = &OwnedFd> {
         self.asked.iter().map(|(_, process)| process)

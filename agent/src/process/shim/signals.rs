@@ -18,6 +18,9 @@ use crate::os::clock;
 use crate::os::file::replace;
 use crate::os::processes::{Process, signal_all};
 
+/// How long Slurm may take to signal all processes of an allocation, which it does in no fixed order.
+pub(crate) const SLURM_SIGNAL_SPREAD: Duration = Duration::from_millis(250);
+
 /// The content of [`TaskSpec::signal_file`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SignalFile {
@@ -34,6 +37,9 @@ pub(crate) struct SignalFile {
     /// In a Slurm job: the line for the script's stderr when it is stopped.
     #[serde(default)]
     pub(crate) stop_notice: String,
+    /// Whether the agent itself runs in a Slurm allocation, at whose end root sends SIGTERM to every process.
+    #[serde(default)]
+    pub(crate) in_allocation: bool,
 }
 
 impl SignalFile {
@@ -55,6 +61,7 @@ impl SignalFile {
 pub(super) struct Delivery {
     warning: Option<Warning>,
     has_warned: bool,
+    pub(super) in_allocation: bool,
     /// Whether any process had a handler for the warning when it was sent.
     had_handler: bool,
     last_number: u32,
@@ -73,6 +80,7 @@ impl Delivery {
             // It would kill a program that has had no time to install a handler.
             has_warned: spec.slurm.is_some() && spec.warning.is_some_and(is_past),
             had_handler: false,
+            in_allocation: file.in_allocation,
             last_number: file.last_number(),
             due: Vec::new(),
             warning_audience: file.warning_audience,
@@ -146,6 +154,13 @@ impl Delivery {
             };
         }
         None
+    }
+
+    /// Makes the warning due, if the job has one.
+    pub(super) fn warn_now(&mut self) {
+        if let Some(warning) = &mut self.warning {
+            warning.at_ns = 0;
+        }
     }
 
     /// Whether a process received the warning for the current time limit.

@@ -366,6 +366,11 @@ impl Supervisor<'_> {
             self.guard = Guard::start(self.spec).ok();
         }
         if pid == self.main {
+            if self.delivery.in_allocation && self.ending.is_none() {
+                // If Slurm's SIGTERM ended the process, its status is no result, and its children still need their grace time.
+                std::thread::sleep(super::SLURM_SIGNAL_SPREAD);
+                self.obey();
+            }
             self.drain_until = self.spec.slurm.as_ref().map(|_| Instant::now() + DRAIN);
             self.status = Some(Status {
                 code,
@@ -437,9 +442,15 @@ impl Supervisor<'_> {
             }
             match Signal::try_from(info.ssi_signo as i32) {
                 Ok(Signal::SIGTERM) if self.ending.is_none() => {
-                    self.ending = Some(ExitReason::Stopped);
                     self.membership.leave();
-                    self.stop = Some(Stop::start(self.spec, &self.living()));
+                    let mut stop = Stop::start(self.spec, &self.living());
+                    if self.delivery.in_allocation && info.ssi_uid == 0 {
+                        stop.skip_sigterm(self.spec);
+                        self.delivery.warn_now();
+                        self.deliver(Instant::now());
+                    }
+                    self.ending = Some(ExitReason::Stopped);
+                    self.stop = Some(stop);
                     if let Some(relay) = &self.relay {
                         relay::announce_stop(self.spec, relay);
                     }

@@ -20,20 +20,20 @@ const LAST_BYTES: u64 = 16 * 1024;
 
 /// What to start.
 #[derive(Debug)]
-pub(super) struct DaemonSpec {
+pub(crate) struct DaemonSpec {
     /// Name in messages and files: `scheduler-1`, `agent-node-1`.
-    pub(super) name: String,
-    pub(super) program: PathBuf,
-    pub(super) arguments: Vec<std::ffi::OsString>,
-    pub(super) log: PathBuf,
-    pub(super) pid_file: PathBuf,
+    pub(crate) name: String,
+    pub(crate) program: PathBuf,
+    pub(crate) arguments: Vec<std::ffi::OsString>,
+    pub(crate) log: PathBuf,
+    pub(crate) pid_file: PathBuf,
 }
 
 /// See the head of this file.
 #[derive(Debug)]
-pub(super) struct Daemon {
-    pub(super) name: String,
-    pub(super) log: PathBuf,
+pub(crate) struct Daemon {
+    pub(crate) name: String,
+    pub(crate) log: PathBuf,
     pid_file: PathBuf,
     /// Where this run's part of the log begins.
     log_start: u64,
@@ -45,7 +45,7 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Starts it in a process group of its own, so that Ctrl-C on the terminal reaches this command alone, which then ends
     /// the daemons in order.
-    pub(super) fn start(plan: DaemonSpec) -> Result<Self, Error> {
+    pub(crate) fn start(plan: DaemonSpec) -> Result<Self, Error> {
         let name = plan.name;
         let failed = |what: &str, path: &Path, error: std::io::Error| {
             Error::failure(format!("{name}: cannot {what} {}: {error}", path.display()))
@@ -90,35 +90,35 @@ impl Daemon {
     }
 
     /// Its process id, while it runs.
-    pub(super) fn pid(&self) -> Option<u32> {
+    pub(crate) fn pid(&self) -> Option<u32> {
         self.child.id()
     }
 
     /// Whether it has not ended, as far as is known.
-    pub(super) fn runs(&self) -> bool {
+    pub(crate) fn runs(&self) -> bool {
         self.status.is_none()
     }
 
     /// Waits until it has ended. May be dropped and called again.
-    pub(super) async fn ended(&mut self) {
+    pub(crate) async fn ended(&mut self) {
         // An error means that there is no such child any more.
         self.status = Some(self.child.wait().await.unwrap_or_default());
         let _ = fs::remove_file(&self.pid_file);
     }
 
     /// How it ended, for a message.
-    pub(super) fn how_it_ended(&self) -> String {
+    pub(crate) fn how_it_ended(&self) -> String {
         self.status
             .map_or_else(|| "running".to_owned(), |status| status.to_string())
     }
 
     /// Asks it to end.
-    pub(super) fn request_stop(&self) {
+    pub(crate) fn request_stop(&self) {
         self.signal(Signal::SIGTERM);
     }
 
     /// Waits until it has ended; after `patience` ends it by force.
-    pub(super) async fn end(&mut self, patience: Duration) {
+    pub(crate) async fn end(&mut self, patience: Duration) {
         if self.status.is_none() && timeout(patience, self.ended()).await.is_err() {
             self.signal(Signal::SIGKILL);
             self.ended().await;
@@ -133,7 +133,7 @@ impl Daemon {
     }
 
     /// Whether this run's part of the log holds the text.
-    pub(super) fn has_logged(&self, text: &str) -> bool {
+    pub(crate) fn has_logged(&self, text: &str) -> bool {
         let mut log = Vec::new();
         let Ok(mut file) = File::open(&self.log) else {
             return false;
@@ -144,7 +144,7 @@ impl Daemon {
     }
 
     /// The last lines of this run's log.
-    pub(super) fn last_lines(&self) -> Vec<String> {
+    pub(crate) fn last_lines(&self) -> Vec<String> {
         let Ok(mut file) = File::open(&self.log) else {
             return Vec::new();
         };

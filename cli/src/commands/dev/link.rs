@@ -47,7 +47,7 @@ pub(crate) async fn create(api: &Api, user: &str, base_url: &str) -> Result<Stri
 }
 
 /// If stdout is a file that other users can read, such as a log in `/tmp`, takes that permission away.
-pub(super) fn make_stdout_private() -> Result<(), Error> {
+pub(crate) fn make_stdout_private() -> Result<(), Error> {
     let restrict = || -> std::io::Result<()> {
         let stdout = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
         let metadata = stdout.metadata()?;

@@ -1,7 +1,7 @@
 //! `trainyard dev`: runs schedulers and agents on this machine for evaluation. They are child processes and stop with this command. It is
 //! not for production: there is one machine, the GPUs are only declared, and the CA's key is stored with the other data.
 
-mod daemon;
+pub(super) mod daemon;
 mod http;
 mod layout;
 pub(crate) mod link;
@@ -101,7 +101,7 @@ pub(crate) async fn run(command: Command) -> Result<u8, Error> {
 }
 
 /// A program of the same installation.
-fn sibling(name: &str) -> Result<PathBuf, Error> {
+pub(super) fn sibling(name: &str) -> Result<PathBuf, Error> {
     let own = std::env::current_exe().map_err(|error| {
         Error::failure(format!(
             "cannot determine the path of this program: {error}"
@@ -365,12 +365,12 @@ async fn end_in_order(daemons: &mut [Daemon]) {
 }
 
 /// Signals that ask this command to stop.
-struct StopSignals {
+pub(super) struct StopSignals {
     signals: Vec<tokio::signal::unix::Signal>,
 }
 
 impl StopSignals {
-    fn new() -> Result<Self, Error> {
+    pub(super) fn new() -> Result<Self, Error> {
         let kinds = [
             SignalKind::interrupt(),
             SignalKind::terminate(),
@@ -383,7 +383,7 @@ impl StopSignals {
         }
     }
 
-    async fn received(&mut self) {
+    pub(super) async fn received(&mut self) {
         poll_fn(|context| {
             for signal in &mut self.signals {
                 if signal.poll_recv(context).is_ready() {

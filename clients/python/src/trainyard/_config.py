@@ -59,6 +59,8 @@ class Config:
         """
         own = Path(path) if path is not None else default_path()
         file, said = locate(own) if path is None else (own, read(own))
+        if "unavailable" in said and not said.get("servers"):
+            raise ConnectionError(said["unavailable"])
         folder = file.parent / str(said.get("tls_dir", ""))
         token = trim(os.environ.get("TRAINYARD_TOKEN", "")) or trim(str(said.get("token", "")))
         if not token and "token_file" in said:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import random
@@ -19,7 +20,7 @@ import grpc.aio
 from google.protobuf.message import Message
 
 from ._agent import Credential
-from ._config import Config
+from ._config import Config, read
 from ._errors import Refusal
 from ._protocol import method_of
 from ._steps import Blocking, Effect, Emit, Next, Once, Pause, Steps, T
@@ -54,7 +55,8 @@ class Connections:
         self._source = config
         self._credential: Credential | None = None
         self._has_warned = False
-        self._channels: dict[int, Any] = {}
+        self._channels: dict[str, Any] = {}
+        self._moved: str | None = None
         self._preferred = random.randrange(1 << 30)
         self._lock = threading.Lock()
 
@@ -104,10 +106,17 @@ class Connections:
         config = self.config
         with self._lock:
             index = self._preferred = self._preferred % len(config.servers)
-            if index not in self._channels:
+            address = self._moved or config.servers[index]
+            if address not in self._channels:
                 credentials = grpc.ssl_channel_credentials(config.authority, config.key, config.certificate)
-                self._channels[index] = connect(config.servers[index], credentials, options=OPTIONS)
-            return index, self._channels[index]
+                self._channels[address] = connect(address, credentials, options=OPTIONS)
+            return index, self._channels[address]
+
+    def _follow_config(self) -> None:
+        """Reads the address of a single scheduler again: that of a private site moves with each allocation."""
+        if self.config.path and len(self.config.servers) == 1 and not self.config.sign_in_socket:
+            with contextlib.suppress(OSError, ValueError):
+                (self._moved,) = read(self.config.path).get("servers", ())
 
     def _stub(self, connect: Callable[..., Any], request: Message, *, stream: bool = False) -> tuple[int, Any]:
         """Returns the index of the preferred scheduler, and a function that sends the request to it."""
@@ -123,6 +132,7 @@ class Connections:
             has_failed = refusal.is_unanswered() or refusal.code == "DEADLINE_EXCEEDED"
             if has_failed and refusal.reason != "OVERLOADED" and self._preferred == index:
                 self._preferred += 1
+                self._follow_config()
         delay = backoff.delay(refusal) if repeatable or refusal.is_without_effect() else None
         if delay is None:
             raise refusal.error()

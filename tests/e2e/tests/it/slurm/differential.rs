@@ -13,3 +13,13 @@ fn nightly_no_scenario_differs_from_slurm_silently() {
         .status();
     assert!(status.unwrap().success(), "the output has the differences");
 }
+
+#[test]
+fn nightly_a_private_site_finishes_a_sweep_across_allocations() {
+    let commands = binary(Binary::Slurm).unwrap();
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../slurm-diff/private-site");
+    let status = Command::new(script)
+        .arg(commands.parent().unwrap())
+        .status();
+    assert!(status.unwrap().success(), "the output has the failed check");
+}

@@ -78,7 +78,7 @@ impl Http {
     pub(super) fn prepare(layout: &Layout, args: &HttpArgs) -> Result<Option<Self>, Error> {
         let original = layout.scheduler_config(1);
         let text =
-            fs::read_to_string(&original).map_err(|error| wrong("read", &original, error))?;
+            crate::input::read_text(&original).map_err(|error| wrong("read", &original, error))?;
         // An `[http]` table that the user has added stays in effect.
         let is_configured = text
             .parse::<Table>()

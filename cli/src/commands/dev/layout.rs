@@ -211,7 +211,7 @@ fn create(data: &Path, wanted: LayoutOptions, scheduler: &Path) -> Result<(), Er
 fn share_account(data: &Path, node: &str) -> Result<(), Error> {
     let path = data.join("nodes").join(node).join("agent.toml");
     let line = |user: &str| format!("shared_account_users = [\"{user}\"]");
-    fs::read_to_string(&path)
+    crate::input::read_text(&path)
         .and_then(|text| fs::write(&path, text.replace(&line(CLIENT), &line("*"))))
         .map_err(|error| Error::failure(format!("cannot change {}: {error}", path.display())))
 }
@@ -234,7 +234,7 @@ fn finish(command: &mut Command) -> Result<(), Error> {
 /// Reads the addresses from the first scheduler's configuration.
 fn read_members(data: &Path) -> Result<Vec<(u32, String)>, Error> {
     let path = data.join("members/1/scheduler.toml");
-    let text = fs::read_to_string(&path).map_err(|error| {
+    let text = crate::input::read_text(&path).map_err(|error| {
         Error::failure(format!(
             "cannot read {}: {error}; pass another `--data DIR`",
             path.display()

@@ -117,6 +117,8 @@ fn plan(args: &RunArgs) -> Result<(Submission, WorkingDir), Error> {
         let wrong = wrong.into_iter().map(|it| (it.field, it.message));
         return Err(refusal(wrong, &applied.given));
     }
+    let pasted = trainyard_shared::text::lookalikes::first(&args.command.join(" "));
+    warnings.extend(pasted.map(|found| format!("the command has {found}")));
     warn(&[warnings, applied.warnings].concat());
     if let Some(venv) = venv {
         note(&format!(

@@ -22,6 +22,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::file::{self, Format, Issue, Parsed};
 use trainyard_shared::job::accessors::{clusters, set_clusters};
+use trainyard_shared::job::secret_values::is_secret;
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::ExperimentName;
 
@@ -171,6 +172,17 @@ impl<'a> Submission<'a> {
             }
         };
         verdict.warnings = remarks(&parsed.warnings);
+        let mut variables = parsed.message.environment_variables.iter();
+        if let Some(exposed) = variables.find(|variable| is_secret(&variable.name, &variable.value))
+        {
+            let text = format!(
+                "every reader of the workspace can see {}; if it is a secret, list it under secrets in a job file",
+                exposed.name
+            );
+            verdict
+                .warnings
+                .push(draft.remark("environmentVariables", None, &text));
+        }
         let id = match draft.get("cluster").split_once('/') {
             Some((workspace, cluster)) => format!("workspaces/{workspace}/clusters/{cluster}"),
             None => draft.get("cluster").to_owned(),

@@ -96,7 +96,10 @@ def add_variables(spec: job_pb2.JobSpec, variables: Iterable[tuple[str, object]]
 def add_env_file(spec: job_pb2.JobSpec, path: Path) -> None:
     """Applies a `.env` file, and says which of its variables have become secrets."""
     secrets, settings = [], []
-    for name, value, has_reference in env_entries(path):
+    entries = list(env_entries(path))
+    if not entries:
+        warn(f"env_file: {path}: the file sets no variable")
+    for name, value, has_reference in entries:
         if has_reference:
             warn(
                 f"env_file: {path}: {name} is passed literally, because $NAME, ~ and commands are not expanded in an env file; write "

@@ -84,6 +84,8 @@ def job_of(values: object) -> tuple[job_pb2.JobSpec, job_pb2.ParameterSweep | No
 def load(path: Path, text: str) -> Any:
     """Parses a file. Its extension determines the format, or else its first character."""
     suffix = path.suffix.lower()
+    if not text.strip():
+        raise invalid(str(path), "the file is empty")
     try:
         if suffix == ".json" or suffix not in (".yaml", ".yml") and text.lstrip().startswith("{"):
             return json.loads(text, parse_float=Number, parse_int=Number, object_pairs_hook=unique)
@@ -92,7 +94,8 @@ def load(path: Path, text: str) -> Any:
         raise invalid(f"{path}:{error.lineno}:{error.colno}", f"not valid JSON: {error.msg}") from None
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
-        raise invalid(f"{path}:{mark.line + 1}:{mark.column + 1}" if mark else str(path), f"not valid YAML: {error.problem}") from None
+        problem = "indent with spaces, not with tabs" if r"'\t'" in str(error.problem) else error.problem
+        raise invalid(f"{path}:{mark.line + 1}:{mark.column + 1}" if mark else str(path), f"not valid YAML: {problem}") from None
     except yaml.YAMLError:
         raise invalid(str(path), "not valid YAML: it contains a control character") from None
     except RecursionError:

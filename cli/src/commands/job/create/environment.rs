@@ -127,6 +127,11 @@ fn add_file(
     let text = read_text(path).map_err(|error| Error::usage(format!("{file}: {error}")))?;
     let entries = env_file::parse(&text)
         .map_err(|(line, problem)| Error::usage(format!("{file}:{line}: {problem}")))?;
+    if entries.is_empty() {
+        applied
+            .warnings
+            .push(format!("{file}: the file sets no variable"));
+    }
     let (mut secrets, mut settings) = (Vec::new(), Vec::new());
     for entry in entries {
         let (name, place) = (entry.name, format!("{file}:{}", entry.line));

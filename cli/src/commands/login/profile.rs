@@ -77,7 +77,7 @@ impl Profile {
 
     /// The stored CA certificates.
     pub(super) fn authority(&self) -> Result<String, Error> {
-        read_text(&self.directory.join(AUTHORITY)).map_err(|error| self.failure(&error))
+        read_text(self.directory.join(AUTHORITY)).map_err(|error| self.failure(&error))
     }
 
     /// Checks that the profile can be saved, and returns a lock that makes other sign-ins wait.
@@ -202,7 +202,7 @@ mod tests {
             ..LoginResponse::default()
         };
         profile.save(&servers, &new).unwrap();
-        let backup = read_text(&path.with_extension("1.bak")).unwrap();
+        let backup = read_text(path.with_extension("1.bak")).unwrap();
         assert!(backup.contains("old:1"));
         let token = ConfigFile::load(&path).unwrap().token_file.unwrap();
         assert_eq!(read_text(&token).unwrap(), "ty_id_secret\n");

@@ -38,7 +38,7 @@ const MAX_ARRAY_BYTES: u64 = 10 << 30;
 /// The flags of it.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ContextArgs {
-    /// Upload this directory (up to 1 GiB) as the job's working directory, without the files that git ignores or that .trainyardignore
+    /// Upload this directory (up to about 1 GB) as the job's working directory, without the files that git ignores or that .trainyardignore
     /// excludes
     #[arg(long, value_name = "DIR")]
     pub(crate) context: Option<PathBuf>,
@@ -52,7 +52,7 @@ pub(crate) struct ContextArgs {
     )]
     pub(crate) context_storage: Option<String>,
     /// Where to unpack the context: on the storage, where all nodes and attempts share it, or as a new copy on each node [default:
-    /// storage, except for an array whose copies would exceed 10 GiB]
+    /// storage, except for an array whose copies would exceed about 10 GB]
     #[arg(long, value_enum, value_name = "PLACE", requires = "context")]
     unpack_on: Option<UnpackOn>,
     #[command(flatten)]

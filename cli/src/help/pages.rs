@@ -20,7 +20,7 @@ const JOB_OPTIONS: &[Group] = &[
     ("Distributed training", "torchrun mpi each-node"),
     (
         "Job arrays (parameter sweeps)",
-        "param sweep-mode max-running samples seed",
+        "param sweep-mode max-running max-failures cancel-running samples seed",
     ),
     (
         "Queue and notifications",

@@ -52,6 +52,7 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--cpus 2 --memory 1.5G --priority high true", "true", {"cpus": 2, "memory": "1.5G", "priority": "high"}),
     ("-g gpu:1 --memory 16G --time 90 true", "true", {"gpus": "gpu:1", "memory": 16, "time": 90}),
     ("-g 1 --memory 1000MiB --begin 2031-05-17 true", "true", {"gpus": 1, "memory": "1000MiB", "begin": "2031-05-17"}),
+    ("--memory 1.5GiB true", "true", {"memory": "1.5GiB"}),
     ("--memory all --begin 2031-05-17T22:00:00+02:00 true", "true", {"memory": "all", "begin": "2031-05-17T22:00:00+02:00"}),
     ("-g all --time 4:30 true", "true", {"gpus": "all", "time": "4:30"}),
     (

@@ -209,11 +209,11 @@ def check_size(root: Path, entries: list[Entry]) -> None:
     """Refuses a context that is too large, and names its largest files."""
     total = sum(it.size for it in entries)
     if total > MAX_BYTES:
-        largest = ", ".join(f"{it.below} ({it.size >> 20} MiB)" for it in sorted(entries, key=lambda it: -it.size)[:3])
+        largest = ", ".join(f"{it.below} ({it.size // 10**6} MB)" for it in sorted(entries, key=lambda it: -it.size)[:3])
         raise invalid(
             "context",
-            f"{root} contains {total >> 20} MiB, but the limit is 1 GiB; the largest files are {largest}. Add the files that the job "
-            "does not need to .trainyardignore, and upload data with `trainyard file put`",
+            f"{root} contains {total // 10**6} MB, but the limit is {MAX_BYTES // 10**6} MB; the largest files are {largest}. "
+            "Add the files that the job does not need to .trainyardignore, and upload data with `trainyard file put`",
         )
 
 

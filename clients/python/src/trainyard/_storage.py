@@ -185,7 +185,7 @@ class Storages:
             return None
         if place is None and total_bytes > MAX_ARRAY_BYTES:
             warn(
-                f"copies of the context would take {total_bytes >> 30} GiB on the storage, so each attempt gets a new copy on its node; "
+                f"copies of the context would take {total_bytes // 10**9} GB on the storage, so each attempt gets a new copy on its node; "
                 "write checkpoints to $TRAINYARD_OUTPUT, or pass unpack_on='storage'"
             )
             return None

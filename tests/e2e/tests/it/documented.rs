@@ -1,5 +1,7 @@
-//! What the documentation prints is true: the first job of the README, every job file of `docs/user/frameworks.md` with the output that is
+//! What the documentation prints is true: every job file of `docs/user/frameworks.md` with the output that is
 //! printed below it, and every command of Trainyard's programs.
+
+mod first_pages;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -7,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use trainyard_e2e::cluster::{
-    Binary, CLUSTER, Cluster, EXPERIMENT, WORKSPACE, binary, in_experiment, run,
+    Binary, CLUSTER, Cluster, EXPERIMENT, WORKSPACE, binary, in_experiment,
 };
 use trainyard_e2e::output;
 
@@ -154,130 +156,6 @@ fn every_job_file_on_frameworks_runs_as_it_is_printed() {
     }
     assert_eq!(jobs, 11);
     output(Command::new("podman").args(["image", "rm", "--force", IMAGE])).unwrap();
-}
-
-#[test]
-fn the_first_job_of_the_readme_runs_as_it_is_printed() {
-    let page = fs::read_to_string(repository("README.md")).unwrap();
-    let blocks = blocks(page.split_once("\n## Your first job\n").unwrap().1);
-    let [_, commands, printed, ..] = &blocks[..] else {
-        panic!("the README begins with a group, a job and its output");
-    };
-    let cluster = Cluster::builder().start().unwrap();
-    let programs = binary(Binary::Command).unwrap();
-    let mut commands = commands.text.clone();
-    for (printed, here) in [
-        ("$PWD/target/quickstart", programs.parent().unwrap()),
-        (
-            "/tmp/trainyard/clients/admin/config.toml",
-            cluster.client_config(),
-        ),
-    ] {
-        assert!(commands.contains(printed), "{printed}");
-        commands = commands.replace(printed, here.to_str().unwrap());
-    }
-    let mut shell = Command::new("bash");
-    shell.args(["-ec", &commands]).current_dir(cluster.folder());
-    let said = run(shell).unwrap().success().unwrap();
-    assert!(said.ends_with(&printed.text), "{said}");
-}
-
-/// What a terminal shows in the end of what a program wrote to it: lines that were written over are gone, and colours.
-fn on_terminal(written: &str) -> Vec<String> {
-    let mut text = String::new();
-    let mut characters = written.chars();
-    while let Some(character) = characters.next() {
-        if character == '\u{1b}' {
-            // ESC [ numbers letter.
-            characters.find(char::is_ascii_alphabetic);
-        } else {
-            text.push(character);
-        }
-    }
-    let lines = text.lines().map(|line| line.trim_end_matches('\r'));
-    lines
-        .map(|line| line.rsplit('\r').next().unwrap().trim_end().to_owned())
-        .collect()
-}
-
-/// Whether a line is what the page prints; `...` at its end stands for anything.
-fn is_printed(line: &str, printed: &str) -> bool {
-    match printed.strip_suffix("...") {
-        Some(begin) => {
-            let words = |text: &str| {
-                text.split_whitespace()
-                    .map(str::to_owned)
-                    .collect::<Vec<_>>()
-            };
-            words(line).starts_with(&words(begin))
-        }
-        None => line == printed,
-    }
-}
-
-/// Runs commands of the tutorial in their order, and compares what a terminal shows with what the page prints below them.
-fn run_the_day(is_meant: fn(usize) -> bool) {
-    let page = fs::read_to_string(repository("docs/user/tutorial.md")).unwrap();
-    let blocks = blocks(&page);
-    let cluster = Cluster::builder().start().unwrap();
-    let project = cluster.open_folder("project").unwrap();
-    let files = cluster.open_folder("files").unwrap().display().to_string();
-    for words in [
-        &["workspace", "create", "-n", "demo"][..],
-        &["cluster", "create", "-w", "demo", "-n", "gpu", "-t", "1"],
-    ] {
-        cluster.command(words).unwrap();
-    }
-    let programs = binary(Binary::Command).unwrap();
-    let path = format!(
-        "{}:{}",
-        programs.parent().unwrap().display(),
-        std::env::var("PATH").unwrap()
-    );
-    let mut outputs = 0;
-    let pairs = blocks.chunks(2).enumerate();
-    for (_, pair) in pairs.filter(|(index, _)| is_meant(*index)) {
-        let [commands, printed] = pair else {
-            panic!("commands without output")
-        };
-        assert_eq!((&*commands.language, &*printed.language), ("sh", "text"));
-        let commands = commands.text.replace("/srv/files", &files);
-        let script = cluster.write("block.sh", &commands).unwrap();
-        let mut terminal = Command::new("script");
-        let shell = format!("stty rows 24 cols 80; bash {script}");
-        terminal
-            .args(["--quiet", "--command", &shell, "/dev/null"])
-            .env("TRAINYARD_CONFIG", cluster.client_config())
-            .env("PATH", &path)
-            .env("TERM", "xterm")
-            .current_dir(&project);
-        let written = run(terminal).unwrap().stdout;
-        let written = written.replace(project.to_str().unwrap(), "/home/ada/project");
-        let shown = on_terminal(&written);
-        let mut lines = shown.iter();
-        for line in printed.text.lines().filter(|line| *line != "...") {
-            assert!(line.chars().count() <= 80, "{line}");
-            let found = lines.any(|shown| is_printed(shown, line));
-            assert!(
-                found,
-                "{line:?} is missing, or too early, in\n{}",
-                shown.join("\n")
-            );
-            outputs += 1;
-        }
-    }
-    assert!(outputs > 25, "{outputs}");
-}
-
-#[test]
-fn a_days_work_runs_as_it_is_printed() {
-    run_the_day(|block| block < 4);
-}
-
-/// On a site of its own, so that both take half the time. The first block writes the script.
-#[test]
-fn the_second_half_of_a_day_runs_as_it_is_printed() {
-    run_the_day(|block| block == 0 || block >= 4);
 }
 
 /// The words of the commands in a line of shell, without comments and redirections.

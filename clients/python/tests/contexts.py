@@ -89,6 +89,9 @@ class Project(unittest.TestCase):
         os.environ.update(TRAINYARD_WORKSPACE=self.workspace.name.rpartition("/")[2], TRAINYARD_CLUSTER=cluster, TRAINYARD_EXPERIMENT="e")
         for name in ("VIRTUAL_ENV", "CONDA_PREFIX"):
             os.environ.pop(name, None)
+        # A client reads the variables when it is created.
+        self.client = Client()
+        self.addCleanup((self.top / "go").touch)
 
     def submit(self, line: str, **options: Any) -> list[Job]:
         """Submits the directory with each client. The command starts when `outputs` is called."""

@@ -19,7 +19,7 @@ use crate::storage::workdir;
 /// The wait for an upload without progress, if the schedulers name none.
 const SHORTEST_WAIT: Duration = Duration::from_secs(15);
 /// An upload that takes longer appears in the execution log.
-const SLOW: Duration = Duration::from_secs(3);
+const SLOW: Duration = Duration::from_secs(6);
 
 impl Runner {
     /// The mount points of the attempt's object stores. They come from the record, because a binding may have changed.
@@ -66,7 +66,8 @@ impl Runner {
             return Ok(());
         }
         for target in self.cached_mounts(layout) {
-            self.log.line("uploading the files of the job preparation");
+            self.log
+                .line(&format!("uploading the files in {}", target.display()));
             let mut uploads = Uploads::new(self.host.mounted.daemon(&target), &target, true);
             if let Err(why) = interruptible(&mut self.goal, uploads.finish(Duration::MAX)).await? {
                 let message = format!("cannot share the files of the job preparation: {why}");

@@ -146,13 +146,10 @@ impl OnDemand {
         Ok(access)
     }
 
-    /// Unmounts what is idle, and limits the logs of all FUSE daemons. Never returns.
+    /// Unmounts what is idle. Never returns.
     pub(crate) async fn sweep(&self, helper: &Helper, record: &MountRecord) {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
-            for target in record.targets() {
-                record.daemon(&target).limit_log();
-            }
             for access in self.take_idle() {
                 let target = access.target.clone();
                 let open = tokio::task::spawn_blocking(move || uploads::open_files(&target)).await;

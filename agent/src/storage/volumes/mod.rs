@@ -9,6 +9,7 @@
 
 mod cluster_mounts;
 mod command;
+pub(crate) mod daemon_logs;
 mod interrupt;
 mod mounting;
 mod record;

@@ -299,3 +299,17 @@ fn nightly_keys_stay_secret_and_files_that_miss_the_store_are_kept() {
         !site.on_node("ps -e -o args").contains("rclone mount")
     });
 }
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_checkpoints_that_are_renamed_during_their_upload_are_complete() {
+    let site = Site::start("s3", 1);
+    // The first shards are being uploaded when the last ones are written.
+    let save = "for step in 1 2 3 4; do mkdir tmp-$step; for shard in $(seq 80); do echo $step/$shard >tmp-$step/$shard; sleep 0.05; done; \
+                mv tmp-$step $step || exit; done";
+    site.cluster.submit("save", &job(save)).unwrap();
+    site.succeeds("save");
+    let load = "for step in 1 2 3 4; do for shard in $(seq 80); do grep -qx $step/$shard $step/$shard || exit; done; done";
+    site.cluster.submit("load", &job(load)).unwrap();
+    site.succeeds("load");
+}

@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use ring::digest::{SHA256, digest};
+use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 use trainyard_shared::text::hex;
 
@@ -20,7 +21,7 @@ use crate::os::file::replace;
 use crate::os::removal::remove_tree;
 use crate::os::{clock, processes};
 
-const LOG_MAX_BYTES: u64 = 4 << 20;
+const LOG_KEPT_BYTES: u64 = 1 << 20;
 const LOG_TAIL_BYTES: u64 = 16 << 10;
 
 /// The daemon of one mount point. It need not exist.
@@ -87,7 +88,7 @@ impl Daemon {
 
     /// Starts it. It resumes the uploads of its predecessor, unless they are for other storage or from before a reboot.
     pub(super) fn start(&self, url: &str, mut command: Command) -> io::Result<Child> {
-        if self.url().as_deref() != Some(url) {
+        if self.url().as_deref() != Some(url) || !self.has_cache() {
             self.remove()?;
         }
         DirBuilder::new()
@@ -95,7 +96,6 @@ impl Daemon {
             .mode(0o700)
             .create(&self.directory)?;
         let log = self.open_log()?;
-        log.set_len(0)?;
         command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -128,7 +128,7 @@ impl Daemon {
         self.directory.exists()
     }
 
-    fn open_log(&self) -> io::Result<File> {
+    pub(super) fn open_log(&self) -> io::Result<File> {
         File::options()
             .read(true)
             .append(true)
@@ -147,14 +147,19 @@ impl Daemon {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Empties a log that has grown too large.
-    pub(crate) fn limit_log(&self) {
-        if let Ok(log) = self.open_log()
-            && log
-                .metadata()
-                .is_ok_and(|status| status.len() > LOG_MAX_BYTES)
-        {
-            let _ = log.set_len(0);
+    pub(crate) fn log_length(&self) -> Option<u64> {
+        Some(fs::metadata(self.directory.join("log")).ok()?.len())
+    }
+
+    /// Frees the disk space of the log well before `offset`. Unlike truncation, this loses no line that is being written.
+    pub(super) fn free_log(&self, offset: u64) {
+        if let (Some(length), Ok(log)) = (offset.checked_sub(LOG_KEPT_BYTES), self.open_log()) {
+            let _ = fallocate(
+                &log,
+                FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+                0,
+                length,
+            );
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod daemon;
 mod rclone;
+pub(crate) mod renames;
 pub(crate) mod uploads;
 
 use std::fs::File;

@@ -70,7 +70,7 @@ pub(super) fn environment(location: &Location, keys: &StorageCredentials) -> Env
     variables
 }
 
-fn path(location: &Location) -> String {
+pub(super) fn path(location: &Location) -> String {
     let backend = if location.service == Service::S3 {
         "s3"
     } else {
@@ -116,6 +116,8 @@ pub(super) fn mount(
         // Like a hard NFS mount: programs wait during an outage instead of failing.
         "--low-level-retries=1000000",
         "--vfs-cache-poll-interval=5s",
+        // `renames` follows the log.
+        "--log-level=INFO",
         "--vfs-links",
         "--transfers=8",
         "--default-permissions",
@@ -146,7 +148,7 @@ pub(super) fn mount(
         // Objects have no permissions, and scripts must run.
         command.args([
             "--vfs-cache-mode=full",
-            "--vfs-write-back=1s",
+            "--vfs-write-back=3s",
             "--file-perms=0777",
         ]);
     }
@@ -212,7 +214,12 @@ pub(super) fn refused_upload(log: &str) -> Option<(&str, String)> {
     let (before, rest) = log.rsplit_once(": vfs cache: failed to upload try #")?;
     let (_, file) = before.rsplit_once("ERROR : ")?;
     let (tries, rest) = rest.split_once(',')?;
-    let (_, reason) = rest.split(" ERROR : ").next()?.split_once(": ")?;
+    let (_, reason) = rest
+        .split(" ERROR : ")
+        .next()?
+        .split(" INFO  : ")
+        .next()?
+        .split_once(": ")?;
     let is_refused = tries.parse::<u32>().ok()? >= 5 && status(reason) >= 400 && !is_outage(reason);
     is_refused.then(|| (file, last_message(reason)))
 }

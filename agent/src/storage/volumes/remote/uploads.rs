@@ -16,6 +16,7 @@ use trainyard_shared::text::{escape, plural, size};
 
 use super::daemon::Daemon;
 use super::rclone;
+use super::renames::Renames;
 use crate::os::file::replace;
 use crate::os::user::Credentials;
 use crate::os::{mountinfo, processes};
@@ -38,6 +39,8 @@ struct Unsent {
     path: PathBuf,
     bytes: u64,
     modified: SystemTime,
+    /// Set if the file was uploaded under its name before a rename: whether that cannot be repaired.
+    is_lost: Option<bool>,
 }
 
 impl Unsent {
@@ -93,6 +96,12 @@ impl Uploads {
         if self.files.is_empty() {
             return Ok(true);
         }
+        if self.files.iter().all(|file| file.is_lost == Some(true)) {
+            let name = escape::bounded(&self.files[0].path.to_string_lossy(), 200);
+            return Err(format!(
+                "{name} was renamed during its upload, and the store has it at most under its old name"
+            ));
+        }
         let sent = processes::written_bytes_of(self.daemon.pid().ok_or("rclone has exited")?);
         if let Some((file, reason)) = rclone::refused_upload(&self.daemon.log())
             && self.files.iter().any(|it| it.path.ends_with(file))
@@ -143,6 +152,15 @@ impl Uploads {
 
     fn unsent(&self) -> io::Result<Vec<Unsent>> {
         let mut files = dirty_files(&self.daemon.cache())?;
+        if self.daemon.has_cache() {
+            let stranded = Renames::read(&self.daemon)?.stranded.into_iter();
+            files.extend(stranded.map(|file| Unsent {
+                path: file.to.into(),
+                bytes: 0,
+                modified: SystemTime::UNIX_EPOCH,
+                is_lost: Some(file.is_lost),
+            }));
+        }
         if let Some(since) = self.shared_since.filter(|_| !files.is_empty()) {
             let (open, reported) = (open_files(&self.target), self.reported());
             let later = since..SystemTime::now();
@@ -176,13 +194,16 @@ impl Uploads {
     pub(crate) async fn rescue(self, to: PathBuf, user: Credentials) -> io::Result<()> {
         blocking(move || {
             let tree = self.daemon.directory.join("rescued");
-            for file in &self.files {
+            for file in self.files.iter().filter(|file| file.is_lost.is_none()) {
                 let path = tree.join(file.key());
                 fs::create_dir_all(path.parent().unwrap_or(&tree))?;
                 fs::rename(self.daemon.cache().join("vfs").join(&file.path), &path)?;
                 for part in path.ancestors().take_while(|part| part.starts_with(&tree)) {
                     lchown(part, Some(user.uid), Some(user.gid))?;
                 }
+            }
+            if !tree.exists() {
+                return Err(io::Error::other("it has left the cache"));
             }
             fs::rename(tree, to)
         })
@@ -224,6 +245,7 @@ fn dirty_files(cache: &Path) -> io::Result<Vec<Unsent>> {
                     path,
                     bytes: status.len(),
                     modified: status.modified()?,
+                    is_lost: None,
                 });
             }
         }

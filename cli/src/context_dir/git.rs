@@ -103,7 +103,11 @@ pub(super) fn placeholders(contents: &Contents, warnings: &mut Warnings) {
         .filter_map(|record| record.strip_prefix("160000 ")?.split_once('\t'))
     {
         if contents.has(path.as_ref()) && children(&contents.root.join(path)).next().is_none() {
-            warnings.add(path, "is a submodule that is not checked out, so it is empty in the context; run `git submodule update --init --recursive`");
+            warnings.add(
+                path,
+                "is a submodule that is not checked out, so it is empty in the context; \
+                 run `git submodule update --init --recursive`",
+            );
         }
     }
     let small = contents

@@ -386,7 +386,8 @@ impl Search<'_> {
         let path = directory.join(without_here(text));
         if let Some(inside) = contents.relative(text) {
             if contents.has(&inside) || is_source(&contents.root.join(&inside)) {
-                self.report(text, format!("{user} names {text}, so the job sees later edits there instead of the context; use a relative path"));
+                self.report(text, format!("{user} names {text}, so the job sees later edits there instead of the context; \
+                     use a relative path"));
             }
         } else if let Some(inside) = normalize(&path) {
             self.need(user, &inside);
@@ -394,7 +395,8 @@ impl Search<'_> {
             && path.file_name().is_some()
             && contents.root.join(&path).exists()
         {
-            self.report(path, format!("{user} uses {text}, which is outside the context; send a directory that contains it, or use an absolute path"));
+            self.report(path, format!("{user} uses {text}, which is outside the context; send a directory that contains it, \
+                 or use an absolute path"));
         }
     }
 
@@ -522,7 +524,14 @@ impl Search<'_> {
             root.join(top).join("__init__.py").exists() || root.join(format!("{top}.py")).exists()
         };
         if !is_found && let Some(root) = self.other_roots.iter().find(has_module).cloned() {
-            self.report(root.join(top), format!("{user} imports {top} from {}, which is outside the context, so the job sees later edits there", root.display()));
+            self.report(
+                root.join(top),
+                format!(
+                    "{user} imports {top} from {}, which is outside the context, \
+                 so the job sees later edits there",
+                    root.display()
+                ),
+            );
         }
     }
 }

@@ -230,7 +230,7 @@ impl Storage {
         }
     }
 
-    /// Uploads a file that nothing writes to, unless it is there. Returns whether the copy has the file's permissions and modification time.
+    /// Uploads a file that nothing writes to, unless it is there. Returns whether the copy has the file's attributes.
     pub(crate) async fn put_open(
         &self,
         file: &File,

@@ -5,6 +5,7 @@
 //! task never waits for a reader, because they share only the file. Nothing outside the directories of the requested attempt is ever
 //! read.
 
+mod relay;
 mod shared_storage;
 mod spool;
 mod watch;
@@ -13,8 +14,6 @@ mod zeros;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use prost::bytes::{Bytes, BytesMut};
-use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
@@ -25,10 +24,9 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::daemon::spawn;
 use trainyard_shared::job::files::{NAMED_WORKDIR, REMOVED, WORKDIR};
-use trainyard_shared::rpc::frame;
 use trainyard_shared::text::file_name::decode;
 
-use self::zeros::{HeldZeros, ZEROS, Zeros};
+use self::relay::{ResponseSender, relay, relay_verified};
 use crate::isolation::paths::{UserPath, beneath};
 use crate::layout::{Dirs, NodeFacts};
 use crate::process::helper::Helper;
@@ -37,17 +35,16 @@ use crate::process::job_files::{
     Access, FileStream, JobFilesError, JobFilesHelper, ReadMode, Root,
 };
 use crate::rpc::callers::admit_member;
-use crate::rpc::permits::{Permit, Permits};
+use crate::rpc::permits::Permits;
 use crate::session::observed::{AttemptFiles, ObservedState};
 use crate::storage::on_demand::Mounter;
 use crate::storage::volumes;
 use crate::supervisor::reconcile::AttemptKey;
+pub use relay::CHUNK_MAX;
 #[cfg(test)]
 pub(crate) use spool::is_freed;
 pub use watch::Watcher;
 
-/// Bytes of a chunk at most.
-pub const CHUNK_MAX: usize = 64 * 1024;
 /// Chunks on their way to one reader; the file itself is the queue behind them.
 const CHUNKS_QUEUED: usize = 4;
 /// How long a list of logs waits for the other files on the share. The schedulers must get it before their own deadline.
@@ -392,133 +389,6 @@ impl NodeFileService for Files {
         chunks
             .map(Response::new)
             .map_err(|error| self.explain(&key, &id, error))
-    }
-}
-
-/// The way to one reader.
-struct ResponseSender {
-    sender: mpsc::Sender<Result<FileChunk, Status>>,
-    offset: u64,
-    after_gap: bool,
-    _permit: Permit,
-}
-
-impl ResponseSender {
-    /// Continues at this offset, after output that was left out.
-    fn skip_to(&mut self, offset: u64) {
-        self.after_gap |= offset > self.offset;
-        self.offset = offset;
-    }
-
-    /// Sends bytes, in chunks; waits for a slow reader. `false`: the reader is gone.
-    async fn send(&mut self, mut bytes: Bytes) -> bool {
-        while !bytes.is_empty() {
-            let data = bytes.split_to(bytes.len().min(CHUNK_MAX));
-            let chunk = FileChunk {
-                offset: self.offset,
-                data,
-                after_gap: std::mem::take(&mut self.after_gap),
-                check: None,
-            };
-            self.offset += chunk.data.len() as u64;
-            if self.sender.send(Ok(chunk)).await.is_err() {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// `false`: the reader is gone.
-    async fn send_zeros(&mut self, zeros: Zeros) -> bool {
-        match zeros {
-            Zeros::Gap(count) => self.skip_to(self.offset + count),
-            Zeros::Data(mut count) => {
-                while count > 0 {
-                    let block =
-                        usize::try_from(count).map_or(ZEROS.len(), |it| it.min(ZEROS.len()));
-                    count -= block as u64;
-                    if !self.send(Bytes::from_static(&ZEROS[..block])).await {
-                        return false;
-                    }
-                }
-            }
-        }
-        true
-    }
-
-    async fn fail(&self, status: Status) {
-        // A reader that is gone needs no reason.
-        let _ = self.sender.send(Err(status)).await;
-    }
-}
-
-/// Passes on what a helper sends.
-async fn relay(
-    mut sending: FileStream,
-    mut files: tokio::sync::watch::Receiver<AttemptFiles>,
-    name: String,
-    _helper: Permit,
-    mut out: ResponseSender,
-) {
-    let mut told = false;
-    let mut zeros = HeldZeros::default();
-    loop {
-        if !told && (!files.borrow_and_update().alive || files.has_changed().is_err()) {
-            sending.writer_ended();
-            told = true;
-        }
-        let mut block = BytesMut::with_capacity(CHUNK_MAX);
-        let read = tokio::select! {
-            read = sending.output.read_buf(&mut block) => read,
-            // Also when the attempt is removed.
-            _ = files.changed(), if !told => continue,
-            () = out.sender.closed() => return,
-        };
-        match read {
-            Ok(length) => {
-                let (before, bytes) = zeros.pass(block.freeze());
-                if !(out.send_zeros(before).await && out.send(bytes).await) || length == 0 {
-                    return;
-                }
-            }
-            Err(error) => {
-                let status = Status::unavailable(format!("reading {name}: {error}"));
-                return out.fail(status).await;
-            }
-        }
-    }
-}
-
-/// Passes on what a helper sends in [`ReadMode::Verify`].
-async fn relay_verified(
-    mut sending: FileStream,
-    name: String,
-    _helper: Permit,
-    mut out: ResponseSender,
-) {
-    let mut zeros = HeldZeros::default();
-    loop {
-        let received = tokio::select! {
-            received = frame::receive::<FileChunk>(&mut sending.output) => received,
-            () = out.sender.closed() => return,
-        };
-        let Ok(FileChunk { data, check, .. }) = received else {
-            let text = format!("{name} could not be read to its end");
-            return out.fail(Status::unavailable(text)).await;
-        };
-        let (before, bytes) = zeros.pass(data);
-        if !(out.send_zeros(before).await && out.send(bytes).await) {
-            return;
-        }
-        if check.is_some() {
-            let last = FileChunk {
-                offset: out.offset,
-                check,
-                ..FileChunk::default()
-            };
-            let _ = out.sender.send(Ok(last)).await;
-            return;
-        }
     }
 }
 

@@ -11,7 +11,8 @@ use prost::bytes::Bytes;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{ResponseSender, Watcher};
+use super::Watcher;
+use super::relay::ResponseSender;
 use crate::isolation::paths::beneath;
 use crate::process::log_gaps::{NOTICE, first_byte, is_left_out, read_after_gap};
 use crate::session::observed::AttemptFiles;

@@ -293,6 +293,10 @@ impl Parsed {
 impl Command {
     /// Parses the command line and prints its warnings. `--help` and `--version` end the command with [`Error::finished`].
     pub(crate) fn parse(&self, args: Vec<OsString>) -> Result<Parsed, Error> {
+        let pasted = |word: &OsString| trainyard_shared::text::lookalikes::first(word.to_str()?);
+        if let Some(found) = args.iter().find_map(pasted) {
+            output::warn(format!("the command line has {found}"));
+        }
         let mut parsed = self.read(args, "")?;
         if parsed.has("help") {
             return Err(Error::finished(self.help()));

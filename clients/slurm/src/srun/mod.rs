@@ -10,6 +10,7 @@ mod link;
 mod options;
 mod policy;
 mod resume;
+mod saved_script;
 mod session;
 mod shape;
 mod sinks;
@@ -44,6 +45,9 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     // A job's signals skip processes with this name, which would otherwise pass them on a second time.
     let _ = nix::sys::prctl::set_name(c"srun");
     let parsed = options::read(args)?;
+    if let Some(warning) = saved_script::warning(&parsed.words) {
+        output::warn(warning);
+    }
     let current = target::current_job()?;
     let number = match parsed.last("jobid") {
         Some(given) => Some(target::named_job(given).await?),

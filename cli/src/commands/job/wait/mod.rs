@@ -4,9 +4,10 @@
 pub(crate) mod many;
 pub(crate) mod running;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use trainyard_shared::job::accessors::TOO_MANY_FAILURES;
 
 use super::follow::{Follow, Options};
 use super::outcome::result;
@@ -70,11 +71,18 @@ pub(super) async fn wait_for(
     }
     let waiting = |left: usize| format!("trainyard: waiting for {}", count(left as u64, "job"));
     console.waiting(&waiting(names.len()));
+    let (mut limits, mut cancelled) = (BTreeSet::new(), 0_u64);
     let ends = until_ended(api, names, known, |name, end, left| {
         match end {
             JobEnd::Job(job) => {
-                for line in result(job) {
-                    console.line(&format!("trainyard: {line}"));
+                // A line for each job that a limit has cancelled would bury the failures.
+                let mut errors = job.execution_info.iter().flat_map(|info| &info.errors);
+                let limit = errors.find(|error| error.code == TOO_MANY_FAILURES);
+                cancelled += u64::from(limit.is_some());
+                if limit.is_none_or(|error| limits.insert(error.message.clone())) {
+                    for line in result(job) {
+                        console.line(&format!("trainyard: {line}"));
+                    }
                 }
             }
             JobEnd::Deleted => {
@@ -88,6 +96,11 @@ pub(super) async fn wait_for(
     .await;
     console.done_waiting();
     let ends = ends?;
+    if cancelled > 1 {
+        console.line(&format!(
+            "trainyard: the limit on failures cancelled {cancelled} jobs"
+        ));
+    }
     let succeeded = ends.values().filter(|end| status_of(end) == 0).count();
     console.line(&format!(
         "trainyard: {succeeded} of {} succeeded",
@@ -115,7 +128,7 @@ fn overall(names: &[String], ends: &BTreeMap<String, JobEnd>) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use trainyard_proto::v1::{ExecutionInfo, ExecutionState, Job};
+    use trainyard_proto::v1::{BatchAiError, ExecutionInfo, ExecutionState, Job};
 
     use super::*;
     use crate::testing::{CapturedOutput, FakeScheduler, name_of};
@@ -153,6 +166,30 @@ mod tests {
             text.ends_with("trainyard: 1 of 3 jobs succeeded\n"),
             "{text}"
         );
+    }
+
+    #[tokio::test]
+    async fn the_limit_on_failures_is_explained_once() {
+        let (scheduler, api) = FakeScheduler::start().await;
+        let ids = ["a-1", "a-2", "a-3"];
+        for id in ids {
+            let mut job = failed(id, 1);
+            job.execution_info
+                .get_or_insert_default()
+                .errors
+                .push(BatchAiError {
+                    code: TOO_MANY_FAILURES.into(),
+                    ..BatchAiError::default()
+                });
+            scheduler.put_job(job);
+        }
+        let (output, mut console) = CapturedOutput::console();
+        wait_for(&api, &ids.map(name_of), false, &mut console)
+            .await
+            .unwrap();
+        let text = output.text();
+        assert_eq!(text.matches(TOO_MANY_FAILURES).count(), 1, "{text}");
+        assert!(text.contains("cancelled 3 jobs"), "{text}");
     }
 
     #[tokio::test]

@@ -28,6 +28,8 @@ pub(super) struct Stop {
     asked: Vec<(i32, OwnedFd)>,
     /// The torchrun processes above those.
     torchruns: Vec<Process>,
+    /// Whether all processes have the stop signal already, so that there are no rounds.
+    is_signalled: bool,
 }
 
 impl Stop {
@@ -37,17 +39,15 @@ impl Stop {
             open: task.iter().map(identity).collect(),
             asked: Vec::new(),
             torchruns: Vec::new(),
+            is_signalled: false,
         }
     }
 
     /// Notes that all processes have received SIGTERM from elsewhere. A second one could interrupt a checkpoint.
     pub(super) fn skip_sigterm(&mut self, spec: &TaskSpec) {
-        if spec
+        self.is_signalled = spec
             .stop_signal
-            .is_none_or(|signal| signal == Signal::SIGTERM as i32)
-        {
-            self.open.clear();
-        }
+            .is_none_or(|signal| signal == Signal::SIGTERM as i32);
     }
 
     /// Descriptors that become readable when [`Self::advance`] has something to do.
@@ -57,6 +57,9 @@ impl Stop {
 
     /// Starts the next round once all processes of the last one have exited. `living`: the task's processes.
     pub(super) fn advance(&mut self, spec: &TaskSpec, living: impl Fn() -> Vec<Process>) {
+        if self.is_signalled {
+            return;
+        }
         let signal = spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
         let signal = signal.unwrap_or(Signal::SIGTERM);
         if spec.slurm.is_some() {

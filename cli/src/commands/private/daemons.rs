@@ -21,6 +21,7 @@ use crate::error::Error;
 use crate::output::console::note;
 
 const SCHEDULER: &str = "trainyard-scheduler";
+const PID_FILE: &str = "pid";
 /// How often a daemon is restarted, and how often other ports are tried.
 const TRIES: u32 = 3;
 /// Slurm reports dead nodes, so the lease only has to outlast a stall of the shared file system.
@@ -126,8 +127,31 @@ fn spawn(program: &str, dir: &Path) -> Result<Daemon, Error> {
             dir.join("settings.toml").into(),
         ],
         log: dir.join("log"),
-        pid_file: dir.join("pid"),
+        pid_file: dir.join(PID_FILE),
     })
+}
+
+/// Adopts the orphans of the daemon in `dir`, which must be this process's only child, and collects them when they exit. The tasks of a
+/// crashed agent then stay descendants of the step, where Slurm finds them.
+#[cfg(target_os = "linux")]
+pub(super) async fn adopt_orphans(dir: &Path) -> std::convert::Infallible {
+    use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
+    let _ = nix::sys::prctl::set_child_subreaper(true);
+    let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        while let Some(pid) = waitid(Id::All, peek).ok().and_then(|status| status.pid()) {
+            let daemon = std::fs::read_to_string(dir.join(PID_FILE)).unwrap_or_default();
+            if daemon.trim() == pid.to_string() || waitpid(pid, None).is_err() {
+                break;
+            }
+        }
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) async fn adopt_orphans(_: &Path) -> std::convert::Infallible {
+    std::future::pending().await
 }
 
 /// Replaces this process with a daemon that gets SIGTERM when its parent dies. Without cgroups, Slurm loses track of orphans.
@@ -222,6 +246,12 @@ fn scheduler_settings(site: &SiteDir, host: &str, [api, http]: [u16; 2]) -> Tabl
         ("data_dir", path_value(&site.0.join("state"))),
         ("administrators", vec![user()].into()),
         ("restrict_local_metrics", true.into()),
+        // As for any new site.
+        ("restrict_bindings", true.into()),
+        ("lease_witnesses", true.into()),
+        ("max_token_lifetime", "365d".into()),
+        ("user_queued_jobs", 100_000.into()),
+        ("user_stored_mib", 128.into()),
         ("context_keep_days", 30.into()),
         ("log", "info".into()),
         ("http", http.into()),

@@ -44,9 +44,6 @@ pub(super) async fn run(site: &SiteDir, args: &NodeArgs) -> Result<u8, Error> {
     let mut stop = StopSignals::new()?;
     // `sbatch --signal` sends these to all steps.
     let _ignored = [SignalKind::user_defined1(), SignalKind::user_defined2()].map(signal);
-    // The tasks of a crashed agent stay descendants of the step, where Slurm finds them.
-    #[cfg(target_os = "linux")]
-    let _ = nix::sys::prctl::set_child_subreaper(true);
     let own = |(_, dir): &(u32, PathBuf)| dir.join("nodes").join(&args.node);
     let starts = claim::all(site)?;
     let Some(dir) = starts
@@ -78,6 +75,7 @@ pub(super) async fn run(site: &SiteDir, args: &NodeArgs) -> Result<u8, Error> {
         () = stop.received() => Ok(0),
         _ = tokio::task::spawn_blocking(move || read_orders(&stop_file)) => Ok(0),
         error = agent.keep_running() => Err(error),
+        never = daemons::adopt_orphans(&dir) => match never {},
     };
     agent.stop(STOP_MAX).await;
     clear(site, &dir, &args.node);
@@ -162,6 +160,20 @@ fn clear(site: &SiteDir, dir: &Path, node: &str) {
     if !is_named || !local.symlink_metadata().is_ok_and(is_own) {
         return;
     }
+    // The short names of interrupted jobs' TMPDIR.
+    for entry in fs::read_dir("/tmp").into_iter().flatten().flatten() {
+        if entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(LOCAL_PREFIX)
+            && entry
+                .path()
+                .read_link()
+                .is_ok_and(|target| target.starts_with(&local))
+        {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
     let saved = site.storage().join("from-nodes").join(node);
     let result = save_files(&local.join("data/jobs"), &saved).and_then(|files| {
         if files > 0 {
@@ -195,7 +207,9 @@ fn save_files(jobs: &Path, to: &Path) -> std::io::Result<usize> {
     let mut files = 0;
     for entry in walk.build() {
         let entry = entry.map_err(std::io::Error::other)?;
-        if entry.file_type().is_some_and(|kind| kind.is_file()) {
+        if entry.file_type().is_some_and(|kind| kind.is_file())
+            && !entry.path().ends_with("bin/trainyard-run")
+        {
             let target = to.join(
                 entry
                     .path()

@@ -40,8 +40,8 @@ pub(super) struct Share {
     pub(super) node: String,
     pub(super) memory_mib: u64,
     pub(super) gpus: usize,
-    /// The generic resources, as `--gres` takes them.
-    gres: String,
+    /// The option with which a step requests its generic resources.
+    request: Option<String>,
 }
 
 impl SlurmJob {
@@ -131,9 +131,7 @@ impl SlurmJob {
                 "--mem=0",
             ])
             .args(["--cpu-bind=none", "--mpi=none", "--export=ALL"]);
-        if !share.gres.is_empty() {
-            srun.arg(format!("--gres={}", share.gres));
-        }
+        srun.args(&share.request);
         srun
     }
 }
@@ -221,6 +219,10 @@ fn parse_shares(text: &str, id: &str) -> Option<Vec<Share>> {
         .skip_while(|line| !line.starts_with(&start))
         .skip(1);
     let lines = lines.take_while(|line| !line.starts_with("JobId="));
+    // In a job with `--gpus`, Slurm refuses a `--gres` above the average of the nodes. Not every site supports `--gpus`.
+    let is_per_job = lines
+        .clone()
+        .any(|line| line.trim_start().starts_with("TresPerJob=") && line.contains("gpu"));
     let mut shares = Vec::new();
     for line in lines.filter(|line| line.trim_start().starts_with("Nodes=")) {
         let field = |name: &str| {
@@ -242,12 +244,20 @@ fn parse_shares(text: &str, id: &str) -> Option<Vec<Share>> {
         let gpus: Option<usize> = of_gpus
             .map(|entry| entry.rsplit(':').next()?.parse::<usize>().ok())
             .sum();
+        let request = if is_per_job {
+            let counts = entries
+                .iter()
+                .filter_map(|entry| entry.strip_prefix("gpu:"));
+            format!("--gpus={}", counts.collect::<Vec<_>>().join(","))
+        } else {
+            format!("--gres={}", entries.join(","))
+        };
         for node in host_list::expand(field("Nodes=")?).ok()? {
             shares.push(Share {
                 node,
                 memory_mib: field("Mem=")?.parse().ok()?,
                 gpus: gpus?,
-                gres: entries.join(","),
+                request: Some(request.clone()).filter(|option| !option.ends_with('=')),
             });
         }
     }
@@ -269,7 +279,14 @@ mod tests {
             .map(|share| (share.node.as_str(), share.memory_mib, share.gpus))
             .collect();
         assert_eq!(sizes, [("n1", 2048, 3), ("n2", 2048, 3), ("m", 0, 0)]);
-        assert_eq!(shares[0].gres, "gpu:a100:2,gpu:t4:1,nvme:5");
+        assert_eq!(
+            shares[0].request.as_deref(),
+            Some("--gres=gpu:a100:2,gpu:t4:1,nvme:5")
+        );
+        assert_eq!(shares[2].request, None);
+        let per_job =
+            parse_shares(&text.replace("NumNodes=3", "TresPerJob=gres:gpu:6"), "7").unwrap();
+        assert_eq!(per_job[0].request.as_deref(), Some("--gpus=a100:2,t4:1"));
     }
 
     #[test]

@@ -291,7 +291,7 @@ impl Run<'_> {
         let ending::Ending { reason, stop_s } =
             ending::due(api, &self.claim, &self.end, self.args.idle_timeout).await;
         note(&format!(
-            "trainyard: {reason}; no more jobs start, and any that still run in {} are queued again",
+            "trainyard: {reason}; no more jobs start, and running jobs have {} before they are queued again",
             duration::length(stop_s)
         ));
         let _ = self.claim.write(ENDING, &reason);

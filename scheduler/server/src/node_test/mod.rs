@@ -116,8 +116,23 @@ impl Test {
         Ok(report)
     }
 
-    /// The checks that need only one node.
+    /// The checks that need only one node. They are repeated if a GPU was drained meanwhile, because its faults no longer count.
     async fn check_node(self, name: String) -> Result<TestedNode, Status> {
+        loop {
+            let drained = self.drained_gpus(&name);
+            let tested = self.check_node_once(name.clone()).await?;
+            if self.drained_gpus(&name) <= drained {
+                return Ok(tested);
+            }
+        }
+    }
+
+    fn drained_gpus(&self, name: &str) -> usize {
+        let node = self.jobs.context.state().node(name);
+        node.map_or(0, |node| node.gpu_drains.len())
+    }
+
+    async fn check_node_once(&self, name: String) -> Result<TestedNode, Status> {
         let (jobs, nodes) = (&self.jobs, std::slice::from_ref(&name));
         let idle = jobs.wait_for(nodes, jobs.deadline()).await;
         let (node, setup) = {

@@ -182,7 +182,7 @@ mod tests {
             case $* in
             discovery*) printf '%s\n' '| 5 | Name: A |' '|   | Device UUID: GPU-b |' ;;
             *'-i 0,5') printf '| %-9s | %-46s |\n' memory Fail '' 'GPU5: Fail' Warning \
-                'A long message about the memory that is wrapp' 'ed here.' '' 'GPU0: Pass' ;;
+                'A long message about the memory that is wrapp' '' 'ed here.' '' 'GPU0: Pass' ;;
             *'-i 2') echo 'Not supported'; return 226 ;;
             esac
         }

@@ -31,6 +31,19 @@ pub(super) struct Stranded {
     pub(super) is_lost: bool,
 }
 
+impl Stranded {
+    fn name(&self) -> &str {
+        self.to.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// The old and the new directory, if one command can move this object together with its siblings.
+    fn directories(&self) -> Option<(&str, &str)> {
+        let ((from, old), (to, new)) = (self.from.rsplit_once('/')?, self.to.rsplit_once('/')?);
+        let overlap = Path::new(from).starts_with(to) || Path::new(to).starts_with(from);
+        (old == new && !overlap).then_some((from, to))
+    }
+}
+
 /// What the log says up to `offset`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Renames {
@@ -119,35 +132,59 @@ pub(crate) async fn complete(daemon: Daemon) -> io::Result<()> {
         let mut state = read.map_err(io::Error::other)??;
         state.save(&daemon)?;
         daemon.free_log(state.offset);
-        let Some(index) = state.stranded.iter().position(|file| !file.is_lost) else {
+        let Some(first) = state.stranded.iter().find(|file| !file.is_lost).cloned() else {
             return Ok(());
         };
-        if move_object(&daemon, &state.stranded[index]).await? {
-            state.stranded.remove(index);
+        let is_due = |file: &Stranded| {
+            let is_sibling =
+                first.directories().is_some() && file.directories() == first.directories();
+            *file == first || is_sibling && !file.is_lost
+        };
+        let listed = if let Some((from, to)) = first.directories() {
+            let due = state.stranded.iter().filter(|file| is_due(file));
+            let names: Vec<&str> = due.map(Stranded::name).collect();
+            let list = daemon.directory.join("moving");
+            std::fs::write(&list, names.join("\n"))?;
+            move_objects(&daemon, from, to, Some(&list)).await?
         } else {
-            state.stranded[index].is_lost = true;
+            move_objects(&daemon, &first.from, &first.to, None).await?
+        };
+        state
+            .stranded
+            .retain(|file| !(is_due(file) && listed.lines().any(|name| name == file.name())));
+        for file in &mut state.stranded {
+            file.is_lost = file.is_lost || is_due(file);
         }
         daemon.signal(Signal::SIGHUP);
         state.save(&daemon)?;
     }
 }
 
-/// Returns whether the store has the new name afterwards. After an error, another try may work.
-async fn move_object(daemon: &Daemon, file: &Stranded) -> io::Result<bool> {
+/// Moves one object, or those of a directory that `list` names. Returns the names that the destination has afterwards, one in each line.
+/// After an error, another try may work.
+async fn move_objects(
+    daemon: &Daemon,
+    from: &str,
+    to: &str,
+    list: Option<&Path>,
+) -> io::Result<String> {
     let location = daemon.url().and_then(|url| Location::parse(&url).ok());
     let (Some(location), Some(environment)) = (location, daemon.environment()) else {
         return Err(io::Error::other("rclone has exited"));
     };
-    let [from, to] =
-        [&file.from, &file.to].map(|name| format!("{}{name}", rclone::path(&location)));
+    let [from, to] = [from, to].map(|name| format!("{}{name}", rclone::path(&location)));
+    let verb = if list.is_some() { "move" } else { "moveto" };
     let mut listed = Vec::new();
     for arguments in [
-        vec!["moveto", "--ignore-existing", from.as_str()],
+        vec![verb, "--ignore-existing", from.as_str()],
         vec!["lsf", "--files-only"],
     ] {
         let mut command = tokio::process::Command::from(rclone::command(&environment));
         command.args(arguments).arg(&to).kill_on_drop(true);
         command.args(["--s3-no-check-bucket", "--azureblob-no-check-container"]);
+        if let Some(list) = list {
+            command.arg("--files-from-raw").arg(list);
+        }
         let output = command.output().await?;
         let errors = String::from_utf8_lossy(&output.stderr).into_owned();
         if !output.status.success() && rclone::is_outage(&errors) {
@@ -155,7 +192,7 @@ async fn move_object(daemon: &Daemon, file: &Stranded) -> io::Result<bool> {
         }
         listed = output.stdout;
     }
-    Ok(!listed.is_empty())
+    Ok(String::from_utf8_lossy(&listed).into_owned())
 }
 
 #[cfg(test)]

@@ -45,6 +45,8 @@ impl<'a> Scan<'a> {
             } else if let Some(verb) = command.find_subcommand(word) {
                 command = verb;
                 scan.path.push(verb);
+            } else if word == "help" && command.has_subcommands() {
+                scan.is_closed = true;
             } else {
                 let is_named = scan.has_flag || !scan.bare.is_empty();
                 scan.bare.push(index);

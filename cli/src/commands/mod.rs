@@ -84,7 +84,12 @@ impl Arguments {
         let (mut grammar, line) = bare_names::expand(Self::command(), words.clone());
         let mut matches = grammar.try_get_matches_from_mut(line).map_err(|error| {
             // Only a command line that ends in a message pays for the layout of the help.
-            let (grammar, line) = bare_names::expand(help::for_terminal(Self::command()), words);
+            let (mut grammar, line) =
+                bare_names::expand(help::for_terminal(Self::command()), words);
+            if error.kind() == clap::error::ErrorKind::MissingSubcommand {
+                // clap shows the help only if there is no argument, and counts TRAINYARD_CONFIG as one.
+                grammar = grammar.mut_args(|arg| arg.env(None));
+            }
             grammar.try_get_matches_from(line).err().unwrap_or(error)
         })?;
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut grammar))

@@ -198,6 +198,7 @@ fn wrong_defaults_are_named_and_only_a_terminal_gets_local_times() {
     let script = r#"
         export PATH=$PWD/target/quickstart:$PATH TRAINYARD_CONFIG=a/clients/admin/config.toml TZ=JST-9
         start a.log trainyard dev --schedulers 1 --nodes 0 --data a --no-http
+        trainyard 2>&1 | grep -qx 'Daily use:'
         trainyard workspace create demo >/dev/null
         for default in 'workspace deno' 'workspace demo' 'cluster gpu'; do trainyard config set $default 2>&1; done
         {

@@ -86,7 +86,7 @@ fn whoever_should_not_join_hears_why_and_what_to_do() {
     w.now = 2_000;
     refused(
         join(&mut w, "node/a", 7, 1),
-        "expired at 1970-01-01 00:33:20 UTC",
+        "expired at 1970-01-01T00:33:20Z",
     );
     assert!(w.state.join_tokens(&w.time()).is_empty());
     let delete = store::Delete {

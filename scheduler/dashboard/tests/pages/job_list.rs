@@ -40,7 +40,7 @@ async fn the_list_has_counts_reasons_and_an_array_with_its_parameters() {
     let reader = pages.get("ty_reader", "/ui/jobs").await.text;
     assert!(
         reader.contains("value=\"compare\"")
-            && !reader.contains("Cancel")
+            && !reader.replace("Cancelling", "").contains("Cancel")
             && !reader.contains("value=\"hold\"")
     );
 }

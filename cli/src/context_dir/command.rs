@@ -2,12 +2,12 @@
 //! and sets the variables that describe the context. Paths of data and results stay, because the job may mean the original.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use trainyard_proto::v1::{EnvironmentVariable, Job, JobSpec};
 use trainyard_shared::job::shell::{for_shell, quote};
 
-use super::contents::{Contents, is_source};
+use super::contents::{CONFIGURATIONS, Contents, has_extension, is_source};
 use super::git::Revision;
 use super::words::{self, is_output, key_and_value};
 use crate::results::spec::IMPORT_HOOK;
@@ -87,6 +87,16 @@ pub(super) fn keeps_hook(value: &str) -> bool {
     value.contains(PYTHONPATH) || value.contains(IMPORT_HOOK)
 }
 
+/// Whether the job only reads a script or configuration file. A JSON or YAML file may be the result of an earlier run, which the job
+/// must write again in its place, so its flag must say otherwise.
+fn is_input(key: &str, path: &Path) -> bool {
+    let lower = key.to_lowercase();
+    let mut words = lower.split(|c: char| !c.is_alphabetic());
+    let is_configuration =
+        words.any(|word| matches!(word, "config" | "configuration" | "conf" | "cfg"));
+    !is_output(key) && (is_configuration || !has_extension(path, &CONFIGURATIONS))
+}
+
 /// Changes the paths in the job's command and variables. Returns the files concerned.
 pub(super) fn redirect(
     spec: &mut JobSpec,
@@ -96,7 +106,7 @@ pub(super) fn redirect(
     let mut files = BTreeSet::new();
     let mut copy_of = |key: &str, value: &str| {
         let path = contents.relative(value).filter(|path| {
-            !is_output(key) && contents.has(path) && is_source(&contents.root.join(path))
+            is_input(key, path) && contents.has(path) && is_source(&contents.root.join(path))
         })?;
         let name = path.to_str().filter(|name| !name.contains('$'))?.to_owned();
         files.insert(path);
@@ -109,7 +119,7 @@ pub(super) fn redirect(
     }
     let (paths, lines) = fields(spec);
     for path in paths {
-        if let Some(name) = copy_of("", path) {
+        if let Some(name) = copy_of("config", path) {
             *path = format!("${CONTEXT}/{name}");
         }
     }
@@ -187,5 +197,26 @@ pub(crate) fn commit(job: &Job) -> String {
         (Some(commit), Some("0")) => format!("{commit} (clean)"),
         (Some(commit), Some("1")) => format!("{commit} (dirty: with uncommitted changes)"),
         (commit, _) => commit.unwrap_or_default().to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_file_that_may_be_a_result_keeps_its_path() {
+        for (key, file, is_input) in [
+            ("", "train.py", true),
+            ("--model_config", "a.json", true),
+            ("--metrics", "a.json", false),
+            ("--confusion", "a.json", false),
+            ("--save-config", "a.yaml", false),
+            ("", "a.json", false),
+        ] {
+            assert_eq!(
+                super::is_input(key, file.as_ref()),
+                is_input,
+                "{key} {file}"
+            );
+        }
     }
 }

@@ -148,10 +148,11 @@ class Contexts(Project):
         script = f"""import importlib.util, sys
 sys.path.insert(0, '{self.root}/more')
 import pkg.generated, space.part, by_variable, by_code, installed
-print(importlib.util.find_spec('pkg.later'), open(sys.argv[1]).read())"""
+print(importlib.util.find_spec('pkg.later'), open(sys.argv[2]).read())"""
         write({**dict.fromkeys(modules, "print('old')"), "bin/train.py": script, "a b.yaml": "old", ".gitignore": ".venv\ngenerated.py"})
         write({f".venv/{SITE}/pkg.pth": f"{self.root}/src", f".venv/{SITE}/installed.py": "", "src/pkg/generated.py": ""})
-        line = f"PYTHONPATH={self.root}/extra:site python {self.root}/bin/train.py '{self.root}/a b.yaml'; ls -A | grep -c trainyard; true"
+        line = f"PYTHONPATH={self.root}/extra:site python {self.root}/bin/train.py --config '{self.root}/a b.yaml'"
+        line += "; ls -A | grep -c trainyard; true"
         jobs = self.submit(line, venv=".venv") + self.submit(line, venv=".venv", unpack_on="node")
         write(dict.fromkeys([*modules, "bin/train.py", "a b.yaml", "src/pkg/later.py"], "print('new')"))
         self.assertEqual(self.outputs(jobs), {"old old old old old None old 0"})

@@ -7,7 +7,7 @@ from __future__ import annotations
 import re
 from typing import Any, NamedTuple
 
-from ._contents import Contents, is_source
+from ._contents import CONFIGURATIONS, Contents, is_source
 from ._environment import literal, quote
 from ._messages import warn
 from .v1 import job_pb2
@@ -80,6 +80,9 @@ def redirect(spec: job_pb2.JobSpec, contents: Contents, *, has_hook: bool) -> No
         path = contents.relative(value)
         if not path or is_output(key) or not contents.has(path) or not is_source(contents.root / path) or "$" in str(path):
             return ""
+        # It may be the result of an earlier run, which the job must write again in its place.
+        if path.suffix in CONFIGURATIONS and not re.search("(?<![a-z])(config|configuration|conf|cfg)(?![a-z])", key.lower()):
+            return ""
         warn(f"context: the job uses the context's copy of {contents.root / path}")
         return str(path)
 
@@ -87,7 +90,7 @@ def redirect(spec: job_pb2.JobSpec, contents: Contents, *, has_hook: bool) -> No
         if name := copy_of(variable.name, variable.value):
             variable.value = f"$TRAINYARD_CONTEXT/{name}"
     for settings, field, path in fields(spec, "file_path"):
-        if name := copy_of("", path):
+        if name := copy_of("config", path):
             setattr(settings, field, f"$TRAINYARD_CONTEXT/{name}")
     for settings, field, line in fields(spec, "command_line"):
         # A here-document is not shell text.

@@ -128,7 +128,9 @@ fn first_script(line: &str) -> Option<(PathBuf, bool)> {
         .map(|word| word.text.as_str())
         .filter(|text| !matches!(*text, "-u" | "-B"));
     let (script, is_executed) = match texts.next()? {
-        program if program.starts_with("./") => (program, true),
+        program if program.contains('/') && !program.starts_with('/') && !program.contains('=') => {
+            (program, true)
+        }
         program if is_python(program) || matches!(program, "bash" | "sh") => (
             texts
                 .next()
@@ -177,6 +179,12 @@ fn ignored(contents: &Contents, user: &str, path: &Path) -> String {
         .take_while(|above| !contents.has(above))
         .last()
         .unwrap_or(path);
+    if contents.root.join(top).join("pyvenv.cfg").exists() {
+        let (path, top) = (path.display(), top.display());
+        return format!(
+            "{user} uses {path}, but that environment is not in the context; pass `--venv {top}` and call its programs by name"
+        );
+    }
     format!(
         "{user} uses {}, which is ignored and so is not in the context; to send it, add `!/{}` to .trainyardignore",
         path.display(),

@@ -93,7 +93,7 @@ class Search:
     def _start_problem(self, line: str) -> str:
         words = split(line)
         program, script, *_ = [word.text for word in words if word.text not in ("-u", "-B")] + ["", ""]
-        if is_executed := program.startswith("./"):
+        if is_executed := "/" in program and not program.startswith("/") and "=" not in program:
             script = program
         elif not (PYTHON.fullmatch(program) or program in ("bash", "sh")) or not script.endswith((".py", ".sh")):
             return ""

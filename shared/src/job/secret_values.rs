@@ -133,7 +133,7 @@ pub fn looks_secret(name: &str) -> bool {
         .iter()
         .any(|suffix| name.ends_with(suffix));
     has_suffix
-        || ["KEY", "PASS", "PAT"].contains(&last)
+        || ["KEY", "PASS", "PAT", "PW"].contains(&last)
         || ENDINGS.iter().any(|it| last.ends_with(it))
 }
 

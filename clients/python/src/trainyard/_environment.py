@@ -105,6 +105,8 @@ def add_env_file(spec: job_pb2.JobSpec, path: Path) -> None:
                 f"env_file: {path}: {name} is passed literally, because $NAME, ~ and commands are not expanded in an env file; write "
                 "the full value, export it in the job's command, or put it in single quotes to confirm"
             )
+        if "\n" in value and ("\\" in value or value[1:3] == ":\n"):
+            warn(f"env_file: {path}: {name} has a line break; in double quotes `\\n` is one, so put a Windows path in single quotes")
         if found := lookalike(value):
             warn(f"env_file: {path}: the value of {name} has {found}")
         is_secret = looks_secret(name, value)

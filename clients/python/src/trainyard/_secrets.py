@@ -17,7 +17,7 @@ SETTING_WORDS = "COLUMN DIR ENDPOINT FIELD FILE HOST ID METHOD MODE MODEL NAME P
 TOKEN_PREFIXES = """
     AIza AKIA ASIA eyJ gho_ ghp_ ghs_ github_pat_ glpat- hf_ nvapi- pypi- sk- sk_live_ ty_ tyv_ wandb_v1_ xoxb- xoxp-
 """.split()
-SECRET_NAME = re.compile(r"(?i)(TOKEN|SECRET|PASSWORD|PASSWD|PASSPHRASE|APIKEY|_PWD|WEBHOOK(_URL)?|(^|[-_.])(KEY|PASS|PAT))[0-9_]*$")
+SECRET_NAME = re.compile(r"(?i)(TOKEN|SECRET|PASSWORD|PASSWD|PASSPHRASE|APIKEY|_PWD|WEBHOOK(_URL)?|(^|[-_.])(KEY|PASS|PAT|PW))[0-9_]*$")
 CREDENTIAL_PART = re.compile(
     r"(?i)://[^/? :]*:[^/? ]+@|((account|access_?|api[-_]?)key|password|;pwd|secret|signature|[?&]sig|[?&]token|access_token)="
     r'|"password":|secret":|authorization[:=]|bearer |private key-----|hooks\.slack\.com/|/api/webhooks/|\.webhook\.office\.com/'

@@ -145,6 +145,10 @@ fn add_file(
                  export it in the job's command, or put it in single quotes to confirm"
             ));
         }
+        // As in "C:\new\train".
+        if value.contains('\n') && (value.contains('\\') || value.get(1..3) == Some(":\n")) {
+            applied.warnings.push(format!("{place}: {name} has a line break; in double quotes `\\n` is one, so put a Windows path in single quotes"));
+        }
         if let Some(found) = lookalikes::first(&value) {
             applied
                 .warnings

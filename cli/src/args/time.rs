@@ -48,7 +48,11 @@ pub(crate) fn past(text: &str, expected: &str) -> Result<Timestamp, String> {
 
 /// As [`parse`], or a delay, or the next occurrence of a time of day.
 pub(crate) fn begin(text: &str) -> Result<Timestamp, String> {
-    let seconds = seconds(text.trim(), &ZonedDateTime::now())?;
+    let now = ZonedDateTime::now();
+    let seconds = seconds(text.trim(), &now)?;
+    if seconds < now.timestamp().as_second() - 60 {
+        note("warning: the begin time is in the past, so the job does not wait");
+    }
     Ok(Timestamp { seconds, nanos: 0 })
 }
 
@@ -112,6 +116,11 @@ fn with_abbreviation(text: &str, zone: &TimeZone) -> Option<jiff::Timestamp> {
 }
 
 fn local(civil: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
+    if zone.is_unknown() {
+        note(
+            "warning: your time zone is unknown, so the time is read as UTC; check the variable TZ, or add an offset such as +02:00",
+        );
+    }
     let candidates = zone.to_ambiguous_timestamp(civil);
     if candidates.is_ambiguous() {
         return Err(format!(

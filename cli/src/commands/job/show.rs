@@ -12,7 +12,7 @@ use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
 use trainyard_shared::job::idle_gpus;
 use trainyard_shared::job::log_metrics;
-use trainyard_shared::job::{file_pattern, oom_kills, stall};
+use trainyard_shared::job::{file_pattern, memory, oom_kills, stall};
 use trainyard_shared::text::escape;
 
 use super::attempt_lines::attempt_lines;
@@ -350,6 +350,11 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
                 })
                 .unwrap_or_default()
                 .to_string(),
+        )
+        .add_all(
+            "Memory",
+            spec.and_then(|spec| memory::describe(spec.resources_per_node.as_ref()?))
+                .map(|(size, _)| format!("{size} on each node")),
         )
         .add("Time limit", time_limit(job))
         .add(

@@ -59,5 +59,5 @@ pub(crate) fn make_stdout_private() -> Result<(), Error> {
         Ok(())
     };
     restrict()
-        .map_err(|error| Error::failure(format!("the output cannot be made private: {error}")))
+        .map_err(|error| Error::failure(format!("other users can read the output file, and that cannot be changed ({error}); print to a terminal or to a file of your own")))
 }

@@ -176,8 +176,8 @@ pub(super) async fn output(command: &mut Command) -> Result<String, Error> {
         finished.map_err(|error| Error::failure(format!("cannot run {name}: {error}")))?;
     match finished.status {
         Some(status) if status.success() => Ok(finished.stdout),
-        Some(_) => Err(Error::failure(format!(
-            "{name} failed: {}",
+        Some(status) => Err(Error::failure(format!(
+            "{name} failed ({status}): {}",
             finished.stderr.trim()
         ))),
         None => Err(Error::failure(format!(

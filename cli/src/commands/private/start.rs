@@ -75,11 +75,21 @@ pub(super) async fn run(site: &SiteDir, args: &StartArgs) -> Result<u8, Error> {
             "a private site does not run as root; submit the script as an ordinary user",
         ));
     }
-    sibling("trainyard-agent")?;
-    let shares = job.shares().await?;
-    let end = watch::Sender::new(ending::end_of(job.state().await?));
     site.prepare()?;
     let claim = Claim::take(site, &job).await?;
+    let failed = |error: &Error| format!("it failed in Slurm job {} ({error})", job.id);
+    let allocation = async {
+        sibling("trainyard-agent")?;
+        Ok::<_, Error>((job.shares().await?, job.state().await?))
+    };
+    // Otherwise the login node would show why the previous allocation ended.
+    let (shares, state) = allocation.await.inspect_err(|error| {
+        let why = failed(error);
+        let _ = claim.write(ENDING, &why);
+        let _ = site.withdraw(&site.not_running(&why));
+        let _ = claim.write(ENDED, &why);
+    })?;
+    let end = watch::Sender::new(ending::end_of(state));
     let mut stop = StopSignals::new()?;
     let run = Run {
         site,
@@ -97,7 +107,7 @@ pub(super) async fn run(site: &SiteDir, args: &StartArgs) -> Result<u8, Error> {
     };
     let why = match &result {
         Ok(why) => why.clone(),
-        Err(error) => format!("it failed in Slurm job {} ({error})", job.id),
+        Err(error) => failed(error),
     };
     // A full disk must not keep the daemons from being stopped.
     let _ = run.claim.write(ENDING, &why);

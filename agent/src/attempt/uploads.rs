@@ -152,10 +152,19 @@ impl Runner {
         } else {
             daemon.signal(Signal::SIGKILL);
             let name = format!("not-uploaded-{index}");
+            // Clients then get that directory instead of the scratch directory.
+            let has_other_workdir = layout.outputs.iter().any(|output| output.id == workdir::ID)
+                || !layout.work_dir.starts_with(&layout.job_root);
             match uploads
                 .rescue(layout.job_root.join(&name), layout.user.credentials.clone())
                 .await
             {
+                Ok(()) if has_other_workdir => {
+                    format!(
+                        "copy them from {} on the node",
+                        layout.job_root.join(&name).display()
+                    )
+                }
                 Ok(()) => format!(
                     "download the directory {name} with `trainyard job file get -d {}`",
                     workdir::ID

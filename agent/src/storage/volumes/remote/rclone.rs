@@ -119,6 +119,8 @@ pub(super) fn mount(
         // `renames` follows the log.
         "--log-level=INFO",
         "--vfs-links",
+        // Otherwise two spellings of `é` name the same file.
+        "--no-unicode-normalization",
         "--transfers=8",
         "--default-permissions",
         "--s3-directory-markers",

@@ -3,6 +3,8 @@
 //! A reset runs only while the node has no job, and only on GPUs that the agent itself withholds until a reset. An order that is repeated
 //! after a restart of the agent is therefore harmless.
 
+use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use tracing::{info, warn};
 use trainyard_proto::v1::{RepairHereRequest, RepairHereResponse};
 use trainyard_shared::daemon::program::{self, Keep};
 use trainyard_shared::daemon::spawn;
+use trainyard_shared::text::escape;
 
 use crate::layout::environment::on_one_line;
 use crate::node::host::Host;
@@ -20,6 +23,8 @@ use crate::node::reboot::is_idle;
 
 /// Used if `gpu_reset_command` is not set.
 const DEFAULT_COMMAND: [&str; 3] = ["nvidia-smi", "--gpu-reset", "-i"];
+/// Every CUDA program has this device open.
+const CUDA_DEVICE: &str = "/dev/nvidia-uvm";
 const DEADLINE: Duration = Duration::from_secs(300);
 /// Bytes of each of the command's streams that are reported.
 const OUTPUT_MAX: usize = 200;
@@ -53,7 +58,17 @@ impl Repairs {
         let Some(offer) = self.host.driver.offer() else {
             return Some(RepairHereResponse::default());
         };
-        let faults = remedy::faults(offer.borrow().as_ref()?);
+        let offer = offer.borrow().clone()?;
+        let mut foreign = self.host.driver.foreign_process();
+        // The driver's last list of processes is out of date, or was lost in a restart.
+        if !offer.fault.is_empty() {
+            foreign = foreign.filter(|pid| Path::new(&format!("/proc/{pid}")).exists());
+            if foreign.is_none() && is_idle(&self.host) {
+                foreign = tokio::task::spawn_blocking(|| user_of(Path::new(CUDA_DEVICE)))
+                    .await
+                    .ok()?;
+            }
+        }
         if id != 0 && id != last.id && is_idle(&self.host) {
             *last = Reset { id, result: None };
             let (host, last) = (Arc::clone(&self.host), Arc::clone(&self.last));
@@ -71,11 +86,29 @@ impl Repairs {
         }
         let result = last.result.clone().filter(|_| last.id == id);
         Some(RepairHereResponse {
-            faults,
+            faults: remedy::faults(&offer),
             reset_finished: result.is_some(),
             problem: result.and_then(Result::err).unwrap_or_default(),
-            foreign_process: self.host.driver.foreign_process(),
+            foreign_process: foreign.map(describe).unwrap_or_default(),
         })
+    }
+}
+
+/// The ID of a process that has this file open.
+fn user_of(file: &Path) -> Option<u32> {
+    let list = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
+    list(Path::new("/proc")).find_map(|process| {
+        let pid = process.file_name().to_str()?.parse().ok()?;
+        let mut open = list(&process.path().join("fd"));
+        open.any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == file))
+            .then_some(pid)
+    })
+}
+
+fn describe(pid: u32) -> String {
+    match fs::read_to_string(format!("/proc/{pid}/comm")) {
+        Ok(name) => format!("{}, PID {pid}", escape::line(name.trim())),
+        Err(_) => format!("PID {pid}"),
     }
 }
 
@@ -111,5 +144,16 @@ async fn run(host: &Host, gpus: String) -> Result<(), String> {
             "{name} did not finish within {} s",
             DEADLINE.as_secs()
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_process_with_the_device_open_is_found() {
+        let device = tempfile::NamedTempFile::new().unwrap();
+        let path = device.path().canonicalize().unwrap();
+        assert!(super::user_of(&path).is_some());
+        assert_eq!(super::user_of(&path.with_extension("other")), None);
     }
 }

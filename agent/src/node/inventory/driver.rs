@@ -186,13 +186,10 @@ impl Driver {
         }
     }
 
-    /// A process that belongs to no job and computes on a GPU; empty if there is none.
+    /// The ID of a process that belonged to no job and computed on a GPU when the driver last responded.
     #[must_use]
-    pub fn foreign_process(&self) -> String {
-        let asked = self.0.as_ref();
-        asked.map_or_else(String::new, |asked| {
-            asked.shared.holdings().foreign_process.clone()
-        })
+    pub fn foreign_process(&self) -> Option<u32> {
+        self.0.as_ref()?.shared.holdings().foreign_process
     }
 
     /// Runs `command` for those of these GPUs that wait for a reset, and then queries the driver. It gets their UUIDs with commas.

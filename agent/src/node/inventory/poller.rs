@@ -72,8 +72,8 @@ pub(super) struct Holdings {
     pub(super) released: BTreeSet<u32>,
     /// When a query last started, or an attempt last released GPUs.
     pub(super) seen: Option<Instant>,
-    /// The name of a process that the last query found on a GPU that no attempt held.
-    pub(super) foreign_process: String,
+    /// The ID of a process that the last query found on a GPU that no attempt held.
+    pub(super) foreign_process: Option<u32>,
 }
 
 impl Shared {

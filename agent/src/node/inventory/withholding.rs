@@ -113,8 +113,8 @@ fn fabric_fault(gpu: &FoundGpu) -> Option<String> {
     }
 }
 
-/// The name of a process that computes on a working GPU without a job, however little memory it uses; or nothing.
-pub(super) fn foreign_process(offer: &Offer, evidence: &Evidence<'_>) -> String {
+/// The ID of a process that computes on a working GPU without a job, however little memory it uses.
+pub(super) fn foreign_process(offer: &Offer, evidence: &Evidence<'_>) -> Option<u32> {
     let has_failed = |gpu| fault(gpu, evidence).is_some_and(|found| found.cause == Cause::Failed);
     let free = offer
         .gpus
@@ -126,9 +126,7 @@ pub(super) fn foreign_process(offer: &Offer, evidence: &Evidence<'_>) -> String 
             .iter()
             .find(|found| found.uuid == gpu.uuid)
     });
-    let process = used.find_map(|found| found.processes.first());
-    let name = process.map(|process| format!("PID {} {}", process.pid, process.name));
-    name.unwrap_or_default().trim_end().to_owned()
+    used.find_map(|found| Some(found.processes.first()?.pid))
 }
 
 fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {

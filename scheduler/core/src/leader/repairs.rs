@@ -77,6 +77,8 @@ pub struct Order {
     pub revision: u64,
     /// What to send.
     pub request: RepairHereRequest,
+    /// Whether jobs hold the node. The agent cannot always tell other processes from theirs.
+    pub is_busy: bool,
     /// Whether the node is ready for its node test.
     pub is_test_due: bool,
 }
@@ -117,6 +119,7 @@ pub fn orders(state: &State, policy: &Policy) -> Vec<Order> {
                         .collect(),
                 }
             }),
+            is_busy: state.is_busy(&node.name),
             is_test_due: repair::phase(node) == Phase::Testing && remaining_fault(node).is_none(),
         }
     };
@@ -203,6 +206,7 @@ impl Repairer {
             schedulers,
             node,
             findings,
+            was_busy: order.is_busy,
             faults: faults.take(FAULTS_MAX).map(bounded).collect(),
             now,
             phase_s: now_s.saturating_sub(seen.1),
@@ -221,6 +225,8 @@ struct Case<'a> {
     schedulers: &'a Schedulers,
     node: &'a Node,
     findings: &'a Findings,
+    /// Whether jobs held the node when its agent was asked.
+    was_busy: bool,
     /// What the agent reports now.
     faults: Vec<RepairableFault>,
     now: &'a Timestamp,
@@ -394,7 +400,7 @@ impl Case<'_> {
         let is_late = self.phase_s > self.policy.max_drain_s;
         if let Some(obstacle) = self.obstacle() {
             Some(self.step(Phase::Waiting, &obstacle))
-        } else if self.state.is_busy(&self.node.name) {
+        } else if self.was_busy {
             is_late.then(|| self.step(Phase::Waiting, LONG_JOBS))
         } else if self.findings.agent.is_none() {
             is_late.then(|| self.step(Phase::Waiting, "the agent does not respond"))

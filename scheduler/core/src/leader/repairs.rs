@@ -158,7 +158,9 @@ fn is_drained(node: &Node, uuid: &str) -> bool {
 fn remaining_fault(node: &Node) -> Option<&str> {
     let faults = &node.repair.as_ref()?.faults;
     let is_treated = |uuid: &str| faults.iter().any(|fault| fault.gpu == uuid);
-    broken(node).find_map(|(uuid, reason)| is_treated(uuid).then_some(reason))
+    let (_, reason) = broken(node).find(|(uuid, _)| is_treated(uuid))?;
+    // The rest advises the remedy that was just applied.
+    reason.split("; ").next()
 }
 
 /// The repair decisions of one term.
@@ -293,6 +295,8 @@ impl Case<'_> {
     fn start(&self) -> Option<AdvanceRepair> {
         let fault = &self.faults.first()?.description;
         let last = (self.node.repair.as_ref()).and_then(|repair| repair.remedy_times.last());
+        // A repair that waits may have applied its own first remedy.
+        let last = last.filter(|_| repair::phase(self.node) != Phase::Waiting);
         if last.is_some_and(|at| is_within(at, self.policy.give_up_within_s, self.now)) {
             let message = format!(
                 "the node failed again soon after its last repair, so its hardware may be defective: {fault}"
@@ -433,7 +437,10 @@ impl Case<'_> {
             Some(fault) => format!("the reset did not help: {}", fault.description),
             None => return Some(self.step(Phase::Testing, "testing the node after the GPU reset")),
         };
-        match self.interference().as_deref().or(self.reboot_obstacle()) {
+        if let Some(interference) = self.interference() {
+            return Some(self.step(Phase::Waiting, &format!("{problem}; {interference}")));
+        }
+        match self.reboot_obstacle() {
             None => self.reboot(&format!("rebooting the host, because {problem}")),
             Some(obstacle) => {
                 let message = format!("{problem}; the host needs a reboot, but {obstacle}");

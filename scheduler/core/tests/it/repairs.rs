@@ -356,3 +356,15 @@ fn a_reset_that_hangs_keeps_jobs_away() {
     assert_eq!(site.settle(), [Failed]);
     assert!(site.is_drained("n1"));
 }
+
+#[test]
+fn a_repair_that_is_disturbed_during_a_failing_reset_continues_later() {
+    let mut site = Site::new(1, both());
+    site.fail("n1", false);
+    site.settle();
+    site.drain("n1");
+    site.fail_reset("n1");
+    assert_eq!(site.settle(), [Waiting]);
+    assert!(site.undrain("n1"));
+    assert_eq!(site.settle(), [Rebooting]);
+}

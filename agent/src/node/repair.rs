@@ -26,6 +26,8 @@ const DEFAULT_COMMAND: [&str; 3] = ["nvidia-smi", "--gpu-reset", "-i"];
 /// Every CUDA program has this device open.
 const CUDA_DEVICE: &str = "/dev/nvidia-uvm";
 const DEADLINE: Duration = Duration::from_secs(300);
+/// Exists in the data directory while the command runs.
+const MARKER: &str = "gpu-reset";
 /// Bytes of each of the command's streams that are reported.
 const OUTPUT_MAX: usize = 200;
 
@@ -114,6 +116,11 @@ fn describe(pid: u32) -> String {
 
 /// Runs the reset command for these UUIDs, which are separated by commas.
 async fn run(host: &Host, gpus: String) -> Result<(), String> {
+    // The command of an agent that was killed may still be running.
+    let marker = host.dirs.data.join(MARKER);
+    if let Ok(started) = fs::metadata(&marker).and_then(|status| status.modified()) {
+        tokio::time::sleep(DEADLINE.saturating_sub(started.elapsed().unwrap_or_default())).await;
+    }
     // A slow driver may have delayed the reset until the leader gave up.
     if !is_idle(host) {
         return Err("a job started before the reset".to_owned());
@@ -133,7 +140,10 @@ async fn run(host: &Host, gpus: String) -> Result<(), String> {
         .args(words)
         .arg(gpus)
         .env("TRAINYARD_NODE", &host.node);
+    // A full disk must not prevent the reset.
+    let _ = fs::write(&marker, "");
     let finished = program::run(&mut command, DEADLINE, Keep::First(OUTPUT_MAX)).await;
+    let _ = fs::remove_file(marker);
     let finished = finished.map_err(|error| format!("{name} cannot be run: {error}"))?;
     let output = format!("{} {}", finished.stderr.trim(), finished.stdout.trim());
     match (finished.status, output.trim()) {

@@ -126,7 +126,7 @@ fn an_nfs_error_names_server_export_and_the_programs_words() {
     assert_eq!(
         hung.to_string(),
         "volume ext: cannot mount 10.0.0.9:/export/data of file server workspaces/w/fileServers/f: no response within \
-         30000 ms"
+         30 s"
     );
 }
 

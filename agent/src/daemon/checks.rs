@@ -68,6 +68,13 @@ pub(super) fn closed(data: &Path, user: &TaskUser) -> Option<DaemonError> {
     })
 }
 
+/// Resolves the path up to its last `..`, which the paths of jobs must not contain.
 pub(super) fn absolute(dir: &Path) -> Result<PathBuf, DaemonError> {
-    std::path::absolute(dir).map_err(data(dir))
+    let path = std::path::absolute(dir).map_err(data(dir))?;
+    let Some(start) = path.ancestors().find(|start| start.ends_with("..")) else {
+        return Ok(path);
+    };
+    let mut resolved = start.canonicalize().map_err(data(dir))?;
+    resolved.extend(path.components().skip(start.components().count()));
+    Ok(resolved)
 }

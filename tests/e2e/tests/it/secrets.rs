@@ -183,7 +183,8 @@ fn commands(cluster: &Cluster) -> Vec<Vec<String>> {
         let reads = [
             "list", "show", "explain", "top", "report", "status", "events", "audit",
         ];
-        if !reads.contains(&verb[0]) || nouns == ["config"] {
+        // `config` and `private` read files of the user, and ask the site nothing.
+        if !reads.contains(&verb[0]) || matches!(nouns, ["config" | "private"]) {
             continue;
         }
         let has = |text: &str, flag: &str| text.contains(&format!("{flag} <"));

@@ -73,6 +73,7 @@ use crate::supervisor::reconcile::{AttemptKey, Goal};
 
 pub(crate) use metrics::open_logs;
 use runner::{register_mounts, task_user};
+pub(crate) use uploads::stop_uploads;
 
 /// A runner at work. Dropping it leaves the tasks running.
 #[derive(Debug)]

@@ -24,8 +24,6 @@ impl Runner {
                 }
                 if goal.fence {
                     self.tasks.kill();
-                    drop(goal);
-                    self.stop_uploads();
                 }
             }
             self.forward_signals();

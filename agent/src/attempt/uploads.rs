@@ -13,13 +13,35 @@ use super::problem::{Problem, UPLOAD_FAILED};
 use super::runner::Runner;
 use super::step::{Step, interruptible, took};
 use crate::layout::Layout;
+use crate::node::host::Host;
+use crate::storage::volumes::remote::fence;
 use crate::storage::volumes::remote::uploads::{self, Uploads};
 use crate::storage::workdir;
+use crate::supervisor::reconcile::AttemptKey;
 
 /// The wait for an upload without progress, if the schedulers name none.
 const SHORTEST_WAIT: Duration = Duration::from_secs(15);
 /// An upload that takes longer appears in the execution log.
 const SLOW: Duration = Duration::from_secs(6);
+
+/// After the lease has expired, a late upload could replace a file of the job's next attempt. All attempts of a node share the lease, so no
+/// running job needs the cluster's mounts.
+pub(crate) fn stop_uploads(host: &Host, key: &AttemptKey) {
+    for target in host.mounted.targets() {
+        let daemon = host.mounted.daemon(&target);
+        if !daemon.has_cache() {
+            continue;
+        }
+        if target.starts_with(host.dirs.scratch_dir(&key.uid, key.attempt)) {
+            daemon.signal(Signal::SIGKILL);
+        } else if target.starts_with(host.dirs.mounts()) {
+            if let Err(error) = fence::stop(&daemon, &key.to_string()) {
+                tracing::warn!(target = %target.display(), %error, "cannot cancel the pending uploads");
+            }
+            host.cluster_mounts.say_stale(&target);
+        }
+    }
+}
 
 impl Runner {
     /// The mount points of the attempt's object stores. They come from the record, because a binding may have changed.
@@ -39,16 +61,6 @@ impl Runner {
             return Duration::ZERO;
         }
         Duration::from_secs(goal.assignment.upload_wait_seconds.into()).max(SHORTEST_WAIT)
-    }
-
-    /// After the lease has expired, a late upload could replace a file of the job's next attempt.
-    pub(super) fn stop_uploads(&self) {
-        let Some(layout) = &self.layout else { return };
-        for target in self.cached_mounts(layout) {
-            if target.starts_with(&layout.job_root) {
-                self.host.mounted.daemon(&target).signal(Signal::SIGKILL);
-            }
-        }
     }
 
     fn shares_preparation(&self) -> bool {
@@ -118,8 +130,17 @@ impl Runner {
         let mut uploads = Uploads::new(daemon.clone(), target, is_shared);
         let (started, mut is_slow) = (Instant::now(), false);
         let why = loop {
-            match uploads.poll(self.upload_wait()).await {
-                Err(_) if self.goal.borrow().fence => break "the node's lease expired".to_owned(),
+            let polled = uploads.poll(self.upload_wait().max(SHORTEST_WAIT)).await;
+            let is_fenced = self.goal.borrow().fence;
+            let is_stopped = is_shared && is_fenced && polled.is_err() && daemon.pid().is_none();
+            if is_stopped || fence::is_cancelled(&daemon, &self.key.to_string()) {
+                return Err(format!(
+                    "files did not reach {url} before the node's lease expired; run the job again, or ask an administrator for {} on the node",
+                    fence::kept_files(&daemon).display()
+                ));
+            }
+            match polled {
+                Err(_) if is_fenced => break "the node's lease expired".to_owned(),
                 Err(why) => break why,
                 Ok(true) => {
                     self.log

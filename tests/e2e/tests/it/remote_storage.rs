@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use trainyard_e2e::cluster::{
-    Cluster, Finished, Gate, JobFile, WORKSPACE, in_experiment, run, text,
+    CLUSTER, Cluster, Finished, Gate, JobFile, Timing, WORKSPACE, in_experiment, run, text,
 };
 use trainyard_e2e::{Daemon, output, wait_until};
 
@@ -22,11 +22,16 @@ struct Site {
 
 impl Site {
     fn start(kind: &'static str, nodes: usize) -> Site {
+        Site::with_timing(kind, nodes, Timing::default())
+    }
+
+    fn with_timing(kind: &'static str, nodes: usize, timing: Timing) -> Site {
         let here = Path::new(env!("CARGO_MANIFEST_DIR"));
         let programs = here.join("../../target/frameworks/storage/bin");
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
         let mut cluster = Cluster::builder()
             .nodes(nodes)
+            .timing(timing)
             .host("store")
             .prepare()
             .unwrap();
@@ -312,4 +317,57 @@ fn nightly_checkpoints_that_are_renamed_during_their_upload_are_complete() {
     let load = "for step in 1 2 3 4; do for shard in $(seq 80); do grep -qx $step/$shard $step/$shard || exit; done; done";
     site.cluster.submit("load", &job(load)).unwrap();
     site.succeeds("load");
+}
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_a_node_that_returns_does_not_replace_newer_checkpoints() {
+    let timing = Timing {
+        lease_ms: 15_000,
+        ..Timing::short_lease()
+    };
+    let mut site = Site::with_timing("s3", 2, timing);
+    let container =
+        json!({"accountName": "account", "containerName": "data", "relativeMountPath": "data"});
+    let file = json!({"nodeSetup": {"mountVolumes": {"azureBlobFileSystems": [container]}}});
+    let file = site
+        .cluster
+        .write("cluster.json", &file.to_string())
+        .unwrap();
+    site.cluster
+        .command(["cluster", "delete", "-w", WORKSPACE, "-n", CLUSTER, "-y"])
+        .unwrap();
+    site.cluster
+        .command([
+            "cluster", "create", "-w", WORKSPACE, "-n", CLUSTER, "-t", "2", "-f", &file,
+        ])
+        .unwrap();
+
+    let gate = Gate::new(site.cluster.folder(), "save").unwrap();
+    let save = format!(
+        "exec 3>own 4>$AZ_BATCHAI_MOUNT_ROOT/data/shared; echo $TRAINYARD_ATTEMPT >&3; echo $TRAINYARD_ATTEMPT >&4; echo written; \
+         test $TRAINYARD_ATTEMPT = 2 || {}",
+        gate.wait_command()
+    );
+    site.cluster.submit("save", &job(&save)).unwrap();
+    site.wait_log("save", "stdout.txt", "written");
+    let shown = site.cluster.show("save").unwrap();
+    let first = text(&shown, "/attempts/0/nodes/0/node").trim_start_matches("nodes/");
+    site.cluster.node(first).host.cut().unwrap();
+    gate.open().unwrap();
+    site.succeeds("save");
+
+    site.cluster.node(first).host.heal().unwrap();
+    // It ends only when the mounts of both nodes have nothing left to upload.
+    let load = job("true")
+        .nodes(2)
+        .preparation("grep -x 2 $AZ_BATCHAI_MOUNT_ROOT/data/shared");
+    site.cluster.submit("load", &load).unwrap();
+    site.succeeds("load");
+    assert_eq!([site.read("own"), site.read("shared")], ["2\n", "2\n"]);
+    let folder = site.cluster.folder().display().to_string();
+    let kept = site.on_node(&format!(
+        "find {folder} -name mounts -prune -o -path '*/not-uploaded/lab/shared' -exec cat {{}} +"
+    ));
+    assert_eq!(kept.trim(), "1");
 }

@@ -4,6 +4,7 @@
 //! and no part of a binding becomes shell text. The mounts never honour set-user-ID files or devices.
 
 mod daemon;
+pub(crate) mod fence;
 mod rclone;
 pub(crate) mod renames;
 pub(crate) mod uploads;
@@ -159,6 +160,7 @@ impl Mount {
         }
         self.daemon.signal(Signal::SIGKILL);
         clear().map_err(Fault::Lasting)?;
+        fence::clear_cache(&self.daemon)?;
         let mut command = match location.service {
             Service::Lustre => return mount_lustre(location, target),
             Service::Gluster => gluster(location, target),

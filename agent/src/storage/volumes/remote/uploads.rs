@@ -34,7 +34,7 @@ struct Note {
 
 /// A file that the store does not have yet.
 #[derive(Debug, Clone)]
-struct Unsent {
+pub(super) struct Unsent {
     /// Below `vfs` in the cache: rclone's name for the store, the bucket, and the key.
     path: PathBuf,
     bytes: u64,
@@ -44,8 +44,12 @@ struct Unsent {
 }
 
 impl Unsent {
-    fn key(&self) -> PathBuf {
-        self.path.iter().skip(2).collect()
+    /// Moves it from the cache to its key below `tree`, and returns that path. rclone discards a note without a file.
+    pub(super) fn move_to(&self, daemon: &Daemon, tree: &Path) -> io::Result<PathBuf> {
+        let path = tree.join(self.path.iter().skip(2).collect::<PathBuf>());
+        fs::create_dir_all(path.parent().unwrap_or(tree))?;
+        fs::rename(daemon.cache().join("vfs").join(&self.path), &path)?;
+        Ok(path)
     }
 
     fn version(&self) -> String {
@@ -195,9 +199,7 @@ impl Uploads {
         blocking(move || {
             let tree = self.daemon.directory.join("rescued");
             for file in self.files.iter().filter(|file| file.is_lost.is_none()) {
-                let path = tree.join(file.key());
-                fs::create_dir_all(path.parent().unwrap_or(&tree))?;
-                fs::rename(self.daemon.cache().join("vfs").join(&file.path), &path)?;
+                let path = file.move_to(&self.daemon, &tree)?;
                 for part in path.ancestors().take_while(|part| part.starts_with(&tree)) {
                     lchown(part, Some(user.uid), Some(user.gid))?;
                 }
@@ -227,7 +229,7 @@ fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn dirty_files(cache: &Path) -> io::Result<Vec<Unsent>> {
+pub(super) fn dirty_files(cache: &Path) -> io::Result<Vec<Unsent>> {
     let (mut found, mut directories) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(directory) = directories.pop() {
         let entries = if_present(fs::read_dir(cache.join("vfsMeta").join(&directory)))?;

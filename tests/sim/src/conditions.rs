@@ -83,6 +83,8 @@ pub struct Conditions {
     pub sieges: Nanos,
     /// The leader switches silent hosts off.
     pub fences: bool,
+    /// GPUs fail, and the leader has them reset.
+    pub repairs: bool,
     /// Every job fails on one host until the history heals, and on no other. No host loses its power then.
     pub bad_host: Option<BadHost>,
 }
@@ -215,6 +217,7 @@ impl Conditions {
             witnesses: false,
             sieges: 0,
             fences: false,
+            repairs: false,
             bad_host,
         }
     }
@@ -242,6 +245,11 @@ impl Conditions {
             self.outages = *pick(&mut rng, &[0, 0, 30]) * SECOND;
             self.sieges = *pick(&mut rng, &[0, 15, 15]) * SECOND;
         }
+    }
+
+    /// Adds automatic repairs to some histories. A repair leaves a node to an administrator who acts on it, so there must be none.
+    pub fn add_repairs(&mut self, seed: u64) {
+        self.repairs = seed % 11 == 10 && !(self.tended || self.patient) && self.copies == 0;
     }
 
     /// Everything works from now on.

@@ -69,6 +69,8 @@ pub(crate) struct Duties {
     proof: Loop,
     silence: Loop,
     fencer: Fencer,
+    /// Whether a step of a repair is proposed and not yet decided.
+    pub(crate) awaits_repair: bool,
     /// Hosts for which the fence command has finished.
     pub(crate) fence_results: Vec<(usize, Result<(), String>)>,
     /// For whom the leadership was confirmed, or not.
@@ -148,6 +150,7 @@ impl Duties {
             proof: Loop::Looks,
             silence: Loop::Looks,
             fencer: fencer(lease),
+            awaits_repair: false,
             fence_results: Vec::new(),
             confirmed: Vec::new(),
             greeted: BTreeMap::new(),
@@ -300,6 +303,7 @@ impl Duties {
             (Duty::Fenced, _) => {}
             (Duty::Overdue, Ok(_)) => self.deadlines = Loop::Looks,
             (Duty::Repeated, _) => {}
+            (Duty::Repair, _) => self.awaits_repair = false,
             (Duty::Overdue, Err(error)) => self.deadlines = Loop::failed(&error, now_ms),
             (Duty::Sweep, Ok(applied)) => {
                 if applied.outcome == Ok(Reply::Count(0)) {

@@ -57,6 +57,7 @@ impl Env {
         let mut rng = Rng::with_seed(seed);
         let mut conditions = Conditions::draw(&mut rng);
         conditions.add_lease_features(seed);
+        conditions.add_repairs(seed);
         let mut witness = Witness::default();
         witness.rebooted = (conditions.patient && !conditions.witnesses).then(BTreeSet::new);
         Env {

@@ -69,6 +69,8 @@ pub(crate) enum Event {
     Membership(Step),
     /// A poll of progress, an outage of storage, or a pause of the site.
     Stalls(StallStep),
+    /// A round of automatic repairs.
+    Repairs,
     /// Starts a scheduler that is down.
     StartMember(u64),
     /// A request reaches a scheduler.

@@ -68,6 +68,16 @@ pub(crate) struct Host {
     pub(crate) knows_full: bool,
     /// Its agent has noticed that the storage hangs.
     pub(crate) knows_outage: bool,
+    pub(crate) gpu: GpuHealth,
+}
+
+/// The state of a host's last GPU.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GpuHealth {
+    Sound,
+    Failed,
+    ResettingUntil(Nanos),
+    Repaired,
 }
 
 /// How the agent holds an attempt.
@@ -129,6 +139,7 @@ impl Host {
             is_full: false,
             knows_full: false,
             knows_outage: false,
+            gpu: GpuHealth::Sound,
         }
     }
 

@@ -39,6 +39,7 @@ mod membership;
 mod peers;
 mod place;
 mod questions;
+mod repairs;
 mod session;
 mod setup;
 mod stalls;

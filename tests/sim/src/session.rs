@@ -118,18 +118,20 @@ impl Host {
         let name = format!("n{}", self.node);
         Hello {
             node: name.clone(),
-            inventory: Some(Inventory {
-                address: name.clone(),
-                cpus: 8,
-                gpus: (0..GPUS)
-                    .map(|index| Gpu {
-                        index,
-                        ..Gpu::default()
-                    })
-                    .collect(),
-                mac: format!("m{}", self.index),
-                ..Inventory::default()
-            }),
+            inventory: Some(
+                self.withhold(Inventory {
+                    address: name.clone(),
+                    cpus: 8,
+                    gpus: (0..GPUS)
+                        .map(|index| Gpu {
+                            index,
+                            ..Gpu::default()
+                        })
+                        .collect(),
+                    mac: format!("m{}", self.index),
+                    ..Inventory::default()
+                }),
+            ),
             agent_address: format!("{name}:7000"),
             boot_id: self.boot_id(),
             instance: format!("{} {}", self.index, self.life),
@@ -154,6 +156,18 @@ impl Host {
         agent.session.server = next.server;
         let pause = u64::try_from(next.pause.as_nanos()).unwrap_or(0);
         self.later(env, took + pause.max(MS), AgentStep::Connect);
+    }
+
+    /// Starts a new session, to register changed hardware.
+    pub(crate) fn reconnect(&mut self, env: &mut Env) {
+        let connection = self
+            .agent
+            .as_ref()
+            .and_then(|agent| agent.session.link.as_ref());
+        if let Some(link) = connection.map(|connection| connection.link) {
+            env.push(link, true, Frame::End(None));
+            self.leave(env, link, None);
+        }
     }
 
     /// Gives a session up.

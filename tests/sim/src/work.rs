@@ -22,6 +22,8 @@ pub(crate) enum Duty {
     Overdue,
     /// A verdict on a stall, or a pause of the site. One that is not written is proposed again.
     Repeated,
+    /// A step of an automatic repair.
+    Repair,
     /// A piece of a deletion.
     Sweep,
     /// An agent's Hello.

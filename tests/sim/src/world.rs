@@ -17,6 +17,7 @@ use crate::host::Host;
 use crate::member::Member;
 use crate::membership::Administrator;
 use crate::place::Place;
+use crate::repairs::Repairers;
 use crate::setup;
 use crate::stalls;
 use crate::streams::Arrival;
@@ -54,6 +55,7 @@ pub struct World {
     pub(crate) administrator: Administrator,
     pub(crate) hosts: Vec<Host>,
     pub(crate) stalls: stalls::Watch,
+    pub(crate) repairers: Repairers,
     clients: Vec<Client>,
     cuts: BTreeMap<u64, Vec<(Place, Place)>>,
     cut_number: u64,
@@ -100,12 +102,16 @@ impl World {
                         || conditions.patient
                         || conditions.stalling
                         || conditions.witnesses
-                        || conditions.fences,
+                        || conditions.fences
+                        || conditions.repairs,
                 )
             })
             .collect();
         env.at(conditions.heal_at, Event::Heal);
         stalls::begin(&mut env);
+        if conditions.repairs {
+            env.at(0, Event::Repairs);
+        }
         if conditions.changes > 0 {
             let first = Event::Membership(Step::Administrator(0));
             env.at(conditions.changes, first);
@@ -116,6 +122,7 @@ impl World {
             administrator: Administrator::default(),
             hosts,
             stalls: stalls::Watch::default(),
+            repairers: BTreeMap::new(),
             clients,
             cuts: BTreeMap::new(),
             cut_number: 0,
@@ -253,6 +260,7 @@ impl World {
             }
             Event::Membership(step) => self.change(step),
             Event::Stalls(step) => self.stall_step(step),
+            Event::Repairs => self.repair_round(),
             Event::StartMember(id) => {
                 if let Some(member) = self.members.get_mut(&id) {
                     member.start(env);
@@ -434,6 +442,9 @@ impl World {
         }
         if let Some(node) = nodes.iter().find(|node| node.state() != NodeState::Ready) {
             return Err(format!("{} is {:?}", node.name, node.state()));
+        }
+        if !self.is_repaired() {
+            return Err("a GPU is not repaired".to_owned());
         }
         for host in &self.hosts {
             if !host.is_idle() {

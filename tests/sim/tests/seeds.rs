@@ -70,3 +70,19 @@ fn histories_in_which_steps_lose_their_tasks_hold() {
     }
     assert!(lost > 0);
 }
+
+/// Only some histories have faulty GPUs.
+#[test]
+fn histories_with_automatic_repairs_hold() {
+    let mut resets = 0;
+    for seed in [21, 32, 43, 54] {
+        let outcome = run_one(seed, true);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        resets += outcome
+            .trace
+            .iter()
+            .filter(|line| line.ends_with(": Repaired"))
+            .count();
+    }
+    assert!(resets > 0);
+}

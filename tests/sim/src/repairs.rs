@@ -23,7 +23,6 @@ use crate::host::{GpuHealth, Host};
 use crate::member::Member;
 use crate::place::Place;
 use crate::work::{Duty, Waiter};
-use crate::world::World;
 
 /// Time between two rounds of the leaders.
 const ROUND: Nanos = 250 * MS;
@@ -40,34 +39,36 @@ const POLICY: Policy = Policy {
 /// By member: its term, and the decisions of that term.
 pub(crate) type Repairers = BTreeMap<u64, (u64, Repairer)>;
 
-impl World {
-    pub(crate) fn repair_round(&mut self) {
-        let env = &mut self.env;
-        env.after(ROUND, Event::Repairs);
-        for host in &mut self.hosts {
-            host.advance_gpu(env);
-        }
-        let active = env
-            .witness
-            .with_state(|state| count(state, repair::is_active));
-        if active > POLICY.max_at_once {
-            env.witness
-                .accuse(|| format!("{active} repairs are active"));
-        }
-        for member in self.members.values_mut() {
-            lead(env, member, &mut self.repairers, &mut self.hosts);
-        }
+/// Advances the GPUs and the leaders, and schedules the next round.
+pub(crate) fn round(
+    env: &mut Env,
+    members: &mut BTreeMap<u64, Member>,
+    repairers: &mut Repairers,
+    hosts: &mut [Host],
+) {
+    env.after(ROUND, Event::Repairs);
+    for host in hosts.iter_mut() {
+        host.advance_gpu(env);
     }
+    let active = env
+        .witness
+        .with_state(|state| count(state, repair::is_active));
+    if active > POLICY.max_at_once {
+        env.witness
+            .accuse(|| format!("{active} repairs are active"));
+    }
+    for member in members.values_mut() {
+        lead(env, member, repairers, hosts);
+    }
+}
 
-    /// Whether all GPUs work, and no repair is open.
-    pub(crate) fn is_repaired(&self) -> bool {
-        !self.hosts.iter().any(Host::has_gpu_fault)
-            && self
-                .env
-                .witness
-                .with_state(|state| count(state, repair::is_open))
-                == 0
-    }
+/// Whether all GPUs work, and no repair is open.
+pub(crate) fn are_done(env: &Env, hosts: &[Host]) -> bool {
+    !hosts.iter().any(Host::has_gpu_fault)
+        && env
+            .witness
+            .with_state(|state| count(state, repair::is_open))
+            == 0
 }
 
 fn count(state: &State, matches: fn(NodeRepairPhase) -> bool) -> usize {

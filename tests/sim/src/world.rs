@@ -17,7 +17,7 @@ use crate::host::Host;
 use crate::member::Member;
 use crate::membership::Administrator;
 use crate::place::Place;
-use crate::repairs::Repairers;
+use crate::repairs::{self, Repairers};
 use crate::setup;
 use crate::stalls;
 use crate::streams::Arrival;
@@ -55,7 +55,7 @@ pub struct World {
     pub(crate) administrator: Administrator,
     pub(crate) hosts: Vec<Host>,
     pub(crate) stalls: stalls::Watch,
-    pub(crate) repairers: Repairers,
+    repairers: Repairers,
     clients: Vec<Client>,
     cuts: BTreeMap<u64, Vec<(Place, Place)>>,
     cut_number: u64,
@@ -260,7 +260,9 @@ impl World {
             }
             Event::Membership(step) => self.change(step),
             Event::Stalls(step) => self.stall_step(step),
-            Event::Repairs => self.repair_round(),
+            Event::Repairs => {
+                repairs::round(env, &mut self.members, &mut self.repairers, &mut self.hosts)
+            }
             Event::StartMember(id) => {
                 if let Some(member) = self.members.get_mut(&id) {
                     member.start(env);
@@ -443,7 +445,7 @@ impl World {
         if let Some(node) = nodes.iter().find(|node| node.state() != NodeState::Ready) {
             return Err(format!("{} is {:?}", node.name, node.state()));
         }
-        if !self.is_repaired() {
+        if !repairs::are_done(&self.env, &self.hosts) {
             return Err("a GPU is not repaired".to_owned());
         }
         for host in &self.hosts {

@@ -50,6 +50,8 @@ class Copies(Project):
         with self.assertRaises(TrainyardError) as raised:
             job.download(to="python")
         self.check(Path("python"), str(raised.exception))
+        for name in GOOD:
+            self.assertWarnsRegex(UserWarning, f"{name} (changed|is still being written)", list, job.read(name, directory="output"))
         self.assertEqual(command("job", "file", "get", job.name, "train.log").returncode, 0)
         self.assertEqual(job.download("train.log"), [Path("train.log")])
 

@@ -11,8 +11,8 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from ._archive import LOG_NAME
-from ._errors import InvalidArgumentError, NotFoundError, TrainyardError
-from ._logs import listing, stream_file
+from ._errors import NotFoundError, TrainyardError
+from ._logs import listing, stream_checked
 from ._messages import warn
 from ._status import JobStatus
 from ._steps import Pause, Steps
@@ -121,14 +121,8 @@ def local_name(name: str) -> str:
 
 def fetch(request: services_pb2.StreamLogsRequest, partial: Path) -> Steps[services_pb2.FileCheck]:
     """Downloads a file once, and returns what happened to it meanwhile."""
-    request.offset, request.verify = 0, True
     with partial.open("wb") as content:
-        try:
-            check = yield from stream_file(request, content.write)
-        except InvalidArgumentError:
-            # Older schedulers refuse the field.
-            request.verify = False
-            check = yield from stream_file(request, content.write)
+        check = yield from stream_checked(request, content.write)
     return check or services_pb2.FileCheck(is_log=bool(LOG_NAME.search(request.file)))
 
 

@@ -8,7 +8,7 @@ import re
 from dataclasses import dataclass
 from typing import Callable
 
-from ._errors import NotFoundError, TrainyardError
+from ._errors import InvalidArgumentError, NotFoundError, TrainyardError
 from ._messages import warn
 from ._status import JobStatus
 from ._steps import Emit, Next, Pause, Steps
@@ -85,13 +85,30 @@ def stream_file(request: services_pb2.StreamLogsRequest, consume: Callable[[byte
     return check
 
 
+def stream_checked(request: services_pb2.StreamLogsRequest, consume: Callable[[bytes], object]) -> Steps[services_pb2.FileCheck | None]:
+    """As `stream_file`, from the first byte and with `verify`."""
+    request.offset, request.verify = 0, True
+    try:
+        return (yield from stream_file(request, consume))
+    except InvalidArgumentError:
+        # Older schedulers refuse the field.
+        request.verify = False
+        return (yield from stream_file(request, consume))
+
+
 def read(job: JobStatus, file: str, follow: bool, attempt: int, directory: str) -> Steps[None]:
     """See `Job.read`."""
     below, _, file = file.rpartition("/")
     request = services_pb2.StreamLogsRequest(
         name=job.name, file=file, follow=follow, attempt=attempt, output_directory_id=directory, directory=below
     )
-    yield from stream_file(request, bytes)
+    if follow or directory == "stdouterr":
+        yield from stream_file(request, bytes)
+    elif check := (yield from stream_checked(request, bytes)):
+        if check.is_changed:
+            warn(f"{job.name}: {file} changed while it was read, so the bytes may be of several versions; read it again")
+        elif check.is_being_written and not check.is_log:
+            warn(f"{job.name}: {file} is still being written; read it again when the writing has finished")
 
 
 class Log:

@@ -126,6 +126,9 @@ def from_yaml(node: Any, budget: list[int]) -> Any:
         return [from_yaml(item, budget) for item in node.value]
     if isinstance(node, yaml.MappingNode):
         values = unique((str(key.value), from_yaml(value, budget)) for key, value in node.value)
+        for key, value in node.value:
+            if key.value == "value" and isinstance(values["value"], int) and (read := str(values["value"]).lower()) != value.value:
+                warn(f"line {value.start_mark.line + 1}: {value.value} is read as {read}; to keep it as it is, put it in quotes")
         merged = values.pop("<<") if any((key.value, key.tag) == ("<<", "plain") for key, _ in node.value) else []
         for source in merged if isinstance(merged, list) else [merged]:
             if not isinstance(source, dict):

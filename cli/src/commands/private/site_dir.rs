@@ -110,7 +110,8 @@ impl SiteDir {
     /// What users are told between allocations.
     pub(super) fn not_running(&self, why: &str) -> String {
         format!(
-            "your private site is not running: {why}; submit your batch script again to continue the queue. Results and logs are in {}",
+            "your private site is not running: {why}; to continue the queue, submit your batch script again unless it is pending, and run \
+             `trainyard private wait`. Results and logs are in {}",
             self.storage().display()
         )
     }

@@ -57,6 +57,8 @@ class Connections:
         self._has_warned = False
         self._channels: dict[str, Any] = {}
         self._moved: str | None = None
+        self._gap = ""
+        """Why a private site is not running."""
         self._preferred = random.randrange(1 << 30)
         self._lock = threading.Lock()
 
@@ -116,7 +118,11 @@ class Connections:
         """Reads the address of a single scheduler again: that of a private site moves with each allocation."""
         if self.config.path and len(self.config.servers) == 1 and not self.config.sign_in_socket:
             with contextlib.suppress(OSError, ValueError):
-                (self._moved,) = read(self.config.path).get("servers", ())
+                said = read(self.config.path)
+                before, self._gap = self._gap, str(said.get("unavailable", ""))
+                if self._gap and not before:
+                    logging.getLogger("trainyard").warning("%s", self._gap)
+                (self._moved,) = said.get("servers", ())
 
     def _stub(self, connect: Callable[..., Any], request: Message, *, stream: bool = False) -> tuple[int, Any]:
         """Returns the index of the preferred scheduler, and a function that sends the request to it."""
@@ -136,11 +142,12 @@ class Connections:
         delay = backoff.delay(refusal) if repeatable or refusal.is_without_effect() else None
         if delay is None:
             raise refusal.error()
-        return delay
+        return max(delay, LAST_PAUSE_S) if self._gap else delay
 
     def stream_backoff(self, backoff: Backoff | None, started: float) -> Backoff:
         """Returns the backoff for a stream that broke. The timeout counts from the first failure since the stream last worked."""
-        return backoff if backoff and time.monotonic() - started < ESTABLISHED_S else Backoff(self.timeout)
+        # The wait for a private site's next allocation has no timeout.
+        return backoff if backoff and not self._gap and time.monotonic() - started < ESTABLISHED_S else Backoff(self.timeout)
 
 
 def with_request_id(request: Message) -> Message:

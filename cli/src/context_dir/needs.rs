@@ -40,10 +40,12 @@ struct Search<'a> {
     contents: &'a Contents,
     parameters: &'a [SweepParameter],
     environment: Option<PathBuf>,
-    /// Where top-level modules are looked up.
+    /// Where Python looks for top-level modules.
     import_roots: BTreeSet<PathBuf>,
-    /// The absolute directories of editable installs outside the context.
-    other_roots: BTreeSet<PathBuf>,
+    /// Where it often does. A module here does not hide that of an editable install.
+    likely_roots: BTreeSet<PathBuf>,
+    /// The absolute directories of editable installs outside the context, each with the module that it maps, if any.
+    other_roots: BTreeSet<(PathBuf, String)>,
     /// Whether Python would import from the submitted directory without the import hook.
     relies_on_hook: bool,
     seen: BTreeSet<PathBuf>,
@@ -62,7 +64,8 @@ pub(super) fn search(
         contents,
         parameters,
         environment: python::environment(spec),
-        import_roots: ["", "src"].map(PathBuf::from).into(),
+        import_roots: BTreeSet::new(),
+        likely_roots: ["", "src"].map(PathBuf::from).into(),
         other_roots: BTreeSet::new(),
         relies_on_hook: false,
         seen: BTreeSet::new(),
@@ -243,17 +246,19 @@ impl Search<'_> {
     }
 
     fn add_environment(&mut self, environment: &Path) {
-        for directory in python::editable_directories(environment) {
-            self.add_import_root(&directory.to_string_lossy());
+        for (directory, module) in python::editable_directories(environment) {
+            self.add_import_root(&directory.to_string_lossy(), module);
         }
     }
 
-    fn add_import_root(&mut self, directory: &str) {
+    fn add_import_root(&mut self, directory: &str, module: String) {
         let inside = self.contents.relative(directory);
         self.relies_on_hook |= inside.is_some();
         match inside.or_else(|| normalize(without_here(directory).as_ref())) {
             Some(root) => self.import_roots.insert(root),
-            None => self.other_roots.insert(self.contents.root.join(directory)),
+            None => self
+                .other_roots
+                .insert((self.contents.root.join(directory), module)),
         };
     }
 
@@ -272,6 +277,9 @@ impl Search<'_> {
                 program.clone_from(&text);
             }
             let (key, value) = key_and_value(&before, &text);
+            if before == "-m" || before == "-c" && is_python(&program) {
+                self.import_roots.extend(normalize(&directory));
+            }
             match before.as_str() {
                 _ if is_operator
                     || matches!(program.as_str(), "echo" | "mkdir" | "rm" | "touch") => {}
@@ -285,7 +293,7 @@ impl Search<'_> {
                 "cd" if !text.contains('$') => {
                     self.path(user, &directory, &text);
                     directory.push(&text);
-                    self.import_roots.extend(normalize(&directory));
+                    self.likely_roots.extend(normalize(&directory));
                 }
                 _ => {
                     self.program(user, &directory, &text, is_program);
@@ -342,7 +350,7 @@ impl Search<'_> {
         if key == PYTHONPATH {
             return value
                 .split(':')
-                .for_each(|entry| self.add_import_root(entry));
+                .for_each(|entry| self.add_import_root(entry, String::new()));
         }
         let mut values = vec![value.to_owned()];
         for parameter in self.parameters {
@@ -498,11 +506,16 @@ impl Search<'_> {
     fn module(&mut self, user: &str, directory: &Path, name: &str) {
         let (contents, dotted) = (self.contents, name.trim_start_matches('.'));
         let roots: Vec<PathBuf> = match name.len() - dotted.len() {
-            0 => self.import_roots.iter().cloned().collect(),
+            0 => self
+                .import_roots
+                .union(&self.likely_roots)
+                .cloned()
+                .collect(),
             dots => Vec::from_iter(directory.ancestors().nth(dots - 1).map(Path::to_owned)),
         };
         let mut is_found = name != dotted;
         for mut path in roots {
+            let is_certain = self.import_roots.contains(&path);
             for part in dotted.split('.').filter(|part| !part.is_empty()) {
                 path.push(part);
                 let start = format!("{}.", path.display());
@@ -518,7 +531,7 @@ impl Search<'_> {
                 files.retain(|file| {
                     self.seen.contains(file) || contents.root.join(file).symlink_metadata().is_ok()
                 });
-                is_found |= !files.is_empty();
+                is_found |= is_certain && !files.is_empty();
                 files.iter().for_each(|file| self.need(user, file));
                 if !contents.has(&path)
                     && (!files.is_empty() || !contents.root.join(&path).is_dir())
@@ -528,15 +541,17 @@ impl Search<'_> {
             }
         }
         let top = dotted.split('.').next().unwrap_or_default();
-        let has_module = |root: &&PathBuf| {
-            root.join(top).join("__init__.py").exists() || root.join(format!("{top}.py")).exists()
+        let has_module = |(root, mapped): &&(PathBuf, String)| {
+            !top.is_empty() && mapped == top
+                || root.join(top).join("__init__.py").exists()
+                || root.join(format!("{top}.py")).exists()
         };
-        if !is_found && let Some(root) = self.other_roots.iter().find(has_module).cloned() {
+        if !is_found && let Some((root, _)) = self.other_roots.iter().find(has_module).cloned() {
             self.report(
                 root.join(top),
                 format!(
                     "{user} imports {top} from {}, which is outside the context, \
-                 so the job sees later edits there",
+                 so the job sees later edits there; to import a copy in the context, put its directory on PYTHONPATH",
                     root.display()
                 ),
             );

@@ -49,15 +49,20 @@ pub(super) fn environment(spec: &JobSpec) -> Option<PathBuf> {
         .map(PathBuf::from)
 }
 
-/// The directories from which the editable installs of an environment import their top-level modules.
-pub(super) fn editable_directories(environment: &Path) -> Vec<PathBuf> {
+/// The directories from which the editable installs of an environment import their top-level modules. Each comes with the name of
+/// its module if the install maps one, because the module's own directory may have another name.
+pub(super) fn editable_directories(environment: &Path) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     for file in children(&environment.join("lib"))
         .flat_map(|version| children(&version.join("site-packages")))
     {
         let text = || String::from_utf8_lossy(&head(&file)).into_owned();
         if has_extension(&file, &["pth", "egg-link"]) {
-            found.extend(text().lines().map(PathBuf::from));
+            found.extend(
+                text()
+                    .lines()
+                    .map(|line| (PathBuf::from(line), String::new())),
+            );
         } else if file
             .file_name()
             .is_some_and(|name| name.to_string_lossy().contains("_editable_"))
@@ -69,10 +74,12 @@ pub(super) fn editable_directories(environment: &Path) -> Vec<PathBuf> {
                         .to_owned(),
                 )
             };
-            found.extend(text().split('\'').filter_map(package));
+            let text = text();
+            let pairs = text.split('\'').zip(text.split('\'').skip(2));
+            found.extend(pairs.filter_map(|(name, path)| Some((package(path)?, name.to_owned()))));
         }
     }
-    found.retain(|path| {
+    found.retain(|(path, _)| {
         path.is_absolute()
             && !path.starts_with(environment)
             && !path.to_string_lossy().ends_with("-packages")

@@ -157,6 +157,25 @@ print(importlib.util.find_spec('pkg.later'), open(sys.argv[2]).read())"""
         write(dict.fromkeys([*modules, "bin/train.py", "a b.yaml", "src/pkg/later.py"], "print('new')"))
         self.assertEqual(self.outputs(jobs), {"old old old old old None old 0"})
 
+    def test_an_editable_install_of_another_checkout_is_named(self) -> None:
+        shell(f"{sys.executable} -m venv --without-pip ../env")
+        packages = [f"{top}/{name}/__init__.py" for top in (".", "../other") for name in ("src/pkg", "flat", "lib/renamed")]
+        write({**dict.fromkeys(packages, ""), "beside.py": "import flat", "bin/below.py": "import flat"})
+        write({f"../env/{SITE}/pkg.pth": f"{self.top}/other/src\n{self.top}/other"})
+        write({f"../env/{SITE}/__editable___mapped_finder.py": f"MAPPING = {{'mapped': '{self.top}/other/lib/renamed'}}"})
+        for line, modules in {
+            "python -c 'import pkg'": ["pkg"],
+            "python -c 'import mapped'": ["mapped"],
+            "python bin/below.py": ["flat"],
+            "python beside.py": [],
+            "python -m flat": [],
+            "PYTHONPATH=src python -c 'import pkg'": [],
+        }.items():
+            found = self.warned(line.replace("python", f"{self.top}/env/bin/python"))
+            self.assertEqual(re.findall(r"imports (\w+) from", " ".join(found)), modules, line)
+        (output,) = self.outputs(self.submit(f". {self.top}/env/bin/activate; python -c 'import flat, pkg' 2>&1"))
+        self.assertEqual(re.findall(r"not the context's (\w+)", output), ["pkg"])
+
     def test_the_source_may_be_gone_and_the_path_gains_no_entry(self) -> None:
         script = "import os, sys, pkg; print(os.getcwd() in sys.path)"
         write({"src/pkg.py": "print('old')", "bin/train.py": script, f"../user/{SITE}/pkg.pth": f"{self.root}/src"})

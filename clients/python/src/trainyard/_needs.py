@@ -52,15 +52,17 @@ def script_formats(spec: job_pb2.JobSpec) -> Iterator[str]:
             yield f"{word.text} {problem}"
 
 
-def editable_directories(environment: Path) -> list[str]:
-    """Returns the directories from which the editable installs of an environment import their top-level modules."""
+def editable_directories(environment: Path) -> list[tuple[str, str]]:
+    """Returns the directories from which editable installs import their top-level modules, each with the module that it maps, if any."""
     found = []
     for file in (file for version in children(environment / "lib") for file in children(version / "site-packages")):
         if file.suffix in (".pth", ".egg-link"):
-            found += os.fsdecode(head(file)).splitlines()
+            found += [(line, "") for line in os.fsdecode(head(file)).splitlines()]
         elif "_editable_" in file.name:
-            found += [os.path.dirname(path.removesuffix("/__init__.py")) for path in os.fsdecode(head(file)).split("'")]
-    return [path for path in found if path.startswith("/") and not Path(path).is_relative_to(environment) and "-packages" not in path]
+            parts = os.fsdecode(head(file)).split("'")
+            found += [(os.path.dirname(path.removesuffix("/__init__.py")), name) for name, path in zip(parts, parts[2:])]
+    found = [(path, name) for path, name in found if path.startswith("/") and "-packages" not in path]
+    return [(path, name) for path, name in found if not Path(path).is_relative_to(environment)]
 
 
 class Search:
@@ -70,8 +72,10 @@ class Search:
         variables = {variable.name: variable.value for variable in spec.environment_variables}
         self._contents, self._root, self._parameters = contents, contents.root, list(sweep.parameters) if sweep else []
         self._environment = variables.get("VIRTUAL_ENV") or variables.get("CONDA_PREFIX")
-        self._import_roots, self._relies_on_hook = {Path(), Path("src")}, False
-        self._other_roots: set[Path] = set()
+        # A module in a likely root does not hide that of an editable install.
+        self._likely_roots, self._relies_on_hook = {Path(), Path("src")}, False
+        self._import_roots: set[Path] = set()
+        self._other_roots: set[tuple[Path, str]] = set()
         self._seen: set[Path] = set()
         self._unread: list[Path] = []
         self.warnings: dict[object, str] = {}
@@ -117,14 +121,14 @@ class Search:
         top = next((above for above in reversed(path.parents) if not self._contents.has(above)), path)
         return f"{user} uses {path}, which is ignored and so is not in the context; to send it, add `!/{top}` to .trainyardignore"
 
-    def _add_import_roots(self, directories: list[str]) -> None:
-        for directory in directories:
+    def _add_import_roots(self, directories: list[tuple[str, str]]) -> None:
+        for directory, module in directories:
             inside = self._contents.relative(directory)
             self._relies_on_hook |= inside is not None
             if root := inside or normalize(Path(HERE.sub("", directory))):
                 self._import_roots.add(root)
             else:
-                self._other_roots.add(self._root / directory)
+                self._other_roots.add((self._root / directory, module))
 
     def _shell(self, user: str, line: str) -> None:
         directory, program = Path(), ""
@@ -132,6 +136,8 @@ class Search:
             text, before, (key, value) = word.text, word.before, word.key_and_value()
             if is_program := bool(BEFORE_PROGRAM.fullmatch(before)) and (not PYTHON.fullmatch(program) or len(before) == 1):
                 program = text
+            if (before == "-m" or before == "-c" and PYTHON.fullmatch(program)) and (root := normalize(directory)):
+                self._import_roots.add(root)
             if word.is_operator or program in ("echo", "mkdir", "rm", "touch"):
                 pass
             elif before == "-c" and PYTHON.fullmatch(program):
@@ -143,7 +149,7 @@ class Search:
             elif before == "cd" and "$" not in text:
                 self._path(user, directory, text)
                 directory /= text
-                self._import_roots.add(normalize(directory) or Path())
+                self._likely_roots.add(normalize(directory) or Path())
             else:
                 self._program(user, directory, text, is_executed=is_program)
                 self._argument(user, directory, key, value)
@@ -172,7 +178,7 @@ class Search:
     def _argument(self, user: str, directory: Path, key: str, written: str) -> None:
         """Examines the value of an argument or variable."""
         if key == "PYTHONPATH":
-            self._add_import_roots(written.split(":"))
+            self._add_import_roots([(entry, "") for entry in written.split(":")])
             return
         values = [written]
         for parameter in self._parameters:
@@ -251,17 +257,18 @@ class Search:
         """Examines a module and the packages above it. `directory` is that of the importing file."""
         contents, dots, top = self._contents, len(name) - len(name.lstrip(".")), name.partition(".")[0]
         is_found = dots > 0
-        for path in [directory, *directory.parents][dots - 1 : dots] if dots else sorted(self._import_roots):
+        for path in [directory, *directory.parents][dots - 1 : dots] if dots else sorted(self._import_roots | self._likely_roots):
+            is_certain = path in self._import_roots
             for part in filter(None, name.split(".")):
                 path /= part
                 files = [other for other in contents.left_out if str(other).startswith(f"{path}.") and other.suffix in MODULES]
                 files += [file for file in (Path(f"{path}.py"), path / "__init__.py") if os.path.lexists(self._root / file)]
-                is_found |= bool(files)
+                is_found |= is_certain and bool(files)
                 for file in files:
                     self._need(user, file)
                 if not contents.has(path) and (files or not isdir(self._root / path)):
                     break
-        for root in [] if is_found else self._other_roots:
-            if exists(root / top / "__init__.py") or exists(root / f"{top}.py"):
+        for root, mapped in [] if is_found else self._other_roots:
+            if top and mapped == top or exists(root / top / "__init__.py") or exists(root / f"{top}.py"):
                 text = f"{user} imports {top} from {root}, which is outside the context, so the job sees later edits there"
-                self.warnings.setdefault(root / top, text)
+                self.warnings.setdefault(root / top, f"{text}; to import a copy in the context, put its directory on PYTHONPATH")

@@ -62,6 +62,13 @@ def announce(spec: machinery.ModuleSpec) -> None:
     print(f"trainyard: warning: {spec.name} is not in the context, so the job imports {spec.origin} as it is now", file=sys.stderr)
 
 
+def is_from_other_checkout(name: str, origin: str) -> bool:
+    """Whether a package of the context is imported from elsewhere, as when an editable install points to another git worktree."""
+    if "-packages/" in origin or origin.startswith(os.path.dirname(os.__file__)) or below(origin, COPY):
+        return False
+    return any(os.path.exists(os.path.join(COPY, root, name, "__init__.py")) for root in ("", "src"))
+
+
 def find_directory(path: str) -> machinery.FileFinder:
     """The path hook. `sys.path` keeps its entries, so that the ignored metadata of a package is still found."""
     copy = redirect(path)
@@ -92,6 +99,8 @@ class EditableFinder:
         if copy == spec.origin:
             if in_source(copy):
                 announce(spec)
+            elif is_from_other_checkout(name, copy):
+                print(f"trainyard: warning: the job imports {copy} as it is now, and not the context's {name}", file=sys.stderr)
             return None
         self.packages.add(name)
         found = util.spec_from_file_location(name, copy)

@@ -15,8 +15,8 @@ use tonic::Status;
 use tracing::warn;
 use trainyard_proto::v1::{RemoteVolume, SharedDirectory, Volume, volume};
 
-use super::volumes::remote::Daemon;
 use super::volumes::remote::uploads::{self, Uploads};
+use super::volumes::remote::{self, Daemon};
 use super::volumes::{self, MountRecord};
 use crate::layout::MountPoint;
 use crate::os::user::Credentials;
@@ -71,7 +71,11 @@ impl Access {
             Status::failed_precondition(format!(
                 "{why}; check the store and the binding's credentials, and try again"
             ))
-        })
+        })?;
+        let (daemon, target) = (self.daemon.clone(), self.target.clone());
+        let _ = tokio::task::spawn_blocking(move || remote::forget_created_files(&daemon, &target))
+            .await;
+        Ok(())
     }
 }
 

@@ -87,6 +87,25 @@ impl Site {
         run(command).unwrap().success().unwrap();
     }
 
+    /// Creates the cluster of two nodes again, with the storage at `$AZ_BATCHAI_MOUNT_ROOT/data`.
+    fn mount_in_cluster(&self) {
+        let container =
+            json!({"accountName": "account", "containerName": "data", "relativeMountPath": "data"});
+        let file = json!({"nodeSetup": {"mountVolumes": {"azureBlobFileSystems": [container]}}});
+        let file = self
+            .cluster
+            .write("cluster.json", &file.to_string())
+            .unwrap();
+        self.cluster
+            .command(["cluster", "delete", "-w", WORKSPACE, "-n", CLUSTER, "-y"])
+            .unwrap();
+        self.cluster
+            .command([
+                "cluster", "create", "-w", WORKSPACE, "-n", CLUSTER, "-t", "2", "-f", &file,
+            ])
+            .unwrap();
+    }
+
     fn file(&self, arguments: &[&str]) -> Finished {
         self.cluster
             .attempt([&["file"], arguments, &["-w", WORKSPACE]].concat())
@@ -327,22 +346,7 @@ fn nightly_a_node_that_returns_does_not_replace_newer_checkpoints() {
         ..Timing::short_lease()
     };
     let mut site = Site::with_timing("s3", 2, timing);
-    let container =
-        json!({"accountName": "account", "containerName": "data", "relativeMountPath": "data"});
-    let file = json!({"nodeSetup": {"mountVolumes": {"azureBlobFileSystems": [container]}}});
-    let file = site
-        .cluster
-        .write("cluster.json", &file.to_string())
-        .unwrap();
-    site.cluster
-        .command(["cluster", "delete", "-w", WORKSPACE, "-n", CLUSTER, "-y"])
-        .unwrap();
-    site.cluster
-        .command([
-            "cluster", "create", "-w", WORKSPACE, "-n", CLUSTER, "-t", "2", "-f", &file,
-        ])
-        .unwrap();
-
+    site.mount_in_cluster();
     let gate = Gate::new(site.cluster.folder(), "save").unwrap();
     let save = format!(
         "exec 3>own 4>$AZ_BATCHAI_MOUNT_ROOT/data/shared; echo $TRAINYARD_ATTEMPT >&3; echo $TRAINYARD_ATTEMPT >&4; echo written; \
@@ -370,4 +374,34 @@ fn nightly_a_node_that_returns_does_not_replace_newer_checkpoints() {
         "find {folder} -name mounts -prune -o -path '*/not-uploaded/lab/shared' -exec cat {{}} +"
     ));
     assert_eq!(kept.trim(), "1");
+}
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_a_node_sees_the_new_version_of_a_file_that_it_has_created() {
+    let site = Site::start("s3", 2);
+    site.mount_in_cluster();
+    let input = site.cluster.write("input", "put\n").unwrap();
+    site.file(&["put", &input, "data:uploaded"])
+        .success()
+        .unwrap();
+    for (step, other) in ["node-2", "node-1", "node-2"].into_iter().enumerate() {
+        let append =
+            format!("cd $AZ_BATCHAI_MOUNT_ROOT/data && echo {step} | tee -a created uploaded");
+        let run = in_experiment(
+            &["run"],
+            &[
+                "-c",
+                CLUSTER,
+                "--no-output-storage",
+                "--exclude",
+                other,
+                "--",
+                &append,
+            ],
+        );
+        site.cluster.command(run).unwrap();
+    }
+    assert_eq!(site.read("created"), "0\n1\n2\n");
+    assert_eq!(site.read("uploaded"), "put\n0\n1\n2\n");
 }

@@ -16,6 +16,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use nix::mount::{MsFlags, mount};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::signal::Signal;
 use nix::sys::statfs::statfs;
@@ -152,6 +153,9 @@ impl Mount {
         clear: &impl Fn() -> Result<(), String>,
     ) -> Result<(), Fault> {
         if mountinfo::find(target)?.is_some() && self.is_usable(location)? {
+            if self.audience == Audience::Cluster {
+                forget_created_files(&self.daemon, target);
+            }
             return Ok(());
         }
         self.check_host(location.service)?;
@@ -248,6 +252,16 @@ impl Mount {
             return refuse("only root can mount it; run the agent as root, or bind an existing mount with hostPath".to_owned());
         }
         Ok(())
+    }
+}
+
+/// The kernel keeps the entry of a file that was created through rclone for a minute, whatever the options, and meanwhile shows this node's
+/// version of it. A remount drops the entries that are not in use. It needs root, and no user may control the path.
+pub(crate) fn forget_created_files(daemon: &Daemon, target: &Path) {
+    let location = daemon.url().and_then(|url| Location::parse(&url).ok());
+    if location.is_some_and(|location| location.is_object_store() && !location.options.read_only) {
+        let flags = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+        let _ = mount(None::<&str>, target, None::<&str>, flags, None::<&str>);
     }
 }
 

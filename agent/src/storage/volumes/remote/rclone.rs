@@ -143,6 +143,8 @@ pub(super) fn mount(
             "--vfs-write-back=50ms",
             "--dir-cache-time=1s",
             "--attr-timeout=0s",
+            // One request returns one version of an object.
+            "--vfs-read-chunk-size=0",
         ]);
     } else {
         let seconds = options.refresh_seconds.unwrap_or(DEFAULT_REFRESH_SECONDS);

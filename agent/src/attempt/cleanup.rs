@@ -78,6 +78,10 @@ impl Runner {
         }
         stuck::reported(&host, &key, &job, self.finish_uploads()).await;
         stuck::reported(&host, &key, &job, self.remove_all()).await;
+        if self.goal.borrow().fence {
+            // The volumes whose daemons the agent killed may have a condition.
+            host.cluster_mounts.mark_suspect();
+        }
         self.log
             .line(&format!("cleaned in {} ms", started.elapsed().as_millis()));
         let left = self.progress.left.clone();

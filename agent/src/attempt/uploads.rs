@@ -112,18 +112,26 @@ impl Runner {
         };
         let mut has_failed = false;
         for (index, target) in self.cached_mounts(&layout).iter().enumerate() {
-            if let Err(message) = self.upload(&layout, index, target).await {
+            let uploaded = self.upload(&layout, index, target).await;
+            has_failed |= uploaded != Ok(true);
+            if let Err(message) = uploaded {
                 self.log.line(&message);
                 let problem = Problem::upload(&self.assignment, &message);
                 self.progress.status.errors.push((&problem.error).into());
-                has_failed = true;
             }
         }
         self.progress.status.has_write_cache = has_failed;
         self.report();
     }
 
-    async fn upload(&mut self, layout: &Layout, index: usize, target: &Path) -> Result<(), String> {
+    /// Returns false if the expiry of the lease has cancelled uploads of a cluster's mount. The files may be another job's, so that is no
+    /// error: the schedulers queue the job again, as for a lost node.
+    async fn upload(
+        &mut self,
+        layout: &Layout,
+        index: usize,
+        target: &Path,
+    ) -> Result<bool, String> {
         let daemon = self.host.mounted.daemon(target);
         let url = daemon.url().unwrap_or_default();
         let (url, is_shared) = (without_options(&url), !target.starts_with(&layout.job_root));
@@ -134,10 +142,11 @@ impl Runner {
             let is_fenced = self.goal.borrow().fence;
             let is_stopped = is_shared && is_fenced && polled.is_err() && daemon.pid().is_none();
             if is_stopped || fence::is_cancelled(&daemon, &self.key.to_string()) {
-                return Err(format!(
-                    "files did not reach {url} before the node's lease expired; run the job again, or ask an administrator for {} on the node",
+                self.log.line(&format!(
+                    "files did not reach {url} before the node's lease expired; an administrator can find them in {} on the node",
                     fence::kept_files(&daemon).display()
                 ));
+                return Ok(false);
             }
             match polled {
                 Err(_) if is_fenced => break "the node's lease expired".to_owned(),
@@ -145,7 +154,7 @@ impl Runner {
                 Ok(true) => {
                     self.log
                         .line(&format!("all files are in {url} after {}", took(started)));
-                    return Ok(());
+                    return Ok(true);
                 }
                 Ok(false) if !is_slow && started.elapsed() > SLOW => {
                     is_slow = true;

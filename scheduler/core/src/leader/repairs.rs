@@ -248,6 +248,9 @@ impl Case<'_> {
             {
                 Some(self.step(Phase::Closed, "automatic repair was turned off"))
             }
+            Phase::Cancelled if self.has_new_fault() => {
+                Some(self.step(Phase::Closed, "another GPU has failed"))
+            }
             Phase::Failed | Phase::Cancelled
                 if !is_well || remaining_fault(self.node).is_some() =>
             {
@@ -264,6 +267,14 @@ impl Case<'_> {
             Phase::Rebooting => self.after_reboot(),
             Phase::Testing => self.after_test(),
         }
+    }
+
+    /// Whether the agent reports a GPU that the node's repair does not know.
+    fn has_new_fault(&self) -> bool {
+        let known = || self.node.repair.iter().flat_map(|repair| &repair.faults);
+        self.faults
+            .iter()
+            .any(|fault| known().all(|old| old.gpu != fault.gpu))
     }
 
     fn step(&self, phase: Phase, message: &str) -> AdvanceRepair {

@@ -333,6 +333,11 @@ fn an_operator_overrules_a_repair() {
     assert!(site.undrain("n1"));
     site.w.run("j", 0);
     assert_eq!(site.settle(), [Cancelled]);
+    site.agent("n1").faults.push(RepairableFault {
+        gpu: "GPU-0".into(),
+        ..Default::default()
+    });
+    assert_eq!(site.settle(), [Resetting], "another GPU has failed");
 
     let mut site = busy_site();
     site.settle();

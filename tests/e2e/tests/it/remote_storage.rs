@@ -405,3 +405,34 @@ fn nightly_a_node_sees_the_new_version_of_a_file_that_it_has_created() {
     assert_eq!(site.read("created"), "0\n1\n2\n");
     assert_eq!(site.read("uploaded"), "put\n0\n1\n2\n");
 }
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_a_job_runs_again_if_its_lease_expires_before_its_upload() {
+    let timing = Timing {
+        lease_ms: 15_000,
+        ..Timing::short_lease()
+    };
+    let mut site = Site::with_timing("s3", 2, timing);
+    site.mount_in_cluster();
+    let gate = Gate::new(site.cluster.folder(), "save").unwrap();
+    let save = format!(
+        "exec 3>$AZ_BATCHAI_MOUNT_ROOT/data/result; echo $TRAINYARD_ATTEMPT >&3; echo written; test $TRAINYARD_ATTEMPT != 1 || {}",
+        gate.wait_command()
+    );
+    site.cluster
+        .submit("save", &JobFile::custom(&save))
+        .unwrap();
+    site.wait_log("save", "stdout.txt", "written");
+    site.cluster.host("store").cut().unwrap();
+    gate.open().unwrap();
+    site.wait_log("save", "execution.log", "waiting for the upload");
+    site.cluster.scheduler(1).daemon.kill().unwrap();
+    until("the lease has expired", || {
+        site.cluster.log_tails().contains("the lease has expired")
+    });
+    site.cluster.host("store").heal().unwrap();
+    site.cluster.scheduler(1).daemon.start().unwrap();
+    site.succeeds("save");
+    assert_eq!(site.read("result"), "2\n");
+}

@@ -46,9 +46,13 @@ pub(super) fn clear_cache(daemon: &Daemon) -> io::Result<()> {
     if !files.is_empty() {
         fs::create_dir_all(&cancelled)?;
         for attempt in fs::read_dir(&stopped)? {
-            fs::write(cancelled.join(attempt?.file_name()), "")?;
+            let mark = cancelled.join(attempt?.file_name());
+            // With the mark, the kept files are those of an interrupted call.
+            if !mark.exists() {
+                remove_tree(&kept)?;
+                fs::write(mark, "")?;
+            }
         }
-        remove_tree(&kept)?;
     }
     for file in files {
         file.move_to(daemon, &kept)?;
@@ -60,17 +64,21 @@ pub(super) fn clear_cache(daemon: &Daemon) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn write_pending(daemon: &Daemon, name: &str) {
+        for (tree, content) in [("vfs", "weights"), ("vfsMeta", r#"{"Dirty": true}"#)] {
+            let bucket = daemon.cache().join(tree).join("s3/bucket");
+            fs::create_dir_all(&bucket).unwrap();
+            fs::write(bucket.join(name), content).unwrap();
+        }
+    }
+
     #[test]
     fn only_an_attempt_that_was_stopped_with_pending_files_loses_them() {
         let root = tempfile::tempdir().unwrap();
         let daemon = Daemon::new(root.path(), root.path());
         stop(&daemon, "uploaded").unwrap();
         clear_cache(&daemon).unwrap();
-        for (tree, content) in [("vfs", "weights"), ("vfsMeta", r#"{"Dirty": true}"#)] {
-            let bucket = daemon.cache().join(tree).join("s3/bucket");
-            fs::create_dir_all(&bucket).unwrap();
-            fs::write(bucket.join("model"), content).unwrap();
-        }
+        write_pending(&daemon, "model");
         clear_cache(&daemon).unwrap();
         assert_eq!(
             dirty_files(&daemon.cache()).unwrap().len(),
@@ -86,5 +94,11 @@ mod tests {
             b"weights"
         );
         assert!(is_cancelled(&daemon, "pending") && !is_cancelled(&daemon, "uploaded"));
+
+        // The state after an interruption: one file has moved, and another has not.
+        stop(&daemon, "pending").unwrap();
+        write_pending(&daemon, "optimizer");
+        clear_cache(&daemon).unwrap();
+        assert_eq!(fs::read_dir(kept_files(&daemon)).unwrap().count(), 2);
     }
 }

@@ -167,6 +167,12 @@ class Trainyard(Site):
         self.ask("trainyard workspace create -n lab")
         self.ask(f"trainyard cluster create -w lab -n all --target {len(NODES)}")
 
+    def clear(self):
+        """Multi-node jobs pass over a node on which an earlier scenario failed, until a job has succeeded there."""
+        super().clear()
+        self.ask(f"srun --nodes={len(NODES)} --gpus-per-node={GPUS} --chdir=/ true")
+        super().clear()
+
     def imitate_hardware(self):
         total, *rest = Path("/proc/stat").read_text().splitlines(keepends=True)
         cpus = [total.replace("cpu ", f"cpu{index}") for index in range(CPUS)]

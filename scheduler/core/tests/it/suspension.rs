@@ -253,3 +253,24 @@ fn an_outage_on_several_nodes_quarantines_none_and_costs_no_retry() {
     assert!(quarantined_by_outage(&["n1", "n2"]).is_empty());
     assert_eq!(quarantined_by_outage(&["n1"]), ["nodes/n1"]);
 }
+
+#[test]
+fn the_last_node_to_recover_from_an_outage_is_quarantined_only_if_it_takes_minutes() {
+    for (later_s, expected) in [(3, false), (40, false), (150, true)] {
+        let mut w = site(2);
+        let jobs: Vec<String> = (0..32).map(|index| format!("j{index}")).collect();
+        for id in &jobs {
+            w.submit_gpus(id, 1, 1);
+        }
+        for node in ["n1", "n2"] {
+            report_conditions(&mut w, node, &["UserLookupFails"]);
+        }
+        run_with_outage(&mut w, &jobs, &["n1", "n2"], 20);
+        report_conditions(&mut w, "n1", &[]);
+        run_with_outage(&mut w, &jobs, &["n2"], later_s);
+        report_conditions(&mut w, "n2", &[]);
+        w.plan();
+        let quarantine = w.state.node("nodes/n2").unwrap().quarantine;
+        assert_eq!(quarantine.is_some(), expected, "{later_s} s later");
+    }
+}

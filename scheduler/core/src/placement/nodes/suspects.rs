@@ -15,6 +15,7 @@ use trainyard_proto::v1::{Attempt, AttemptPhase, Job, NodeQuarantine, WaitingFor
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::{NodeTally, NodeVerdict, SimilarJobs, Verdict};
 
+use super::shared_outage::is_last_to_recover;
 use crate::model::capacity::Shape;
 use crate::model::cause::{Failure, failure};
 use crate::model::time;
@@ -55,7 +56,7 @@ enum Finding {
     Nothing,
     /// Similar jobs start there only if no other node has room.
     LastChoice,
-    /// They wait until it is known how the jobs on other nodes do.
+    /// They wait until it is known how the jobs on other nodes do, or whether the node recovers.
     Wait,
     /// No other node has tried such a job yet. Those that were submitted with the failed ones wait
     /// for one, for a while.
@@ -134,6 +135,14 @@ impl<'a> Trial<'a> {
     }
 
     fn find(&self, tally: &NodeTally) -> Finding {
+        let may_recover = || is_last_to_recover(self.state, self.set, &tally.node, self.now);
+        match self.compare(tally) {
+            Finding::Verdict(_) if may_recover() => Finding::Wait,
+            finding => finding,
+        }
+    }
+
+    fn compare(&self, tally: &NodeTally) -> Finding {
         if tally.failures < FEW || self.set.widespread || !self.state.has_node(&tally.node) {
             return Finding::Nothing;
         }

@@ -39,7 +39,9 @@ pub(super) fn is_last_to_recover(state: &State, set: &SimilarJobs, node: &str, n
     let running = running.filter(|name| name.starts_with(&set.experiment));
     let finished = indexes.finished.get(workspace_of(&set.experiment));
     let finished = (finished.into_iter()).flat_map(|jobs| jobs.range((since, 0, 0, 0)..));
-    let mut names = (running.take(EXAMINED)).chain(finished.take(EXAMINED).map(|(_, it)| &**it));
+    let finished = finished.rev().map(|(_, name)| &**name);
+    let finished = finished.filter(|name| name.starts_with(&set.experiment));
+    let mut names = running.take(EXAMINED).chain(finished.take(EXAMINED));
     let queued = indexes.queues.get(&set.cluster).into_iter().flatten();
     names.any(|name| state.jobs.lean(name).is_some_and(|job| is_affected(&job)))
         || queued.take(EXAMINED).any(|(_, it)| is_affected(it.model()))

@@ -133,6 +133,7 @@ impl TaskPlan {
             copy_deadline_ms: COPY_DEADLINE_MS,
             sandbox: options.sandbox.clone(),
             lingers: false,
+            has_logs: !self.stdout.is_empty(),
             detaches: self.purpose == Purpose::Remote,
             has_ranks: false,
             terminal: None,

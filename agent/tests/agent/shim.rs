@@ -59,6 +59,7 @@ impl Scene {
             copy_deadline_ms: 5_000,
             sandbox: Default::default(),
             lingers: false,
+            has_logs: true,
             detaches: false,
             has_ranks: false,
             terminal: None,

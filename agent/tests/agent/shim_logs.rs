@@ -82,3 +82,45 @@ async fn a_later_attempt_keeps_the_earlier_ones_files() {
     assert_eq!(scene.read("share/stdout.txt"), "new\n");
     assert_eq!(scene.read("share/stdout.txt.attempt-2"), "old\n");
 }
+
+#[tokio::test]
+async fn a_task_of_any_user_can_open_its_streams_again() {
+    for is_other in [false, true] {
+        let mut scene =
+            Scene::new("echo a; echo b >/dev/stdout; echo c >&2; echo d | tee /dev/stderr");
+        if is_other && scene.spec.user.uid == 0 {
+            scene.spec.user.uid = 65_534;
+        }
+        assert_eq!(scene.run().await.exit_code, 0);
+        assert_eq!(scene.read("share/stdout.txt"), "a\nb\nd\n");
+        assert_eq!(scene.read("share/stderr.txt"), "c\nd\n");
+    }
+}
+
+#[tokio::test]
+async fn a_filter_writes_its_last_lines_although_a_background_process_holds_its_input() {
+    let scene = Scene::new(
+        "exec > >(: >started; sleep 0.5; sort); sleep 200 & until [ -e started ]; do sleep 0.01; done; echo b; echo a; exit 3",
+    );
+    assert_eq!(scene.run().await.exit_code, 3);
+    assert_eq!(scene.read("share/stdout.txt"), "a\nb\n");
+}
+
+#[tokio::test]
+async fn a_filter_that_never_ends_is_killed() {
+    let record = Scene::new("exec > >(sleep 200)").run().await;
+    assert_eq!((record.exit_code, record.leftover.len()), (0, 0));
+}
+
+#[tokio::test]
+async fn a_task_gets_no_file_that_the_agent_inherited() {
+    let file = tempfile::NamedTempFile::with_suffix("inherited").unwrap();
+    let _inherited = nix::unistd::dup(&file).unwrap();
+    let scene = Scene::new("ls -l /proc/self/fd");
+    scene.run().await;
+    let files = scene.read("share/stdout.txt");
+    assert!(
+        files.contains("pipe:") && !files.contains("inherited"),
+        "{files}"
+    );
+}

@@ -40,6 +40,7 @@ pub(crate) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         input: false,
         sandbox: Sandbox::default(),
         lingers: false,
+        has_logs: false,
         detaches: false,
         has_ranks: false,
         terminal: None,

@@ -55,6 +55,12 @@ pub(crate) fn open(
     }
     let (stdout, write_stdout) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
     let (stderr, write_stderr) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
+    if Credentials::own().is_root() {
+        // Lets the command open /dev/stdout.
+        for pipe in [&stdout, &stderr] {
+            std::os::unix::fs::fchown(pipe, Some(user.uid), Some(user.gid))?;
+        }
+    }
     streams.stdout = by_number(&write_stdout);
     streams.stderr = by_number(&write_stderr);
     let ours = AgentEnds::Pipes(

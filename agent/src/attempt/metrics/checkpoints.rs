@@ -23,7 +23,7 @@ use crate::process::shim::{read_exit, supervised};
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 /// How often the bytes of a log, and of another file, may be written on their way through pipes and
 /// to the job's storage.
-const LOG_COPIES: u64 = 4;
+const LOG_COPIES: u64 = 5;
 const FILE_COPIES: u64 = 3;
 /// Unexplained bytes between two searches that suggest a checkpoint: this many, and more for each
 /// second than heartbeats write.

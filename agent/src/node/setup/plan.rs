@@ -156,6 +156,7 @@ impl Plan {
             copy_deadline_ms: COPY_DEADLINE_MS,
             sandbox: Sandbox::default(),
             lingers: false,
+            has_logs: true,
             detaches: false,
             has_ranks: false,
             terminal: None,

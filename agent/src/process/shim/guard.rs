@@ -18,6 +18,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 
+use super::log_pipes::LogPipes;
 use super::protocol::TaskSpec;
 
 /// `POSIX_SPAWN_SETSID` of glibc and musl, which nix does not name.
@@ -32,17 +33,28 @@ pub(super) struct Guard {
 
 impl Guard {
     /// Uses `posix_spawn`, because `Command` needs a full fork of the shim to start a session.
-    pub(super) fn start(spec: &TaskSpec) -> io::Result<Guard> {
+    pub(super) fn start(spec: &TaskSpec, logs: &LogPipes) -> io::Result<Guard> {
         let (stdin, pipe) = io::pipe()?;
         let null = File::options().write(true).open("/dev/null")?;
         let mut streams = PosixSpawnFileActions::init()?;
         streams.add_dup2(stdin.as_raw_fd(), 0)?;
         streams.add_dup2(null.as_raw_fd(), 1)?;
         streams.add_dup2(1, 2)?;
+        // By these it finds the writers of the logs. The shim has opened other files first, so no
+        // pipe has one of the numbers.
+        for (pipe, number) in logs.ends().zip([3, 4]) {
+            streams.add_dup2(pipe.as_raw_fd(), number)?;
+        }
         let mut attributes = PosixSpawnAttr::init()?;
         attributes.set_flags(NEW_SESSION)?;
         let argv = [c"/bin/sh", c"-c", c"eval \"$SCRIPT\"", c"task-guard"];
-        let pid = posix_spawn(argv[0], &streams, &attributes, &argv, &environment(spec)?)?;
+        let pid = posix_spawn(
+            argv[0],
+            &streams,
+            &attributes,
+            &argv,
+            &environment(spec, logs)?,
+        )?;
         Ok(Guard { pid, pipe })
     }
 
@@ -62,7 +74,7 @@ impl Guard {
     }
 }
 
-fn environment(spec: &TaskSpec) -> io::Result<Vec<CString>> {
+fn environment(spec: &TaskSpec, logs: &LogPipes) -> io::Result<Vec<CString>> {
     let session = std::process::id().to_string();
     let mut variables = vec![
         ("SCRIPT=", OsStr::new(include_str!("guard.sh"))),
@@ -71,6 +83,9 @@ fn environment(spec: &TaskSpec) -> io::Result<Vec<CString>> {
         ("STDOUT=", spec.stdout.spool.as_os_str()),
         ("STDERR=", spec.stderr.spool.as_os_str()),
     ];
+    if logs.ends().next().is_some() {
+        variables.push(("HAS_PIPES=", OsStr::new("yes")));
+    }
     if let Some(group) = &spec.group {
         variables.push(("TASK_GROUP=", group.as_os_str()));
     }

@@ -17,6 +17,10 @@ in_session() {
 }
 
 writes_log() {
+    if [ -n "$HAS_PIPES" ]; then
+        [ "$1/fd/1" -ef /proc/self/fd/3 ] || [ "$1/fd/2" -ef /proc/self/fd/4 ]
+        return
+    fi
     { [ -f "$STDOUT" ] && [ "$1/fd/1" -ef "$STDOUT" ]; } || { [ -f "$STDERR" ] && [ "$1/fd/2" -ef "$STDERR" ]; }
 }
 

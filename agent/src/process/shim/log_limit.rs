@@ -1,10 +1,9 @@
 //! Keeps a task's output from filling the node's disk.
 //!
 //! Each stream may use a part of the space that is still free ([`Room::most_bytes`]), so the bound
-//! holds for any number of tasks and jobs. A task writes straight to its spool, which cannot block
-//! it. When a stream is over its limit, the shim therefore pauses the task for as long as the
-//! copier makes progress. If the share hangs or there is none, the oldest output is left out and
-//! the task continues.
+//! holds for any number of tasks and jobs. When a stream is over its limit, the shim pauses the
+//! task for as long as the copier makes progress. If the share hangs or there is none, the oldest
+//! output is left out and the task continues.
 
 use std::fs::File;
 use std::time::{Duration, Instant};

@@ -13,8 +13,8 @@
 //! of the agent from then on. On SIGTERM it sends SIGTERM in the order that [`stop`] chooses, and
 //! SIGKILL after the grace period. On SIGINT or SIGQUIT it sends SIGKILL immediately. It also kills
 //! the task when the node's lease expires. When the task's first process has exited, the shim kills
-//! the remaining processes, lets the copier write the last bytes to the share, and only then writes
-//! the exit record. A record therefore means that nothing of the task remains.
+//! the remaining processes ([`filters`] last), lets the copier write the last bytes to the share,
+//! and only then writes the exit record. A record therefore means that nothing of the task remains.
 //!
 //! The shim must never wait for the job's volumes (the copier and the relay do, and are abandoned
 //! if they hang), never use threads or tokio (it forks, and there is one shim per task), and never
@@ -23,6 +23,7 @@
 mod copier;
 mod detached;
 mod exit;
+mod filters;
 mod graceful;
 mod guard;
 mod handle;
@@ -30,6 +31,7 @@ mod job_groups;
 mod lease;
 mod limits;
 mod log_limit;
+mod log_pipes;
 mod pid_file;
 mod protocol;
 mod ranks;

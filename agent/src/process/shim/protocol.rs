@@ -81,6 +81,10 @@ pub struct TaskSpec {
     /// The output of such a task passes through a relay.
     #[serde(default)]
     pub detaches: bool,
+    /// Whether its streams are the logs of a user's program, which gets pipes instead of the spool
+    /// files.
+    #[serde(default)]
+    pub has_logs: bool,
     /// Where stdout goes.
     pub stdout: Stream,
     /// Where stderr goes.
@@ -115,6 +119,13 @@ pub struct TaskSpec {
     pub copy_deadline_ms: u64,
     /// See [`KILL_DEADLINE_MS`].
     pub kill_deadline_ms: u64,
+}
+
+impl TaskSpec {
+    /// Whether its output passes through a relay.
+    pub(super) fn has_relay(&self) -> bool {
+        (self.slurm.is_some() || self.detaches) && self.terminal.is_none()
+    }
 }
 
 /// A task with Slurm's rules for its start, its output and its signals. The shim does not wait

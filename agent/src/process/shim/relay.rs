@@ -18,7 +18,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
-use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
+use nix::fcntl::{FallocateFlags, OFlag, fallocate};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Whence, lseek};
@@ -27,9 +27,8 @@ use super::copier::{Copier, MOVED, is_remote};
 use super::protocol::{SlurmTask, Stream, StreamFiles, TaskSpec, leave_pipes};
 use super::signals::SignalFile;
 use super::slurm_exec::OPENED;
-use super::task::{Pipes, StartError, open_spool, pipe};
+use super::task::{Pipes, StartError, open_spool, output_pipe, pipe};
 use crate::isolation::paths::{AsUser, UserPath};
-use crate::os::user::Credentials;
 use crate::process::log_gaps::Room;
 
 /// The message that the task has ended.
@@ -118,7 +117,7 @@ impl Relay {
 pub(super) fn start(spec: &TaskSpec, closed: RawFd) -> Result<Option<(Relay, Pipes)>, StartError> {
     let command = (spec.slurm.is_none() && spec.detaches).then(SlurmTask::default);
     let task = spec.slurm.as_deref().or(command.as_ref());
-    let Some(task) = task.filter(|_| spec.terminal.is_none()) else {
+    let Some(task) = task.filter(|_| spec.has_relay()) else {
         return Ok(None);
     };
     let files = &task.files;
@@ -300,12 +299,7 @@ impl Channel {
         path: &Option<UserPath>,
     ) -> Result<(Self, File), StartError> {
         let spool = open_spool(&stream.spool)?;
-        let (read, write) = pipe(OFlag::empty())?;
-        fcntl(&read, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(io::Error::from)?;
-        if Credentials::own().is_root() {
-            // Lets the task open /dev/stdout.
-            std::os::unix::fs::fchown(&write, Some(spec.user.uid), Some(spec.user.gid))?;
-        }
+        let (read, write) = output_pipe(spec)?;
         let channel = Self {
             pipe: Some(read),
             spool: (task.is_script || path.is_none()).then_some(spool),

@@ -6,20 +6,21 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
 
-use super::copier::{Copier, timeout_until};
+use super::copier::Copier;
 use super::detached::write_detached;
 use super::exit::{ExitFile, ExitReason, ExitRecord, Leftover};
+use super::filters::Filters;
 use super::graceful::Stop;
 use super::guard::Guard;
 use super::job_groups::Membership;
 use super::lease::Lease;
 use super::log_limit::LogLimit;
+use super::log_pipes::LogPipes;
 use super::pid_file::{PidFile, claim};
 use super::protocol::{Answer, READY, TaskSpec, answer, leave_pipes};
 use super::ranks::{LOOK_AGAIN, Ranks, children};
@@ -35,9 +36,6 @@ use crate::os::{clock, sys};
 
 /// Time between two looks for processes that were forked while the others were killed.
 const KILL_AGAIN: Duration = Duration::from_millis(20);
-/// How long the other processes of a Slurm task outlast its first one, so that a `tee` can write
-/// the last lines.
-const DRAIN: Duration = Duration::from_millis(200);
 /// Most names of killed processes in a record.
 const OVERDUE_MAX: usize = 8;
 
@@ -84,13 +82,15 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     }
     let attendant = spec.attendant.map(attendant).transpose();
     let attendant = attendant.map_err(|error| not_started(RunError::Alone(error)))?;
-    let guard = Guard::start(spec).map_err(|error| not_started(RunError::Guard(error)))?;
+    let opened = LogPipes::open(spec).map_err(RunError::Start);
+    let (pipes, task_ends) = opened.map_err(not_started)?;
+    let guard = Guard::start(spec, &pipes).map_err(|error| not_started(RunError::Guard(error)))?;
     limits::raise();
     let delivery = Delivery::new(spec);
     let killed_before = killed_for_memory(spec);
     let started = task::make_bounds(spec).and_then(|()| {
-        let (relay, pipes) = relay::start(spec, guard.pipe())?.unzip();
-        Ok((task::start(spec, pipes)?, relay))
+        let (relay, relayed) = relay::start(spec, guard.pipe())?.unzip();
+        Ok((task::start(spec, relayed.or(task_ends))?, relay))
     });
     let (
         task::Started {
@@ -121,7 +121,9 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         spec,
         main: Pid::from_raw(main),
         signals,
+        filters: Filters::new(spec, input.as_ref()),
         input,
+        pipes,
         lease,
         attendant,
         guard: Some(guard),
@@ -138,7 +140,6 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         logs: LogLimit::new(spec),
         delivery,
         kill_until: None,
-        drain_until: None,
         status: None,
         detached: false,
         unrecorded: None,
@@ -148,6 +149,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     supervisor.dismiss_guard();
     // Nothing is left to fence, and the copier may outlast the lease.
     supervisor.lease = None;
+    supervisor.pipes.flush();
     let mut record = supervisor.record(leftover);
     slurm_exec::note_failure(late, &mut record);
     // The copier is the last to finish: it has inherited the pipe to the relay, which is therefore
@@ -237,7 +239,8 @@ struct Supervisor<'a> {
     delivery: Delivery,
     /// SIGKILL was sent; then what is left is given up.
     kill_until: Option<Instant>,
-    drain_until: Option<Instant>,
+    filters: Filters,
+    pipes: LogPipes,
     /// Set when the first process has ended.
     status: Option<Status>,
     /// Whether background processes continue without the first process. See [`TaskSpec::detaches`].
@@ -266,9 +269,11 @@ impl Supervisor<'_> {
             }
             self.detach();
             let now = Instant::now();
-            // What the first process left behind gets the rest of a graceful stop, else nothing.
+            // What the first process left behind gets the rest of a graceful stop.
             let stop_over = self.stop.as_ref().is_none_or(|stop| stop.until <= now);
-            let drain = self.drain_until.filter(|until| now < *until);
+            let has_exited = self.is_over() && self.ending.is_none();
+            let task = || living(&self.copiers, self.guard.as_ref());
+            let drain = has_exited.then(|| self.filters.wait(now, task)).flatten();
             let must_kill = match self.ending {
                 None if drain.is_some() => false,
                 None | Some(ExitReason::Exited | ExitReason::NotStarted) => self.is_over(),
@@ -289,8 +294,7 @@ impl Supervisor<'_> {
             let until = match (self.kill_until, &self.stop) {
                 (Some(_), _) => Some(now + KILL_AGAIN),
                 (None, Some(stop)) => Some(stop.until),
-                (None, None) if self.spec.has_ranks => Some(now + LOOK_AGAIN),
-                (None, None) => drain,
+                (None, None) => drain.or(self.spec.has_ranks.then(|| now + LOOK_AGAIN)),
             };
             let task = || living(&self.copiers, self.guard.as_ref());
             let checked = self.logs.check(now, self.detached, task);
@@ -302,7 +306,7 @@ impl Supervisor<'_> {
                 .chain(watch.and_then(|watch| watch.add_when_due(self.spec, now)))
                 .chain(self.membership.join_when_due(self.spec, now))
                 .min();
-            self.sleep(until.map_or(PollTimeout::NONE, timeout_until));
+            self.sleep(until);
             self.obey();
             self.check_lease();
             self.check_attendant();
@@ -370,7 +374,7 @@ impl Supervisor<'_> {
         }
         // A shell that fails would fail again at once.
         if guard.is_some() && signal == Some(Signal::SIGKILL as i32) {
-            self.guard = Guard::start(self.spec).ok();
+            self.guard = Guard::start(self.spec, &self.pipes).ok();
         }
         if pid == self.main {
             if self.delivery.in_allocation && self.ending.is_none() {
@@ -379,13 +383,13 @@ impl Supervisor<'_> {
                 std::thread::sleep(super::SLURM_SIGNAL_SPREAD);
                 self.obey();
             }
-            self.drain_until = self.spec.slurm.as_ref().map(|_| Instant::now() + DRAIN);
             self.status = Some(Status {
                 code,
                 signal,
                 time_ms: clock::unix_ms(),
             });
             if !self.is_over() {
+                self.pipes.flush();
                 // Without the file the agent gives the task up at its deadline.
                 let _ = File::create(self.spec.dir.join(READY));
             }
@@ -422,22 +426,16 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Waits for a signal, the lease's deadline or the time.
-    fn sleep(&self, timeout: PollTimeout) {
-        let mut fds = vec![PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
-        if let Some(lease) = &self.lease {
-            fds.push(PollFd::new(lease.alarm(), PollFlags::POLLIN));
-        }
+    /// Waits for a signal, the lease's deadline or the time, and copies the logs meanwhile.
+    fn sleep(&mut self, until: Option<Instant>) {
+        let mut events = vec![self.signals.as_fd()];
+        events.extend(self.lease.as_ref().map(Lease::alarm));
         let relay = self.relay.iter().filter(|_| self.unrecorded.is_some());
-        let replies = relay.filter_map(relay::Relay::flush_reply);
-        fds.extend(replies.map(|reply| PollFd::new(reply, PollFlags::POLLIN)));
-        let attendant = self.attendant.iter();
-        fds.extend(attendant.map(|process| PollFd::new(process.as_fd(), PollFlags::POLLIN)));
+        events.extend(relay.filter_map(relay::Relay::flush_reply));
+        events.extend(self.attendant.as_ref().map(AsFd::as_fd));
         let asked = self.stop.iter().flat_map(Stop::awaited);
-        let watched = asked.chain(self.ranks.living());
-        fds.extend(watched.map(|process| PollFd::new(process.as_fd(), PollFlags::POLLIN)));
-        // An interruption only means to look again.
-        let _ = poll(&mut fds, timeout);
+        events.extend(asked.chain(self.ranks.living()).map(AsFd::as_fd));
+        self.pipes.copy_until(&events, until);
     }
 
     /// Takes the requests that came as signals.
@@ -576,7 +574,7 @@ impl Supervisor<'_> {
             warned: self.delivery.was_warning_received(),
             failed_ms: self.ranks.failed_ms(),
             out_of_memory: killed_for_memory(self.spec) > self.killed_before,
-            written_bytes: processes::written_bytes(),
+            written_bytes: processes::written_bytes().saturating_sub(self.pipes.copied_bytes()),
             usage: self.spec.slurm.as_ref().and_then(|_| Usage::of_children()),
         }
     }

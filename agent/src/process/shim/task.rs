@@ -14,7 +14,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::ptr;
 
-use nix::fcntl::OFlag;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
 use super::protocol::{INPUT, TaskSpec};
 use super::slurm_exec;
@@ -52,7 +52,7 @@ struct Image<'a> {
     opened: Option<File>,
 }
 
-/// The task's ends of the pipes to its relay.
+/// The task's ends of the pipes to its relay or its shim.
 pub(super) struct Pipes {
     pub(super) stdout: File,
     pub(super) stderr: File,
@@ -64,6 +64,17 @@ pub(super) struct Pipes {
 pub(super) fn pipe(flags: OFlag) -> io::Result<(File, File)> {
     let (read, write) = nix::unistd::pipe2(flags | OFlag::O_CLOEXEC)?;
     Ok((read.into(), write.into()))
+}
+
+/// A pipe for a task's stdout or stderr, whose reading end does not block.
+pub(super) fn output_pipe(spec: &TaskSpec) -> io::Result<(File, File)> {
+    let (read, write) = pipe(OFlag::empty())?;
+    fcntl(&read, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+    if nix::unistd::Uid::effective().is_root() {
+        // Lets the task open /dev/stdout.
+        std::os::unix::fs::fchown(&write, Some(spec.user.uid), Some(spec.user.gid))?;
+    }
+    Ok((read, write))
 }
 
 /// A task's first process.
@@ -255,6 +266,13 @@ fn join(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
         for (from, to) in [(&image.stdin, 0), (&image.stdout, 1), (&image.stderr, 2)] {
             check(libc::dup2(from.as_raw_fd(), to))?;
         }
+        // The task must not get files that the agent's starter left open. This needs Linux 5.11.
+        libc::syscall(
+            libc::SYS_close_range,
+            3,
+            u32::MAX,
+            libc::CLOSE_RANGE_CLOEXEC,
+        );
         // The agent may be protected from the OOM killer; its tasks are not. Where this is not
         // allowed there is nothing to undo.
         let _ = write_file(c"/proc/self/oom_score_adj".as_ptr(), b"0");

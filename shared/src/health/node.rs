@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     GpuSource, Node, NodeCondition, NodeConditionSeverity, NodeReboot, NodeRebootPhase,
-    NodeRepairPhase, NodeReservation, NodeState, PowerState, WithheldGpuCause,
+    NodeRepairPhase, NodeReservation, NodeState, NodeTestResult, PowerState, WithheldGpuCause,
 };
 
 use super::finding::Severity;
@@ -21,6 +21,8 @@ const GPU_WITHHELD: &str = "GpuNotOffered";
 pub const JOBS_FAIL_ON_GPU: &str = "JobsFailOnGpu";
 /// The one error that `trainyard node retry` clears.
 const JOBS_FAIL: &str = "JobsFail";
+/// The condition of a node that must pass a node test before it accepts jobs.
+pub const NODE_TEST_FAILS: &str = "NodeTestFails";
 /// Most problems in the one-line [`reason`].
 const MAX_IN_LINE: usize = 3;
 
@@ -126,6 +128,7 @@ pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
     );
     let mut problems = isolation(node);
     problems.extend(drained_gpus(node));
+    problems.extend(failed_test(node));
     if !asleep {
         problems.extend(of_state(node, now));
         problems.extend(of_conditions(&node.conditions));
@@ -147,6 +150,17 @@ pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
     }
     sort(&mut problems);
     problems
+}
+
+/// A failed node test that has not taken the node out of service.
+fn failed_test(node: &Node) -> Option<Problem> {
+    let test = node.last_test.as_ref()?;
+    let is_held = node.conditions.iter().any(|it| it.name == NODE_TEST_FAILS);
+    (test.result() == NodeTestResult::Failed && !is_held).then(|| {
+        let message = format!("it failed its last node test: {}", test.reason);
+        let remedy = "drain the node or fix the cause, then run `trainyard node test -n NODE`";
+        Problem::new(Severity::Warning, Kind::Degraded, &message, remedy).since(test.time)
+    })
 }
 
 fn drained(drain: &NodeReservation) -> Problem {

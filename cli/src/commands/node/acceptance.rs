@@ -89,11 +89,15 @@ pub(super) async fn run(context: &Context, args: TestArgs) -> Result<u8, Error> 
     };
     if let Some(path) = &args.report {
         // A wrong path must fail before the test. An earlier report stays until there is a new one.
+        let is_new = path.symlink_metadata().is_err();
         let opened = std::fs::File::options()
             .create(true)
             .append(true)
             .open(path);
         opened.map_err(|error| unwritable(path, &error))?;
+        if is_new {
+            let _ = std::fs::remove_file(path);
+        }
     }
     let mut prefix = String::new();
     let mut interrupt = signal(SignalKind::interrupt())?;

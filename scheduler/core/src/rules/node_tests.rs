@@ -6,6 +6,7 @@
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Job, Node, NodeRepairPhase, NodeSetupPhase, NodeState};
 use trainyard_shared::health;
+pub use trainyard_shared::health::NODE_TEST_FAILS;
 
 use crate::model::job::{cluster_of, is_node_test};
 use crate::rules::scaling;
@@ -18,8 +19,6 @@ pub const WORKSPACE: &str = "workspaces/trainyard-node-test";
 pub const EXPERIMENT: &str = "workspaces/trainyard-node-test/experiments/checks";
 /// The UUID of that workspace. No workspace that a user creates has it.
 pub(crate) const WORKSPACE_UID: &str = "00000000-0000-8000-8000-000000000001";
-/// Name of the condition of a node that must pass a test before it accepts jobs.
-pub const NODE_TEST_FAILS: &str = "NodeTestFails";
 
 /// Why a test job cannot start on a node now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -259,6 +259,11 @@ fn a_gpu_host_in_the_pool_is_checked_and_nothing_is_left() {
 
     site.command(["node", "drain", "-n", "node-1"]).unwrap();
     program(&tools, "dcgmi", "echo '| memory | Fail |'; exit 226");
+    program(
+        &tools,
+        "all_reduce_perf",
+        "echo '# Out of bounds values : 248 FAILED'; echo '#'; exit 1",
+    );
     let bad = program(&tools, "bad", &python("2"));
     let failed = site
         .attempt([
@@ -275,12 +280,14 @@ fn a_gpu_host_in_the_pool_is_checked_and_nothing_is_left() {
     for words in [
         "cuda GPU 2 on node-1: cuInit failed with error 802",
         "memory Fail",
+        "248 FAILED",
         "storage /no/where on",
         "FAILED: 1 of 1",
     ] {
         assert!(failed.stdout.contains(words), "{words}: {failed:#?}");
     }
     assert!(!wait_shown(&site, "node-1", "Last test:").contains("NodeTestFails"));
+    wait_shown(&site, "node-1", "it failed its last node test");
 
     program(
         &tools,

@@ -162,12 +162,20 @@ pub(super) fn add_host(node: &mut TestedNode, mut output: Output) {
         .checks
         .iter_mut()
         .find(|it| it.name == "nccl" && it.outcome() == Passed)
-        && let Some(bandwidth) = output.bandwidths.first()
     {
-        found.message = format!("{} between the node's GPUs", rate(*bandwidth));
-        output
-            .facts
-            .insert(LOCAL_BANDWIDTH.to_owned(), format!("{bandwidth:.3}"));
+        if let Some(bandwidth) = output.bandwidths.first() {
+            found.message = format!("{} between the node's GPUs", rate(*bandwidth));
+            output
+                .facts
+                .insert(LOCAL_BANDWIDTH.to_owned(), format!("{bandwidth:.3}"));
+        } else {
+            *found = check(
+                "nccl",
+                "",
+                Warning,
+                "the all-reduce between the node's GPUs reported no bandwidth",
+            );
+        }
     }
     node.checks.extend(output.checks);
     node.facts.extend(output.facts);
@@ -414,5 +422,15 @@ mod tests {
             add_host(&mut tested, said(&["passed|cuda||ok"]));
             assert_eq!(result(&tested), outcome);
         }
+    }
+
+    #[test]
+    fn an_all_reduce_without_bandwidth_is_no_pass() {
+        let mut node = node("a", GpuSource::Nvml);
+        add_host(
+            &mut node,
+            said(&["# Avg bus bandwidth : 0", "passed|nccl||ok"]),
+        );
+        assert!(has(&node, "nccl", Warning));
     }
 }

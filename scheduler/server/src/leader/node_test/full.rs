@@ -233,7 +233,7 @@ pub(super) fn conclude(node: &mut TestedNode) {
                 found.set_outcome(Skipped);
                 found.message.insert_str(
                     0,
-                    "no real GPU, because the kernel has no GPU driver. Without one: ",
+                    "no real GPU, because the kernel has no GPU driver. The substitute passed: ",
                 );
             }
         }

@@ -144,6 +144,12 @@ impl Jobs {
         }
     }
 
+    /// Whether the node's agent is lost or silent.
+    pub(super) fn is_unreachable(&self, node: &String) -> bool {
+        let obstacle = self.obstacle(std::slice::from_ref(node));
+        matches!(obstacle, Some((_, Obstacle::Offline | Obstacle::Silent)))
+    }
+
     fn obstacle<'a>(&self, nodes: &'a [String]) -> Option<(&'a str, Obstacle)> {
         let leadership = self.context.leadership.borrow().clone();
         let (state, now) = (self.context.state(), self.context.clock.now());

@@ -159,6 +159,11 @@ impl Test {
             name: name.clone(),
             ..findings::describe(&node)
         };
+        if !self.request.image.is_empty() {
+            tested
+                .facts
+                .insert("image".to_owned(), self.request.image.clone());
+        }
         let inventory = node.inventory.unwrap_or_default();
         let is_mounted = node.setup.is_some_and(|it| it.errors.is_empty());
         let volumes = setup
@@ -180,6 +185,10 @@ impl Test {
         let (outputs, error) = match ran {
             Ran::Finished { outputs, error, .. } => (outputs, error),
             Ran::Not(why) => {
+                if jobs.is_unreachable(&name) {
+                    // Its last report may be old.
+                    tested.checks.retain(|it| it.outcome() != Passed);
+                }
                 tested
                     .checks
                     .push(check("job", "", Skipped, &format!("not tested: {why}")));

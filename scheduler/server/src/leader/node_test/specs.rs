@@ -233,7 +233,7 @@ fn job(command_line: String, variables: &[(&str, String)], limit_s: i64) -> JobS
 mod tests {
     use std::process::Command;
 
-    use trainyard_proto::v1::NodeCheckOutcome::{Failed, Warning};
+    use trainyard_proto::v1::NodeCheckOutcome::{Failed, Skipped, Warning};
 
     use super::*;
     use crate::leader::node_test::findings::Output;
@@ -246,6 +246,7 @@ mod tests {
             discovery*) printf '%s\n' '| 5 | Name: A |' '|   | Device UUID: GPU-b |' ;;
             *'-i 0,5') printf '| %-9s | %-46s |\n' memory Fail '' 'GPU5: Fail' Warning \
                 'A long message about the memory that is wrapp' '' 'ed here.' '' 'GPU0: Pass' ;;
+            *'-i 3') echo '| memory | Skip - All |' ;;
             *'-i 2') echo 'Not supported'; return 226 ;;
             esac
         }
@@ -256,12 +257,16 @@ mod tests {
         let script = [COMMON, include_str!("scripts/dcgm.bash"), DCGMI].concat();
         let mut bash = Command::new("bash");
         bash.args(["-c", script.as_str()])
-            .env("TEST_DCGM_GPUS", "0=GPU-a 1=GPU-b\n2=GPU-c");
+            .env("TEST_DCGM_GPUS", "0=GPU-a 1=GPU-b\n2=GPU-c\n3=GPU-d");
         let printed = bash.env("TEST_DCGM_LEVEL", "1").output().unwrap().stdout;
         let checks = Output::parse(&String::from_utf8_lossy(&printed)).checks;
         assert_eq!(
-            (checks[0].outcome(), checks[1].outcome()),
-            (Failed, Warning)
+            (
+                checks[0].outcome(),
+                checks[1].outcome(),
+                checks[2].outcome()
+            ),
+            (Failed, Warning, Skipped)
         );
         assert_eq!(
             checks[0].message,

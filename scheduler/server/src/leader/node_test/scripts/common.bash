@@ -25,6 +25,18 @@ limited() {
     return $status
 }
 
+# Prints the first error and NCCL's last warning from $said. The last line of a failed rank rarely has the cause.
+cause() {
+    local line exception='' warning=''
+    while IFS= read -r line; do
+        case $line in
+        *"NCCL WARN"*) warning="; NCCL WARN${line#*NCCL WARN}" ;;
+        *Error:* | *"wrong sums" | *"Out of bounds values"*FAILED* | *"Test "*"failure "*) exception=${exception:-$line} ;;
+        esac
+    done <<<"$said"
+    echo "${exception:-$last}$warning"
+}
+
 # Sets $python to an interpreter, with PyTorch if possible, and $torch to pytorch, pytorch-cpu or nothing.
 find_python() {
     local candidate candidates=(python3 python /usr/bin/python3)

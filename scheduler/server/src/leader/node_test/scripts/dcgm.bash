@@ -42,6 +42,12 @@ run_dcgm() {
         report failed dcgm "" "${command[*]}:${failures:- $last}"
     elif ((status != 0)); then
         report warning dcgm "" "${command[*]} gave no result: ${said:-$last}"
+    elif ! grep -qE '\|[^|]*\<Pass\>' <<<"$said"; then
+        report skipped dcgm "" "${command[*]} passed no test${failures:+:$failures}; run it on the node to see why"
+    elif grep -qE '\|[^|]*\<Warn\>' <<<"$said"; then
+        report warning dcgm "" "${command[*]}:${failures:- a test gave a warning}"
+    elif grep -qE '\|[^|]*\<Skip\>' <<<"$said"; then
+        report passed dcgm "" "${command[*]}, which skipped some of its tests"
     else
         report passed dcgm "" "${command[*]}"
     fi

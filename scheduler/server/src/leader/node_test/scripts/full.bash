@@ -20,18 +20,6 @@ check_filter() {
     fact gpus_reachable "$last"
 }
 
-# Prints the exception and NCCL's last warning from $said. The last line of a failed rank rarely has the cause.
-cause() {
-    local line exception='' warning=''
-    while IFS= read -r line; do
-        case $line in
-        *"NCCL WARN"*) warning="; NCCL WARN${line#*NCCL WARN}" ;;
-        *Error:* | *"wrong sums") exception=${exception:-$line} ;;
-        esac
-    done <<<"$said"
-    echo "${exception:-$last}$warning"
-}
-
 # all_reduce CHECK: reports a failure, or sets $transports to what NCCL used between the ranks.
 all_reduce() {
     local line name

@@ -70,6 +70,7 @@ check_cuda() {
 
 # An all-reduce between the GPUs of this node. The scheduler reads the bandwidth from the output.
 check_nccl() {
+    local -x NCCL_DEBUG=${NCCL_DEBUG:-WARN}
     if have all_reduce_perf; then
         limited 120 all_reduce_perf "${PERF_ARGUMENTS[@]}"
     elif [[ $torch == pytorch && $works == yes ]]; then
@@ -83,7 +84,7 @@ check_nccl() {
     if ((status == 0)); then
         report passed nccl "" "all-reduce between the node's GPUs"
     else
-        report failed nccl "" "the all-reduce between the node's GPUs failed: $last"
+        report failed nccl "" "the all-reduce between the node's GPUs failed: $(cause)"
     fi
 }
 
@@ -122,7 +123,11 @@ report_driver() {
 
 check_storage
 find_python
+if [[ -z $python && -n ${TEST_PYTHON-} ]]; then report warning python "" "$TEST_PYTHON does not run: $last"; fi
 if [[ -n $python ]] && limited 20 "$python" --version; then fact python "$last"; fi
+for runtime in podman docker apptainer nvidia-ctk; do
+    if have "$runtime" && limited 20 "$runtime" --version; then fact "$runtime" "${said%%$'\n'*}"; fi
+done
 report_tool host_tool
 report_network
 if [[ $AZ_BATCHAI_GPU_COUNT == 0 ]]; then

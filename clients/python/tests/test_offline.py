@@ -17,6 +17,7 @@ from trainyard._command import name_of
 from trainyard._errors import Refusal
 from trainyard._hardware import require, set_clusters
 from trainyard._job_file import read_job_file
+from trainyard._metrics import metrics_of
 from trainyard._protocol import METHODS
 from trainyard._schedulers import ESTABLISHED_S, Backoff, Schedulers
 from trainyard._scope import all_clusters, only, preferred
@@ -72,6 +73,12 @@ class Offline(unittest.TestCase):
         first, retry, other = (dict(call.kwargs["metadata"])["trainyard-request-id"] for call in send.with_call.call_args_list)
         self.assertEqual(first, retry)
         self.assertNotEqual(first, other)
+
+    def test_a_loss_that_diverges_on_another_node_counts(self) -> None:
+        for other, is_finite in ((math.inf, 0.3, 0.3), False), ((math.inf, math.inf, -math.inf), True):
+            gang = printing("a", {"loss": (0.1, 0.1, 0.1)})
+            gang.attempts[0].nodes.extend(printing("a", {"loss": other}).attempts[0].nodes)
+            self.assertEqual(math.isfinite(metrics_of(gang)["loss"]), is_finite)
 
     def test_a_job_with_hardware_requirements_waits_in_all_clusters(self) -> None:
         spec = job_pb2.JobSpec()

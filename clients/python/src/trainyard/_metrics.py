@@ -70,10 +70,12 @@ def is_loss(name: str) -> bool:
 
 
 def metrics_of(job: job_pb2.Job) -> dict[str, Metric]:
-    """Combines the attempts of a job. Within an attempt, the first node that printed a metric counts."""
+    """Combines the attempts of a job. Within an attempt, the first node that printed a metric counts, or on which a loss diverged."""
     series: dict[str, list[job_pb2.PrintedMetric]] = {}
     for attempt in job.attempts:
-        for name, metric in {it.name: it for node in reversed(attempt.nodes) for it in node.status.metrics}.items():
+        printed = [it for node in reversed(attempt.nodes) for it in node.status.metrics]
+        diverged = [it for it in printed if not math.isfinite(it.last) and it.lowest <= it.highest and is_loss(it.name)]
+        for name, metric in {it.name: it for it in printed + diverged}.items():
             series.setdefault(name, []).append(metric)
     metrics = Metrics()
     for name, found in series.items():

@@ -5,18 +5,28 @@ use trainyard_proto::v1::{Job, PrintedMetric};
 use super::names::is_loss;
 
 /// The metrics of a job: the extremes over all attempts, and the last value from the latest attempt
-/// that printed the metric. Within an attempt, the first node that printed a metric counts.
+/// that printed the metric. Within an attempt, the first node that printed a metric counts, unless
+/// a loss has turned from finite to NaN or infinity on another.
 #[must_use]
 pub fn metrics(job: &Job) -> Vec<PrintedMetric> {
     let mut found: Vec<PrintedMetric> = Vec::new();
     for attempt in job.attempts.iter().rev() {
         let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
         let mut seen: Vec<&str> = Vec::new();
-        for metric in statuses.flat_map(|status| &status.metrics) {
+        let printed = statuses.flat_map(|status| &status.metrics);
+        let diverged: Vec<_> = printed
+            .clone()
+            .filter(|it| !it.last.is_finite() && range(it).is_some() && is_loss(&it.name))
+            .collect();
+        for metric in printed {
             if seen.contains(&metric.name.as_str()) {
                 continue;
             }
             seen.push(&metric.name);
+            let metric = diverged
+                .iter()
+                .find(|it| it.name == metric.name)
+                .map_or(metric, |it| it);
             match found.iter_mut().find(|known| known.name == metric.name) {
                 Some(known) => {
                     known.lowest = known.lowest.min(metric.lowest);

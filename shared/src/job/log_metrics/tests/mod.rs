@@ -362,3 +362,17 @@ fn every_number_in_a_file_of_metrics_counts() {
     let expected = "mAP50(B)=0.5 val/loss=2 val/by_class/a=3 5-shot=0.25 acc,none=1";
     check(Source::MetricsFile, &[(line, expected)]);
 }
+
+#[test]
+fn a_loss_that_diverges_on_another_node_counts_and_a_placeholder_does_not() {
+    for (log, has_diverged) in [("loss=0.3\nloss=nan", true), ("loss=nan", false)] {
+        let mut gang = job(&["loss=0.1"]);
+        gang.attempts[0]
+            .nodes
+            .append(&mut job(&[log]).attempts[0].nodes);
+        assert_eq!(
+            Score::of(&gang, "loss", true).unwrap().has_diverged,
+            has_diverged
+        );
+    }
+}

@@ -22,9 +22,10 @@ pub(crate) fn describe(status: &Status) -> String {
     let message = status.message().trim();
     let violations = violations(status);
     if !violations.is_empty() {
-        let fields = violations
-            .iter()
-            .map(|(field, why)| format!("{field}: {why}"));
+        let fields = violations.iter().map(|(field, why)| match field.as_str() {
+            "" => why.clone(),
+            field => format!("{field}: {why}"),
+        });
         return fields.collect::<Vec<_>>().join("\n");
     }
     // A status with a specific reason already includes its remedy.

@@ -145,7 +145,6 @@ impl Api {
             get_job(GetJobRequest) -> Job;
             list_jobs(ListJobsRequest) -> ListJobsResponse;
             terminate_job(TerminateJobRequest) -> Job;
-            terminate_jobs(TerminateJobsRequest) -> TerminateJobsResponse;
             explain_job(ExplainJobRequest) -> JobExplanation;
             list_job_files(ListJobFilesRequest) -> ListJobFilesResponse;
         }
@@ -226,6 +225,7 @@ impl Api {
         ClusterServiceClient: share_cluster(ShareClusterRequest) -> Cluster;
         JobServiceClient: update_job(UpdateJobRequest) -> Job;
         JobServiceClient: retry_job(RetryJobRequest) -> Job;
+        JobServiceClient: terminate_jobs(TerminateJobsRequest) -> TerminateJobsResponse;
         JobServiceClient: change_jobs(ChangeJobsRequest) -> ChangeJobsResponse;
         UsageServiceClient: update_quota(UpdateQuotaRequest) -> Quota;
         AccessServiceClient: update_user(UpdateUserRequest) -> User;

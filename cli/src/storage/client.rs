@@ -145,6 +145,7 @@ impl Storage {
         operation: Operation,
     ) -> Result<(RequestSender, Streaming<StorageResponse>), Status> {
         let changes = !matches!(operation, Operation::List(_) | Operation::Read(_));
+        let deletes = matches!(operation, Operation::Delete(_));
         let start = StorageStart {
             path: path.to_owned(),
             operation: Some(operation),
@@ -167,7 +168,11 @@ impl Storage {
                 Ok(answers.map(|answers| (to, answers)))
             }
         };
-        self.api.client().unary(call).await
+        match deletes {
+            // A repeat could delete a file that a job has written meanwhile.
+            true => self.api.client().update(call).await,
+            false => self.api.client().unary(call).await,
+        }
     }
 
     /// What is in a directory, or the file itself.
@@ -201,6 +206,13 @@ impl Storage {
     }
 
     pub(crate) async fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
+        // Finds a scheduler and a node that respond, with a request that can be retried.
+        let probe = self.call(path, Operation::List(StorageList::default()));
+        if let Err(status) = probe.await
+            && status.code() == Code::Unavailable
+        {
+            return Err(status.into());
+        }
         let operation = Operation::Delete(StorageDelete { recursive });
         let (to, mut answers) = self.call(path, operation).await?;
         drop(to);

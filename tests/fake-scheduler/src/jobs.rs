@@ -162,6 +162,7 @@ impl JobService for FakeScheduler {
         &self,
         request: Request<TerminateJobsRequest>,
     ) -> Result<Response<TerminateJobsResponse>, Status> {
+        self.script.admit().await?;
         let request = request.into_inner();
         let jobs: Vec<Job> = self.state.lock().unwrap().jobs.values().cloned().collect();
         let mut terminated = 0;
@@ -194,6 +195,7 @@ impl JobService for FakeScheduler {
         &self,
         _: Request<ChangeJobsRequest>,
     ) -> Result<Response<ChangeJobsResponse>, Status> {
+        self.script.admit().await?;
         unimplemented()
     }
 

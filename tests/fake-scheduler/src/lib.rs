@@ -134,6 +134,12 @@ impl FakeScheduler {
         scheduler
     }
 
+    /// Fails the next request that [`Script::refusals`] applies to, as a broken connection would.
+    pub fn lose_next_response(&self) {
+        let lost = Status::unavailable("the response was lost");
+        self.script.refusals.lock().unwrap().push(lost);
+    }
+
     /// Serves on a free loopback port until the test's runtime ends.
     pub async fn serve(&self, identity: &Identity) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

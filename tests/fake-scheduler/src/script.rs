@@ -15,11 +15,11 @@ type SharedList<T> = Arc<Mutex<Vec<T>>>;
 /// state. Clones share their lists and counters.
 #[derive(Clone, Default)]
 pub struct Script {
-    /// Errors for `ListMembers` and `DeleteJob`.
+    /// Errors for `ListMembers`, `DeleteJob`, `TerminateJobs` and `ChangeJobs`.
     pub refusals: SharedList<Status>,
-    /// Whether those two methods hang after the refusals.
+    /// Whether those methods hang after the refusals.
     pub silent: bool,
-    /// How often those two methods were called.
+    /// How often those methods were called.
     pub calls: Arc<AtomicUsize>,
     /// The addresses that `ListMembers` announces in its metadata.
     pub schedulers: Arc<Mutex<String>>,

@@ -55,6 +55,8 @@ pub(super) async fn apply(
     }
     let answer = match change.action() {
         Retry | Requeue | Signal | JobAction::Delete => api.change_jobs(request).await,
+        // A repeat would also select the jobs that were submitted meanwhile.
+        _ if request.names.is_empty() => api.change_jobs(request).await,
         _ => api.change_jobs_idempotent(request).await,
     };
     let has_single_call = match change.action() {
@@ -327,5 +329,20 @@ mod tests {
         assert_eq!(rest.unwrap().jobs, [name_of("lr-4")]);
         let requeue = apply(&api, &array, &action(JobAction::Requeue)).await;
         assert!(requeue.unwrap_err().to_string().contains("too old"));
+    }
+
+    #[tokio::test]
+    async fn a_cancellation_by_filter_is_not_repeated_after_a_lost_response() {
+        let (scheduler, api) = start_scheduler().await;
+        scheduler.put("new", ExecutionState::Running);
+        scheduler.lose_next_response();
+        let all = Target::Matching(EXPERIMENT.into(), String::new());
+        let error = apply(&api, &all, &action(JobAction::Terminate))
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("not known whether"), "{error}");
+        scheduler.lose_next_response();
+        let error = api.terminate_jobs(Default::default()).await.unwrap_err();
+        assert!(error.message().contains("not known whether"), "{error}");
     }
 }

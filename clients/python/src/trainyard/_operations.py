@@ -16,7 +16,12 @@ from .v1 import job_pb2, services_pb2
 
 J = TypeVar("J", bound=JobStatus)
 POLL_S = 0.5
-NOT_REPEATABLE = (services_pb2.JOB_ACTION_RETRY, services_pb2.JOB_ACTION_REQUEUE, services_pb2.JOB_ACTION_SIGNAL)
+NOT_REPEATABLE = (
+    services_pb2.JOB_ACTION_RETRY,
+    services_pb2.JOB_ACTION_REQUEUE,
+    services_pb2.JOB_ACTION_SIGNAL,
+    services_pb2.JOB_ACTION_DELETE,
+)
 
 
 def watch(job: JobStatus) -> Steps[None]:
@@ -59,8 +64,8 @@ def delete(job: JobStatus) -> Steps[None]:
 
 
 def send_change(request: services_pb2.ChangeJobsRequest) -> Steps[Changes]:
-    """Sends a change, and retries it unless it could take effect twice."""
-    if request.change.action not in NOT_REPEATABLE:
+    """Sends a change, and retries it unless it could take effect twice, or select jobs that were submitted meanwhile."""
+    if request.names and request.change.action not in NOT_REPEATABLE:
         return changes_of((yield request))
     try:
         # Finds a working scheduler with a request that can be retried.

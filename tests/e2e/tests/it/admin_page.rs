@@ -58,7 +58,15 @@ impl Page {
 
 /// Packages the programs under test, as `deploy/package` does.
 pub(crate) fn make_packages(out: &Path) {
-    make_packages_with(out, &["--format", "deb"]);
+    let Some(release) = std::env::var_os("TRAINYARD_PACKAGE_DIR") else {
+        return make_packages_with(out, &["--format", "deb"]);
+    };
+    std::fs::create_dir_all(out).unwrap();
+    for file in std::fs::read_dir(release).unwrap().map(Result::unwrap) {
+        if file.path().extension().is_some_and(|it| it == "deb") {
+            std::fs::copy(file.path(), out.join(file.file_name())).unwrap();
+        }
+    }
 }
 
 /// The same with options of `deploy/package`.

@@ -3,7 +3,7 @@
 //! A task never gets a log's spool itself: programs open `/dev/stderr`, which would be refused for
 //! a file of the agent, and would truncate a file of their own. The shim copies the pipes, because
 //! the spool is on the node's disk, and because a job cannot kill the shim. What a full disk
-//! refuses is dropped.
+//! refuses is dropped, and the log says so once it can be written again.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -32,7 +32,30 @@ pub(super) struct LogPipes {
 struct Log {
     pipe: File,
     /// `None` once all writers have closed the pipe.
-    spool: Option<File>,
+    spool: Option<Spool<File>>,
+}
+
+/// A log file that marks the place where writes failed.
+struct Spool<W> {
+    file: W,
+    /// The first error since the last mark.
+    error: Option<io::Error>,
+}
+
+impl<W: Write> Spool<W> {
+    /// Returns whether all bytes were written.
+    fn append(&mut self, bytes: &[u8]) -> bool {
+        if let Some(error) = &self.error {
+            let mark = format!(
+                "\ntrainyard: output is missing here, because the node could not store it: {error}\n"
+            );
+            if self.file.write_all(mark.as_bytes()).is_err() {
+                return false;
+            }
+        }
+        self.error = self.file.write_all(bytes).err();
+        self.error.is_none()
+    }
 }
 
 impl LogPipes {
@@ -43,7 +66,10 @@ impl LogPipes {
             return Ok((own, None));
         }
         let mut add = |stream: &Stream| -> Result<File, StartError> {
-            let spool = Some(open_spool(&stream.spool)?);
+            let spool = Some(Spool {
+                file: open_spool(&stream.spool)?,
+                error: None,
+            });
             let (pipe, write) = output_pipe(spec)?;
             own.logs.push(Log { pipe, spool });
             Ok(write)
@@ -105,15 +131,39 @@ impl LogPipes {
             }
             match log.pipe.read(&mut self.buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Ok(0) | Err(_) => log.spool = None,
+                Ok(0) | Err(_) => {
+                    // The last chance to mark missing output.
+                    spool.append(&[]);
+                    log.spool = None;
+                }
                 Ok(length) => {
                     has_moved = true;
-                    if spool.write_all(&self.buffer[..length]).is_ok() {
+                    if spool.append(&self.buffer[..length]) {
                         self.copied_bytes += length as u64;
                     }
                 }
             }
         }
         has_moved
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_that_a_full_disk_refuses_leaves_one_mark() {
+        let file = File::options().write(true).open("/dev/full").unwrap();
+        let mut full = Spool { file, error: None };
+        assert!(!full.append(b"one\n") && !full.append(b"two\n"));
+        let mut freed = Spool {
+            file: Vec::new(),
+            error: full.error,
+        };
+        assert!(freed.append(b"three\n") && freed.append(b"four\n"));
+        let text = String::from_utf8(freed.file).unwrap();
+        assert_eq!(text.matches("No space left").count(), 1, "{text}");
+        assert!(text.ends_with("\nthree\nfour\n"), "{text}");
     }
 }

@@ -28,6 +28,7 @@ mod sessions;
 mod setup;
 mod shim;
 mod shim_logs;
+mod shim_signals;
 mod slurm_shim;
 mod stop;
 mod survival;

@@ -35,7 +35,8 @@ def read(name: str, server: int, all_ranks: bool) -> None:
     logs = blocking(server).jobs.get(name).logs(all_ranks=all_ranks)
     first = next(logs)
     following.release()
-    assert (first + "".join(logs)).split() == EXPECTED
+    text = first + "".join(logs)
+    assert text.split() == EXPECTED, text
 
 
 async def follow(name: str, server: int) -> None:
@@ -47,7 +48,7 @@ async def follow(name: str, server: int) -> None:
             if not texts:
                 following.release()
             texts.append(text)
-        assert "".join(texts).split() == EXPECTED
+        assert "".join(texts).split() == EXPECTED, texts
         assert (await waiting).exit_code == 0
 
 

@@ -27,6 +27,7 @@ mod filters;
 mod graceful;
 mod guard;
 mod handle;
+mod handlers;
 mod job_groups;
 mod lease;
 mod limits;

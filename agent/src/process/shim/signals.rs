@@ -13,6 +13,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use serde::{Deserialize, Serialize};
 
+use super::handlers::Handlers;
 use super::protocol::{TaskSpec, Warning};
 use super::slurm_signals::recipients;
 use super::stop;
@@ -72,6 +73,7 @@ pub(super) struct Delivery {
     /// Signals and their audiences.
     due: Vec<(i32, i32)>,
     warning_audience: i32,
+    handlers: Handlers,
 }
 
 impl Delivery {
@@ -89,6 +91,7 @@ impl Delivery {
             last_number: file.last_number(),
             due: Vec::new(),
             warning_audience: file.warning_audience,
+            handlers: Handlers::default(),
         };
         if spec.slurm.as_ref().is_some_and(|task| task.is_script) {
             delivery.last_number = 0;
@@ -120,8 +123,7 @@ impl Delivery {
         self.last_number = self.last_number.max(file.last_number());
     }
 
-    /// Sends what is due to the processes of the task. Returns the time until the warning, if that
-    /// is still to come.
+    /// Sends what is due to the processes of the task. Returns the time until the next signal.
     pub(super) fn deliver(
         &mut self,
         spec: &TaskSpec,
@@ -139,10 +141,24 @@ impl Delivery {
             }
             // The default action of the other signals is what their sender asks for.
             let is_notification = matches!(signal, Signal::SIGUSR1 | Signal::SIGUSR2);
-            if !send_to_handlers(&all, signal) && !is_notification {
+            if !self.handlers.send(&all, signal) && !is_notification {
                 signal_all(&all, signal);
             }
         }
+        let warning = self.warn(spec, main, processes);
+        warning
+            .into_iter()
+            .chain(self.handlers.send_deferred())
+            .min()
+    }
+
+    /// Sends the warning if it is due, or returns the time until then.
+    fn warn(
+        &mut self,
+        spec: &TaskSpec,
+        main: i32,
+        processes: impl Fn() -> Vec<Process>,
+    ) -> Option<Duration> {
         let warning = self.warning.filter(|_| !self.has_warned)?;
         let left = warning.at_ns.saturating_sub(clock::boottime_ns());
         if left > 0 {
@@ -156,7 +172,7 @@ impl Delivery {
                     signal_all(&chosen, signal);
                     chosen.iter().any(|it| stop::heeds(it, signal))
                 }
-                None => send_to_handlers(&processes(), signal),
+                None => self.handlers.send(&processes(), signal),
             };
         }
         None
@@ -173,14 +189,6 @@ impl Delivery {
     pub(super) fn was_warning_received(&self) -> bool {
         self.has_warned && self.had_handler
     }
-}
-
-/// Sends a signal to the processes that catch it. Returns whether there were any.
-fn send_to_handlers(processes: &[Process], signal: Signal) -> bool {
-    let handlers = processes.iter().filter(|it| stop::heeds(it, signal));
-    let handlers: Vec<Process> = handlers.copied().collect();
-    signal_all(&handlers, signal);
-    !handlers.is_empty()
 }
 
 /// Blocks the signals by which the shim gets its orders, and returns the descriptor from which they

@@ -146,7 +146,8 @@ async fn a_hello_under_another_name_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_node_is_lost_and_its_job_runs_elsewhere() {
-    let group = Group::start(1).await;
+    // With witnesses, a site of two nodes waits until the host is known to be off.
+    let group = Group::start_with(1, |config| config.lease_witnesses = Some(false)).await;
     let admin = group.admin(0);
     furnish(&admin, 2).await;
     let mut silent = agent(&group, 0).await;

@@ -202,7 +202,8 @@ async fn follow(
         *prefix = message.job_prefix;
         match message.report {
             Some(report) => return Ok(report),
-            None => console.waiting(&message.progress),
+            // Lines about failed checks must stay visible after Ctrl-C.
+            None => console.line(&message.progress),
         }
     }
     Err(stopped("the scheduler sent no report"))

@@ -68,7 +68,7 @@ pub(super) fn start(
     Ok(ReceiverStream::new(receiver))
 }
 
-/// Checks the request, and fills in the nodes and the site's settings.
+/// Checks the request, and fills in the nodes.
 fn complete(context: &Context, mut request: TestNodesRequest) -> Result<TestNodesRequest, Status> {
     if let Some((field, problem)) = mistake(&request) {
         return Err(status::invalid_field(field, problem));
@@ -93,5 +93,5 @@ fn complete(context: &Context, mut request: TestNodesRequest) -> Result<TestNode
     }
     request.nodes.sort();
     request.nodes.dedup();
-    Ok(context.config.node_test.fill(request))
+    Ok(request)
 }

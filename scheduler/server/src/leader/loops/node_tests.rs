@@ -87,10 +87,10 @@ fn hold(node: String) -> Kind {
 
 async fn test(context: Arc<Context>, orders: Orders) {
     let nodes = [orders.due.clone(), orders.partners].concat();
-    let request = context.config.node_test.fill(TestNodesRequest {
+    let request = TestNodesRequest {
         nodes,
         ..TestNodesRequest::default()
-    });
+    };
     let test = Test::new(context, request, true);
     let result = test.run(&|_| {}).await;
     match result {

@@ -125,10 +125,10 @@ async fn ask_agents(
 
 /// Tests the node. Returns the result with its reason, or `None` if no job could run.
 async fn test(context: Arc<Context>, node: String) -> Option<(NodeTestResult, String)> {
-    let request = context.config.node_test.fill(TestNodesRequest {
+    let request = TestNodesRequest {
         nodes: vec![node],
         ..TestNodesRequest::default()
-    });
+    };
     let test = Test::new(context, request, false);
     let report = test.run(&|_| {}).await;
     let report = report.inspect_err(|error| {

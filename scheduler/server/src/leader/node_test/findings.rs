@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use trainyard_core::node_tests::NODE_TEST_FAILS;
 use trainyard_proto::v1::NodeCheckOutcome::{Failed, Passed, Skipped, Warning};
 use trainyard_proto::v1::{
-    Inventory, Node, NodeCheck, NodeCheckOutcome, NodeConditionSeverity, NodeTestResult, TestedNode,
+    Inventory, Node, NodeCheck, NodeCheckOutcome, NodeConditionSeverity, NodeTestResult,
+    TestNodesRequest, TestedNode,
 };
 use trainyard_shared::job::hardware::lacking_gpus;
+use trainyard_shared::names::last_segment;
 use trainyard_shared::text::escape;
 
 use super::specs::gpu_kind;
@@ -39,6 +41,8 @@ pub(super) struct Output {
     pub(super) bandwidths: Vec<f64>,
     /// The networks that NCCL chose, such as `IB` and `Socket`.
     pub(super) networks: BTreeSet<String>,
+    /// NCCL's last warning, which usually has the cause of a failure.
+    pub(super) nccl_warning: Option<String>,
 }
 
 pub(super) fn check(
@@ -84,6 +88,8 @@ impl Output {
                 after("NCCL INFO Using network ").filter(|_| output.networks.len() < 4)
             {
                 output.networks.insert(network);
+            } else if let Some((_, warning)) = line.split_once("NCCL WARN") {
+                output.nccl_warning = Some(escape::bounded(warning.trim(), 200));
             } else if let Some(version) = after("NCCL version ") {
                 output.facts.insert("nccl".to_owned(), version);
             }
@@ -154,6 +160,34 @@ pub(super) fn describe(node: &Node) -> TestedNode {
             .map(|(name, value)| (name.to_owned(), value.clone()))
             .into(),
     }
+}
+
+/// Records the settings on which the results depend. The interpreter's path could name a user.
+pub(super) fn add_settings(node: &mut TestedNode, request: &TestNodesRequest) {
+    for (name, value) in [
+        ("image", request.image.clone()),
+        ("min_bandwidth_gbps", request.min_bandwidth_gbps.to_string()),
+        ("dcgm_level", request.dcgm_level.to_string()),
+    ] {
+        if !["", "0"].contains(&value.as_str()) {
+            node.facts.insert(name.to_owned(), value);
+        }
+    }
+}
+
+/// Progress lines for the failed checks after the first `known`, so that they are seen even if the
+/// test is interrupted.
+pub(super) fn failures(node: &TestedNode, known: usize) -> impl Iterator<Item = String> {
+    let new = node.checks.iter().skip(known);
+    new.filter(|found| found.outcome() == Failed).map(|found| {
+        let name = format!("{} {}", found.name, found.subject);
+        format!(
+            "{} failed on {}: {}",
+            name.trim_end(),
+            last_segment(&node.name),
+            found.message
+        )
+    })
 }
 
 /// Adds the output of the host's checks.
@@ -432,5 +466,20 @@ mod tests {
             said(&["# Avg bus bandwidth : 0", "passed|nccl||ok"]),
         );
         assert!(has(&node, "nccl", Warning));
+    }
+
+    #[test]
+    fn each_failure_is_a_line_of_progress_once() {
+        let mut node = node("nodes/a", GpuSource::Nvml);
+        add_host(&mut node, said(&["failed|disk||full"]));
+        let known = node.checks.len();
+        add_host(
+            &mut node,
+            said(&["passed|cuda|GPU 0|ok", "failed|cuda|GPU 1|lost"]),
+        );
+        assert_eq!(
+            Vec::from_iter(failures(&node, known)),
+            ["cuda GPU 1 failed on a: lost"]
+        );
     }
 }

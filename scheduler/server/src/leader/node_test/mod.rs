@@ -48,11 +48,13 @@ const WAIT: Duration = Duration::from_secs(60);
 pub struct Test {
     jobs: Arc<Jobs>,
     request: Arc<TestNodesRequest>,
+    /// Whether the caller gave a minimum bandwidth. The site's default requires no measurement.
+    needs_bandwidth: bool,
 }
 
 impl Test {
-    /// A test of the nodes of a valid request. An automatic test does not wait for nodes, and its
-    /// jobs stop for users' jobs.
+    /// A test of the nodes of a valid request, with the site's settings as defaults. An automatic
+    /// test does not wait for nodes, and its jobs stop for users' jobs.
     pub fn new(context: Arc<Context>, request: TestNodesRequest, automatic: bool) -> Self {
         let wait = request.wait.and_then(|it| Duration::try_from(it).ok());
         let wait = if automatic {
@@ -61,8 +63,9 @@ impl Test {
             wait.unwrap_or(WAIT)
         };
         Self {
+            needs_bandwidth: request.min_bandwidth_gbps > 0.0,
+            request: Arc::new(context.config.node_test.fill(request)),
             jobs: Arc::new(Jobs::new(context, automatic, wait)),
-            request: Arc::new(request),
         }
     }
 
@@ -88,6 +91,7 @@ impl Test {
             .collect();
         while let Some(node) = running.join_next().await {
             let node = node.map_err(|error| status::internal(error.to_string()))??;
+            findings::failures(&node, 0).for_each(progress);
             progress(format!(
                 "finished {} ({} of {total})",
                 last_segment(&node.name),
@@ -121,6 +125,12 @@ impl Test {
             for node in &mut report.nodes {
                 node.set_result(findings::result(node));
             }
+        }
+        if self.needs_bandwidth {
+            report
+                .nodes
+                .iter_mut()
+                .for_each(network::require_measurement);
         }
         let worst = report.nodes.iter().map(TestedNode::result).max();
         report.set_result(worst.unwrap_or(NodeTestResult::Incomplete));
@@ -159,11 +169,7 @@ impl Test {
             name: name.clone(),
             ..findings::describe(&node)
         };
-        if !self.request.image.is_empty() {
-            tested
-                .facts
-                .insert("image".to_owned(), self.request.image.clone());
-        }
+        findings::add_settings(&mut tested, &self.request);
         let inventory = node.inventory.unwrap_or_default();
         let is_mounted = node.setup.is_some_and(|it| it.errors.is_empty());
         let volumes = setup
@@ -290,7 +296,11 @@ impl Test {
                 }
                 ran
             };
+            let known = node.checks.len();
             full::add(&mut node, job, ran);
+            for line in findings::failures(&node, known) {
+                let _ = progress.send(line);
+            }
         }
         full::conclude(&mut node);
         Ok(node)

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::NodeCheckOutcome::{Failed, Passed, Skipped, Warning};
-use trainyard_proto::v1::{NodePairMeasurement, NodeTestReport, TestedNode};
+use trainyard_proto::v1::{NodePairMeasurement, NodeTestReport, NodeTestResult, TestedNode};
 use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::names::last_segment;
 
@@ -133,6 +133,13 @@ pub(super) fn groups(
     groups
 }
 
+/// Keeps a node from passing if its bandwidth was not measured.
+pub(super) fn require_measurement(node: &mut TestedNode) {
+    if node.result() == NodeTestResult::Passed && has(node, "network", Skipped) {
+        node.set_result(NodeTestResult::Incomplete);
+    }
+}
+
 impl Group {
     /// Records an all-reduce. `outputs`: one for each node, or one for both.
     pub(super) fn record(
@@ -168,7 +175,13 @@ impl Group {
             _ => format!("NCCL over {}", Vec::from_iter(networks).join(" and ")),
         };
         let (bandwidth_gbps, error) = match (error, outputs.first().map(|it| &it.bandwidths[..])) {
-            (Some(error), _) => (0.0, error),
+            (Some(error), _) => match outputs
+                .iter()
+                .find_map(|output| output.nccl_warning.as_ref())
+            {
+                Some(warning) => (0.0, format!("NCCL WARN {warning}; {error}")),
+                None => (0.0, error),
+            },
             (None, Some([bandwidth])) => (*bandwidth, String::new()),
             (None, Some([_, ..])) => (
                 0.0,
@@ -424,5 +437,28 @@ mod tests {
     fn nodes_that_each_ran_alone_were_not_measured() {
         let report = report("", &"# Avg bus bandwidth : 400\n".repeat(2), false);
         assert!(has(&report.nodes[0], "network", Failed));
+    }
+
+    #[test]
+    fn a_failed_pair_has_the_warning_of_either_node() {
+        let mut report = report("", "", false);
+        let mut group = groups(&mut report.nodes, str::to_owned, 0.0).remove(0);
+        let outputs = ["", "b:1:1 [0] NCCL WARN no route\n"].map(Output::parse);
+        group.record(&mut report.nodes, (0, 1), &outputs, Some("exit 1".into()));
+        assert_eq!(group.measured[0].1.error, "NCCL WARN no route; exit 1");
+    }
+
+    #[test]
+    fn a_node_without_a_partner_cannot_pass_a_minimum_bandwidth() {
+        let mut nodes = report("", "# Avg bus bandwidth : 9\n", false).nodes;
+        groups(&mut nodes[..1], str::to_owned, 10.0);
+        for (node, expected) in nodes
+            .iter_mut()
+            .zip([NodeTestResult::Incomplete, NodeTestResult::Passed])
+        {
+            node.set_result(NodeTestResult::Passed);
+            require_measurement(node);
+            assert_eq!(node.result(), expected);
+        }
     }
 }

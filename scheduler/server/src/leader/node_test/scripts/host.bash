@@ -125,8 +125,8 @@ check_storage
 find_python
 if [[ -z $python && -n ${TEST_PYTHON-} ]]; then report warning python "" "$TEST_PYTHON does not run: $last"; fi
 if [[ -n $python ]] && limited 20 "$python" --version; then fact python "$last"; fi
-for runtime in podman docker apptainer nvidia-ctk; do
-    if have "$runtime" && limited 20 "$runtime" --version; then fact "$runtime" "${said%%$'\n'*}"; fi
+for program in podman docker apptainer nvidia-ctk trainyard-agent; do
+    if have "$program" && limited 20 "$program" --version; then fact "$program" "${said%%$'\n'*}"; fi
 done
 report_tool host_tool
 report_network

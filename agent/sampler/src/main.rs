@@ -5,6 +5,7 @@
 //! not do as root, and because the agent stays small without py-spy. It changes nothing in a
 //! process. See [`trainyard_shared::job::samples`] for its input and output.
 
+mod bash;
 mod connections;
 mod memory;
 mod objects;
@@ -58,6 +59,11 @@ fn run(request: &Request) -> io::Result<()> {
     );
     if let Some((uid, gid, groups)) = &request.user {
         become_user(*uid, *gid, groups)?;
+    }
+    for &pid in &request.shells {
+        if let Some(signals) = bash::trapped_signals(pid) {
+            writeln!(io::stdout(), "[{pid},{signals}]")?;
+        }
     }
     let connections = Connections::read();
     let busy = request

@@ -47,8 +47,8 @@ impl Script {
             busy_threads: vec![pid],
         };
         let request = serde_json::to_string(&Request {
-            user: None,
             targets: vec![target],
+            ..Request::default()
         })
         .unwrap();
         let output = Command::new(env!("CARGO_BIN_EXE_trainyard-sampler"))

@@ -1,4 +1,5 @@
-//! The agent's child processes. Each one is this same program, started with a hidden subcommand.
+//! The agent's child processes. Except for the sampler, each one is this same program, started with
+//! a hidden subcommand.
 //!
 //! A [`shim`] supervises one task and outlives the agent. A [`helper`] performs one request that
 //! can hang, such as a mount; the agent kills a helper that misses its deadline, and never waits
@@ -9,5 +10,6 @@ pub mod helper;
 pub(crate) mod log_gaps;
 pub mod mpi;
 pub mod program;
+pub(crate) mod sampler;
 pub mod shim;
 pub mod tools;

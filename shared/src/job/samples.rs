@@ -18,6 +18,10 @@ pub struct Request {
     pub user: Option<(u32, u32, Vec<u32>)>,
     /// The processes, the most important first.
     pub targets: Vec<Target>,
+    /// Processes that may be bash. For each that is, the output has a line `[PID,SIGNALS]` with
+    /// the signals that have a trap: bit 0 is signal 1.
+    #[serde(default)]
+    pub shells: Vec<i32>,
 }
 
 /// A process to sample.

@@ -1,7 +1,6 @@
-//! Runs `trainyard-sampler`, which is installed with the agent.
+//! Samples the processes of an attempt with `trainyard-sampler`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::process::Command;
@@ -10,11 +9,11 @@ use trainyard_shared::job::samples::{Request, SAMPLER, Sample, Target};
 use trainyard_shared::text::escape;
 
 use crate::os::user::Credentials;
+use crate::process::sampler::{self, TARGETS_MAX};
 
 /// Time for all processes of an attempt.
 const TIME: Duration = Duration::from_secs(10);
-/// Most processes, most bytes of output, and most bytes of an error.
-const TARGETS_MAX: usize = 256;
+/// Most bytes of output, and of an error.
 const OUTPUT_MAX: usize = 8 << 20;
 const ERROR_BYTES: usize = 160;
 
@@ -23,12 +22,11 @@ pub(crate) async fn run(user: &Credentials, targets: Vec<Target>) -> BTreeMap<i3
     if targets.is_empty() {
         return BTreeMap::new();
     }
-    let is_root = nix::unistd::geteuid().is_root();
     let request = Request {
-        user: is_root.then(|| (user.uid, user.gid, user.groups.clone())),
         targets: targets.iter().take(TARGETS_MAX).cloned().collect(),
+        ..Request::default()
     };
-    let (lines, why) = output(&request)
+    let (lines, why) = output(user, request)
         .await
         .unwrap_or_else(|why| (String::new(), why));
     let read = lines
@@ -51,11 +49,9 @@ pub(crate) async fn run(user: &Credentials, targets: Vec<Target>) -> BTreeMap<i3
 }
 
 /// What the sampler printed, and why that may not be all.
-async fn output(request: &Request) -> Result<(String, String), String> {
+async fn output(user: &Credentials, request: Request) -> Result<(String, String), String> {
     let missing = || format!("{SAMPLER} is not installed beside the agent");
-    let mut command = Command::new(path().ok_or_else(missing)?);
-    command.env_clear().current_dir("/");
-    command.arg(serde_json::to_string(request).unwrap_or_default());
+    let mut command = Command::from(sampler::command(user, request).ok_or_else(missing)?);
     let finished = program::run(&mut command, TIME, Keep::First(OUTPUT_MAX)).await;
     let finished = finished.map_err(|error| format!("cannot run {SAMPLER}: {error}"))?;
     let why = finished
@@ -64,13 +60,4 @@ async fn output(request: &Request) -> Result<(String, String), String> {
         .next()
         .unwrap_or("it was not read in time");
     Ok((finished.stdout, why.to_owned()))
-}
-
-/// Beside the agent, or where its package has it.
-pub(crate) fn path() -> Option<PathBuf> {
-    let beside = std::env::current_exe().ok()?.with_file_name(SAMPLER);
-    let packaged = beside
-        .with_file_name("../lib/trainyard-agent")
-        .join(SAMPLER);
-    [beside, packaged].into_iter().find(|path| path.is_file())
 }

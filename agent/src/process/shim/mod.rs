@@ -45,6 +45,7 @@ mod spool_watch;
 mod stop;
 mod supervise;
 mod task;
+mod traps;
 mod usage;
 
 use std::fs::File;

@@ -17,6 +17,7 @@ use super::handlers::Handlers;
 use super::protocol::{TaskSpec, Warning};
 use super::slurm_signals::recipients;
 use super::stop;
+use super::traps::{self, TrapQuery};
 use crate::os::clock;
 use crate::os::file::replace;
 use crate::os::processes::{Process, signal_all};
@@ -74,6 +75,7 @@ pub(super) struct Delivery {
     due: Vec<(i32, i32)>,
     warning_audience: i32,
     handlers: Handlers,
+    traps: Option<TrapQuery>,
 }
 
 impl Delivery {
@@ -92,6 +94,7 @@ impl Delivery {
             due: Vec::new(),
             warning_audience: file.warning_audience,
             handlers: Handlers::default(),
+            traps: None,
         };
         if spec.slurm.as_ref().is_some_and(|task| task.is_script) {
             delivery.last_number = 0;
@@ -130,52 +133,79 @@ impl Delivery {
         main: i32,
         processes: impl Fn() -> Vec<Process>,
     ) -> Option<Duration> {
+        let now = clock::boottime_ns();
+        let warning = self
+            .warning
+            .filter(|it| !self.has_warned && it.at_ns <= now);
+        if self.due.is_empty() && warning.is_none() {
+            self.traps = None;
+        } else {
+            let Some(all) = self.with_traps(spec, processes) else {
+                return Some(traps::CHECK_INTERVAL);
+            };
+            self.send_due(spec, main, &all);
+            if let Some(warning) = warning {
+                self.warn(spec, main, all, warning);
+            }
+        }
+        let next = self.warning.filter(|_| !self.has_warned);
+        let left = next.map(|it| Duration::from_nanos(it.at_ns.saturating_sub(now)));
+        left.into_iter().chain(self.handlers.send_deferred()).min()
+    }
+
+    /// The task's processes, or `None` while the traps of its shells are being read.
+    fn with_traps(
+        &mut self,
+        spec: &TaskSpec,
+        processes: impl Fn() -> Vec<Process>,
+    ) -> Option<Vec<Process>> {
+        if self.traps.as_ref().is_some_and(TrapQuery::is_pending) {
+            return None;
+        }
+        let mut all = processes();
+        match self.traps.take() {
+            Some(query) => query.apply(&mut all),
+            // Slurm's rules do not depend on handlers.
+            None if spec.slurm.is_some() => {}
+            None => self.traps = TrapQuery::start(&spec.user, &all),
+        }
+        self.traps.is_none().then_some(all)
+    }
+
+    /// Whether a signal that is due waits for the traps of a shell.
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.traps.is_some()
+    }
+
+    fn send_due(&mut self, spec: &TaskSpec, main: i32, all: &[Process]) {
         for (number, audience) in self.due.drain(..) {
             let Ok(signal) = Signal::try_from(number) else {
                 continue;
             };
-            let all = processes();
             if let Some(task) = &spec.slurm {
-                signal_all(&recipients(task, audience, main, all), signal);
+                signal_all(&recipients(task, audience, main, all.to_vec()), signal);
                 continue;
             }
             // The default action of the other signals is what their sender asks for.
             let is_notification = matches!(signal, Signal::SIGUSR1 | Signal::SIGUSR2);
-            if !self.handlers.send(&all, signal) && !is_notification {
-                signal_all(&all, signal);
+            if !self.handlers.send(all, signal) && !is_notification {
+                signal_all(all, signal);
             }
         }
-        let warning = self.warn(spec, main, processes);
-        warning
-            .into_iter()
-            .chain(self.handlers.send_deferred())
-            .min()
     }
 
-    /// Sends the warning if it is due, or returns the time until then.
-    fn warn(
-        &mut self,
-        spec: &TaskSpec,
-        main: i32,
-        processes: impl Fn() -> Vec<Process>,
-    ) -> Option<Duration> {
-        let warning = self.warning.filter(|_| !self.has_warned)?;
-        let left = warning.at_ns.saturating_sub(clock::boottime_ns());
-        if left > 0 {
-            return Some(Duration::from_nanos(left));
-        }
+    fn warn(&mut self, spec: &TaskSpec, main: i32, all: Vec<Process>, warning: Warning) {
         self.has_warned = true;
         if let Ok(signal) = Signal::try_from(warning.signal) {
             self.had_handler = match &spec.slurm {
                 Some(task) => {
-                    let chosen = recipients(task, self.warning_audience, main, processes());
+                    let chosen = recipients(task, self.warning_audience, main, all);
                     signal_all(&chosen, signal);
                     chosen.iter().any(|it| stop::heeds(it, signal))
                 }
-                None => self.handlers.send(&processes(), signal),
+                None => self.handlers.send(&all, signal),
             };
         }
-        None
     }
 
     /// Makes the warning due, if the job has one.

@@ -233,7 +233,7 @@ fn is(process: &Process, names: &[&str]) -> bool {
     names.contains(&name) || names.contains(&stem)
 }
 
-fn has(signals: u32, signal: Signal) -> bool {
+pub(super) fn has(signals: u32, signal: Signal) -> bool {
     signals & (1 << (signal as u32 - 1)) != 0
 }
 

@@ -318,7 +318,7 @@ impl Supervisor<'_> {
 
     /// Sends the signals that are due, and says when the next one is.
     fn deliver(&mut self, now: Instant) -> Option<Instant> {
-        if self.ending.is_some() {
+        if self.ending.is_some() && !self.delivery.is_in_progress() {
             return None;
         }
         let launcher = self.spec.has_ranks.then_some(self.main.as_raw());

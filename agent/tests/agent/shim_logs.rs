@@ -108,8 +108,12 @@ async fn a_filter_writes_its_last_lines_although_a_background_process_holds_its_
 
 #[tokio::test]
 async fn a_filter_that_never_ends_is_killed() {
-    let record = Scene::new("exec > >(sleep 200)").run().await;
+    let scene =
+        Scene::new("exec > >(: >started; sleep 200); until [ -e started ]; do sleep 0.01; done");
+    let record = scene.run().await;
     assert_eq!((record.exit_code, record.leftover.len()), (0, 0));
+    let stderr = scene.read("share/stderr.txt");
+    assert!(stderr.contains("output may be missing"), "{stderr}");
 }
 
 #[tokio::test]

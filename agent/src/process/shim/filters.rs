@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use super::protocol::TaskSpec;
-use crate::os::processes::{Process, descendants, signal_all};
+use crate::os::processes::{Name, Process, descendants, signal_all};
 
 /// How long all processes continue, because a new filter may not have its stdin yet.
 const START: Duration = Duration::from_millis(200);
@@ -23,6 +23,8 @@ pub(super) struct Filters {
     /// The inode of the task's own stdin, which all of its processes inherit.
     input: Option<u64>,
     since: Option<Instant>,
+    /// A filter that was still running when the time was up.
+    overdue: Option<Name>,
 }
 
 impl Filters {
@@ -31,6 +33,7 @@ impl Filters {
             is_wanted: spec.has_logs || spec.slurm.is_some(),
             input: input.and_then(|pipe| Some(pipe.metadata().ok()?.ino())),
             since: None,
+            overdue: None,
         }
     }
 
@@ -42,7 +45,12 @@ impl Filters {
         living: impl FnOnce() -> Vec<Process>,
     ) -> Option<Instant> {
         let since = *self.since.get_or_insert(now);
-        if !self.is_wanted || since + LONGEST <= now {
+        if !self.is_wanted {
+            return None;
+        }
+        if since + LONGEST <= now {
+            let filter = living().into_iter().find(|it| self.is_filter(it));
+            (self.is_wanted, self.overdue) = (false, filter.map(|it| it.name));
             return None;
         }
         if now < since + START {
@@ -59,6 +67,15 @@ impl Filters {
         self.is_wanted = others.len() < living.len();
         signal_all(&others, Signal::SIGKILL);
         self.is_wanted.then(|| now + START)
+    }
+
+    /// The line for the task's stderr if a filter was killed.
+    pub(super) fn notice(&self) -> Option<String> {
+        Some(format!(
+            "trainyard: output may be missing, because {:?} was killed {} s after the command exited; make the script wait for it\n",
+            self.overdue?,
+            LONGEST.as_secs()
+        ))
     }
 
     fn is_filter(&self, process: &Process) -> bool {

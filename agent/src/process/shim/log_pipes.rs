@@ -31,8 +31,9 @@ pub(super) struct LogPipes {
 
 struct Log {
     pipe: File,
-    /// `None` once all writers have closed the pipe.
-    spool: Option<Spool<File>>,
+    spool: Spool<File>,
+    /// False once all writers have closed the pipe.
+    is_open: bool,
 }
 
 /// A log file that marks the place where writes failed.
@@ -66,12 +67,16 @@ impl LogPipes {
             return Ok((own, None));
         }
         let mut add = |stream: &Stream| -> Result<File, StartError> {
-            let spool = Some(Spool {
+            let spool = Spool {
                 file: open_spool(&stream.spool)?,
                 error: None,
-            });
+            };
             let (pipe, write) = output_pipe(spec)?;
-            own.logs.push(Log { pipe, spool });
+            own.logs.push(Log {
+                pipe,
+                spool,
+                is_open: true,
+            });
             Ok(write)
         };
         let pipes = Pipes {
@@ -94,7 +99,7 @@ impl LogPipes {
     /// Copies output until one of `events` is readable, or until the deadline.
     pub(super) fn copy_until(&mut self, events: &[BorrowedFd<'_>], deadline: Option<Instant>) {
         loop {
-            let open = self.logs.iter().filter(|log| log.spool.is_some());
+            let open = self.logs.iter().filter(|log| log.is_open);
             let fds = (events.iter().copied()).chain(open.map(|log| log.pipe.as_fd()));
             let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
             let ready = poll(&mut fds, deadline.map_or(PollTimeout::NONE, timeout_until));
@@ -119,13 +124,17 @@ impl LogPipes {
         }
     }
 
+    /// Appends a line to the task's stderr.
+    pub(super) fn notify(&mut self, line: &str) {
+        if let Some(stderr) = self.logs.last_mut() {
+            stderr.spool.append(line.as_bytes());
+        }
+    }
+
     /// Copies one chunk of each pipe. Returns whether there was any.
     fn pass(&mut self) -> bool {
         let mut has_moved = false;
-        for log in &mut self.logs {
-            let Some(spool) = &mut log.spool else {
-                continue;
-            };
+        for log in self.logs.iter_mut().filter(|log| log.is_open) {
             if self.buffer.is_empty() {
                 self.buffer = vec![0; CHUNK_BYTES];
             }
@@ -133,12 +142,12 @@ impl LogPipes {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Ok(0) | Err(_) => {
                     // The last chance to mark missing output.
-                    spool.append(&[]);
-                    log.spool = None;
+                    log.spool.append(&[]);
+                    log.is_open = false;
                 }
                 Ok(length) => {
                     has_moved = true;
-                    if spool.append(&self.buffer[..length]) {
+                    if log.spool.append(&self.buffer[..length]) {
                         self.copied_bytes += length as u64;
                     }
                 }

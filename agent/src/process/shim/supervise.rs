@@ -150,6 +150,12 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     // Nothing is left to fence, and the copier may outlast the lease.
     supervisor.lease = None;
     supervisor.pipes.flush();
+    if let Some(line) = supervisor.filters.notice() {
+        match &supervisor.relay {
+            Some(relay) => relay.process.notify(&line),
+            None => supervisor.pipes.notify(&line),
+        }
+    }
     let mut record = supervisor.record(leftover);
     slurm_exec::note_failure(late, &mut record);
     // The copier is the last to finish: it has inherited the pipe to the relay, which is therefore

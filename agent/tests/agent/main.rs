@@ -31,6 +31,7 @@ mod shim_logs;
 mod shim_signals;
 mod slurm_shim;
 mod stop;
+mod stop_scripts;
 mod survival;
 mod timing;
 mod torch;

@@ -72,7 +72,7 @@ impl Filters {
     /// The line for the task's stderr if a filter was killed.
     pub(super) fn notice(&self) -> Option<String> {
         Some(format!(
-            "trainyard: output may be missing, because {:?} was killed {} s after the command exited; make the script wait for it\n",
+            "trainyard: output may be missing, because an output filter (process {:?}) was killed {} s after the command exited; make the script wait for it\n",
             self.overdue?,
             LONGEST.as_secs()
         ))

@@ -5,6 +5,9 @@
 //! decision: when a worker exits with an error, or at once on nodes other than the master, where it
 //! would react to the master's exit. On the master it otherwise keeps running, because it serves
 //! the workers' store.
+//!
+//! A shell with a trap is suspended until its own round. Otherwise it would start its cleanup as
+//! soon as its program exits, and that round's signal would interrupt the cleanup.
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, OwnedFd};
@@ -13,7 +16,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use super::protocol::TaskSpec;
-use super::{ranks, slurm_signals, stop};
+use super::{ranks, shells, slurm_signals, stop};
 use crate::os::processes::{self, Process, signal_all};
 use crate::os::sys;
 
@@ -32,6 +35,8 @@ pub(super) struct Stop {
     asked: Vec<(i32, OwnedFd)>,
     /// The torchrun processes above those.
     torchruns: Vec<Process>,
+    /// The suspended shells above them.
+    shells: Vec<Process>,
     /// Whether all processes have the stop signal already, so that there are no rounds.
     is_signalled: bool,
 }
@@ -43,6 +48,7 @@ impl Stop {
             open: task.iter().map(identity).collect(),
             asked: Vec::new(),
             torchruns: Vec::new(),
+            shells: Vec::new(),
             is_signalled: false,
         }
     }
@@ -92,9 +98,12 @@ impl Stop {
             }
             return;
         }
-        let task = living();
+        let task = shells::name_scripts(living());
         let is_open = |process: &Process| self.open.contains(&identity(process));
         let turn = stop::next(&task, signal, is_open, processes::reads_pipe);
+        let mut waiting = stop::traps_above(&task, &turn, signal);
+        waiting.retain(|it| contains(&self.shells, it) || shells::can_suspend(it, &task));
+        signal_all(&waiting, Signal::SIGSTOP);
         for process in &turn {
             self.open.remove(&identity(process));
             // The descriptor first: afterwards the start time proves whose it is.
@@ -112,9 +121,15 @@ impl Stop {
         // Their SIGSTOP may still be pending.
         suspended.extend(
             task.iter()
-                .filter(|it| self.torchruns.iter().any(|known| known.pid == it.pid)),
+                .filter(|it| contains(&self.torchruns, it) || contains(&self.shells, it)),
         );
+        suspended.retain(|it| !contains(&waiting, it));
+        self.shells = waiting;
         signal_all(&suspended, Signal::SIGCONT);
+        if self.asked.is_empty() {
+            // The round is already over, so no exit would wake the shim to resume them.
+            signal_all(&std::mem::take(&mut self.shells), Signal::SIGCONT);
+        }
         self.torchruns = stop::torchruns_above(&task, &turn);
         let is_master = spec.env.get("AZ_BATCHAI_IS_CURRENT_NODE_MASTER");
         if spec.has_ranks
@@ -130,6 +145,10 @@ impl Stop {
             .retain(|process| processes::is_alive(process.pid, process.start));
         signal_all(&self.torchruns, Signal::SIGSTOP);
     }
+}
+
+fn contains(all: &[Process], process: &Process) -> bool {
+    all.iter().any(|it| identity(it) == identity(process))
 }
 
 fn identity(process: &Process) -> (i32, u64) {

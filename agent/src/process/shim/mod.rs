@@ -38,6 +38,7 @@ mod protocol;
 mod ranks;
 mod relay;
 mod run_error;
+mod shells;
 mod signals;
 mod slurm_exec;
 mod slurm_signals;

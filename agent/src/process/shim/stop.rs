@@ -62,14 +62,15 @@ pub(super) fn next(
     reads_pipe: impl Fn(&Process) -> bool,
 ) -> Vec<Process> {
     let tree = Tree::new(task, signal);
-    let first = tree.savers(&open);
-    if !first.is_empty() {
-        return first;
-    }
     let kept = tree.kept();
     let ends_with_others = |process: &Process| {
         kept.contains(&process.pid) || is(process, FILTERS) && reads_pipe(process)
     };
+    let mut first = tree.savers(&open);
+    first.retain(|process| !ends_with_others(process));
+    if !first.is_empty() {
+        return first;
+    }
     let rest = task.iter().filter(|process| !ends_with_others(process));
     rest.copied().collect()
 }
@@ -93,6 +94,19 @@ pub(super) fn name_torchrun(mut task: Vec<Process>, launcher: Option<i32>) -> Ve
     task
 }
 
+/// Gives the process the name `sh` if its `program` is a shell, unless the script is a launcher.
+pub(super) fn name_script(process: &mut Process, program: &str) {
+    // Of busybox's commands, only the shell catches SIGCHLD in a job.
+    let is_busybox = program == "busybox" && has(process.caught, Signal::SIGCHLD);
+    if (SHELLS.contains(&program) || is_busybox) && !is_helper(process) {
+        process.name = Name::new("sh");
+    }
+}
+
+pub(super) fn is_shell(process: &Process) -> bool {
+    is(process, SHELLS)
+}
+
 /// Whether only torchrun itself is left, which has nothing to save.
 pub(super) fn is_only_torchrun(task: &[Process]) -> bool {
     matches!(task, [only] if is(only, TORCHRUNS))
@@ -100,9 +114,18 @@ pub(super) fn is_only_torchrun(task: &[Process]) -> bool {
 
 /// The torchrun processes that are not in this round themselves, but have descendants in it.
 pub(super) fn torchruns_above(task: &[Process], turn: &[Process]) -> Vec<Process> {
+    above(task, turn, |process| is(process, TORCHRUNS))
+}
+
+/// The same for the shells that have a trap to run on this signal.
+pub(super) fn traps_above(task: &[Process], turn: &[Process], signal: Signal) -> Vec<Process> {
+    above(task, turn, |it| is_shell(it) && has(it.caught, signal))
+}
+
+fn above(task: &[Process], turn: &[Process], is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
     let is_asked = |process: &Process| turn.iter().any(|it| it.pid == process.pid);
     let waits = |process: &&Process| {
-        is(process, TORCHRUNS)
+        is_wanted(process)
             && !is_asked(process)
             && descendants(task, process.pid, None).iter().any(is_asked)
     };
@@ -159,9 +182,12 @@ impl<'a> Tree<'a> {
     fn savers(&self, open: &impl Fn(&Process) -> bool) -> Vec<Process> {
         let catches = |process: &Process| has(process.caught, self.signal);
         let is_saver = |process: &Process| catches(process) && !is_helper(process);
+        // A running shell without children may be a new command that has its parent's handlers.
+        let has_started = |it: &Process| it.state != 'R' || self.children.contains_key(&it.pid);
+        let has_trap = |it: &Process| is_shell(it) && catches(it) && open(it) && has_started(it);
         // Programs in the foreground of a shell: it waits for them, whatever it catches itself.
         let mut busy: BTreeSet<i32> = BTreeSet::new();
-        for saver in self.by_pid.values().filter(|p| is_saver(p)) {
+        for saver in self.by_pid.values().filter(|p| is_saver(p) || has_trap(p)) {
             let mut child: &Process = saver;
             while let Some(parent) = self.by_pid.get(&child.parent) {
                 if is_background(child, parent) || !busy.insert(parent.pid) {
@@ -257,6 +283,8 @@ fn is_data_loader(process: &Process) -> bool {
 fn is_background(child: &Process, parent: &Process) -> bool {
     is(parent, SHELLS)
         && has(child.ignored, Signal::SIGQUIT)
+        // Bash always ignores SIGQUIT.
+        && (!is_shell(child) || has(child.ignored, Signal::SIGINT))
         && !has(parent.ignored, Signal::SIGINT)
 }
 
@@ -332,7 +360,7 @@ mod tests {
 
     #[test]
     fn the_process_that_saves_is_signalled_first_and_keeps_its_workers() {
-        let cases: [(&str, &str, &[&[&str]]); 14] = [
+        let cases: [(&str, &str, &[&[&str]]); 15] = [
             (
                 "nobody catches it",
                 "bash\n  python\n    python",
@@ -367,6 +395,11 @@ mod tests {
                 "mpirun and its daemons end with their ranks",
                 "bash\n  mpirun.openmpi*\n    trainyard-run\n    bash\n      python*\n    bash\n      python*",
                 &[&["python", "python"], &["bash", "bash", "bash"]],
+            ),
+            (
+                "a trap does not stop mpirun while the ranks of other nodes save",
+                "bash*\n  mpirun*\n    trainyard-run\n    python*",
+                &[&["python"], &["bash"]],
             ),
             (
                 "the ranks of another node",

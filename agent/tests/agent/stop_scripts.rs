@@ -1,0 +1,77 @@
+//! A graceful stop of wrapper scripts: the trainer saves first, and then their traps run.
+
+use crate::shim::{Scene, until, wait};
+
+/// Writes more than a pipe holds while it saves.
+const TRAINER: &str = "
+import os, pathlib, signal, time
+signals = []
+signal.signal(signal.SIGTERM, lambda *_: signals.append(1))
+pathlib.Path('ready').write_text(str(os.getppid()))
+while not signals:
+    time.sleep(0.02)
+time.sleep(0.3)
+print('x' * 200_000, flush=True)
+with open('order', 'a') as file:
+    print('saved', len(signals), file=file)
+";
+
+/// A trap that fails if its commands or its output are stopped.
+fn trap(signal: &str, word: &str) -> String {
+    format!("trap 'sleep 0.2 && echo && echo {word} >>order' {signal}")
+}
+
+/// Stops `command`, which starts `script` as `./job`, and returns the order of events.
+async fn stop(command: &str, script: &str) -> String {
+    let mut scene = Scene::new(&format!("install source job; {command}"));
+    scene.spec.stop_grace_ms = 20_000;
+    std::fs::write(scene.path("work/train.py"), TRAINER).unwrap();
+    std::fs::write(scene.path("work/source"), script).unwrap();
+    let mut handle = scene.spawn().await;
+    let shell = scene.number("work/ready").await;
+    until(|| trainyard_agent::os::processes::get(shell).filter(|it| it.state == 'S')).await;
+    handle.stop();
+    let record = wait(&mut handle).await;
+    assert!(record.overdue.is_empty(), "{script}: {record:?}");
+    scene.read("work/order")
+}
+
+#[tokio::test]
+async fn the_trap_of_a_script_runs_to_its_end_after_the_trainer_has_saved() {
+    for (shell, signal, body) in [
+        ("bash", "TERM", "python3 train.py"),
+        ("sh", "TERM", "python3 train.py"),
+        ("bash", "EXIT", "python3 train.py"),
+        ("bash", "EXIT", "while :; do python3 train.py; done"),
+        (
+            "bash",
+            "EXIT",
+            "exec > >(: >up; exec tee log); until [ -e up ]; do sleep 0.01; done; sleep 0.2; python3 train.py",
+        ),
+    ] {
+        let script = format!("#!/bin/{shell}\n{}\n{body}", trap(signal, "trap"));
+        assert_eq!(stop("./job", &script).await, "saved 1\ntrap\n", "{script}");
+    }
+}
+
+#[tokio::test]
+async fn nested_scripts_stop_from_the_inside() {
+    let outer = format!("{}; ./job", trap("EXIT", "outer"));
+    for body in [
+        "python3 train.py",
+        "trap 'kill $!; wait' TERM; python3 train.py & wait",
+    ] {
+        let script = format!("#!/bin/bash\n{}\n{body}", trap("EXIT", "inner"));
+        assert_eq!(
+            stop(&outer, &script).await,
+            "saved 1\ninner\nouter\n",
+            "{body}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_script_keeps_reading_the_output_of_a_trainer_that_saves() {
+    let script = "#!/bin/bash\ntrap : EXIT\noutput=$(python3 train.py)";
+    assert_eq!(stop("./job", script).await, "saved 1\n");
+}

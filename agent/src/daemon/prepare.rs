@@ -48,6 +48,7 @@ use crate::os::user::{Credentials, TaskUser};
 use crate::os::{allocation, clock, delegation, network, sys, systemd};
 use crate::process::helper::Helper;
 use crate::process::program::Program;
+use crate::process::shim::NodeGuard;
 use crate::process::tools::Tools;
 use crate::session::lease::LeaseFile;
 use crate::session::trust::TrustState;
@@ -126,6 +127,11 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         }),
     };
     let confinement = Confinement::detect();
+    let node_guard = match confinement {
+        // If the shell cannot start, the guards of tasks report it.
+        Confinement::CgroupV2 { .. } => NodeGuard::start(dirs.attempts()).ok(),
+        Confinement::ProcessGroup => None,
+    };
     let controllers = match config.allocation {
         // Tasks must stay in Slurm's cgroups.
         Some(_) => None,
@@ -211,6 +217,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         lease_file: dirs.lease_file(),
         facts,
         confinement,
+        node_guard,
         controllers,
         helper,
         share: JobFilesHelper::new(program, SHARE_MAX.min(config.mount_deadline)),

@@ -10,7 +10,7 @@ use crate::layout::Layout;
 use crate::layout::environment::Environment;
 use crate::os::confinement::Confinement;
 use crate::os::controllers::LimitGroup;
-use crate::process::shim::{COPY_DEADLINE_MS, KILL_DEADLINE_MS, Stream, TaskSpec};
+use crate::process::shim::{COPY_DEADLINE_MS, GuardAddress, KILL_DEADLINE_MS, Stream, TaskSpec};
 
 /// File of a task's stdout in its own directory, if it is not for the stdouterr directory.
 pub(crate) const PRIVATE_STDOUT: &str = "stdout";
@@ -73,6 +73,8 @@ pub struct LaunchPlan {
 pub struct SpecOptions {
     /// See [`TaskSpec::lease_file`].
     pub lease_file: Option<PathBuf>,
+    /// See [`TaskSpec::node_guard`].
+    pub node_guard: Option<GuardAddress>,
     /// See [`TaskSpec::stop_grace_ms`].
     pub stop_grace_ms: u64,
     /// See [`TaskSpec::container`].
@@ -122,6 +124,7 @@ impl TaskPlan {
             stdout: stream(&self.stdout, PRIVATE_STDOUT),
             stderr: stream(&self.stderr, PRIVATE_STDERR),
             group,
+            node_guard: options.node_guard.clone(),
             bounds: options.bounds.clone(),
             lease_file: options.lease_file.clone(),
             attempt: layout.attempt,

@@ -21,6 +21,7 @@ use crate::observed::ObservedState;
 use crate::os::confinement::Confinement;
 use crate::os::controllers::Controllers;
 use crate::process::helper::Helper;
+use crate::process::shim::NodeGuard;
 use crate::storage::on_demand::{Access, Mounter, OnDemand};
 use crate::storage::volumes::{ClusterMounts, MountRecord};
 
@@ -35,6 +36,8 @@ pub struct Host {
     pub facts: NodeFacts,
     /// How the processes of a task are tracked.
     pub confinement: Confinement,
+    /// `None`: each task starts with its own guard.
+    pub node_guard: Option<NodeGuard>,
     /// Enforces resource limits; `None`: the host cannot.
     pub controllers: Option<Controllers>,
     /// Changes at each boot.

@@ -79,6 +79,13 @@ pub(crate) fn watch(pidfd: OwnedFd) -> io::Result<AsyncFd<Arc<OwnedFd>>> {
     }
 }
 
+/// Names the process that gets SIGIO for a file with `O_ASYNC`.
+pub(crate) fn set_owner(file: BorrowedFd<'_>, pid: i32) -> io::Result<()> {
+    // SAFETY: the descriptor is open, and there are no pointers.
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETOWN, pid) };
+    Ok(nix::errno::Errno::result(result).map(drop)?)
+}
+
 /// Forks a child that an ordinary `waitpid` does not see, so that `waitpid(-1)` tells whether
 /// anything of the task is left. Returns 0 in the child.
 pub(crate) fn fork_unseen() -> io::Result<i32> {

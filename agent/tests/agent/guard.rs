@@ -12,7 +12,7 @@ use trainyard_proto::v1::ResourcesPerNode;
 use crate::shim::{Scene, lease, lives, until, wait};
 
 /// A child that has left the task's session and its logs, so that only a cgroup finds it.
-const HIDDEN: &str = "(setsid sleep 200 >/dev/null 2>&1 & echo $! >child); sleep 200";
+pub(super) const HIDDEN: &str = "(setsid sleep 200 >/dev/null 2>&1 & echo $! >child); sleep 200";
 
 /// Sends the shim a signal, and waits for the death of the process in `work/child`.
 async fn child_dies(scene: &Scene, signal: Signal) {
@@ -23,7 +23,7 @@ async fn child_dies(scene: &Scene, signal: Signal) {
     handle.wait().await.unwrap_err();
 }
 
-fn guard_of(shim: i32) -> Option<i32> {
+pub(super) fn guard_of(shim: i32) -> Option<i32> {
     let mut all = processes::all().into_iter();
     let guard = all.find(|it| it.parent == shim && it.name.as_str() == "sh" && it.state != 'Z');
     guard.map(|guard| guard.pid)

@@ -21,6 +21,7 @@ mod guard;
 mod hooks;
 mod metrics;
 mod node;
+mod node_guard;
 mod ownership;
 mod scheduler;
 mod seclusion;

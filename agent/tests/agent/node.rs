@@ -164,6 +164,7 @@ pub(crate) fn host(place: &Place) -> Host {
         },
         dirs,
         confinement: Confinement::ProcessGroup,
+        node_guard: None,
         controllers: None,
         boot_id: clock::boot_id(),
         helper: Helper::new(PathBuf::from(PROGRAM), Duration::from_secs(20)),

@@ -48,6 +48,7 @@ impl Scene {
             stdout: stream("stdout.txt"),
             stderr: stream("stderr.txt"),
             group: None,
+            node_guard: None,
             bounds: Vec::new(),
             lease_file: None,
             attempt: 1,

@@ -51,6 +51,7 @@ pub(crate) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         group: host
             .confinement
             .group(&format!("{}.{}", host.node, entry.name)),
+        node_guard: None,
         bounds: Vec::new(),
         // An administrator may be here because the schedulers are not reached.
         lease_file: None,

@@ -143,6 +143,7 @@ impl Plan {
             group: host
                 .confinement
                 .group(&format!("{node}.{cluster}.setup-{}", order.epoch)),
+            node_guard: None,
             bounds: Vec::new(),
             // It may well outlast an outage of the schedulers; the node takes no job before it has
             // ended.

@@ -54,8 +54,11 @@ pub(super) struct Copier {
 
 impl Copier {
     /// Starts a copier if any stream has a file on a share. The process must have one thread.
-    /// `closed`: a descriptor that the copier must not keep open.
-    pub(super) fn start(spec: &TaskSpec, closed: RawFd) -> io::Result<Option<(Self, SpoolWatch)>> {
+    /// `closed`: descriptors that the copier must not keep open.
+    pub(super) fn start(
+        spec: &TaskSpec,
+        closed: &[RawFd],
+    ) -> io::Result<Option<(Self, SpoolWatch)>> {
         let mut streams = Vec::new();
         for stream in [&spec.stdout, &spec.stderr] {
             if let Some(share) = &stream.share {
@@ -88,7 +91,7 @@ impl Copier {
     /// gets the pipe that is closed when the task has ended, and the one for its report.
     pub(super) fn fork(
         spec: &TaskSpec,
-        closed: RawFd,
+        closed: &[RawFd],
         sandbox: Option<&Sandbox>,
         work: impl FnOnce(Result<AsUser<'_>, String>, &OwnedFd, &File) -> Result<(), String>,
     ) -> io::Result<Self> {
@@ -97,10 +100,12 @@ impl Copier {
         let inside = job_groups::fork_inside(spec);
         let pid = inside.map_or_else(sys::fork_unseen, Ok)?;
         if pid == 0 {
-            // SAFETY: this process exits without using or dropping the descriptor's owner.
-            #[allow(unsafe_code)]
-            unsafe {
-                libc::close(closed);
+            for descriptor in closed {
+                // SAFETY: this process exits without using or dropping the descriptor's owner.
+                #[allow(unsafe_code)]
+                unsafe {
+                    libc::close(*descriptor);
+                }
             }
             drop(control);
             drop(report);

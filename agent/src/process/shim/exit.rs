@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::usage::Usage;
@@ -137,6 +138,34 @@ impl ExitRecord {
             written_bytes: 0,
             usage: None,
         }
+    }
+
+    /// The explanation for the user of how a task that had started has ended.
+    pub(super) fn describe(&self, stop_grace_ms: u64) -> String {
+        let cause = match (self.reason, self.signal) {
+            (ExitReason::Stopped, _) if !self.overdue.is_empty() => format!(
+                "killed: still running {} s after it was asked to stop",
+                stop_grace_ms.div_ceil(1_000)
+            ),
+            (ExitReason::Stopped, _) => "stopped on request".to_owned(),
+            (ExitReason::Killed, _) => "killed on request".to_owned(),
+            (ExitReason::Lease, _) => {
+                "killed because this host lost contact with the schedulers for longer than its lease".to_owned()
+            }
+            (ExitReason::Exited | ExitReason::NotStarted, Some(signal)) => match Signal::try_from(signal) {
+                Ok(signal) => format!("terminated by {signal}"),
+                Err(_) => format!("terminated by signal {signal}"),
+            },
+            (ExitReason::Exited | ExitReason::NotStarted, None) => String::new(),
+        };
+        if self.leftover.is_empty() {
+            return cause;
+        }
+        let pids: Vec<String> = self.leftover.iter().map(|it| it.pid.to_string()).collect();
+        format!(
+            "{cause}; processes that survived SIGKILL: {}",
+            pids.join(", ")
+        )
     }
 
     /// The exit status for `srun` or `trainyard-run`: never 0 if the output is incomplete.

@@ -1,101 +1,116 @@
-//! The guard: a shell beside each task that kills all of the task's processes when the shim dies.
+//! The guard: a shell that kills all of a task's processes when the shim dies.
 //!
 //! The kernel kills only the first process with its parent, and a PID namespace would change the
-//! process ids that MPI, NCCL and `job exec` share between tasks. The guard waits on a pipe that
-//! only the shim holds. It is `/bin/sh` in a session of its own, and its script and paths are in
-//! its environment, so that killing processes by Trainyard's name, arguments or executable does not
-//! reach it.
+//! process ids that MPI, NCCL and `job exec` share between tasks. A task's own guard waits on a
+//! pipe that only the shim holds. A task with a cgroup starts under the [node's
+//! guard](super::node_guard), and gets its own if it keeps running, so that no single process
+//! guards all jobs of a node.
 
-use std::ffi::{CString, OsStr};
-use std::fs::File;
+use std::ffi::OsStr;
 use std::io::{self, PipeWriter};
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::ffi::OsStrExt;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawn};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 
+use super::guard_shell;
 use super::log_pipes::LogPipes;
+use super::node_guard::Registration;
 use super::protocol::TaskSpec;
 
-/// `POSIX_SPAWN_SETSID` of glibc and musl, which nix does not name.
-const NEW_SESSION: PosixSpawnFlags = PosixSpawnFlags::from_bits_retain(0x80);
+/// How long a task runs before it gets its own guard. The shim must not have joined the job's
+/// cgroups by then: see [`super::job_groups::Membership`].
+const OWN_AFTER: Duration = Duration::from_millis(500);
 
-/// The shim's end of a guard. Unless it is dismissed, the task is killed when this is dropped.
+/// The shim's end of a guard. Unless it is dismissed, the task is killed when the shim exits.
 #[derive(Debug)]
-pub(super) struct Guard {
-    pid: Pid,
-    pipe: PipeWriter,
+pub(super) enum Guard {
+    /// With the time of its replacement, unless that has failed.
+    OfNode(Registration, Option<Instant>),
+    Own(Pid, PipeWriter),
 }
 
 impl Guard {
-    /// Uses `posix_spawn`, because `Command` needs a full fork of the shim to start a session.
     pub(super) fn start(spec: &TaskSpec, logs: &LogPipes) -> io::Result<Guard> {
-        let (stdin, pipe) = io::pipe()?;
-        let null = File::options().write(true).open("/dev/null")?;
-        let mut streams = PosixSpawnFileActions::init()?;
-        streams.add_dup2(stdin.as_raw_fd(), 0)?;
-        streams.add_dup2(null.as_raw_fd(), 1)?;
-        streams.add_dup2(1, 2)?;
-        // By these it finds the writers of the logs. The shim has opened other files first, so no
-        // pipe has one of the numbers.
-        for (pipe, number) in logs.ends().zip([3, 4]) {
-            streams.add_dup2(pipe.as_raw_fd(), number)?;
+        let shared = spec.node_guard.as_ref().zip(spec.group.as_ref());
+        match shared.and_then(|(guard, group)| Registration::new(guard, &spec.dir, group)) {
+            Some(registration) => Ok(Self::OfNode(registration, Some(Instant::now() + OWN_AFTER))),
+            None => Self::start_own(spec, logs),
         }
-        let mut attributes = PosixSpawnAttr::init()?;
-        attributes.set_flags(NEW_SESSION)?;
-        let argv = [c"/bin/sh", c"-c", c"eval \"$SCRIPT\"", c"task-guard"];
-        let pid = posix_spawn(
-            argv[0],
-            &streams,
-            &attributes,
-            &argv,
-            &environment(spec, logs)?,
-        )?;
-        Ok(Guard { pid, pipe })
     }
 
-    pub(super) fn pid(&self) -> i32 {
-        self.pid.as_raw()
+    pub(super) fn start_own(spec: &TaskSpec, logs: &LogPipes) -> io::Result<Guard> {
+        let session = std::process::id().to_string();
+        let mut variables = vec![
+            ("SCRIPT=", OsStr::new(include_str!("guard.sh"))),
+            ("PATH=", OsStr::new("/usr/bin:/bin")),
+            ("SESSION=", OsStr::new(&session)),
+            ("STDOUT=", spec.stdout.spool.as_os_str()),
+            ("STDERR=", spec.stderr.spool.as_os_str()),
+        ];
+        // By these it finds the writers of the logs. The shim has opened other files first, so no
+        // pipe has the number 3 or 4.
+        let pipes: Vec<_> = logs.ends().collect();
+        if !pipes.is_empty() {
+            variables.push(("HAS_PIPES=", OsStr::new("yes")));
+        }
+        if let Some(group) = &spec.group {
+            variables.push(("TASK_GROUP=", group.as_os_str()));
+        }
+        // cgroup v1 has groups for whole jobs only. A job outlives the commands that users run in
+        // it.
+        let job = spec.bounds.iter().find(|bound| bound.joined);
+        if let Some(job) = job.filter(|_| spec.attendant.is_none()) {
+            variables.push(("JOB_GROUP=", job.group.as_os_str()));
+        }
+        let (pid, pipe) = guard_shell::start(c"task-guard", &variables, &pipes)?;
+        Ok(Self::Own(pid, pipe))
     }
 
-    /// The pipe that a fork of the shim must close.
-    pub(super) fn pipe(&self) -> RawFd {
-        self.pipe.as_raw_fd()
+    /// Gives the task its own guard if it is time, and otherwise returns when it will be.
+    pub(super) fn replace_when_due(
+        &mut self,
+        spec: &TaskSpec,
+        logs: &LogPipes,
+        now: Instant,
+    ) -> Option<Instant> {
+        let Self::OfNode(_, due) = self else {
+            return None;
+        };
+        if due.take_if(|due| *due <= now).is_none() {
+            return *due;
+        }
+        std::mem::replace(self, Self::start_own(spec, logs).ok()?).dismiss();
+        None
     }
 
-    /// Ends the guard without harm to any other process.
+    /// `None`: the guard is not a child of the shim.
+    pub(super) fn pid(&self) -> Option<i32> {
+        match self {
+            Self::OfNode(..) => None,
+            Self::Own(pid, _) => Some(pid.as_raw()),
+        }
+    }
+
+    /// The descriptors that a fork of the shim must close.
+    pub(super) fn descriptors(&self) -> Vec<RawFd> {
+        match self {
+            Self::OfNode(registration, _) => registration.descriptors(),
+            Self::Own(_, pipe) => vec![pipe.as_raw_fd()],
+        }
+    }
+
+    /// Ends the guarding without harm to any other process.
     pub(super) fn dismiss(self) {
-        let _ = kill(self.pid, Signal::SIGKILL);
-        while waitpid(self.pid, None) == Err(Errno::EINTR) {}
+        match self {
+            Self::OfNode(registration, _) => registration.cancel(),
+            Self::Own(pid, _pipe) => {
+                let _ = kill(pid, Signal::SIGKILL);
+                while waitpid(pid, None) == Err(Errno::EINTR) {}
+            }
+        }
     }
-}
-
-fn environment(spec: &TaskSpec, logs: &LogPipes) -> io::Result<Vec<CString>> {
-    let session = std::process::id().to_string();
-    let mut variables = vec![
-        ("SCRIPT=", OsStr::new(include_str!("guard.sh"))),
-        ("PATH=", OsStr::new("/usr/bin:/bin")),
-        ("SESSION=", OsStr::new(&session)),
-        ("STDOUT=", spec.stdout.spool.as_os_str()),
-        ("STDERR=", spec.stderr.spool.as_os_str()),
-    ];
-    if logs.ends().next().is_some() {
-        variables.push(("HAS_PIPES=", OsStr::new("yes")));
-    }
-    if let Some(group) = &spec.group {
-        variables.push(("TASK_GROUP=", group.as_os_str()));
-    }
-    // cgroup v1 has groups for whole jobs only. A job outlives the commands that users run in it.
-    let job = spec.bounds.iter().find(|bound| bound.joined);
-    if let Some(job) = job.filter(|_| spec.attendant.is_none()) {
-        variables.push(("JOB_GROUP=", job.group.as_os_str()));
-    }
-    variables
-        .into_iter()
-        .map(|(name, value)| Ok(CString::new([name.as_bytes(), value.as_bytes()].concat())?))
-        .collect()
 }

@@ -4,7 +4,7 @@
 //! agent --spawn--> shim (own session, subreaper) --fork--> task (own process group, job's user)
 //!                   |  \--clone--> copier (job's user): spool -> stdouterr directory
 //!                   |  \--clone--> relay (job's user), for Slurm tasks and commands: pipes -> spool and the user's files
-//!                   |  \--exec--> guard: kills the task if the shim dies
+//!                   |  \--exec--> guard: kills the task if the shim dies; at first the node's guard does
 //!                   `-- DIR/pid, DIR/exit
 //! ```
 //!
@@ -26,6 +26,7 @@ mod exit;
 mod filters;
 mod graceful;
 mod guard;
+mod guard_shell;
 mod handle;
 mod handlers;
 mod job_groups;
@@ -33,6 +34,7 @@ mod lease;
 mod limits;
 mod log_limit;
 mod log_pipes;
+mod node_guard;
 mod pid_file;
 mod protocol;
 mod ranks;
@@ -61,6 +63,7 @@ pub(crate) use detached::read_detached;
 pub use exit::{ExitReason, ExitRecord, Leftover, read_exit};
 pub use handle::{AdoptError, Adopted, Control, Handle, SpawnError, TaskLost, adopt, spawn};
 pub(crate) use handle::{Supervised, remove_groups, supervised};
+pub use node_guard::{GuardAddress, NodeGuard};
 use protocol::{Answer, answer};
 pub(crate) use protocol::{CALL_NAME, INPUT, READY};
 pub use protocol::{

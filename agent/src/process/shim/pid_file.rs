@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::exit::read_json;
 
-/// What `DIR/pid` says.
+/// What `DIR/pid` says. `node_guard.sh` reads `shim_pid`, which must stay first, and `group`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PidFile {
     /// The shim; 0: an agent gave the directory up before a shim came, and none may start there.

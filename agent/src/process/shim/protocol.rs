@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::node_guard::GuardAddress;
 use crate::isolation::container::Container;
 use crate::isolation::paths::UserPath;
 use crate::isolation::sandbox::Sandbox;
@@ -91,6 +92,9 @@ pub struct TaskSpec {
     pub stderr: Stream,
     /// cgroup v2 group to make for the task.
     pub group: Option<PathBuf>,
+    /// Guards the task at first, if it has a `group`.
+    #[serde(default)]
+    pub node_guard: Option<GuardAddress>,
     /// Groups that hold its job to what it asked for.
     #[serde(default)]
     pub bounds: Vec<LimitGroup>,

@@ -112,9 +112,12 @@ impl Relay {
     }
 }
 
-/// Starts the relay of a Slurm task or a command, unless it has a terminal. `closed`: a descriptor
+/// Starts the relay of a Slurm task or a command, unless it has a terminal. `closed`: descriptors
 /// that it must not keep open.
-pub(super) fn start(spec: &TaskSpec, closed: RawFd) -> Result<Option<(Relay, Pipes)>, StartError> {
+pub(super) fn start(
+    spec: &TaskSpec,
+    closed: &[RawFd],
+) -> Result<Option<(Relay, Pipes)>, StartError> {
     let command = (spec.slurm.is_none() && spec.detaches).then(SlurmTask::default);
     let task = spec.slurm.as_deref().or(command.as_ref());
     let Some(task) = task.filter(|_| spec.has_relay()) else {

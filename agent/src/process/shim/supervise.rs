@@ -89,7 +89,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     let delivery = Delivery::new(spec);
     let killed_before = killed_for_memory(spec);
     let started = task::make_bounds(spec).and_then(|()| {
-        let (relay, relayed) = relay::start(spec, guard.pipe())?.unzip();
+        let (relay, relayed) = relay::start(spec, &guard.descriptors())?.unzip();
         Ok((task::start(spec, relayed.or(task_ends))?, relay))
     });
     let (
@@ -109,7 +109,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     answer(&Answer::Started { task_pid: main });
     let _ = leave_pipes();
 
-    let (copier, mut share_error) = match Copier::start(spec, guard.pipe()) {
+    let (copier, mut share_error) = match Copier::start(spec, &guard.descriptors()) {
         Ok(copier) => (copier, None),
         Err(error) => (
             None,
@@ -302,6 +302,8 @@ impl Supervisor<'_> {
                 (None, Some(stop)) => Some(stop.until),
                 (None, None) => drain.or(self.spec.has_ranks.then(|| now + LOOK_AGAIN)),
             };
+            let guard = self.guard.as_mut();
+            let replaced = guard.and_then(|it| it.replace_when_due(self.spec, &self.pipes, now));
             let task = || living(&self.copiers, self.guard.as_ref());
             let checked = self.logs.check(now, self.detached, task);
             let watch = spool_watch.as_mut();
@@ -309,6 +311,7 @@ impl Supervisor<'_> {
                 .into_iter()
                 .chain(self.deliver(now))
                 .chain(checked)
+                .chain(replaced)
                 .chain(watch.and_then(|watch| watch.add_when_due(self.spec, now)))
                 .chain(self.membership.join_when_due(self.spec, now))
                 .min();
@@ -354,7 +357,7 @@ impl Supervisor<'_> {
     }
 
     fn is_only_guard_left(&self) -> bool {
-        let Some(guard) = self.guard.as_ref().map(Guard::pid) else {
+        let Some(guard) = self.guard.as_ref().and_then(Guard::pid) else {
             return false;
         };
         let children = children(getpid().as_raw());
@@ -374,13 +377,15 @@ impl Supervisor<'_> {
     }
 
     fn ended(&mut self, pid: Pid, code: i32, signal: Option<i32>) {
-        let guard = self.guard.take_if(|guard| guard.pid() == pid.as_raw());
+        let guard = self
+            .guard
+            .take_if(|guard| guard.pid() == Some(pid.as_raw()));
         if guard.is_some() || pid == self.main {
             self.membership.leave();
         }
         // A shell that fails would fail again at once.
         if guard.is_some() && signal == Some(Signal::SIGKILL as i32) {
-            self.guard = Guard::start(self.spec, &self.pipes).ok();
+            self.guard = Guard::start_own(self.spec, &self.pipes).ok();
         }
         if pid == self.main {
             if self.delivery.in_allocation && self.ending.is_none() {
@@ -538,34 +543,11 @@ impl Supervisor<'_> {
             time_ms: clock::unix_ms(),
         });
         let reason = self.ending.unwrap_or(ExitReason::Exited);
-        let mut message = match (reason, status.signal) {
-            (ExitReason::Stopped, _) if !self.overdue.is_empty() => format!(
-                "killed: still running {} s after it was asked to stop",
-                self.spec.stop_grace_ms.div_ceil(1_000)
-            ),
-            (ExitReason::Stopped, _) => "stopped on request".to_owned(),
-            (ExitReason::Killed, _) => "killed on request".to_owned(),
-            (ExitReason::Lease, _) => {
-                "killed because this host lost contact with the schedulers for longer than its lease".to_owned()
-            }
-            (ExitReason::Exited | ExitReason::NotStarted, Some(signal)) => format!("terminated by {}", signal_name(signal)),
-            (ExitReason::Exited | ExitReason::NotStarted, None) => String::new(),
-        };
-        if !leftover.is_empty() {
-            let pids: Vec<String> = leftover
-                .iter()
-                .map(|process| process.pid.to_string())
-                .collect();
-            message = format!(
-                "{message}; processes that survived SIGKILL: {}",
-                pids.join(", ")
-            );
-        }
-        ExitRecord {
+        let mut record = ExitRecord {
             exit_code: status.code,
             signal: status.signal,
             reason,
-            message,
+            message: String::new(),
             time_ms: status.time_ms,
             end_ns: Some(clock::boottime_ns()),
             share_error: None,
@@ -582,20 +564,15 @@ impl Supervisor<'_> {
             out_of_memory: killed_for_memory(self.spec) > self.killed_before,
             written_bytes: processes::written_bytes().saturating_sub(self.pipes.copied_bytes()),
             usage: self.spec.slurm.as_ref().and_then(|_| Usage::of_children()),
-        }
+        };
+        record.message = record.describe(self.spec.stop_grace_ms);
+        record
     }
 }
 
 /// The task's remaining processes.
 fn living(copiers: &[i32], guard: Option<&Guard>) -> Vec<Process> {
     let mut task = descendants(&processes::all(), getpid().as_raw(), None);
-    task.retain(|it| Some(it.pid) != guard.map(Guard::pid) && !copiers.contains(&it.pid));
+    task.retain(|it| Some(it.pid) != guard.and_then(Guard::pid) && !copiers.contains(&it.pid));
     task
-}
-
-fn signal_name(signal: i32) -> String {
-    Signal::try_from(signal).map_or_else(
-        |_| format!("signal {signal}"),
-        |signal| signal.as_str().to_owned(),
-    )
 }

@@ -96,11 +96,13 @@ impl Site {
     }
 }
 
-fn budget(processes: usize, files: usize, calls: usize) -> Counts {
+fn budget(site: &Site, processes: usize, files: usize, calls: usize) -> Counts {
+    // The node's guard needs cgroups.
+    let node = site.run("trainyard node show -n node-1 -o json");
+    let guards = usize::from(!node.contains("cgroup-v2"));
     Counts::from([
-        ("processes", processes),
-        // The guard and the task.
-        ("programs", 2),
+        ("processes", processes + guards),
+        ("programs", 1 + guards),
         ("files and directories written", files),
         ("system calls", calls),
         ("syncs", 0),
@@ -122,16 +124,16 @@ fn a_trivial_job_stays_within_its_budget() {
         let status = fs::read_to_string(format!("/proc/{agent}/status")).unwrap();
         !status.contains("TracerPid:\t0\n")
     });
-    // The shim, the guard, the task, the copier, and the helper that mounts the volume.
-    site.assert_within("a job file", &budget(5, 44, 1_350), |number| {
+    // The shim, the task, the copier, and the helper that mounts the volume.
+    site.assert_within("a job file", &budget(&site, 4, 44, 1_350), |number| {
         let name = format!("job-{number}");
         site.cluster
             .submit(&name, &JobFile::custom("true"))
             .unwrap();
         assert_eq!(site.cluster.wait(&name).unwrap(), 0);
     });
-    // The shim, the guard, the task and the relay.
-    site.assert_within("an array element", &budget(4, 39, 1_100), |_| {
+    // The shim, the task and the relay.
+    site.assert_within("an array element", &budget(&site, 3, 39, 1_100), |_| {
         site.run("sbatch --wait --array 0 --wrap true");
     });
 }

@@ -22,10 +22,10 @@ pub(super) fn combine(one: StepTaskExit, other: StepTaskExit) -> StepTaskExit {
 pub(super) fn exit_of(rank: u32, ended: &Ended, sampled_bytes: u64) -> StepTaskExit {
     let record = ended.end.as_ref().ok().filter(|it| it.exit_code >= 0);
     let signal = record.and_then(|record| record.signal).unwrap_or(0);
-    // A shell reports the signal that killed its command as a status.
-    let out_of_memory = record.is_some_and(|record| {
-        record.out_of_memory && record.subtask_status() == 128 + Signal::SIGKILL as i32
-    });
+    // A shell reports the signal that killed its command as a status. The kernel counts kills for
+    // the whole job, so they do not explain a task that was cancelled.
+    let out_of_memory = ended.ending == Ending::Exited(128 + Signal::SIGKILL as i32)
+        && record.is_some_and(|record| record.out_of_memory);
     let message = match (ended.ending, record) {
         (Ending::Succeeded | Ending::Cancelled | Ending::Exited(_), Some(record)) => {
             if out_of_memory {
@@ -51,5 +51,38 @@ pub(super) fn exit_of(rank: u32, ended: &Ended, sampled_bytes: u64) -> StepTaskE
                 ..usage.with_peak(sampled_bytes)
             }),
         ..StepTaskExit::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::attempt::ending::Origin;
+    use crate::process::shim::{ExitReason, ExitRecord};
+
+    #[test]
+    fn a_cancelled_task_did_not_run_out_of_memory_because_another_one_did() {
+        let message = |reason, cancelled_ms| {
+            let origin = Origin::Step { number: 0, rank: 0 };
+            let end = Ok(ExitRecord {
+                out_of_memory: true,
+                ..ExitRecord::new(reason, 137, 100)
+            });
+            let ended = Ended {
+                name: String::new(),
+                origin,
+                ending: Ending::of(origin, &end, cancelled_ms),
+                end,
+                time: Default::default(),
+                gpus: Vec::new(),
+                is_on_host: true,
+                has_lost_peer: false,
+            };
+            exit_of(0, &ended, 0).message
+        };
+        assert_eq!(message(ExitReason::Exited, None), "out of memory");
+        assert_eq!(message(ExitReason::Exited, Some(101)), "out of memory");
+        assert_eq!(message(ExitReason::Killed, Some(99)), "");
+        assert_eq!(message(ExitReason::Stopped, Some(99)), "");
     }
 }

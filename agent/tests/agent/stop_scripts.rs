@@ -55,6 +55,22 @@ async fn the_trap_of_a_script_runs_to_its_end_after_the_trainer_has_saved() {
 }
 
 #[tokio::test]
+async fn a_script_without_a_trap_does_not_run_its_next_command() {
+    for (command, shell, body) in [
+        ("./job", "bash", "python3 train.py"),
+        ("./job", "sh", "python3 train.py"),
+        ("./job", "bash", "python3 train.py | tee log"),
+        ("./job", "bash", "python3 train.py & wait"),
+        ("./job; echo outer >>order", "bash", "python3 train.py"),
+        ("timeout 100 ./job", "bash", "python3 train.py"),
+    ] {
+        let script = format!("#!/bin/{shell}\n{body}\necho finished >>order");
+        let order = stop(command, &script).await;
+        assert_eq!(order, "saved 1\n", "{command}: {script}");
+    }
+}
+
+#[tokio::test]
 async fn nested_scripts_stop_from_the_inside() {
     let outer = format!("{}; ./job", trap("EXIT", "outer"));
     for body in [

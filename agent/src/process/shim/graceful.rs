@@ -6,8 +6,9 @@
 //! would react to the master's exit. On the master it otherwise keeps running, because it serves
 //! the workers' store.
 //!
-//! A shell with a trap is suspended until its own round. Otherwise it would start its cleanup as
-//! soon as its program exits, and that round's signal would interrupt the cleanup.
+//! A shell is suspended until its own round. Otherwise it would continue as soon as its program
+//! exits: with the commands that are meant for a finished run, or with a cleanup that the signal of
+//! that round would interrupt.
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, OwnedFd};
@@ -101,7 +102,7 @@ impl Stop {
         let task = shells::name_scripts(living());
         let is_open = |process: &Process| self.open.contains(&identity(process));
         let turn = stop::next(&task, signal, is_open, processes::reads_pipe);
-        let mut waiting = stop::traps_above(&task, &turn, signal);
+        let mut waiting = stop::shells_above(&task, &turn, signal);
         waiting.retain(|it| contains(&self.shells, it) || shells::can_suspend(it, &task));
         signal_all(&waiting, Signal::SIGSTOP);
         for process in &turn {

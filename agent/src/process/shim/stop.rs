@@ -34,6 +34,8 @@ const LAUNCHERS: &[&str] = &[
     "srun",
     "timeout",
 ];
+/// The launchers that start only one program.
+const SINGLE_LAUNCHERS: &[&str] = &["dumb-init", "timeout"];
 /// The daemons of launchers, and their connections to other nodes. MPI aborts a job that loses one.
 const DAEMONS: &[&str] = &[
     "hydra_bstrap_pr",
@@ -117,9 +119,19 @@ pub(super) fn torchruns_above(task: &[Process], turn: &[Process]) -> Vec<Process
     above(task, turn, |process| is(process, TORCHRUNS))
 }
 
-/// The same for the shells that have a trap to run on this signal.
-pub(super) fn traps_above(task: &[Process], turn: &[Process], signal: Signal) -> Vec<Process> {
-    above(task, turn, |it| is_shell(it) && has(it.caught, signal))
+/// The same for shells. A rank's shell without a trap is left out: if the signal killed it, its
+/// launcher would abort the ranks that are still saving.
+pub(super) fn shells_above(task: &[Process], turn: &[Process], signal: Signal) -> Vec<Process> {
+    let starts_ranks = |it: &&Process| {
+        (is(it, LAUNCHERS) || is(it, TORCHRUNS) || is(it, DAEMONS)) && !is(it, SINGLE_LAUNCHERS)
+    };
+    let ranks: BTreeSet<i32> = (task.iter().filter(starts_ranks))
+        .flat_map(|launcher| descendants(task, launcher.pid, None))
+        .map(|it| it.pid)
+        .collect();
+    above(task, turn, |it| {
+        is_shell(it) && (has(it.caught, signal) || !ranks.contains(&it.pid))
+    })
 }
 
 fn above(task: &[Process], turn: &[Process], is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
@@ -451,6 +463,23 @@ mod tests {
         assert_eq!(pids(&torchruns_above(&task, &turn)), [10].into());
         assert_eq!(torchruns_above(&task, &task), []);
         assert!(!heeds(&task[0], Signal::SIGTERM));
+    }
+
+    #[test]
+    fn all_shells_wait_except_those_of_ranks_without_a_trap() {
+        let cases: [(&str, &[i32]); 4] = [
+            ("bash\n  timeout*\n    sh\n      python*", &[10, 12]),
+            ("bash\n  mpirun*\n    bash\n      python*", &[10]),
+            ("torchrun*\n  bash*\n    bash\n      python*", &[11]),
+            ("bash\n  python", &[]),
+        ];
+        for (text, expected) in cases {
+            let task = tree(text);
+            let turn = next(&task, Signal::SIGTERM, |_| true, |_| true);
+            let shells = shells_above(&task, &turn, Signal::SIGTERM);
+            let pids: Vec<i32> = shells.iter().map(|it| it.pid).collect();
+            assert_eq!(pids, expected, "{text}");
+        }
     }
 
     #[test]

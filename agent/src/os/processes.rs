@@ -74,13 +74,6 @@ pub fn is_alive(pid: i32, start: u64) -> bool {
     get(pid).is_some_and(|process| process.start == start && !matches!(process.state, 'Z' | 'X'))
 }
 
-/// Whether the stdin of a process is a pipe.
-#[must_use]
-pub fn reads_pipe(process: &Process) -> bool {
-    let stdin = std::fs::read_link(format!("/proc/{}/fd/0", process.pid));
-    stdin.is_ok_and(|file| file.to_string_lossy().starts_with("pipe:"))
-}
-
 /// Bytes that this process and the children it has collected wrote; 0 if the kernel does not count
 /// them.
 #[must_use]

@@ -1,6 +1,7 @@
 //! A graceful stop of wrapper scripts: the trainer saves first, and then their traps run.
 
 use crate::shim::{Scene, until, wait};
+use crate::slurm_shim;
 
 /// Writes more than a pipe holds while it saves.
 const TRAINER: &str = "
@@ -23,7 +24,11 @@ fn trap(signal: &str, word: &str) -> String {
 
 /// Stops `command`, which starts `script` as `./job`, and returns the order of events.
 async fn stop(command: &str, script: &str) -> String {
-    let mut scene = Scene::new(&format!("install source job; {command}"));
+    let scene = Scene::new(&format!("install source job; {command}"));
+    stop_task(scene, script).await
+}
+
+async fn stop_task(mut scene: Scene, script: &str) -> String {
     scene.spec.stop_grace_ms = 20_000;
     std::fs::write(scene.path("work/train.py"), TRAINER).unwrap();
     std::fs::write(scene.path("work/source"), script).unwrap();
@@ -90,4 +95,19 @@ async fn nested_scripts_stop_from_the_inside() {
 async fn a_script_keeps_reading_the_output_of_a_trainer_that_saves() {
     let script = "#!/bin/bash\ntrap : EXIT\noutput=$(python3 train.py)";
     assert_eq!(stop("./job", script).await, "saved 1\n");
+}
+
+#[tokio::test]
+async fn the_filters_of_a_slurm_task_outlive_a_trainer_that_saves() {
+    // The pipes hold less than this, so the filters are running when it has been written.
+    let trainer = "{ head -c 400000 /dev/zero | tr '\\0' '\\n'; exec python3 train.py; }";
+    for body in [
+        format!("{trainer} | tee log"),
+        format!("{trainer} | cat | tee log"),
+        format!("exec > >(exec tee log); {trainer}"),
+    ] {
+        let scene = slurm_shim::bash("install source job; ./job", |task| task.is_script = true);
+        let script = format!("#!/bin/bash\n{body}");
+        assert_eq!(stop_task(scene, &script).await, "saved 1\n", "{body}");
+    }
 }

@@ -78,7 +78,8 @@ impl Filters {
         ))
     }
 
-    fn is_filter(&self, process: &Process) -> bool {
+    /// Whether the process's stdin is a pipe other than the task's own stdin.
+    pub(super) fn is_filter(&self, process: &Process) -> bool {
         // Following the link could wait for a file system that hangs.
         let stdin = std::fs::read_link(format!("/proc/{}/fd/0", process.pid)).unwrap_or_default();
         let pipe = stdin

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
+use super::filters::Filters;
 use super::protocol::TaskSpec;
 use super::{ranks, shells, slurm_signals, stop};
 use crate::os::processes::{self, Process, signal_all};
@@ -69,17 +70,25 @@ impl Stop {
 
     /// Starts the next round once all processes of the last one have exited. `living`: the task's
     /// processes.
-    pub(super) fn advance(&mut self, spec: &TaskSpec, living: impl Fn() -> Vec<Process>) {
+    pub(super) fn advance(
+        &mut self,
+        spec: &TaskSpec,
+        filters: &Filters,
+        living: impl Fn() -> Vec<Process>,
+    ) {
         if self.is_signalled {
             return;
         }
         let signal = spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
         let signal = signal.unwrap_or(Signal::SIGTERM);
+        let reads_pipe = |process: &Process| filters.is_filter(process);
         if spec.slurm.is_some() {
             // Slurm's rule has one round.
             if !std::mem::take(&mut self.open).is_empty() {
-                let all = slurm_signals::without_srun(living());
+                let mut all = slurm_signals::without_srun(living());
                 signal_all(&all, Signal::SIGCONT);
+                // Without its filter, a program would die of a broken pipe while it saves.
+                all.retain(|process| !stop::is_filter(process, reads_pipe));
                 signal_all(&all, signal);
             }
             return;
@@ -101,7 +110,7 @@ impl Stop {
         }
         let task = shells::name_scripts(living());
         let is_open = |process: &Process| self.open.contains(&identity(process));
-        let turn = stop::next(&task, signal, is_open, processes::reads_pipe);
+        let turn = stop::next(&task, signal, is_open, reads_pipe);
         let mut waiting = stop::shells_above(&task, &turn, signal);
         waiting.retain(|it| contains(&self.shells, it) || shells::can_suspend(it, &task));
         signal_all(&waiting, Signal::SIGSTOP);

@@ -55,8 +55,8 @@ const TORCHRUNS: &[&str] = &["accelerate", "pt_elastic", "torchrun"];
 const SHELLS: &[&str] = &["ash", "bash", "dash", "ksh", "sh", "zsh"];
 
 /// The processes to signal next. `open`: whether a process existed when the stop started and has
-/// not been signalled. `reads_pipe`: whether its stdin is a pipe. Empty: all remaining processes
-/// were signalled, or exit with others.
+/// not been signalled. `reads_pipe`: whether its stdin is a pipe within the task. Empty: all
+/// remaining processes were signalled, or exit with others.
 pub(super) fn next(
     task: &[Process],
     signal: Signal,
@@ -65,9 +65,8 @@ pub(super) fn next(
 ) -> Vec<Process> {
     let tree = Tree::new(task, signal);
     let kept = tree.kept();
-    let ends_with_others = |process: &Process| {
-        kept.contains(&process.pid) || is(process, FILTERS) && reads_pipe(process)
-    };
+    let ends_with_others =
+        |process: &Process| kept.contains(&process.pid) || is_filter(process, &reads_pipe);
     let mut first = tree.savers(&open);
     first.retain(|process| !ends_with_others(process));
     if !first.is_empty() {
@@ -75,6 +74,11 @@ pub(super) fn next(
     }
     let rest = task.iter().filter(|process| !ends_with_others(process));
     rest.copied().collect()
+}
+
+/// Whether the process only passes on the output of others, and exits at its end.
+pub(super) fn is_filter(process: &Process, reads_pipe: impl Fn(&Process) -> bool) -> bool {
+    is(process, FILTERS) && reads_pipe(process)
 }
 
 /// Whether a signal that is no request to end is for this process: it catches it, and is none of

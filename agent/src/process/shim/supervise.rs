@@ -295,7 +295,7 @@ impl Supervisor<'_> {
                 let launcher = self.spec.has_ranks.then_some(self.main.as_raw());
                 let living =
                     || stop::name_torchrun(living(&self.copiers, self.guard.as_ref()), launcher);
-                stop.advance(self.spec, living);
+                stop.advance(self.spec, &self.filters, living);
             }
             let until = match (self.kill_until, &self.stop) {
                 (Some(_), _) => Some(now + KILL_AGAIN),

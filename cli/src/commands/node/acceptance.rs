@@ -10,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use trainyard_grpc::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::{
     GetClusterRequest, ListJobsRequest, Node, NodeCheckOutcome, NodeTestReport, NodeTestResult,
-    TestNodesRequest,
+    TestNodesRequest, TestedNode,
 };
 use trainyard_runtime::client::MAX_MESSAGE_BYTES;
 use trainyard_shared::text::{duration, json, plural};
@@ -378,5 +378,50 @@ fn summary(report: &NodeTestReport) -> String {
         NodeTestResult::Failed => format!("FAILED: {some}"),
         _ => format!("INCOMPLETE: too much was skipped on {some}"),
     };
-    format!("{outliers}{verdict}{warnings}\n")
+    // Only declared GPUs can pass without CUDA.
+    let untested: Vec<String> = (report.nodes.iter())
+        .filter(|it| it.result() == NodeTestResult::Passed && has_untested_gpus(it))
+        .map(|it| last_segment(&it.name).to_owned())
+        .collect();
+    let untested = match untested.is_empty() {
+        true => String::new(),
+        false => format!(
+            "; the declared GPUs of {} were not tested",
+            listed(&untested)
+        ),
+    };
+    format!("{outliers}{verdict}{warnings}{untested}\n")
+}
+
+fn has_untested_gpus(node: &TestedNode) -> bool {
+    let mut cuda = node.checks.iter().filter(|it| it.name == "cuda");
+    node.inventory.iter().any(|it| !it.gpus.is_empty())
+        && !cuda.any(|it| it.outcome() == NodeCheckOutcome::Passed)
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::{Gpu, Inventory};
+
+    use super::*;
+
+    #[test]
+    fn a_pass_names_the_nodes_whose_gpus_were_not_tested() {
+        let node = |name: &str, gpus| TestedNode {
+            name: format!("nodes/{name}"),
+            result: NodeTestResult::Passed.into(),
+            inventory: Some(Inventory {
+                gpus: vec![Gpu::default(); gpus],
+                ..Inventory::default()
+            }),
+            ..TestedNode::default()
+        };
+        let report = NodeTestReport {
+            result: NodeTestResult::Passed.into(),
+            nodes: vec![node("a", 4), node("b", 0)],
+            ..NodeTestReport::default()
+        };
+        let expected = "PASSED: 2 nodes; the declared GPUs of a were not tested\n";
+        assert_eq!(summary(&report), expected);
+    }
 }

@@ -40,15 +40,9 @@ impl Narrator {
         }
         let state = job.execution_state();
         if state != self.state {
-            match state {
-                ExecutionState::Queued => lines.push(Line::Queued),
-                ExecutionState::Terminating => lines.push(Line::Lasts("cancelling".to_owned())),
-                // The attempts describe a running job in more detail, and the result is printed at
-                // the end.
-                ExecutionState::Unspecified
-                | ExecutionState::Running
-                | ExecutionState::Succeeded
-                | ExecutionState::Failed => {}
+            // The attempts describe a job that runs or stops, and the result is printed at the end.
+            if state == ExecutionState::Queued {
+                lines.push(Line::Queued);
             }
             self.state = state;
         }
@@ -149,6 +143,13 @@ mod tests {
             story.tell(&job(ExecutionState::Running, vec![running])),
             [Line::Happened("running".into())]
         );
+    }
+
+    #[test]
+    fn a_job_at_its_time_limit_is_not_called_cancelled() {
+        let stopping = attempt(1, AttemptPhase::Stop, AttemptOutcome::Terminated);
+        let lines = Narrator::default().tell(&job(ExecutionState::Terminating, vec![stopping]));
+        assert_eq!(lines[1..], [Line::Lasts("stopping".into())]);
     }
 
     #[test]

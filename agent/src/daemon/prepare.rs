@@ -48,7 +48,7 @@ use crate::os::user::{Credentials, TaskUser};
 use crate::os::{allocation, clock, delegation, network, sys, systemd};
 use crate::process::helper::Helper;
 use crate::process::program::Program;
-use crate::process::shim::NodeGuard;
+use crate::process::shim::NodeGuardService;
 use crate::process::tools::Tools;
 use crate::session::lease::LeaseFile;
 use crate::session::trust::TrustState;
@@ -128,8 +128,10 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     };
     let confinement = Confinement::detect();
     let node_guard = match confinement {
-        // If the shell cannot start, the guards of tasks report it.
-        Confinement::CgroupV2 { .. } => NodeGuard::start(dirs.attempts()).ok(),
+        Confinement::CgroupV2 { .. } => Some(NodeGuardService::start(
+            dirs.attempts(),
+            NodeGuardService::PERIOD,
+        )),
         Confinement::ProcessGroup => None,
     };
     let controllers = match config.allocation {

@@ -21,7 +21,7 @@ use crate::observed::ObservedState;
 use crate::os::confinement::Confinement;
 use crate::os::controllers::Controllers;
 use crate::process::helper::Helper;
-use crate::process::shim::NodeGuard;
+use crate::process::shim::NodeGuardService;
 use crate::storage::on_demand::{Access, Mounter, OnDemand};
 use crate::storage::volumes::{ClusterMounts, MountRecord};
 
@@ -37,7 +37,7 @@ pub struct Host {
     /// How the processes of a task are tracked.
     pub confinement: Confinement,
     /// `None`: each task starts with its own guard.
-    pub node_guard: Option<NodeGuard>,
+    pub node_guard: Option<NodeGuardService>,
     /// Enforces resource limits; `None`: the host cannot.
     pub controllers: Option<Controllers>,
     /// Changes at each boot.

@@ -1,10 +1,12 @@
 //! The guard that the new tasks of a node share, while no agent reacts.
 
+use std::time::Duration;
+
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use trainyard_agent::os::confinement::Confinement;
 use trainyard_agent::os::processes;
-use trainyard_agent::process::shim::{Handle, NodeGuard};
+use trainyard_agent::process::shim::{GuardAddress, Handle, NodeGuard, NodeGuardService};
 
 use crate::guard::{HIDDEN, guard_of};
 use crate::shim::{Scene, lives, until, wait};
@@ -13,6 +15,7 @@ use crate::shim::{Scene, lives, until, wait};
 struct Node {
     attempts: tempfile::TempDir,
     guard: Option<NodeGuard>,
+    address: GuardAddress,
     pid: i32,
 }
 
@@ -23,15 +26,20 @@ struct Task {
     child: i32,
 }
 
+fn pid_of(address: &GuardAddress) -> i32 {
+    let pid = serde_json::to_value(address).unwrap()["pid"].to_string();
+    pid.parse().unwrap()
+}
+
 impl Node {
     fn new() -> Self {
         let attempts = tempfile::Builder::new().prefix("a b*").tempdir().unwrap();
         let guard = NodeGuard::start(attempts.path().into()).unwrap();
-        let pid = serde_json::to_value(guard.address()).unwrap()["pid"].to_string();
         Self {
             attempts,
+            address: guard.address(),
+            pid: pid_of(&guard.address()),
             guard: Some(guard),
-            pid: pid.parse().unwrap(),
         }
     }
 
@@ -40,7 +48,7 @@ impl Node {
         let group = format!("test-node-guard-{}-{name}", self.pid);
         scene.spec.group = Confinement::detect().group(&group);
         scene.spec.dir = self.attempts.path().join(name).join("tasks/main");
-        scene.spec.node_guard = self.guard.as_ref().map(NodeGuard::address);
+        scene.spec.node_guard = Some(self.address.clone());
         let handle = scene.spawn().await;
         let child = scene.number("work/child").await;
         Task {
@@ -118,4 +126,28 @@ async fn without_the_guard_of_the_node_a_task_starts_with_its_own() {
     kill(Pid::from_raw(node.pid), Signal::SIGKILL).unwrap();
     until(|| (!lives(node.pid)).then_some(())).await;
     node.start("a").await.dies_with_its_shim().await;
+}
+
+#[tokio::test]
+#[ignore = "needs cgroup v2"]
+async fn a_guard_that_the_agent_has_released_takes_no_new_task() {
+    let mut node = Node::new();
+    let covered = node.start_suspended("a").await;
+    node.guard = None;
+    let late = node.start("b").await;
+    assert!(guard_of(late.handle.pid()).is_some());
+    covered.dies_with_its_shim().await;
+    late.dies_with_its_shim().await;
+}
+
+#[tokio::test]
+async fn the_guard_runs_only_while_it_is_requested_and_is_replaced_if_it_is_killed() {
+    let attempts = tempfile::tempdir().unwrap();
+    let service = NodeGuardService::start(attempts.path().into(), Duration::from_millis(300));
+    assert_eq!(service.request(), None);
+    let first = pid_of(&until(|| service.request()).await);
+    // On a slow host, it may have exited already.
+    let _ = kill(Pid::from_raw(first), Signal::SIGKILL);
+    let second = until(|| Some(pid_of(&service.request()?)).filter(|pid| *pid != first)).await;
+    until(|| (!lives(second)).then_some(())).await;
 }

@@ -7,14 +7,18 @@ use crate::launch;
 use crate::layout::Layout;
 use crate::os::controllers::{LimitGroup, most_processes};
 use crate::os::machine::memory_bytes;
-use crate::process::shim::NodeGuard;
+use crate::process::shim::NodeGuardService;
 
 impl Runner {
     /// The limits and the sandbox of every process of the job.
     pub(super) fn spec_options(&self, layout: &Layout) -> launch::SpecOptions {
         launch::SpecOptions {
             lease_file: Some(self.host.lease_file.clone()),
-            node_guard: self.host.node_guard.as_ref().map(NodeGuard::address),
+            node_guard: self
+                .host
+                .node_guard
+                .as_ref()
+                .and_then(NodeGuardService::request),
             stop_grace_ms: self.assignment.stop_grace_ms,
             container: self.progress.container,
             bounds: self.bounds(layout),

@@ -35,6 +35,7 @@ mod limits;
 mod log_limit;
 mod log_pipes;
 mod node_guard;
+mod node_guard_service;
 mod pid_file;
 mod protocol;
 mod ranks;
@@ -64,6 +65,7 @@ pub use exit::{ExitReason, ExitRecord, Leftover, read_exit};
 pub use handle::{AdoptError, Adopted, Control, Handle, SpawnError, TaskLost, adopt, spawn};
 pub(crate) use handle::{Supervised, remove_groups, supervised};
 pub use node_guard::{GuardAddress, NodeGuard};
+pub use node_guard_service::NodeGuardService;
 use protocol::{Answer, answer};
 pub(crate) use protocol::{CALL_NAME, INPUT, READY};
 pub use protocol::{

@@ -7,7 +7,7 @@
 //! shim holds its stdin.
 
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, PipeWriter};
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::wait::waitpid;
-use nix::unistd::getppid;
 use serde::{Deserialize, Serialize};
 
 use super::guard_shell;
@@ -34,7 +33,8 @@ pub struct NodeGuard {
 pub struct GuardAddress {
     pid: i32,
     start: u64,
-    agent: i32,
+    /// The link in `/proc` to the agent's end of the guard's stdin, and its target.
+    agent_end: (PathBuf, PathBuf),
     attempts: PathBuf,
 }
 
@@ -58,11 +58,13 @@ impl NodeGuard {
         let guard = pid
             .and_then(processes::get)
             .ok_or(io::ErrorKind::NotFound)?;
+        let link = format!("/proc/{}/fd/{}", std::process::id(), stdin.as_raw_fd());
+        let pipe = fs::read_link(&link)?;
         Ok(Self {
             address: GuardAddress {
                 pid: guard.pid,
                 start: guard.start,
-                agent: std::process::id().cast_signed(),
+                agent_end: (link.into(), pipe),
                 attempts,
             },
             _stdin: stdin,
@@ -77,6 +79,11 @@ impl NodeGuard {
 }
 
 impl GuardAddress {
+    pub(super) fn is_running(&self) -> bool {
+        let is_it = |it: Process| it.start == self.start && matches!(it.state, 'R' | 'S');
+        processes::get(self.pid).is_some_and(is_it)
+    }
+
     /// Whether the script finds the PID file in `dir`, and can read `group` from its JSON.
     fn covers(&self, dir: &Path, group: &Path) -> bool {
         let is_plain = |text: &str| !text.contains(|c: char| c.is_control() || "\"\\".contains(c));
@@ -99,14 +106,14 @@ pub(super) struct Registration {
 impl Registration {
     /// `None`: the node's guard cannot guard the task with this directory and cgroup.
     pub(super) fn new(guard: &GuardAddress, dir: &Path, group: &Path) -> Option<Self> {
-        let is_running = |it: Process| it.start == guard.start && matches!(it.state, 'R' | 'S');
-        if !guard.covers(dir, group) || !processes::get(guard.pid).is_some_and(is_running) {
+        if !guard.covers(dir, group) || !guard.is_running() {
             return None;
         }
         let path = format!("/proc/{}/fd/0", guard.pid);
         let stdin = File::options().write(true).open(path).ok()?;
-        if getppid().as_raw() != guard.agent {
-            // The guard may have seen the end of its stdin.
+        let (link, pipe) = &guard.agent_end;
+        if fs::read_link(link).ok()? != *pipe {
+            // The agent has released the guard, which may have seen the end of its stdin.
             return None;
         }
         let alarm: [_; 2] = nix::unistd::pipe2(OFlag::O_CLOEXEC).ok()?.into();
@@ -146,7 +153,7 @@ mod tests {
         let guard = GuardAddress {
             pid: 2,
             start: 1,
-            agent: 1,
+            agent_end: Default::default(),
             attempts: "/d/attempts".into(),
         };
         let covers = |dir: &str, group: &str| guard.covers(dir.as_ref(), group.as_ref());

@@ -66,8 +66,14 @@ fn nightly_steps_survive_a_killed_leader_and_restarted_agents() {
     );
     site.write(
         "copy.sh",
-        "count() { i=0; until [ -e stop ]; do seq $((i + 1)) $((i + 50)); i=$((i + 50)); sleep 0.02; done; }
-        count | tee $1.in | srun -N2 -l sh task.sh $1 >$1.out &
+        "count() {
+            i=0
+            until [ -e stop ]; do
+                if [ -e pause ]; then echo $i >>$1.paused; else seq $((i + 1)) $((i + 50)); i=$((i + 50)); fi
+                sleep 0.02
+            done
+        }
+        count $1 | tee $1.in | srun -N2 -l sh task.sh $1 >$1.out &
         echo $! >$1.pid; wait $!",
     );
     let job = site.submit("-N2", "bash copy.sh inside");
@@ -97,10 +103,19 @@ fn nightly_steps_survive_a_killed_leader_and_restarted_agents() {
         site.cluster.scheduler(id).daemon.start().unwrap();
         site.cluster.wait_caught_up(id).unwrap();
     }
+    // A crash during a write to its stdin kills a task, so input resumes when the agents are down.
+    site.write("pause", "");
+    for (name, rank) in tasks {
+        site.until("the task has copied all input", || {
+            let paused = site.read(&format!("{name}.paused"));
+            let last = paused.lines().next();
+            last.is_some() && copied(&site, name, rank).lines().last() == last
+        });
+    }
     for name in ["node-1", "node-2"] {
         site.cluster.node(name).daemon.kill().unwrap();
     }
-    site.run("kill -USR1 $(cat outside.pid)");
+    site.run("rm pause; kill -USR1 $(cat outside.pid)");
     for name in ["node-1", "node-2"] {
         site.cluster.node(name).daemon.start().unwrap();
     }

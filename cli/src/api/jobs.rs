@@ -1,8 +1,7 @@
-//! Requests that list or change many jobs.
+//! Requests that list many jobs.
 
 use tonic::Status;
-use trainyard_grpc::job_service_client::JobServiceClient;
-use trainyard_proto::v1::{ChangeJobsRequest, ChangeJobsResponse, Job, ListJobsRequest};
+use trainyard_proto::v1::{Job, ListJobsRequest};
 
 use super::Api;
 
@@ -37,18 +36,6 @@ pub(crate) struct Listing {
 }
 
 impl Api {
-    /// Calls `change_jobs` for a change that is repeated if its answer is lost.
-    pub(crate) async fn change_jobs_idempotent(
-        &self,
-        request: ChangeJobsRequest,
-    ) -> Result<ChangeJobsResponse, Status> {
-        let call = |channel| {
-            let request = request.clone();
-            async move { JobServiceClient::new(channel).change_jobs(request).await }
-        };
-        self.client.unary(call).await
-    }
-
     /// All jobs of a query.
     pub(crate) async fn query_jobs(&self, query: &Query) -> Result<Listing, Status> {
         let mut pages = self.pages(query.request());

@@ -29,12 +29,13 @@ pub(crate) async fn apply(
     // Newest first, so that no job of the list starts on the nodes of one that was cancelled before
     // it.
     for jobs in jobs.rchunks(MAX_NAMES) {
+        let request = ChangeJobsRequest {
+            names: jobs.iter().map(|job| job.name.clone()).collect(),
+            change: Some(change.clone()),
+            ..ChangeJobsRequest::default()
+        };
         let call = |channel| {
-            let request = ChangeJobsRequest {
-                names: jobs.iter().map(|job| job.name.clone()).collect(),
-                change: Some(change.clone()),
-                ..ChangeJobsRequest::default()
-            };
+            let request = request.clone();
             async move {
                 JobServiceClient::new(channel)
                     .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -48,7 +49,8 @@ pub(crate) async fn apply(
         let result = match change.action() {
             JobAction::Signal | JobAction::Retry => site.client.update(call).await,
             JobAction::Requeue if !is_own => site.client.update(call).await,
-            _ => site.client.unary(call).await,
+            JobAction::Requeue => site.client.unary(call).await,
+            _ => site.client.change_named_jobs(request.clone()).await,
         };
         match result {
             Ok(response) => {

@@ -57,7 +57,7 @@ pub(super) async fn apply(
         Retry | Requeue | Signal | JobAction::Delete => api.change_jobs(request).await,
         // A repeat would also select the jobs that were submitted meanwhile.
         _ if request.names.is_empty() => api.change_jobs(request).await,
-        _ => api.change_jobs_idempotent(request).await,
+        _ => api.client().change_named_jobs(request).await,
     };
     let has_single_call = match change.action() {
         Requeue | Signal => false,

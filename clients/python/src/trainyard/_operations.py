@@ -65,13 +65,15 @@ def delete(job: JobStatus) -> Steps[None]:
 
 def send_change(request: services_pb2.ChangeJobsRequest) -> Steps[Changes]:
     """Sends a change, and retries it unless it could take effect twice, or select jobs that were submitted meanwhile."""
-    if request.names and request.change.action not in NOT_REPEATABLE:
-        return changes_of((yield request))
     try:
         # Finds a working scheduler with a request that can be retried.
-        yield services_pb2.ListJobsRequest(parent=request.parent or request.names[0].rpartition("/jobs/")[0], page_size=1)
+        page = yield services_pb2.ListJobsRequest(parent=request.parent or request.names[0].rpartition("/jobs/")[0], page_size=1)
     except (NotFoundError, PermissionDeniedError, ValueError):
-        pass
+        return changes_of((yield Once(request)))
+    if request.names and request.change.action not in NOT_REPEATABLE:
+        # A retry must not change a new job with one of the names.
+        request.revision = page.revision
+        return changes_of((yield request))
     return changes_of((yield Once(request)))
 
 

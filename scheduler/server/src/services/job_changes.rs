@@ -52,7 +52,10 @@ pub(super) async fn run(
         let unknown = context.state().unknown_node(&validate::requested(request));
         check(&"change", unknown.as_slice())?;
     }
-    let revision = context.state().index();
+    let revision = match (request.revision, context.state().index()) {
+        (0, current) => current,
+        (given, current) => given.min(current),
+    };
     let mut call = Call {
         context,
         change,

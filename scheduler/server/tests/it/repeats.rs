@@ -89,6 +89,27 @@ async fn a_repeated_request_spares_a_new_resource_of_the_same_name() {
     let cancelled = repeated(client, cancel, || async {}).await.unwrap();
     assert_eq!(cancelled.execution_state(), ExecutionState::Failed);
 
+    let cancel_named = |revision| ChangeJobsRequest {
+        names: vec![JOB.into()],
+        change: Some(JobChange {
+            action: JobAction::Terminate.into(),
+            ..Default::default()
+        }),
+        revision,
+        ..Default::default()
+    };
+    let revision = replace().await.sequence;
+    let change = |calls: Calls| async move {
+        let request = cancel_named(revision);
+        JobServiceClient::new(calls).change_jobs(request).await
+    };
+    let gone = repeated(client, change, replace).await.unwrap_err();
+    assert_eq!(gone.code(), Code::NotFound);
+    let new = get_job(admin, JOB).await.unwrap();
+    assert_eq!(new.execution_state(), ExecutionState::Queued);
+    let changed = client.change_named_jobs(cancel_named(0)).await.unwrap();
+    assert_eq!(changed.jobs, [JOB]);
+
     let delete_cluster = |calls: Calls| async move {
         let request = DeleteClusterRequest {
             name: "workspaces/w/clusters/c".into(),

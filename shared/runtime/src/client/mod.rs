@@ -33,6 +33,7 @@ mod connect;
 mod credentials;
 pub mod discovery;
 mod failure;
+mod job_changes;
 pub mod join;
 pub mod local;
 pub mod login;

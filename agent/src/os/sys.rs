@@ -35,6 +35,12 @@ pub(crate) fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     )?)
 }
 
+/// A copy of a descriptor of another process. Needs Linux 5.6, and permission to trace the process.
+pub(crate) fn copy_descriptor(pid: i32, descriptor: i32) -> io::Result<OwnedFd> {
+    let flags = process::PidfdGetfdFlags::empty();
+    Ok(process::pidfd_getfd(pidfd_open(pid)?, descriptor, flags)?)
+}
+
 /// Returns free pages in the middle of the heap to the kernel; glibc only trims the end
 /// automatically.
 pub(crate) fn trim_heap() {

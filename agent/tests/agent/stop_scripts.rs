@@ -66,6 +66,10 @@ async fn a_script_without_a_trap_does_not_run_its_next_command() {
         ("./job", "sh", "python3 train.py"),
         ("./job", "bash", "python3 train.py | tee log"),
         ("./job", "bash", "python3 train.py & wait"),
+        ("./job", "bash", "output=$(python3 train.py)"),
+        ("./job", "sh", "output=$(python3 train.py)"),
+        ("./job", "bash", "output=$(python3 train.py 2>&1 >log)"),
+        ("./job", "bash", "mapfile lines < <(exec python3 train.py)"),
         ("./job; echo outer >>order", "bash", "python3 train.py"),
         ("timeout 100 ./job", "bash", "python3 train.py"),
     ] {
@@ -93,8 +97,11 @@ async fn nested_scripts_stop_from_the_inside() {
 
 #[tokio::test]
 async fn a_script_keeps_reading_the_output_of_a_trainer_that_saves() {
-    let script = "#!/bin/bash\ntrap : EXIT\noutput=$(python3 train.py)";
-    assert_eq!(stop("./job", script).await, "saved 1\n");
+    for signal in ["EXIT", "TERM"] {
+        let trap = trap(signal, "trap");
+        let script = format!("#!/bin/bash\n{trap}\noutput=$(python3 train.py)");
+        assert_eq!(stop("./job", &script).await, "saved 1\ntrap\n", "{signal}");
+    }
 }
 
 #[tokio::test]

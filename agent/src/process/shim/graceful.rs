@@ -8,7 +8,8 @@
 //!
 //! A shell is suspended until its own round. Otherwise it would continue as soon as its program
 //! exits: with the commands that are meant for a finished run, or with a cleanup that the signal of
-//! that round would interrupt.
+//! that round would interrupt. A shell that reads its program's output must keep running, so its
+//! pipe is held open instead.
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, OwnedFd};
@@ -25,6 +26,8 @@ use crate::os::sys;
 /// How long torchrun has to exit once it has no workers. It ignores signals while it waits for the
 /// other nodes in its exit barrier.
 const IDLE_GRACE: Duration = Duration::from_secs(2);
+/// Most pipes that are held open, so that a task cannot use up the shim's descriptors.
+const PIPES_MAX: usize = 64;
 
 /// A graceful stop.
 pub(super) struct Stop {
@@ -39,6 +42,8 @@ pub(super) struct Stop {
     torchruns: Vec<Process>,
     /// The suspended shells above them.
     shells: Vec<Process>,
+    /// The write ends of the pipes that the other shells above them read.
+    pipes: Vec<OwnedFd>,
     /// Whether all processes have the stop signal already, so that there are no rounds.
     is_signalled: bool,
 }
@@ -51,6 +56,7 @@ impl Stop {
             asked: Vec::new(),
             torchruns: Vec::new(),
             shells: Vec::new(),
+            pipes: Vec::new(),
             is_signalled: false,
         }
     }
@@ -111,9 +117,12 @@ impl Stop {
         let task = shells::name_scripts(living());
         let is_open = |process: &Process| self.open.contains(&identity(process));
         let turn = stop::next(&task, signal, is_open, reads_pipe);
-        let mut waiting = stop::shells_above(&task, &turn, signal);
-        waiting.retain(|it| contains(&self.shells, it) || shells::can_suspend(it, &task));
+        let (waiting, running): (Vec<Process>, Vec<Process>) =
+            (stop::shells_above(&task, &turn, signal).into_iter())
+                .partition(|it| contains(&self.shells, it) || shells::can_suspend(it, &task));
         signal_all(&waiting, Signal::SIGSTOP);
+        let pipes = running.iter().flat_map(|it| shells::hold_inputs(it, &task));
+        let pipes = pipes.take(PIPES_MAX).collect();
         for process in &turn {
             self.open.remove(&identity(process));
             // The descriptor first: afterwards the start time proves whose it is.
@@ -135,10 +144,13 @@ impl Stop {
         );
         suspended.retain(|it| !contains(&waiting, it));
         self.shells = waiting;
+        // Only now, so that a shell of this round has its signal before the end of its input.
+        self.pipes = pipes;
         signal_all(&suspended, Signal::SIGCONT);
         if self.asked.is_empty() {
             // The round is already over, so no exit would wake the shim to resume them.
             signal_all(&std::mem::take(&mut self.shells), Signal::SIGCONT);
+            self.pipes.clear();
         }
         self.torchruns = stop::torchruns_above(&task, &turn);
         let is_master = spec.env.get("AZ_BATCHAI_IS_CURRENT_NODE_MASTER");

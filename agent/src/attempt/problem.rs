@@ -48,6 +48,10 @@ pub(super) struct Problem {
     pub(super) time: Timestamp,
 }
 
+fn is_slurm(assignment: &Assignment) -> bool {
+    (assignment.spec.iter()).any(|spec| spec.slurm_settings.is_some())
+}
+
 impl Problem {
     fn new(code: ErrorCode, message: String, details: Vec<NameValuePair>) -> Problem {
         Problem {
@@ -88,7 +92,11 @@ impl Problem {
         let mut message = format!("Task {task} exited with status {exit_code}{signal} on {node}");
         let mut details = vec![detail("node", node), detail("task", task)];
         if !stderr.is_empty() {
-            message.push_str(&format!("; see {stderr} in the stdouterr directory"));
+            if is_slurm(assignment) {
+                message.push_str("; see the job's output file");
+            } else {
+                message.push_str(&format!("; see {stderr} in the stdouterr directory"));
+            }
             details.push(detail("file", stderr));
         }
         details.push(detail("exitCode", exit_code.to_string()));
@@ -137,10 +145,23 @@ impl Problem {
         let spec = assignment.spec.as_ref();
         let part = spec.and_then(|spec| spec.resources_per_node);
         let part = part.unwrap_or_default();
+        let option = |key: &str| {
+            if is_slurm(assignment) {
+                "`--mem`".to_owned()
+            } else {
+                format!("`resourcesPerNode.{key}`")
+            }
+        };
         let why = match memory::describe(&part) {
             None if part.all_memory => "the node ran out of memory; use nodes with more".to_owned(),
-            None => "the node ran out of memory; reserve memory for the job with `resourcesPerNode.memoryGB`".to_owned(),
-            Some((most, key)) => format!("it used all of its {most} of memory; request more with `resourcesPerNode.{key}`"),
+            None => format!(
+                "the node ran out of memory; reserve memory for the job with {}",
+                option("memoryGB")
+            ),
+            Some((most, key)) => format!(
+                "it used all of its {most} of memory; request more with {}",
+                option(key)
+            ),
         };
         let said = &mut self.error.message;
         *said = said.replace(KILLED, "");

@@ -9,7 +9,6 @@ use std::process::ExitCode;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use trainyard_agent::config::{Config, ConfigError, ContainerSettings, Settings};
 use trainyard_agent::daemon::{self, join};
-use trainyard_agent::os::systemd;
 use trainyard_agent::process::program::{Role, fork_server};
 use trainyard_runtime::daemon::logging;
 use trainyard_runtime::daemon::man_pages::{DAEMONS, ManualArgs};
@@ -215,8 +214,8 @@ fn check(config: &Config) -> ExitCode {
     let mistakes = daemon::mistakes(config);
     if mistakes.is_empty() {
         println!("{config:#?}");
-        for shortcoming in shortcomings() {
-            eprintln!("trainyard-agent: warning: {shortcoming}");
+        for warning in warnings() {
+            eprintln!("trainyard-agent: warning: {warning}");
         }
         return ExitCode::SUCCESS;
     }
@@ -226,12 +225,12 @@ fn check(config: &Config) -> ExitCode {
     ExitCode::from(EXIT_CONFIG)
 }
 
-/// What the agent's unit lacks. Asking systemd needs a runtime.
-fn shortcomings() -> Vec<String> {
+/// What the host and the agent's unit lack. Asking systemd needs a runtime.
+fn warnings() -> Vec<String> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map(|runtime| runtime.block_on(systemd::shortcomings()))
+        .map(|runtime| runtime.block_on(daemon::warnings()))
         .unwrap_or_default()
 }
 

@@ -2,14 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use nix::unistd::{AccessFlags, access};
+use nix::unistd::{AccessFlags, access, geteuid};
 use trainyard_runtime::tls::{Identity, Role};
 
 use super::error::{DaemonError, data};
 use super::{data_dir, platform};
 use crate::config::Config;
-use crate::os::network;
 use crate::os::user::{self, TaskUser};
+use crate::os::{network, systemd};
+use crate::storage::volumes;
 
 /// Everything that `check-config` finds wrong on this host beyond the settings themselves.
 #[must_use]
@@ -44,6 +45,15 @@ pub fn mistakes(config: &Config) -> Vec<DaemonError> {
         wrong.push(DaemonError::NoAddress(config.schedulers.join(", ")));
     }
     wrong
+}
+
+/// What this host lacks for some jobs, without keeping the agent from running.
+pub async fn warnings() -> Vec<String> {
+    let mut warnings = systemd::shortcomings().await;
+    // Only root can mount NFS.
+    let helper = volumes::missing_nfs_helper().filter(|_| geteuid().is_root());
+    warnings.extend(helper.map(str::to_owned));
+    warnings
 }
 
 /// The certificate, if it is this node's.

@@ -16,7 +16,7 @@ use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::rpc::addresses;
 use trainyard_runtime::tls::{Identity, Live};
 
-use super::checks::{absolute, closed, identity};
+use super::checks::{absolute, closed, identity, warnings};
 use super::error::{DaemonError, data};
 use super::{data_dir, data_path};
 use crate::accounts::job_users::JobOwners;
@@ -45,7 +45,7 @@ use crate::os::controllers::Controllers;
 use crate::os::file::replace_line;
 use crate::os::inotify::Watcher;
 use crate::os::user::{Credentials, TaskUser};
-use crate::os::{allocation, clock, delegation, network, sys, systemd};
+use crate::os::{allocation, clock, delegation, network, sys};
 use crate::process::helper::Helper;
 use crate::process::program::Program;
 use crate::process::shim::NodeGuardService;
@@ -195,8 +195,8 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     inventory.isolation_gaps = isolation_gaps;
     inventory.image_keep_days = config.image_keep_days;
     spawn::spawn(async {
-        for shortcoming in systemd::shortcomings().await {
-            warn!("{shortcoming}");
+        for warning in warnings().await {
+            warn!("{warning}");
         }
     });
     info!(

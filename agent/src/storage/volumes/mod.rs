@@ -41,7 +41,7 @@ use crate::process::shim::TaskSpec;
 pub use cluster_mounts::ClusterMounts;
 pub(crate) use interrupt::InterruptRequest;
 pub use interrupt::{Interrupted, interrupt};
-pub(crate) use mounting::unmount_of_user;
+pub(crate) use mounting::{missing_nfs_helper, unmount_of_user};
 pub use record::{MountOrigin, MountRecord};
 use remote::Audience;
 use remote::uploads::Uploads;

@@ -56,11 +56,8 @@ pub(super) fn mount(request: &MountRequest) -> Result<(), Failure> {
                 }
                 unmount_one(target, true)?;
             }
-            if !has_mount_nfs() {
-                return Err(Failure::new(
-                    "this host cannot mount NFS: mount.nfs is missing; install the package nfs-common (Debian, Ubuntu) or \
-                     nfs-utils (Fedora, RHEL, SUSE)",
-                ));
+            if let Some(missing) = missing_nfs_helper() {
+                return Err(Failure::new(missing));
             }
             make_mount_point(target, request.replaces)?;
             let mount = |device: &str| {
@@ -366,10 +363,14 @@ fn run(mut command: Command) -> Result<(), Failure> {
     Err(Failure { message, output })
 }
 
-fn has_mount_nfs() -> bool {
-    ["/sbin", "/usr/sbin", "/usr/local/sbin", "/bin", "/usr/bin"]
-        .iter()
-        .any(|dir| Path::new(dir).join("mount.nfs").exists())
+/// The problem and its remedy if this host lacks `mount.nfs`.
+pub(crate) fn missing_nfs_helper() -> Option<&'static str> {
+    let directories = ["/sbin", "/usr/sbin", "/usr/local/sbin", "/bin", "/usr/bin"];
+    let has_helper = |directory| Path::new(directory).join("mount.nfs").exists();
+    (!directories.into_iter().any(has_helper)).then_some(
+        "this host cannot mount NFS: mount.nfs is missing; install the package nfs-common (Debian, Ubuntu) or \
+         nfs-utils (Fedora, RHEL, SUSE)",
+    )
 }
 
 fn at(path: &Path, error: &io::Error) -> Failure {

@@ -1,6 +1,6 @@
 //! `trainyard node test`: asks the leader to test nodes, shows its progress, and prints its report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -376,7 +376,10 @@ fn summary(report: &NodeTestReport) -> String {
             plural::count(skipped, "check")
         ),
         NodeTestResult::Failed => format!("FAILED: {some}"),
-        _ => format!("INCOMPLETE: too much was skipped on {some}"),
+        result => format!(
+            "INCOMPLETE: too much was skipped on {some}: {}",
+            skipped_checks(report, result).join(", ")
+        ),
     };
     // Only declared GPUs can pass without CUDA.
     let untested: Vec<String> = (report.nodes.iter())
@@ -393,6 +396,15 @@ fn summary(report: &NodeTestReport) -> String {
     format!("{outliers}{verdict}{warnings}{untested}\n")
 }
 
+/// Names of the checks that were skipped on the nodes with this result.
+fn skipped_checks(report: &NodeTestReport, result: NodeTestResult) -> Vec<&str> {
+    let nodes = report.nodes.iter().filter(|it| it.result() == result);
+    let checks = nodes.flat_map(|node| &node.checks);
+    let skipped = checks.filter(|it| it.outcome() == NodeCheckOutcome::Skipped);
+    let names: BTreeSet<&str> = skipped.map(|it| it.name.as_str()).collect();
+    names.into_iter().collect()
+}
+
 fn has_untested_gpus(node: &TestedNode) -> bool {
     let mut cuda = node.checks.iter().filter(|it| it.name == "cuda");
     node.inventory.iter().any(|it| !it.gpus.is_empty())
@@ -401,7 +413,7 @@ fn has_untested_gpus(node: &TestedNode) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use trainyard_proto::v1::{Gpu, Inventory};
+    use trainyard_proto::v1::{Gpu, Inventory, NodeCheck};
 
     use super::*;
 
@@ -422,6 +434,32 @@ mod tests {
             ..NodeTestReport::default()
         };
         let expected = "PASSED: 2 nodes; the declared GPUs of a were not tested\n";
+        assert_eq!(summary(&report), expected);
+    }
+
+    #[test]
+    fn an_incomplete_result_names_the_skipped_checks() {
+        let node = |name: &str, result: NodeTestResult, skipped: &[&str]| TestedNode {
+            name: format!("nodes/{name}"),
+            result: result.into(),
+            checks: (skipped.iter())
+                .map(|name| NodeCheck {
+                    name: (*name).to_owned(),
+                    outcome: NodeCheckOutcome::Skipped.into(),
+                    ..NodeCheck::default()
+                })
+                .collect(),
+            ..TestedNode::default()
+        };
+        let report = NodeTestReport {
+            result: NodeTestResult::Incomplete.into(),
+            nodes: vec![
+                node("a", NodeTestResult::Incomplete, &["cuda", "cuda", "nccl"]),
+                node("b", NodeTestResult::Passed, &["dcgm"]),
+            ],
+            ..NodeTestReport::default()
+        };
+        let expected = "INCOMPLETE: too much was skipped on 1 of 2 nodes (a): cuda, nccl\n";
         assert_eq!(summary(&report), expected);
     }
 }

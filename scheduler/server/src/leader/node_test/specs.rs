@@ -68,7 +68,10 @@ impl FullJob {
     /// Distinguishes the jobs of one check in the report.
     pub(super) fn subject(self) -> String {
         let place = if self.in_image { "container" } else { "host" };
-        format!("({place}, {})", plural::count(u64::from(self.gpus), "GPU"))
+        match self.gpus {
+            0 => format!("({place}, without GPUs)"),
+            gpus => format!("({place}, {})", plural::count(u64::from(gpus), "GPU")),
+        }
     }
 }
 

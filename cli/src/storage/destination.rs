@@ -6,7 +6,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -23,6 +23,8 @@ use super::tree::failed;
 use crate::error::Error;
 
 const FLAGS: OFlag = OFlag::O_NOFOLLOW.union(OFlag::O_CLOEXEC);
+/// Bytes of two files that are compared at a time.
+const COMPARED_BYTES: usize = 1 << 20;
 
 /// The directory that a download goes to.
 #[derive(Debug)]
@@ -147,6 +149,23 @@ impl Destination {
             name: name.into(),
         })
     }
+
+    /// Removes the `NAME.incomplete` of an earlier download if the whole file starts with its data.
+    /// Any other file with that name stays.
+    pub(crate) fn remove_incomplete(&self, below: &Path) {
+        let Ok((directory, name)) = self.parent(below) else {
+            return;
+        };
+        let flags = FLAGS | OFlag::O_NONBLOCK;
+        let open = |name: &Path| openat(&directory, name, flags, Mode::empty()).map(File::from);
+        let old_name = incomplete_name(name.as_ref());
+        if let Ok(old) = open(&old_name)
+            && let Ok(whole) = open(name.as_ref())
+            && starts_with(whole, old).unwrap_or(false)
+        {
+            let _ = unlinkat(&directory, &old_name, UnlinkatFlags::NoRemoveDir);
+        }
+    }
 }
 
 impl PartialFile {
@@ -163,8 +182,7 @@ impl PartialFile {
     /// Keeps the data as `NAME.incomplete`, so that it cannot replace or be mistaken for the whole
     /// file. Returns that path.
     pub(crate) fn keep_incomplete(self) -> Result<PathBuf, Error> {
-        let mut name = self.name.clone().into_os_string();
-        name.push(".incomplete");
+        let name = incomplete_name(&self.name);
         let path = self.path.with_file_name(&name);
         let part = part_name(self.name.as_os_str());
         renameat(&self.directory, &part, &self.directory, name.as_os_str())
@@ -184,6 +202,30 @@ impl PartialFile {
         if self.file.metadata().is_ok_and(|status| status.len() == 0) {
             let part = part_name(self.name.as_os_str());
             let _ = unlinkat(&self.directory, &part, UnlinkatFlags::NoRemoveDir);
+        }
+    }
+}
+
+/// Where a download keeps a file that was still being written.
+pub(super) fn incomplete_name(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".incomplete");
+    name.into()
+}
+
+/// False for an empty `start`, which may be a marker that some program has created.
+fn starts_with(mut whole: File, mut start: File) -> io::Result<bool> {
+    let status = start.metadata()?;
+    if !status.is_file() || status.len() == 0 {
+        return Ok(false);
+    }
+    let (mut expected, mut found) = (vec![0; COMPARED_BYTES], vec![0; COMPARED_BYTES]);
+    loop {
+        let length = start.read(&mut expected)?;
+        found.resize(length, 0);
+        whole.read_exact(&mut found)?;
+        if length == 0 || !expected.starts_with(&found) {
+            return Ok(length == 0);
         }
     }
 }
@@ -225,6 +267,28 @@ mod tests {
     use std::io::Write;
 
     use super::*;
+
+    #[test]
+    fn only_the_start_of_the_whole_file_is_removed() {
+        let to = tempfile::tempdir().unwrap();
+        let destination = Destination::open(to.path()).unwrap();
+        let whole: Vec<u8> = (0..COMPARED_BYTES + 99).map(|it| it as u8).collect();
+        std::fs::write(to.path().join("file"), &whole).unwrap();
+        let old = to.path().join("file.incomplete");
+        let changed = [&whole[..COMPARED_BYTES], b"other"].concat();
+        let longer = [&whole[..], b"more"].concat();
+        for (data, stays) in [
+            (&whole[..5], false),
+            (&whole[..], false),
+            (&[][..], true),
+            (&changed[..], true),
+            (&longer[..], true),
+        ] {
+            std::fs::write(&old, data).unwrap();
+            destination.remove_incomplete("file".as_ref());
+            assert_eq!(old.exists(), stays, "{} bytes", data.len());
+        }
+    }
 
     #[test]
     fn nothing_is_written_outside_the_destination() {

@@ -10,7 +10,7 @@ use trainyard_runtime::copy::Flaw;
 use trainyard_shared::text::file_name;
 
 use super::changes::{self, Before, GROWING, Tries};
-use super::destination::Destination;
+use super::destination::{Destination, incomplete_name};
 use super::progress::Progress;
 use super::selection::{Item, Selection};
 use super::source::Source;
@@ -78,6 +78,12 @@ pub(crate) async fn download(
     });
     let outcomes = all("files", steps, &progress).await?;
     progress.stop();
+    let selected: BTreeSet<&PathBuf> = outcomes.iter().map(|(path, ..)| path).collect();
+    for (path, _, outcome) in &outcomes {
+        if matches!(outcome, Outcome::Copied { .. }) && !selected.contains(&incomplete_name(path)) {
+            destination.remove_incomplete(path);
+        }
+    }
     let (mut refused, flawed) = review(source, outcomes, listed, &mut warnings).await;
     for (path, item) in directories.into_iter().rev() {
         if !destination.put_directory(&path, item.info.attributes)? {

@@ -109,9 +109,9 @@ pub(crate) fn queue_key(job: &Job) -> QueueKey {
 
 /// Resource name of the workspace that a resource belongs to; the whole name if it belongs to none.
 pub(crate) fn workspace_of(name: &str) -> &str {
-    name.match_indices('/')
-        .nth(1)
-        .map_or(name, |(end, _)| &name[..end])
+    // For names this short, a loop is faster than the searches of `str`.
+    let mut slashes = name.bytes().enumerate().filter(|(_, byte)| *byte == b'/');
+    slashes.nth(1).map_or(name, |(end, _)| &name[..end])
 }
 
 /// Place of a finished job among those of its workspace.

@@ -7,6 +7,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
+use foldhash::fast::FixedState;
+
 use crate::model::capacity::Shape;
 use crate::model::job::{DEFAULT_WALL_CLOCK_S, OrderKey, QueueKey, workspace_of};
 use crate::model::run_time::{limit_class, own_limit};
@@ -165,7 +167,7 @@ impl QueueIndex {
         let mut queue_index = Self::default();
         // Maps are made at once of what is in order, which takes much less than one job after the
         // other.
-        let mut streams: HashMap<Key<'_>, Vec<(OrderKey, Entry)>> = HashMap::new();
+        let mut streams: HashMap<Key<'_>, Vec<(OrderKey, Entry)>, FixedState> = HashMap::default();
         let mut limits: BTreeMap<Shape, Vec<i64>> = BTreeMap::new();
         for ((rank, sequence, index), job) in queue {
             let Some(entry) = Entry::of(job) else {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use foldhash::fast::FixedState;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job};
 use trainyard_shared::job::accessors::has_ended;
@@ -118,8 +119,8 @@ impl RunningJobs {
     /// Of all these jobs, in order of name.
     pub(crate) fn of<'a>(jobs: impl Iterator<Item = (&'a Arc<str>, &'a Job)>) -> Self {
         let mut runs = Self::default();
-        let mut users: HashMap<(&str, &str), Sum> = HashMap::new();
-        let mut workspaces: HashMap<&str, Sum> = HashMap::new();
+        let mut users: HashMap<(&str, &str), Sum, FixedState> = HashMap::default();
+        let mut workspaces: HashMap<&str, Sum, FixedState> = HashMap::default();
         let counted = jobs.filter_map(|(name, job)| {
             let counted = Counted::of(job)?;
             let user = users.entry((cluster_of(job), &job.user));

@@ -48,10 +48,6 @@ pub(super) struct Problem {
     pub(super) time: Timestamp,
 }
 
-fn is_slurm(assignment: &Assignment) -> bool {
-    (assignment.spec.iter()).any(|spec| spec.slurm_settings.is_some())
-}
-
 impl Problem {
     fn new(code: ErrorCode, message: String, details: Vec<NameValuePair>) -> Problem {
         Problem {
@@ -92,11 +88,12 @@ impl Problem {
         let mut message = format!("Task {task} exited with status {exit_code}{signal} on {node}");
         let mut details = vec![detail("node", node), detail("task", task)];
         if !stderr.is_empty() {
-            if is_slurm(assignment) {
-                message.push_str("; see the job's output file");
-            } else {
-                message.push_str(&format!("; see {stderr} in the stdouterr directory"));
-            }
+            let is_slurm = (assignment.spec.iter()).any(|spec| spec.slurm_settings.is_some());
+            message.push_str(&match (is_slurm, stderr) {
+                (true, "stdout.txt") => "; see the job's output file".to_owned(),
+                (true, _) => "; see the job's error file".to_owned(),
+                (false, _) => format!("; see {stderr} in the stdouterr directory"),
+            });
             details.push(detail("file", stderr));
         }
         details.push(detail("exitCode", exit_code.to_string()));
@@ -145,13 +142,7 @@ impl Problem {
         let spec = assignment.spec.as_ref();
         let part = spec.and_then(|spec| spec.resources_per_node);
         let part = part.unwrap_or_default();
-        let option = |key: &str| {
-            if is_slurm(assignment) {
-                "`--mem`".to_owned()
-            } else {
-                format!("`resourcesPerNode.{key}`")
-            }
-        };
+        let option = |key| memory::option(spec, key);
         let why = match memory::describe(&part) {
             None if part.all_memory => "the node ran out of memory; use nodes with more".to_owned(),
             None => format!(

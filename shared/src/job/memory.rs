@@ -1,6 +1,6 @@
 //! The memory that a job requests on each node: gigabytes, MiB, or all.
 
-use trainyard_proto::v1::ResourcesPerNode;
+use trainyard_proto::v1::{JobSpec, ResourcesPerNode};
 
 /// Bytes of a gigabyte, as job files count it.
 pub const GB: u64 = 1_000_000_000;
@@ -21,6 +21,16 @@ pub fn describe(resources: &ResourcesPerNode) -> Option<(String, &'static str)> 
         (0, 0) => None,
         (0, gb) => Some((format!("{gb} GB"), "memoryGB")),
         (mib, _) => Some((format!("{mib} MiB"), "memoryMiB")),
+    }
+}
+
+/// How the job's user requests memory: Slurm's option, or else this key of a job file.
+#[must_use]
+pub fn option(spec: Option<&JobSpec>, key: &str) -> String {
+    if spec.is_some_and(|spec| spec.slurm_settings.is_some()) {
+        "`--mem`".to_owned()
+    } else {
+        format!("`resourcesPerNode.{key}`")
     }
 }
 

@@ -3,6 +3,8 @@
 
 use trainyard_proto::v1::{Job, JobSpec};
 
+use super::memory;
+
 /// One sentence about `kills` processes on a node.
 #[must_use]
 pub fn sentence(spec: Option<&JobSpec>, node: &str, kills: u32) -> String {
@@ -12,10 +14,13 @@ pub fn sentence(spec: Option<&JobSpec>, node: &str, kills: u32) -> String {
     };
     let resources = spec.and_then(|spec| spec.resources_per_node);
     let resources = resources.unwrap_or_default();
-    let remedy = match super::memory::describe(&resources) {
-        Some((limit, key)) => format!("request more than {limit} with `resourcesPerNode.{key}`"),
+    let remedy = match memory::describe(&resources) {
+        Some((limit, key)) => format!(
+            "request more than {limit} with {}",
+            memory::option(spec, key)
+        ),
         None if resources.all_memory => "use nodes with more memory".to_owned(),
-        None => "reserve memory with `resourcesPerNode.memoryGB`".to_owned(),
+        None => format!("reserve memory with {}", memory::option(spec, "memoryGB")),
     };
     format!("The job ran out of memory on {node}, and the kernel killed {processes}; {remedy}.")
 }
@@ -35,4 +40,17 @@ pub fn warnings(job: &Job) -> Vec<String> {
         (kills > 0).then(|| sentence(job.spec.as_ref(), &node.node, kills))
     });
     warnings.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remedy_uses_the_terms_of_the_job() {
+        let mut spec = JobSpec::default();
+        assert!(sentence(Some(&spec), "n", 1).ends_with("with `resourcesPerNode.memoryGB`."));
+        spec.slurm_settings = Some(Box::default());
+        assert!(sentence(Some(&spec), "n", 1).ends_with("with `--mem`."));
+    }
 }

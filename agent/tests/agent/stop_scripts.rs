@@ -105,6 +105,17 @@ async fn a_script_keeps_reading_the_output_of_a_trainer_that_saves() {
 }
 
 #[tokio::test]
+async fn a_leftover_process_that_holds_a_pipe_does_not_block_the_trap() {
+    let trainer = "sh -c 'sleep 100 & exec python3 train.py'";
+    for shell in ["bash", "sh"] {
+        for body in [format!("{trainer} | tee log"), format!("o=$({trainer})")] {
+            let script = format!("#!/bin/{shell}\n{}\n{body}", trap("TERM", "trap"));
+            assert_eq!(stop("./job", &script).await, "saved 1\ntrap\n", "{script}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_filters_of_a_slurm_task_outlive_a_trainer_that_saves() {
     // The pipes hold less than this, so the filters are running when it has been written.
     let trainer = "{ head -c 400000 /dev/zero | tr '\\0' '\\n'; exec python3 train.py; }";

@@ -116,7 +116,16 @@ impl Stop {
         }
         let task = shells::name_scripts(living());
         let is_open = |process: &Process| self.open.contains(&identity(process));
-        let turn = stop::next(&task, signal, is_open, reads_pipe);
+        let mut turn = stop::next(&task, signal, is_open, reads_pipe);
+        let with_trap = turn.iter().filter(|it| stop::has_trap(it, signal));
+        let writers: Vec<Process> = with_trap
+            .flat_map(|shell| shells::leftover_writers(shell, &task))
+            .collect();
+        for writer in writers {
+            if is_open(&writer) && !contains(&turn, &writer) {
+                turn.push(writer);
+            }
+        }
         let (waiting, running): (Vec<Process>, Vec<Process>) =
             (stop::shells_above(&task, &turn, signal).into_iter())
                 .partition(|it| contains(&self.shells, it) || shells::can_suspend(it, &task));

@@ -1,15 +1,17 @@
 //! What a graceful stop needs to know about the shells of a task.
 
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use nix::libc::{S_IWUSR, STDERR_FILENO, STDOUT_FILENO};
-use nix::unistd::{Pid, getpgid};
+use nix::libc::{S_IWUSR, STDERR_FILENO, STDIN_FILENO, STDOUT_FILENO};
+use nix::unistd::{Pid, getpgid, getpid};
 
 use super::stop;
-use crate::os::processes::Process;
+use crate::os::processes::{Process, descendants};
 use crate::os::sys;
+
+const OUTPUTS: [RawFd; 2] = [STDOUT_FILENO, STDERR_FILENO];
 
 /// Gives each shell script the name of a shell. Started by its path, it has the name of its file.
 pub(super) fn name_scripts(mut task: Vec<Process>) -> Vec<Process> {
@@ -34,24 +36,49 @@ pub(super) fn can_suspend(shell: &Process, task: &[Process]) -> bool {
 /// Write ends of the pipes through which this shell reads the output of its children, as with
 /// `$(...)`. While they are open, the shell keeps reading and does not run its next command.
 pub(super) fn hold_inputs(shell: &Process, task: &[Process]) -> impl Iterator<Item = OwnedFd> {
-    let descriptors = std::fs::read_dir(format!("/proc/{}/fd", shell.pid));
-    // The permissions of such a link show how its descriptor was opened.
-    let inputs: Vec<PathBuf> = (descriptors.into_iter().flatten().flatten())
-        .filter(|link| link.metadata().is_ok_and(|it| it.mode() & S_IWUSR == 0))
-        .filter_map(|link| pipe_of(link.path()))
-        .collect();
+    let inputs = input_pipes(shell.pid);
     let children = task.iter().filter(|it| it.parent == shell.pid);
-    let outputs = children.flat_map(|it| [(it.pid, STDOUT_FILENO), (it.pid, STDERR_FILENO)]);
+    let outputs = children.flat_map(|it| OUTPUTS.map(|output| (it.pid, output)));
     outputs.filter_map(move |(pid, output)| {
-        let pipe = pipe_of(format!("/proc/{pid}/fd/{output}")).filter(|it| inputs.contains(it))?;
+        let pipe = pipe_of(pid, output).filter(|it| inputs.contains(it))?;
         let copy = sys::copy_descriptor(pid, output).ok()?;
         // The child may have replaced its descriptor meanwhile.
-        (pipe_of(format!("/proc/self/fd/{}", copy.as_raw_fd()))? == pipe).then_some(copy)
+        (pipe_of(getpid().as_raw(), copy.as_raw_fd())? == pipe).then_some(copy)
     })
 }
 
+/// The processes that a program of this shell has left behind, and that still write to a pipe of
+/// its current command. The shell waits for the end of that pipe before it runs its trap.
+pub(super) fn leftover_writers(shell: &Process, task: &[Process]) -> Vec<Process> {
+    let below = descendants(task, shell.pid, None);
+    let mut pipes = input_pipes(shell.pid);
+    pipes.extend(below.iter().filter_map(|it| pipe_of(it.pid, STDIN_FILENO)));
+    let own = [STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO].map(|it| pipe_of(shell.pid, it));
+    pipes.retain(|pipe| !own.iter().flatten().any(|it| it == pipe));
+    let is_outside = |it: &&Process| it.pid != shell.pid && below.iter().all(|b| b.pid != it.pid);
+    let writes = |it: &&Process| {
+        let mut outputs = OUTPUTS.into_iter().filter_map(|fd| pipe_of(it.pid, fd));
+        !pipes.is_empty() && outputs.any(|pipe| pipes.contains(&pipe))
+    };
+    task.iter()
+        .filter(is_outside)
+        .filter(writes)
+        .copied()
+        .collect()
+}
+
+/// Names of the pipes that a process has opened for reading.
+fn input_pipes(pid: i32) -> Vec<PathBuf> {
+    let links = std::fs::read_dir(format!("/proc/{pid}/fd"));
+    // The permissions of such a link show how its descriptor was opened.
+    (links.into_iter().flatten().flatten())
+        .filter(|link| link.metadata().is_ok_and(|it| it.mode() & S_IWUSR == 0))
+        .filter_map(|link| pipe_of(pid, link.file_name().to_str()?.parse().ok()?))
+        .collect()
+}
+
 /// The name of a descriptor's pipe. Following the link could wait for a file system that hangs.
-fn pipe_of(link: impl AsRef<Path>) -> Option<PathBuf> {
-    let target = std::fs::read_link(link).ok()?;
+fn pipe_of(pid: i32, descriptor: RawFd) -> Option<PathBuf> {
+    let target = std::fs::read_link(format!("/proc/{pid}/fd/{descriptor}")).ok()?;
     target.to_str()?.starts_with("pipe:[").then_some(target)
 }

@@ -113,6 +113,11 @@ pub(super) fn is_shell(process: &Process) -> bool {
     is(process, SHELLS)
 }
 
+/// Whether the process is a shell that catches the signal.
+pub(super) fn has_trap(process: &Process, signal: Signal) -> bool {
+    is_shell(process) && has(process.caught, signal)
+}
+
 /// Whether only torchrun itself is left, which has nothing to save.
 pub(super) fn is_only_torchrun(task: &[Process]) -> bool {
     matches!(task, [only] if is(only, TORCHRUNS))

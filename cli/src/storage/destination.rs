@@ -11,8 +11,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, openat, readlinkat, renameat};
-use nix::sys::stat::{Mode, UtimensatFlags, futimens, mkdirat, utimensat};
+use nix::fcntl::{AtFlags, OFlag, openat, readlinkat, renameat};
+use nix::sys::stat::{Mode, UtimensatFlags, fstatat, futimens, mkdirat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 use ring::digest::{SHA256, digest};
@@ -156,12 +156,10 @@ impl Destination {
         let Ok((directory, name)) = self.parent(below) else {
             return;
         };
-        let flags = FLAGS | OFlag::O_NONBLOCK;
-        let open = |name: &Path| openat(&directory, name, flags, Mode::empty()).map(File::from);
         let old_name = incomplete_name(name.as_ref());
-        if let Ok(old) = open(&old_name)
-            && let Ok(whole) = open(name.as_ref())
-            && starts_with(whole, old).unwrap_or(false)
+        // An empty file may be the marker of another program.
+        if entry_size(&directory, &old_name).is_some_and(|size| size > 0)
+            && starts_with(&directory, name.as_ref(), &old_name)
         {
             let _ = unlinkat(&directory, &old_name, UnlinkatFlags::NoRemoveDir);
         }
@@ -180,12 +178,18 @@ impl PartialFile {
     }
 
     /// Keeps the data as `NAME.incomplete`, so that it cannot replace or be mistaken for the whole
-    /// file. Returns that path.
-    pub(crate) fn keep_incomplete(self) -> Result<PathBuf, Error> {
+    /// file. Returns that path. Fails if a file of that name has other data.
+    pub(crate) fn keep_incomplete(&self) -> Result<PathBuf, Error> {
         let name = incomplete_name(&self.name);
         let path = self.path.with_file_name(&name);
         let part = part_name(self.name.as_os_str());
-        renameat(&self.directory, &part, &self.directory, name.as_os_str())
+        if entry_size(&self.directory, &name).is_some()
+            && !starts_with(&self.directory, &part, &name)
+        {
+            let text = format!("{} has other data; move or remove it", path.display());
+            return Err(Error::failure(text));
+        }
+        renameat(&self.directory, &part, &self.directory, &name)
             .map_err(|error| failed(&path, &error.into()))?;
         Ok(path)
     }
@@ -213,21 +217,31 @@ pub(super) fn incomplete_name(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// False for an empty `start`, which may be a marker that some program has created.
-fn starts_with(mut whole: File, mut start: File) -> io::Result<bool> {
-    let status = start.metadata()?;
-    if !status.is_file() || status.len() == 0 {
-        return Ok(false);
-    }
-    let (mut expected, mut found) = (vec![0; COMPARED_BYTES], vec![0; COMPARED_BYTES]);
-    loop {
-        let length = start.read(&mut expected)?;
+/// `None` if there is no such entry.
+fn entry_size(directory: &File, name: &Path) -> Option<i64> {
+    let status = fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
+    Some(status.ok()?.st_size)
+}
+
+/// Whether the file `whole` starts with the data of the file `start`. False if either is
+/// unreadable.
+fn starts_with(directory: &File, whole: &Path, start: &Path) -> bool {
+    let open = |name: &Path| {
+        let file = openat(directory, name, FLAGS | OFlag::O_NONBLOCK, Mode::empty());
+        let file = File::from(file.ok()?);
+        file.metadata().ok()?.is_file().then_some(file)
+    };
+    let (Some(mut whole), Some(mut start)) = (open(whole), open(start)) else {
+        return false;
+    };
+    let (mut expected, mut found) = (vec![0; COMPARED_BYTES], Vec::new());
+    while let Ok(length) = start.read(&mut expected) {
         found.resize(length, 0);
-        whole.read_exact(&mut found)?;
-        if length == 0 || !expected.starts_with(&found) {
-            return Ok(length == 0);
+        if length == 0 || whole.read_exact(&mut found).is_err() || !expected.starts_with(&found) {
+            return length == 0;
         }
     }
+    false
 }
 
 /// The name of an incomplete file. Its length is fixed, because `name` may already be as long as
@@ -287,6 +301,20 @@ mod tests {
             std::fs::write(&old, data).unwrap();
             destination.remove_incomplete("file".as_ref());
             assert_eq!(old.exists(), stays, "{} bytes", data.len());
+        }
+    }
+
+    #[test]
+    fn an_incomplete_file_replaces_only_its_own_start() {
+        let to = tempfile::tempdir().unwrap();
+        let destination = Destination::open(to.path()).unwrap();
+        let old = to.path().join("file.incomplete");
+        for (before, after) in [("", "data"), ("da", "data"), ("other", "other")] {
+            std::fs::write(&old, before).unwrap();
+            let mut part = destination.begin_file("file".as_ref(), false).unwrap();
+            part.file.write_all(b"data").unwrap();
+            assert_eq!(part.keep_incomplete().is_ok(), after == "data");
+            assert_eq!(std::fs::read_to_string(&old).unwrap(), after);
         }
     }
 

@@ -193,9 +193,16 @@ async fn copy(
             part.abandon();
             Outcome::Flawed(format!("{flaw}, so the copy was discarded"))
         }
-        Some(flaw @ Flaw::Unfinished) => {
-            let kept = file_name::encode(part.keep_incomplete()?.as_path());
-            Outcome::Flawed(format!("{flaw}; what it has so far is in {kept}"))
-        }
+        Some(flaw @ Flaw::Unfinished) => match part.keep_incomplete() {
+            Ok(kept) => {
+                let kept = file_name::encode(kept.as_path());
+                Outcome::Flawed(format!("{flaw}; what it has so far is in {kept}"))
+            }
+            Err(error) => {
+                part.clear()?;
+                part.abandon();
+                Outcome::Flawed(format!("{flaw}, and the copy was discarded: {error}"))
+            }
+        },
     })
 }

@@ -16,6 +16,9 @@ use crate::args::scope::experiment;
 use crate::context::Context;
 use crate::error::Error;
 
+/// Follows the error about one of several names.
+const NOTHING_CHANGED: &str = "\nnone of the jobs was changed";
+
 /// Jobs by name, or those of an experiment that match a filter.
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
@@ -66,10 +69,16 @@ impl SelectionArgs {
         if let Some(filter) = &self.filter {
             return Ok(Target::Matching(self.parent()?, filter.clone()));
         }
+        let explain = |error| match error {
+            Error::Failure(text) if self.names.len() > 1 => Error::Failure(text + NOTHING_CHANGED),
+            Error::Usage(text) if self.names.len() > 1 => Error::Usage(text + NOTHING_CHANGED),
+            error => error,
+        };
         let mut names = Vec::new();
         for name in &self.names {
-            let found = find(context, &self.experiment, name).await?;
-            let found = to_change(&self.experiment, name, found, is_deletion)?;
+            let found = (find(context, &self.experiment, name).await)
+                .and_then(|found| to_change(&self.experiment, name, found, is_deletion))
+                .map_err(explain)?;
             if !names.contains(&found) {
                 names.push(found);
             }

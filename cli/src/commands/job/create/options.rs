@@ -8,7 +8,7 @@ use trainyard_proto::v1::{
     FileServerReference, JobConstraints, JobCredential, JobDependency, JobSpec, MountVolumes,
     ResourceId, RetryCause,
 };
-use trainyard_shared::text::duration;
+use trainyard_shared::text::{duration, signals};
 
 use super::hardware::HardwareArgs;
 use super::parameters::FieldFlags;
@@ -257,7 +257,8 @@ impl OptionArgs {
             ));
         }
         if let Some(signal) = &self.stop_signal {
-            constraints(spec, &|it| it.stop_signal.clone_from(signal));
+            let name = signals::standard_name(signal).unwrap_or(signal);
+            constraints(spec, &|it| name.clone_into(&mut it.stop_signal));
             given.push((
                 "constraints.stopSignal".into(),
                 format!("--stop-signal {signal}"),
@@ -271,7 +272,8 @@ impl OptionArgs {
             ));
         }
         if let Some(signal) = &self.warning_signal {
-            constraints(spec, &|it| it.warning_signal.clone_from(signal));
+            let name = signals::standard_name(signal).unwrap_or(signal);
+            constraints(spec, &|it| name.clone_into(&mut it.warning_signal));
             given.push((
                 "constraints.warningSignal".into(),
                 format!("--warning-signal {signal}"),

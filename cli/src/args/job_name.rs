@@ -133,10 +133,49 @@ fn is_by_number(name: &str, found: &JobName) -> bool {
     as_number(name).is_some() && found.id() != name
 }
 
+/// How a command looks for the jobs that it changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lookup {
+    /// With [`find`].
+    Change,
+    /// The same, but a number is not accepted.
+    Deletion,
+    /// With [`find_anywhere`].
+    Anywhere,
+}
+
+/// The jobs that a command is about to change, each once. One wrong name fails the whole command.
+pub(crate) async fn all_to_change(
+    context: &Context,
+    within: &ExperimentArg,
+    names: &[String],
+    lookup: Lookup,
+) -> Result<Vec<JobName>, Error> {
+    let explain = |text| match names {
+        [_] => text,
+        _ => format!("{text}\nnone of the jobs was changed"),
+    };
+    let mut jobs = Vec::new();
+    for name in names {
+        let found = match lookup {
+            Lookup::Change | Lookup::Deletion => find(context, within, name).await,
+            Lookup::Anywhere => find_anywhere(context, within, name).await,
+        };
+        match found.and_then(|job| to_change(within, name, job, lookup == Lookup::Deletion)) {
+            Ok(job) if jobs.contains(&job) => {}
+            Ok(job) => jobs.push(job),
+            Err(Error::Failure(text)) => return Err(Error::Failure(explain(text))),
+            Err(Error::Usage(text)) => return Err(Error::Usage(explain(text))),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(jobs)
+}
+
 /// Checks a job that a command is about to change. A script that names its jobs with numbers, and
 /// whose job is gone, must not change another job instead. So a number counts only in the selected
 /// workspace and experiment, and never for a deletion.
-pub(crate) fn to_change(
+fn to_change(
     within: &ExperimentArg,
     name: &str,
     found: JobName,

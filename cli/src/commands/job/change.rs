@@ -11,7 +11,7 @@ use super::bulk::{self, action};
 use super::create::Priority;
 use super::selection::{SelectionArgs, Target};
 use crate::args::ExperimentArg;
-use crate::args::job_name::{find, to_change};
+use crate::args::job_name::{Lookup, all_to_change};
 use crate::args::scope::{any_experiment, experiment, node_name};
 use crate::context::Context;
 use crate::error::Error;
@@ -157,11 +157,7 @@ pub(super) async fn signal(context: &Context, args: &SignalArgs) -> Result<u8, E
 }
 
 pub(super) async fn retry(context: &Context, args: &RetryArgs) -> Result<u8, Error> {
-    let mut names = Vec::new();
-    for name in &args.names {
-        let found = find(context, &args.experiment, name).await?;
-        names.push(to_change(&args.experiment, name, found, false)?);
-    }
+    let names = all_to_change(context, &args.experiment, &args.names, Lookup::Change).await?;
     let target = if let Some(node) = &args.blamed_node {
         let filter = format!("blamed_node = \"{}\"", node_name(node)?);
         Target::Matching(any_experiment(&args.experiment)?, filter)

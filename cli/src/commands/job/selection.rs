@@ -11,13 +11,10 @@ use super::state::is_finished;
 use crate::api::errors::is_not_found;
 use crate::api::{Api, Query};
 use crate::args::ExperimentArg;
-use crate::args::job_name::{array_members, find, to_change};
+use crate::args::job_name::{Lookup, all_to_change, array_members, find};
 use crate::args::scope::experiment;
 use crate::context::Context;
 use crate::error::Error;
-
-/// Follows the error about one of several names.
-const NOTHING_CHANGED: &str = "\nnone of the jobs was changed";
 
 /// Jobs by name, or those of an experiment that match a filter.
 #[derive(Debug, Clone, Args)]
@@ -57,32 +54,19 @@ impl SelectionArgs {
 
     /// The same selection for `ChangeJobs`.
     pub(super) async fn target(&self, context: &Context) -> Result<Target, Error> {
-        self.target_of(context, false).await
+        self.target_of(context, Lookup::Change).await
     }
 
     /// As [`Self::target`], for a deletion.
     pub(super) async fn to_delete(&self, context: &Context) -> Result<Target, Error> {
-        self.target_of(context, true).await
+        self.target_of(context, Lookup::Deletion).await
     }
 
-    async fn target_of(&self, context: &Context, is_deletion: bool) -> Result<Target, Error> {
+    async fn target_of(&self, context: &Context, lookup: Lookup) -> Result<Target, Error> {
         if let Some(filter) = &self.filter {
             return Ok(Target::Matching(self.parent()?, filter.clone()));
         }
-        let explain = |error| match error {
-            Error::Failure(text) if self.names.len() > 1 => Error::Failure(text + NOTHING_CHANGED),
-            Error::Usage(text) if self.names.len() > 1 => Error::Usage(text + NOTHING_CHANGED),
-            error => error,
-        };
-        let mut names = Vec::new();
-        for name in &self.names {
-            let found = (find(context, &self.experiment, name).await)
-                .and_then(|found| to_change(&self.experiment, name, found, is_deletion))
-                .map_err(explain)?;
-            if !names.contains(&found) {
-                names.push(found);
-            }
-        }
+        let names = all_to_change(context, &self.experiment, &self.names, lookup).await?;
         Ok(Target::Named(names))
     }
 

@@ -9,7 +9,7 @@ use super::selection::Target;
 use super::{list, logs, terminate};
 use crate::api::Query;
 use crate::args::ExperimentArg;
-use crate::args::job_name::{caller, find_anywhere, to_change, with_workspace};
+use crate::args::job_name::{Lookup, all_to_change, caller, find_anywhere, with_workspace};
 use crate::args::scope::{any_experiment, every_experiment};
 use crate::context::Context;
 use crate::error::Error;
@@ -89,15 +89,7 @@ pub(crate) async fn cancel(context: &Context, args: terminate::TerminateArgs) ->
             Target::Matching(query.parent, query.filter)
         }
         None => {
-            let mut names = Vec::new();
-            for name in &args.jobs.names {
-                let found = find_anywhere(context, within, name).await?;
-                let name = to_change(within, name, found, false)?;
-                if !names.contains(&name) {
-                    names.push(name);
-                }
-            }
-            Target::Named(names)
+            Target::Named(all_to_change(context, within, &args.jobs.names, Lookup::Anywhere).await?)
         }
     };
     terminate::terminate(context, &target, args.no_wait, terminate::CANCEL).await

@@ -65,6 +65,11 @@ fn jobs_are_listed_with_their_states_reasons_and_steps() {
     site.attempt(&format!("trainyard job delete -y -n {failed}"))
         .refused(1, &["there is no job named", "pass its name"])
         .unwrap();
+    for command in ["cancel", "job cancel", "job hold", "job retry"] {
+        site.attempt(&format!("trainyard {command} {array}_3 nope"))
+            .refused(1, &["there is no job nope", "none of the jobs was changed"])
+            .unwrap();
+    }
     assert!(
         site.attempt(&format!("trainyard job show -e other {failed}"))
             .success()

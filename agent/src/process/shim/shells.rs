@@ -1,4 +1,4 @@
-//! What a graceful stop needs to know about the shells of a task.
+//! Inspects the shells of a task for a graceful stop, and holds open the pipes that they read.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt;

@@ -21,7 +21,8 @@
 //! a `request_id` (see [`new_request_id`]), which lets the schedulers recognise the retry. Gets,
 //! lists and TerminateJob are always safe to retry. Deletes go through [`Client::delete`], which
 //! accepts that a retry finds nothing. Updates go through [`Client::update`], which does not retry
-//! a request that may have been applied. Any other code is returned to the caller.
+//! a request that may have been applied. [`Client::change_named_jobs`] retries, but spares newer
+//! jobs. Any other code is returned to the caller.
 //!
 //! This module must never draw its own conclusions, such as which scheduler is the leader or what
 //! an error means for a job.

@@ -272,6 +272,12 @@ impl Task {
         &self.name
     }
 
+    /// The pids of its shim and its first process, unless it was adopted.
+    pub(super) fn pids(&self) -> Option<(i32, i32)> {
+        let handle = self.state.as_ref().ok()?;
+        Some((handle.pid(), handle.task_pid()?))
+    }
+
     /// `None`: it has ended.
     pub(crate) fn control(&self) -> Option<Control> {
         let handle = self.state.as_ref().ok()?;

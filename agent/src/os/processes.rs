@@ -74,6 +74,17 @@ pub fn is_alive(pid: i32, start: u64) -> bool {
     get(pid).is_some_and(|process| process.start == start && !matches!(process.state, 'Z' | 'X'))
 }
 
+/// Whether a process is a child of `parent`, and has executed a program since it was forked.
+pub(crate) fn has_executed(pid: i32, parent: i32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    // Field 9 of the line.
+    let flags = stat
+        .rsplit_once(')')
+        .and_then(|(_, tail)| tail.split_ascii_whitespace().nth(6)?.parse::<u32>().ok());
+    flags.is_some_and(|flags| flags & libc::PF_FORKNOEXEC.unsigned_abs() == 0)
+        && parse(&stat).is_some_and(|process| process.parent == parent)
+}
+
 /// Bytes that this process and the children it has collected wrote; 0 if the kernel does not count
 /// them.
 #[must_use]
@@ -170,6 +181,25 @@ fn parse(stat: &str) -> Option<Process> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fork_has_not_executed_a_program() {
+        use std::io::BufRead;
+        let script = "exec 3<&0; (read -r line <&3) & echo $!; wait";
+        let mut shell = std::process::Command::new("/bin/sh")
+            .args(["-c", script])
+            .stdin(std::process::Stdio::piped())
+            .stdout(std::process::Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut lines = std::io::BufReader::new(shell.stdout.take().unwrap()).lines();
+        let fork = lines.next().unwrap().unwrap().parse().unwrap();
+        let (own, pid) = (Pid::this().as_raw(), i32::try_from(shell.id()).unwrap());
+        assert_eq!(get(fork).unwrap().parent, pid);
+        assert!(!has_executed(fork, pid));
+        assert!(has_executed(pid, own) && !has_executed(pid, fork));
+        shell.wait().unwrap();
+    }
 
     #[test]
     fn a_name_may_look_like_anything() {

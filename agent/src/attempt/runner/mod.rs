@@ -25,6 +25,7 @@ mod prepare;
 mod processes;
 mod requests;
 mod running;
+mod script_start;
 mod signals;
 mod slurm;
 mod standby;
@@ -113,6 +114,8 @@ pub(super) struct Runner {
     pub(super) killed: Vec<Killed>,
     /// A task exited after it had received the warning signal, and that is not reported yet.
     pub(super) warned: bool,
+    /// The script of a Slurm job, until the attempt is reported as running.
+    script_start: Option<script_start::ScriptStart>,
     /// Keeps the ports of the tasks from others until the launch.
     pub(super) held_ports: Vec<std::net::TcpListener>,
     /// Requests for commands and steps, until the cleanup.
@@ -201,6 +204,7 @@ impl Runner {
             left: Vec::new(),
             killed: Vec::new(),
             warned: false,
+            script_start: None,
             held_ports: Vec::new(),
             orders: None,
             visits: BTreeMap::new(),

@@ -14,6 +14,7 @@ use super::allocation::{self, Hold};
 use super::ends::Verdict;
 use super::event::{self, Event};
 use super::memory;
+use super::script_start::{self, ScriptStart};
 use crate::attempt::ending::Origin;
 use crate::attempt::goal::Goal;
 use crate::attempt::interrupt::{Step, interruptible, took};
@@ -61,11 +62,10 @@ impl Runner {
         // Also of a task that could not be started.
         self.show_environment(layout, plan.tasks.first());
         outcome?;
-        if self.holds_allocation() {
+        if self.holds_allocation() || !plan.tasks.is_empty() && self.script_start.is_none() {
             self.set_phase(AttemptNodePhase::Running);
         }
         if !plan.tasks.is_empty() {
-            self.set_phase(AttemptNodePhase::Running);
             let names: Vec<&str> = plan.tasks.iter().map(|task| task.name.as_str()).collect();
             self.log.line(&format!(
                 "launched {} in {}",
@@ -135,6 +135,9 @@ impl Runner {
             && matches!(plan.purpose, Purpose::Work | Purpose::Follower);
         match self.tasks.monitor.spawn(origin, &spec, Vec::new()).await {
             Ok(task) => {
+                if let Some((shim_pid, pid)) = task.pids().filter(|_| spec.slurm.is_some()) {
+                    self.script_start = Some(ScriptStart::new(shim_pid, pid));
+                }
                 self.tasks.add(plan.purpose, task);
                 Ok(())
             }
@@ -205,6 +208,9 @@ impl Runner {
             {
                 return self.finish_allocation(None);
             }
+            if self.script_start.take_if(|it| it.is_running()).is_some() {
+                self.set_phase(AttemptNodePhase::Running);
+            }
             let master_ended = views.borrow_and_update().assignment.master_ended;
             self.forward_signals();
             self.log_idle_notice();
@@ -227,6 +233,7 @@ impl Runner {
                     () = until(dismissal), if !dismissed => Event::FollowersOverdue,
                     never = &mut time_limit => match never {},
                     () = super::signals::allocation_check() => Event::GoalChanged,
+                    () = script_start::next_check(self.script_start) => Event::GoalChanged,
                     () = tokio::time::sleep(memory::CHECK_EVERY) => Event::MemoryCheck,
                     () = tokio::time::sleep(allocation::CHECK_EVERY), if hold.is_some() => Event::GoalChanged,
                 }

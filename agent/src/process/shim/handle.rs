@@ -32,6 +32,8 @@ const ANSWER_MAX_BYTES: u64 = 64 * 1024;
 pub struct Handle {
     dir: PathBuf,
     pid: i32,
+    /// Unknown for an adopted task.
+    task_pid: Option<i32>,
     pidfd: AsyncFd<Arc<OwnedFd>>,
 }
 
@@ -70,10 +72,11 @@ impl Control {
 }
 
 impl Handle {
-    fn new(dir: PathBuf, pid: i32, pidfd: OwnedFd) -> io::Result<Self> {
+    fn new(dir: PathBuf, pid: i32, task_pid: Option<i32>, pidfd: OwnedFd) -> io::Result<Self> {
         Ok(Self {
             dir,
             pid,
+            task_pid,
             pidfd: sys::watch(pidfd)?,
         })
     }
@@ -82,6 +85,11 @@ impl Handle {
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.pid
+    }
+
+    /// Process id of the task's first process, unless the task was adopted.
+    pub(crate) fn task_pid(&self) -> Option<i32> {
+        self.task_pid
     }
 
     /// To end the task from elsewhere.
@@ -164,10 +172,10 @@ pub async fn spawn(program: impl Into<Program>, spec: &TaskSpec) -> Result<Handl
     let program = program.into();
     let spec = spec.clone();
     let dir = spec.dir.clone();
-    let (pid, pidfd) = blocking(move || start(&program, &spec))
+    let (pid, task_pid, pidfd) = blocking(move || start(&program, &spec))
         .await
         .map_err(SpawnError::Shim)??;
-    Handle::new(dir, pid, pidfd).map_err(SpawnError::Shim)
+    Handle::new(dir, pid, Some(task_pid), pidfd).map_err(SpawnError::Shim)
 }
 
 /// Finds a task again.
@@ -185,7 +193,7 @@ pub async fn adopt(dir: &Path) -> Result<Adopted, AdoptError> {
         blocking(move || find(&dir)).await.and_then(|found| found)
     };
     match found.map_err(|error| named(&dir, error))? {
-        Found::Running(pid, pidfd) => match Handle::new(dir.clone(), pid, pidfd) {
+        Found::Running(pid, pidfd) => match Handle::new(dir.clone(), pid, None, pidfd) {
             Ok(handle) => Ok(Adopted::Running(handle)),
             Err(error) => Err(named(&dir, error)),
         },
@@ -381,8 +389,8 @@ fn owner(pid: i32) -> Option<u32> {
     Some(std::fs::metadata(format!("/proc/{pid}")).ok()?.uid())
 }
 
-/// Starts the shim and waits for its answer.
-fn start(program: &Program, spec: &TaskSpec) -> Result<(i32, OwnedFd), SpawnError> {
+/// Starts the shim and waits for its answer. Returns its pid, that of the task, and its pidfd.
+fn start(program: &Program, spec: &TaskSpec) -> Result<(i32, i32, OwnedFd), SpawnError> {
     let shim = SpawnError::Shim;
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -400,7 +408,7 @@ fn start(program: &Program, spec: &TaskSpec) -> Result<(i32, OwnedFd), SpawnErro
     let _ = input.write_all(&text);
     drop(input);
     let failure = match read_answer(output, START_DEADLINE) {
-        Ok(Answer::Started { .. }) => return Ok((pid, pidfd)),
+        Ok(Answer::Started { task_pid }) => return Ok((pid, task_pid, pidfd)),
         Ok(Answer::Failed { message }) => SpawnError::Task(message),
         Ok(Answer::NodeFailed { message }) => SpawnError::Node(message),
         Err(error) => {

@@ -51,6 +51,34 @@ fn detail<'a>(error: &'a Value, name: &str) -> &'a str {
     found.map_or("", |detail| text(detail, "/value"))
 }
 
+/// A job that is reported as running has its earlier nodes blamed.
+#[test]
+fn a_script_that_cannot_start_is_never_running_and_blames_no_node() {
+    let site = Site::start(2);
+    // The job waits for its input, and then fails on its working directory.
+    site.run("mkfifo input; mkdir work");
+    let job = site.submit(
+        &format!("-D work -o /dev/null -i {}/input", site.directory.display()),
+        "true",
+    );
+    let launched = format!("trainyard job logs -n {job} --file execution.log | grep -q launched");
+    site.until("the script's process exists", || {
+        site.attempt(&launched).success().is_ok()
+    });
+    // Reports of a running attempt are sent with a delay.
+    std::thread::sleep(Duration::from_secs(2));
+    site.run("rmdir work; : >input");
+    assert_eq!(site.wait(&job), "FAILED|1:0");
+    let job = site.show(&job);
+    let attempts = job["attempts"].as_array().unwrap();
+    assert_eq!(attempts.len(), 2, "{job:#}");
+    for attempt in attempts {
+        assert_eq!(text(attempt, "/errors/0/code"), "LaunchError", "{job:#}");
+        assert_eq!(text(attempt, "/cause"), "user", "{job:#}");
+        assert!(attempt.get("launchTime").is_none(), "{job:#}");
+    }
+}
+
 #[test]
 fn a_failed_job_names_its_first_failed_task_and_a_lost_task_requeues_it() {
     let mut site = Site::start(2);

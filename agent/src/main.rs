@@ -214,7 +214,7 @@ fn check(config: &Config) -> ExitCode {
     let mistakes = daemon::mistakes(config);
     if mistakes.is_empty() {
         println!("{config:#?}");
-        for warning in warnings() {
+        for warning in [daemon::missing_accounts(config), warnings()].concat() {
             eprintln!("trainyard-agent: warning: {warning}");
         }
         return ExitCode::SUCCESS;

@@ -1,6 +1,6 @@
 //! The settings `job_users`, `account_domains` and `shared_account_users`. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
@@ -51,6 +51,14 @@ impl JobUsers {
                     )
                 })
             }
+        }
+    }
+
+    /// The accounts that the table names.
+    pub(crate) fn accounts(&self) -> BTreeSet<&str> {
+        match self {
+            JobUsers::Word(_) => BTreeSet::new(),
+            JobUsers::Table(table) => table.values().map(String::as_str).collect(),
         }
     }
 

@@ -8,6 +8,7 @@ use trainyard_runtime::tls::{Identity, Role};
 use super::error::{DaemonError, data};
 use super::{data_dir, platform};
 use crate::config::Config;
+use crate::config::job_users::JobUsers;
 use crate::os::user::{self, TaskUser};
 use crate::os::{network, systemd};
 use crate::storage::volumes;
@@ -54,6 +55,20 @@ pub async fn warnings() -> Vec<String> {
     let helper = volumes::missing_nfs_helper().filter(|_| geteuid().is_root());
     warnings.extend(helper.map(str::to_owned));
     warnings
+}
+
+/// A warning for each account of `job_users` that this host does not have. Only for `check-config`,
+/// because a lookup can hang.
+#[must_use]
+pub fn missing_accounts(config: &Config) -> Vec<String> {
+    let accounts = config.job_users.iter().flat_map(JobUsers::accounts);
+    let missing = accounts.filter(|name| matches!(TaskUser::named(name), Ok(None)));
+    let warning = |name| {
+        format!(
+            "job_users: this host has no account `{name}`, so jobs cannot run under it; create the account, or correct the name"
+        )
+    };
+    missing.map(warning).collect()
 }
 
 /// The certificate, if it is this node's.

@@ -66,7 +66,7 @@ use crate::session::{self, Context, TermFile};
 use crate::sign_in;
 use crate::supervisor::{Limits, Supervisor};
 
-pub use checks::{mistakes, warnings};
+pub use checks::{missing_accounts, mistakes, warnings};
 pub use error::DaemonError;
 use error::data;
 pub(crate) use prepare::SELF as PROGRAM;

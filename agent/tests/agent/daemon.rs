@@ -228,4 +228,16 @@ async fn bad_settings_are_refused_with_place_and_reason() {
         assert_eq!(output.status.code(), Some(2), "{arguments:?} {message}");
         assert!(message.contains(wanted), "{arguments:?} {message}");
     }
+    let file = place.path().join("agent.toml");
+    let settings = std::fs::read_to_string(&file).unwrap();
+    let table = "job_users = { ann = \"no-such-account\", bob = \"daemon\" }";
+    std::fs::write(&file, format!("{table}\n{settings}")).unwrap();
+    let output = run(&["--scheduler", "127.0.0.1:1"]).await.unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(0), "{message}");
+    assert!(
+        message.contains("no account `no-such-account`"),
+        "{message}"
+    );
+    assert!(!message.contains("`daemon`"), "{message}");
 }

@@ -109,6 +109,7 @@ async fn watch(
 async fn run(check: &Check) -> Option<NodeCondition> {
     let wrong = |message: String| Some(error(&check.name, message));
     let (program, arguments) = check.command.split_first()?;
+    let name = &check.name;
     let mut command = Command::new(program);
     command.args(arguments);
     let deadline = Duration::from_secs(check.deadline_s);
@@ -117,7 +118,11 @@ async fn run(check: &Check) -> Option<NodeCondition> {
             Ok(finished) => break finished,
             // The host's own condition reports this, and the check keeps its last result.
             Err(error) if processes::is_shortage(&error) => tokio::time::sleep(RETRY).await,
-            Err(error) => return wrong(format!("cannot run {program}: {error}")),
+            Err(error) => {
+                return wrong(format!(
+                    "cannot run {program} for the check {name}: {error}"
+                ));
+            }
         }
     };
     match finished.status {
@@ -127,11 +132,11 @@ async fn run(check: &Check) -> Option<NodeCondition> {
             let first = lines.find(|line| !line.trim().is_empty());
             let told: String = first
                 .map(|line| on_one_line(line.trim()).chars().take(MESSAGE_MAX).collect())
-                .unwrap_or_else(|| format!("{program} failed with {status}"));
+                .unwrap_or_else(|| format!("the check {name} failed with {status}"));
             wrong(told)
         }
         None => wrong(format!(
-            "{program} did not finish within {} s",
+            "the check {name} did not finish within {} s",
             check.deadline_s
         )),
     }
@@ -167,11 +172,11 @@ mod tests {
         );
         assert_eq!(
             said("exit 3").await,
-            Some("/bin/sh failed with exit status: 3".to_owned())
+            Some("the check Fabric failed with exit status: 3".to_owned())
         );
         assert_eq!(
             said("sleep 100").await,
-            Some("/bin/sh did not finish within 1 s".to_owned())
+            Some("the check Fabric did not finish within 1 s".to_owned())
         );
         let none = Check {
             command: vec!["/no/such".into()],

@@ -48,6 +48,9 @@ pub(super) fn attempt_lines(
             AttemptPhase::Stop => "stopping".to_owned(),
             AttemptPhase::Ended => "ended".to_owned(),
         },
+        AttemptOutcome::Terminated if attempt.cause() == FailureCause::TimeLimit => {
+            "timed out".to_owned()
+        }
         AttemptOutcome::Terminated => "cancelled".to_owned(),
         outcome => short(outcome.as_str_name(), "ATTEMPT_OUTCOME_"),
     };

@@ -1,7 +1,7 @@
 //! The table of a job's attempts, each with its nodes and a link to its log.
 
 use maud::{Markup, html};
-use trainyard_proto::v1::{Attempt, AttemptOutcome, Job};
+use trainyard_proto::v1::{Attempt, AttemptOutcome, FailureCause, Job};
 
 use super::address::FileQuery;
 use crate::view::text::{ago, count, gpus, length, link, now, seconds, sentence};
@@ -17,6 +17,9 @@ pub(super) fn outcome(attempt: &Attempt) -> (&'static str, &'static str) {
         AttemptOutcome::Unspecified => ("running", "running"),
         AttemptOutcome::Succeeded => ("succeeded", "succeeded"),
         AttemptOutcome::Failed => ("failed", "failed"),
+        AttemptOutcome::Terminated if attempt.cause() == FailureCause::TimeLimit => {
+            ("timed out", "failed")
+        }
         AttemptOutcome::Terminated => ("cancelled", "cancelled"),
         AttemptOutcome::NodeLost => ("node lost", "lost"),
         AttemptOutcome::Preempted => ("preempted", "queued"),

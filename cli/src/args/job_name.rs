@@ -18,6 +18,7 @@ use crate::args::ExperimentArg;
 use crate::args::scope::{any_experiment, every_experiment, is_any, job_name, lacks_workspace};
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::console::note;
 use crate::output::text::{ids, last_segment};
 
 /// How many jobs the error for an ambiguous name lists.
@@ -94,7 +95,7 @@ async fn numbered(
         return Ok(None);
     };
     let request = ListJobSummariesRequest {
-        numbers: vec![number],
+        numbers: vec![number.clone()],
         finished_since: Some(Default::default()),
         ..Default::default()
     };
@@ -125,7 +126,16 @@ async fn numbered(
     );
     let parent = any_experiment(&with_workspace(context, &every_experiment(within)).await?)
         .unwrap_or_else(|_| "workspaces/-/experiments/-".to_owned());
-    Ok((is_selected && named(&api, &parent, name, "").await?.is_empty()).then_some(found))
+    if !is_selected || !named(&api, &parent, name, "").await?.is_empty() {
+        return Ok(None);
+    }
+    let is_of_array = number.exact && jobs.iter().any(|job| job.array_number == number.number);
+    if let Some(array) = array_name(found.id()).filter(|_| is_of_array) {
+        note(&format!(
+            "trainyard: {name} means only the first job of the array {array}; for all its jobs, pass that name"
+        ));
+    }
+    Ok(Some(found))
 }
 
 /// Whether `name` was taken as the number of this job.

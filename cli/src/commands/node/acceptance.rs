@@ -107,6 +107,9 @@ pub(super) async fn run(context: &Context, args: TestArgs) -> Result<u8, Error> 
     };
     let Some(mut report) = report else {
         note("trainyard: stopping the test and deleting its jobs");
+        if let Some(path) = args.report.as_deref().filter(|path| path.is_file()) {
+            note(&format!("trainyard: {} was not changed", path.display()));
+        }
         tokio::select! {
             () = deleted(&api, &prefix) => {}
             () = tokio::time::sleep(CLEANUP) => {}

@@ -132,6 +132,14 @@ impl Test {
                 .iter_mut()
                 .for_each(network::require_measurement);
         }
+        // The report may be published, and these name accounts and weaknesses of the host.
+        for inventory in report
+            .nodes
+            .iter_mut()
+            .filter_map(|it| it.inventory.as_mut())
+        {
+            inventory.isolation_gaps.clear();
+        }
         let worst = report.nodes.iter().map(TestedNode::result).max();
         report.set_result(worst.unwrap_or(NodeTestResult::Incomplete));
         report.end_time = Some(context.clock.now());

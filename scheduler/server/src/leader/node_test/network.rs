@@ -39,8 +39,11 @@ fn topology(node: &TestedNode) -> &str {
 
 /// The best tool of a node, or why it takes no part.
 fn tool(node: &TestedNode) -> Result<Tool, &'static str> {
-    if !has(node, "job", Passed) || has(node, "cuda", Failed) {
-        return Err("the node's own checks must run and CUDA must work first");
+    if !has(node, "job", Passed) {
+        return Err("the node's own checks must run first");
+    }
+    if has(node, "cuda", Failed) {
+        return Err("CUDA must work first");
     }
     let is_whole = node
         .inventory

@@ -206,6 +206,9 @@ fn a_site_that_was_started_by_hand_takes_the_packages_with_its_own_kernel() {
     assert!(said.contains("begun\ndone\n"), "{said}");
     assert!(!said.contains("Attempt 2"), "{said}");
     assert!(said.contains("trainyard-agent join"), "{said}");
+    // Later jobs can write to the files of earlier ones.
+    let account = s1.run("trainyard run -w demo -e first -- id -un 2>/dev/null");
+    assert_eq!(account, "nobody\n");
 }
 
 fn the_programs_are_there_with_manual_and_completion(machine: &mut Machine) {

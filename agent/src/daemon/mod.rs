@@ -52,7 +52,7 @@ use crate::node::host::Host;
 use crate::node::nfs_server::{self, Exports};
 use crate::node::setup::{self, Setup};
 use crate::node::{health, hooks};
-use crate::os::{clock, network, systemd};
+use crate::os::{clock, delegation, network, systemd};
 use crate::rpc::files::FileService;
 use crate::rpc::inside::InsideService;
 use crate::rpc::maintenance::Maintenance;
@@ -289,6 +289,7 @@ async fn serve(
                 asked.name()
             );
             shutdown::leave(host, events, shutdown::STOP_MAX).await;
+            delegation::release(host.controllers.as_ref()).await;
         }
         _ => info!(
             "{}: stopping; tasks keep running under their supervisors",

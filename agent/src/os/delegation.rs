@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -25,6 +27,9 @@ const SCOPE: &str = "trainyard-jobs.scope";
 const KEEPER: &str = "keeper";
 /// Longest wait for systemd.
 const START_MAX: Duration = Duration::from_secs(20);
+/// Longest wait for the `sleep` to exit, and the time between two checks.
+const RELEASE_MAX: Duration = Duration::from_secs(1);
+const RELEASE_CHECK: Duration = Duration::from_millis(10);
 
 /// Attempts that start together must not each start the scope.
 static STARTING: Mutex<()> = Mutex::const_new(());
@@ -55,6 +60,30 @@ pub(crate) async fn restore(controllers: Option<&Controllers>) -> io::Result<()>
         }
         _ => Ok(()),
     }
+}
+
+/// Empties the scope before the host shuts down. If systemd has to kill the `sleep` itself, it can
+/// miss that the scope has become empty, and then waits for its timeout.
+pub(crate) async fn release(controllers: Option<&Controllers>) {
+    let members = match controllers {
+        Some(Controllers::Unified(scope)) if scope.ends_with(SCOPE) => {
+            scope.join(KEEPER).join("cgroup.procs")
+        }
+        _ => return,
+    };
+    let keepers = || fs::read_to_string(&members).unwrap_or_default();
+    let pids = keepers();
+    // A process of another PID namespace is listed as 0.
+    let pids = pids.lines().filter_map(|pid| pid.parse().ok());
+    for pid in pids.filter(|pid| *pid > 0) {
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
+    let exited = async {
+        while !keepers().is_empty() {
+            tokio::time::sleep(RELEASE_CHECK).await;
+        }
+    };
+    let _ = tokio::time::timeout(RELEASE_MAX, exited).await;
 }
 
 /// The controllers for an attempt that started with its cgroup in `base`. Earlier releases did not

@@ -160,6 +160,22 @@ async fn start_keeper(root: &Path, scope: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn only_the_keeper_of_the_scope_is_killed() {
+        use std::os::unix::process::ExitStatusExt;
+        let root = tempfile::tempdir().unwrap();
+        let mut sleep = Command::new("sleep").arg("600").spawn().unwrap();
+        for (name, is_killed) in [(SLICE, false), (SCOPE, true)] {
+            let base = root.path().join(name);
+            fs::create_dir_all(base.join(KEEPER)).unwrap();
+            let members = format!("0\n{}\n", sleep.id().unwrap());
+            fs::write(base.join(KEEPER).join("cgroup.procs"), members).unwrap();
+            release(Some(&Controllers::Unified(base))).await;
+            assert!(is_killed || sleep.try_wait().unwrap().is_none());
+        }
+        assert_eq!(sleep.wait().await.unwrap().signal(), Some(libc::SIGKILL));
+    }
+
     #[test]
     fn an_attempt_keeps_the_cgroup_that_it_started_in() {
         let slice = Path::new("/g").join(SLICE);

@@ -144,3 +144,24 @@ fn node_line(node: &AttemptNode, known: &[&BatchAiError]) -> String {
         last_segment(&node.node)
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_at_its_time_limit_was_not_cancelled() {
+        for (cause, words) in [
+            (FailureCause::TimeLimit, "timed out after"),
+            (FailureCause::User, "cancelled after"),
+        ] {
+            let attempt = Attempt {
+                outcome: AttemptOutcome::Terminated.into(),
+                cause: cause.into(),
+                ..Attempt::default()
+            };
+            let lines = attempt_lines(&attempt, &[], &Timestamp::default());
+            assert!(lines[0].starts_with(words), "{lines:?}");
+        }
+    }
+}

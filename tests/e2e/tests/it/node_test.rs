@@ -109,6 +109,10 @@ fn gpu_host(driver_says: &str) -> (Cluster, std::path::PathBuf) {
         &format!("path = \"{directory}:/usr/bin:/bin\""),
         "",
     );
+    // A gap in the isolation, which reports must leave out.
+    let file = site.install().join("nodes/node-1/agent.toml");
+    let settings = fs::read_to_string(&file).unwrap();
+    fs::write(file, settings.replace("private_home = true\n", "")).unwrap();
     start(&mut site);
     (site, tools)
 }
@@ -136,6 +140,9 @@ fn a_full_test_finds_faults_and_never_passes_an_imitation() {
     };
     let (status, report) = run("peers");
     assert_eq!(status, 1, "{report:#}");
+    let has_gap = |json: &Value| json.to_string().contains("private_home");
+    assert!(has_gap(&site.show_node("node-1").unwrap()));
+    assert!(!has_gap(&report), "{report:#}");
     assert_check(&report, "p2p", "failed", "the data is corrupt");
     assert_check(&report, "cuda", "skipped", "no real GPU");
     assert_check(&report, "filter", "skipped", "(2 hidden)");

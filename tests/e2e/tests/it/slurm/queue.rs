@@ -62,6 +62,9 @@ fn jobs_are_listed_with_their_states_reasons_and_steps() {
         site.run(&format!("trainyard job explain {array}_3"))
             .contains("held")
     );
+    let note = |id: &str| site.attempt(&format!("trainyard job explain {id}")).stderr;
+    assert!(note(&array).contains("only the first job of the array"));
+    assert_eq!(note(&format!("{array}_1")) + &note(&failed), "");
     site.attempt(&format!("trainyard job delete -y -n {failed}"))
         .refused(1, &["there is no job named", "pass its name"])
         .unwrap();

@@ -4,7 +4,8 @@
 //! systemd manages every cgroup that it has not delegated, and may take their controllers away. The
 //! agent's own unit cannot hold the limits of jobs: once controllers are enabled below it, systemd
 //! cannot start a new agent in it while jobs run. A scope exists only while it has a process, so a
-//! `sleep` stays in a leaf of it. The scope does not depend on the agent, and outlives it.
+//! `sleep` stays in a leaf of it. The scope does not depend on the agent, and outlives it. The
+//! agent kills the `sleep` only when the host shuts down.
 
 use std::fs;
 use std::io;

@@ -290,10 +290,11 @@ async fn a_share_that_hangs_ends_the_attempt_and_not_the_agent() {
 #[tokio::test]
 async fn old_logs_make_room_for_new_ones() {
     let place = Place::new();
-    let mut agent = Agent::start_as(host(&place), 5_000);
+    // Room for one attempt, including its execution log and environment, whose sizes vary.
+    let mut agent = Agent::start_as(host(&place), 500_000);
     let mut attempts = Vec::new();
     for attempt in 1..=3 {
-        let mut job = place.job("head -c 3000 /dev/zero");
+        let mut job = place.job("head -c 300000 /dev/urandom");
         (job.attempt, job.epoch) = (attempt, u64::from(attempt) * 10);
         agent.desire(&[&job]).await;
         agent.until(&job, Phase::Exited).await;

@@ -327,12 +327,21 @@ impl ObservedState {
     }
 
     /// Puts an attempt whose logs are retained back into the observed view. Returns whether there
-    /// is one.
-    pub fn report_again(&self, key: &AttemptKey) -> bool {
+    /// is one. If it ran with another epoch, its files stay but its result is not reported.
+    pub fn report_again(&self, key: &AttemptKey, epoch: u64) -> bool {
         let mut entries = self.entries();
         let Some(entry) = entries.get_mut(key) else {
             return false;
         };
+        if entry.observed.epoch != epoch {
+            entry.observed.epoch = epoch;
+            entry.observed.status = Some(AttemptNodeStatus {
+                phase: AttemptNodePhase::Cleaned.into(),
+                files: entry.observed.status.take().unwrap_or_default().files,
+                ..AttemptNodeStatus::default()
+            });
+            entry.time_limit_reached = false;
+        }
         entry.reported = true;
         drop(entries);
         self.touch();

@@ -415,7 +415,7 @@ impl Supervisor {
     fn report_cleaned(&mut self, assignment: &Assignment) {
         let key = AttemptKey::of(assignment);
         self.ended.remove(&key);
-        if !self.host.observed.report_again(&key) {
+        if !self.host.observed.report_again(&key, assignment.epoch) {
             let mut status = AttemptNodeStatus::default();
             status.set_phase(AttemptNodePhase::Cleaned);
             let observed = ObservedAttempt {

@@ -4,8 +4,8 @@
 //! node. An attempt's epoch is the log index at which it started, so the later attempt of a job has
 //! the higher epoch. An assignment that is older than one that the node has already seen for that
 //! job is stale and is ignored. An attempt that is missing from a view must stop. Every view is
-//! complete, so losing one is harmless. An attempt that has been cleaned up is never run again,
-//! whatever a view contains.
+//! complete, so losing one is harmless. An attempt that has been cleaned up is never run again
+//! with the same epoch, whatever a view contains.
 //!
 //! Pure and stateless: no clock, files or processes. The same arguments give the same actions,
 //! which [`crate::supervisor`] carries out.
@@ -167,17 +167,18 @@ fn decide<'a>(
         if same_epoch && held.holding == Holding::Found && is_planted(Fault::RunTwice) {
             return Some(Action::Start(assignment));
         }
-        return match held.holding {
-            Holding::Found if same_epoch => Some(Action::Adopt(assignment)),
-            Holding::Active { .. } if same_epoch => Some(Action::Tell(assignment)),
-            Holding::Cleaned if same_epoch => None,
-            // The number was given out again, which only a scheduler with a new log does.
+        match held.holding {
+            Holding::Found if same_epoch => return Some(Action::Adopt(assignment)),
+            Holding::Active { .. } if same_epoch => return Some(Action::Tell(assignment)),
+            Holding::Cleaned if same_epoch => return None,
+            // The node returns to an elastic attempt, or a restored site has reused the number.
             Holding::Found | Holding::Active { ending: false, .. } => {
-                Some(Action::End(key.clone()))
+                return Some(Action::End(key.clone()));
             }
-            Holding::Active { ending: true, .. } => None,
-            Holding::Cleaned => Some(Action::Forget(key.clone())),
-        };
+            Holding::Active { ending: true, .. } => return None,
+            // The new epoch replaces it now, because no further view may arrive.
+            Holding::Cleaned => {}
+        }
     }
     if node.ended.get(&key.uid) == Some(&assignment.epoch) {
         return Some(Action::ReportCleaned(assignment));
@@ -393,10 +394,17 @@ mod tests {
             .holds("a#1@10", ENDING)
             .wants("a#1@12", Run)
             .orders(&[]);
-        node()
-            .holds("a#1@10", Holding::Cleaned)
+    }
+
+    #[test]
+    fn a_new_epoch_replaces_a_cleaned_one_at_once() {
+        let cleaned = || node().holds("a#1@10", Holding::Cleaned);
+        cleaned().wants("a#1@12", Run).orders(&["start a#1@12"]);
+        cleaned().wants("a#1@12", Stop).orders(&["cleaned a#1@12"]);
+        cleaned()
             .wants("a#1@12", Run)
-            .orders(&["forget a#1"]);
+            .lease_is_over()
+            .orders(&["ignore a#1@12 (no lease)"]);
     }
 
     #[test]

@@ -220,3 +220,39 @@ async fn an_attempt_with_a_damaged_record_is_ended_and_removed() {
     assert!(!state.exists());
     assert_eq!(fs::read_dir(host.dirs.jobs()).unwrap().count(), 0);
 }
+
+/// A node can fill a vacancy in an elastic attempt that it has left. Views can be skipped, so the
+/// node may never see one without the attempt.
+#[tokio::test]
+async fn a_node_that_returns_to_an_attempt_starts_without_a_further_view() {
+    let place = Place::new();
+    let mut agent = Agent::start(&place);
+    let mut job = place.job("true");
+    for epoch in [10, 20] {
+        job.epoch = epoch;
+        agent.desire(&[&job]).await;
+        agent.until(&job, Phase::Exited).await;
+        assert_eq!(agent.observed(&key(&job)).unwrap().epoch, epoch);
+        agent.finish(&job).await;
+    }
+}
+
+/// The schedulers ignore a report with the earlier epoch, and would never free the GPUs.
+#[tokio::test]
+async fn a_node_that_returns_to_a_stopped_attempt_reports_its_new_epoch() {
+    let place = Place::new();
+    let mut agent = Agent::start(&place);
+    let mut job = place.job("exit 3");
+    agent.desire(&[&job]).await;
+    agent.until(&job, Phase::Exited).await;
+    let earlier = agent.finish(&job).await;
+    agent.desire(&[]).await;
+    agent
+        .until_observed(|state| state.attempts().is_empty().then_some(()))
+        .await;
+    job.epoch += 10;
+    let status = agent.finish(&job).await;
+    assert_eq!(agent.observed(&key(&job)).unwrap().epoch, job.epoch);
+    assert_eq!((status.exit_code, status.errors), (None, Vec::new()));
+    assert_eq!(status.files, earlier.files);
+}

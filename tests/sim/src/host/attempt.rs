@@ -121,18 +121,18 @@ impl Host {
         let key = AttemptKey::of(assignment);
         let mut status = AttemptNodeStatus::default();
         status.set_phase(AttemptNodePhase::Cleaned);
-        let boot = self.boot;
-        self.disk
-            .records
-            .entry(key.clone())
-            .or_insert_with(|| Record {
+        let known = self.disk.records.get(&key);
+        if known.is_none_or(|record| record.assignment.epoch != assignment.epoch) {
+            let record = Record {
                 assignment: assignment.clone(),
-                boot,
+                boot: self.boot,
                 begun_ns: 0,
                 prepared: false,
                 launched: false,
                 status,
-            });
+            };
+            self.disk.records.insert(key.clone(), record);
+        }
         if let Some(agent) = &mut self.agent {
             agent.retained.remove(&key);
             agent.slots.insert(key, Slot::Cleaned);

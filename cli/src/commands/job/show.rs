@@ -15,6 +15,7 @@ use trainyard_shared::job::hardware::{Requirement, Requirements};
 use trainyard_shared::job::idle_gpus;
 use trainyard_shared::job::log_metrics;
 use trainyard_shared::job::{file_pattern, memory, oom_kills, stall};
+use trainyard_shared::limits::UNLIMITED_TIME_S;
 use trainyard_shared::text::escape;
 
 use super::attempt_lines::attempt_lines;
@@ -258,9 +259,11 @@ fn array(job: &Job) -> String {
 fn time_limit(job: &Job) -> String {
     let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
     let limit = constraints.and_then(|it| it.max_wall_clock_time.as_ref());
-    limit
-        .map(trainyard_shared::text::duration::exact)
-        .unwrap_or_default()
+    match limit {
+        Some(limit) if limit.seconds >= UNLIMITED_TIME_S => "unlimited".to_owned(),
+        Some(limit) => trainyard_shared::text::duration::exact(limit),
+        None => String::new(),
+    }
 }
 
 fn retries(job: &Job) -> String {
@@ -449,6 +452,18 @@ pub(super) mod tests {
             }],
             ..Job::default()
         }
+    }
+
+    #[test]
+    fn the_longest_time_limit_is_shown_as_unlimited() {
+        let shown = |seconds| {
+            let mut job = failed_job();
+            let spec = job.spec.as_mut().unwrap();
+            spec.constraints.get_or_insert_default().max_wall_clock_time =
+                Some(prost_types::Duration { seconds, nanos: 0 });
+            time_limit(&job)
+        };
+        assert_eq!([3_600, UNLIMITED_TIME_S].map(shown), ["1h", "unlimited"]);
     }
 
     #[test]

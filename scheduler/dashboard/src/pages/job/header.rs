@@ -5,6 +5,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job, SchedulingPriority};
 use trainyard_shared::job::accessors::array_name;
 use trainyard_shared::job::file_pattern;
+use trainyard_shared::limits::UNLIMITED_TIME_S;
 
 use super::attempts;
 use super::lookup::place;
@@ -88,7 +89,9 @@ pub(super) fn facts(job: &Job, now: &Timestamp) -> Markup {
             (fact("Created", ago(job.creation_time.as_ref(), now)))
             @if info.start_time.is_some() && !is_queued { (fact("Started", ago(info.start_time.as_ref(), now))) }
             @if info.end_time.is_some() { (fact("Finished", ago(info.end_time.as_ref(), now))) }
-            @if let Some(limit) = limit {
+            @if limit >= Some(UNLIMITED_TIME_S.unsigned_abs()) {
+                (fact("Time limit", html! { "unlimited" }))
+            } @else if let Some(limit) = limit {
                 (fact("Time limit", html! {
                     (length(limit))
                     @if let Some(start) = running { span.quiet { ", " (length(limit.saturating_sub(seconds(&start, now)))) " left" } }

@@ -1,4 +1,4 @@
-//! The build script of the three programs: gives them `TRAINYARD_VERSION`, which names the commit,
+//! The build script of the four programs: gives them `TRAINYARD_VERSION`, which names the commit,
 //! such as `0.1.0 (fce4068)`.
 //!
 //! It names the commit in release builds only: every other build would otherwise compile the

@@ -80,7 +80,7 @@ fn without_command(word: Option<&OsString>) -> Error {
     match word.and_then(|word| word.to_str()) {
         Some("--help" | "--usage" | "-h") => Error::finished(usage),
         Some("--version" | "-V") => {
-            Error::finished(concat!("trainyard-slurm ", env!("CARGO_PKG_VERSION")))
+            Error::finished(concat!("trainyard-slurm ", env!("TRAINYARD_VERSION")))
         }
         _ => Error::usage(format!(
             "expected one of the commands {}",

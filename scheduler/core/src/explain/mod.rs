@@ -29,7 +29,6 @@ use trainyard_shared::health::outage;
 use trainyard_shared::job::accessors::SINGLETON_SUFFIX;
 use trainyard_shared::job::accessors::is_cancelled;
 use trainyard_shared::job::stall;
-use trainyard_shared::limits::UNLIMITED_TIME_S;
 use trainyard_shared::names::{host_list, last_segment};
 use trainyard_shared::text::{plural, time};
 
@@ -318,9 +317,6 @@ fn expectation(estimate: &StartEstimate, now: &Timestamp) -> String {
         _ => format!("{} days", left / 86_400),
     };
     match estimate.basis() {
-        EstimateBasis::Limit if left > UNLIMITED_TIME_S / 2 => {
-            "; its start time is unknown, because jobs before it have no time limit".to_owned()
-        }
         EstimateBasis::Limit => format!("; it starts within {span}"),
         EstimateBasis::Learned => {
             format!("; it should start in about {span}, based on earlier jobs")

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{EstimateBasis, StartEstimate};
 use trainyard_shared::job::{idle_gpus, stall};
+use trainyard_shared::limits::UNLIMITED_TIME_S;
 
 use super::idle_gpus::covered;
 use super::order::Waiting;
@@ -27,7 +28,7 @@ impl<'a> Walk<'a> {
     /// `None` if the cluster has too few nodes. To be called after [`Walk::keep_before`].
     pub(crate) fn estimate(mut self, waits: &Waiting<'a>) -> Option<StartEstimate> {
         if let Some(claim) = self.claimed_by(waits) {
-            return Some(reported(self.state, &claim, None));
+            return Some(reported(self.state, self.now, &claim, None));
         }
         self.keep(LOOKED_AT);
         let avoided = self.avoided(waits);
@@ -46,13 +47,18 @@ impl<'a> Walk<'a> {
             let between = self.beyond / i64::from(self.room.size().max(1));
             found.from = found.from.saturating_add(between);
             found.basis = EstimateBasis::Guess;
-            return Some(reported(self.state, &found, None));
+            return Some(reported(self.state, self.now, &found, None));
         }
         let mut idle = IdleStops::of(&self);
         for earlier in &self.blocked {
             idle.start_of(&self, earlier);
         }
-        Some(reported(self.state, &found, idle.start_of(&self, waits)))
+        Some(reported(
+            self.state,
+            self.now,
+            &found,
+            idle.start_of(&self, waits),
+        ))
     }
 }
 
@@ -75,10 +81,16 @@ pub(super) fn basis_of(state: &State, found: &Reservation<'_>) -> EstimateBasis 
 /// known time.
 pub(super) fn reported(
     state: &State,
+    now: i64,
     found: &Reservation<'_>,
     idle: Option<(i64, Vec<&str>)>,
 ) -> StartEstimate {
-    let basis = basis_of(state, found);
+    // Such a time comes from a job without a time limit, however far ahead in the queue.
+    let basis = if found.from.saturating_sub(now) > UNLIMITED_TIME_S / 2 {
+        EstimateBasis::Guess
+    } else {
+        basis_of(state, found)
+    };
     let (seconds, basis, after) = match &idle {
         Some((time, jobs)) if *time < found.from || basis == EstimateBasis::Guess => {
             (*time, EstimateBasis::Idle, jobs)

@@ -72,7 +72,7 @@ pub(crate) fn forecast<'a>(
                         reservation.basis = weakest;
                     }
                     latest = latest.max(reservation.from);
-                    reported(state, &reservation, after_stops)
+                    reported(state, now.seconds, &reservation, after_stops)
                 })
             }
             Decision::Waits => {

@@ -137,6 +137,20 @@ fn a_job_is_refused_only_if_no_node_is_large_enough() {
 }
 
 #[test]
+fn the_start_behind_a_job_without_a_time_limit_is_unknown() {
+    let mut w = world(1);
+    let whole_node = JobSpec {
+        resources_per_node: None,
+        ..script()
+    };
+    w.try_job("a", whole_node.clone(), "").unwrap();
+    assert_eq!(running(&mut w), ["a"]);
+    w.try_job("b", whole_node, "").unwrap();
+    let estimate = w.explain("b").estimated_start.unwrap();
+    assert_eq!(estimate.basis(), EstimateBasis::Guess);
+}
+
+#[test]
 fn without_a_time_limit_a_job_has_the_maximum_or_none() {
     let mut w = world(1);
     let limit = |w: &mut World, id: &str| {

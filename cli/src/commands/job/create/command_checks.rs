@@ -93,6 +93,17 @@ fn directives(name: &str, script: &str) -> Option<String> {
     ))
 }
 
+/// A warning for an elastic job that torchrun cannot continue after the loss of a node.
+pub(super) fn elastic_without_restarts(spec: &JobSpec) -> Option<String> {
+    let torchrun = spec.torchrun_settings.as_ref()?;
+    let is_elastic = (1..spec.node_count).contains(&torchrun.min_nodes);
+    (is_elastic && torchrun.max_restarts == 0).then(|| {
+        "torchrunSettings.maxRestarts is 0, so this job fails if it loses a node, despite minNodes; allow a restart for each loss, \
+         for example maxRestarts: 10"
+            .to_owned()
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use trainyard_proto::v1::CustomToolkitSettings;

@@ -311,6 +311,7 @@ fn complete(
     warn(&applied.warnings);
     let scripts = args.directory.context.as_deref().unwrap_or(Path::new("."));
     warn(slurm_directives(&spec, scripts).as_slice());
+    warn(command_checks::elastic_without_restarts(&spec).as_slice());
     for (field, flag) in applied.given {
         parsed.given_by_flag(field, flag);
     }

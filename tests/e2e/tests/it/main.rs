@@ -26,6 +26,7 @@ mod dashboard;
 mod dashboard_tasks;
 mod documented;
 mod durability;
+mod elastic_logs;
 mod failover;
 mod fault_matrix;
 mod file_server;

@@ -6,6 +6,7 @@
 //! states into sentences, one [`pump`] per file delivers its bytes, [`label`] identifies their rank
 //! and stream, and [`lines`] keeps lines whole.
 
+mod cursor;
 mod interrupt;
 mod label;
 mod lines;
@@ -21,7 +22,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use trainyard_proto::v1::{
-    AttemptPhase, ExecutionState, ExplainJobRequest, Job, ListJobFilesRequest, TerminateJobRequest,
+    Attempt, AttemptPhase, ExecutionState, ExplainJobRequest, Job, ListJobFilesRequest,
+    TerminateJobRequest,
 };
 use trainyard_shared::names::JobName;
 
@@ -37,9 +39,10 @@ use crate::api::errors::{describe, is_not_found};
 use crate::args::job_name::flags;
 use crate::error::Error;
 use crate::output::console::Console;
+use cursor::Cursor;
 use interrupt::Choice;
 use narrator::{Line, Narrator};
-use pump::{Event, Key, pump};
+use pump::{Event, Key, Message, pump};
 
 /// How often to poll for a job's waiting reason and its files. Neither causes an event.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -128,8 +131,10 @@ pub(crate) struct Follow {
     job: Option<Job>,
     /// Every file that was found; `None` once all of it is printed.
     files: BTreeMap<Key, Option<(Label, Lines)>>,
+    /// The positions in the files that were opened.
+    cursors: BTreeMap<Key, Cursor>,
     pumps: JoinSet<()>,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<Message>,
     ended: watch::Sender<bool>,
 }
 
@@ -147,6 +152,7 @@ impl Follow {
             explained: String::new(),
             job: None,
             files: BTreeMap::new(),
+            cursors: BTreeMap::new(),
             pumps: JoinSet::new(),
             events,
             ended: watch::Sender::new(false),
@@ -185,7 +191,7 @@ impl Follow {
                 job = jobs.message(), if !ended => {
                     last_progress = Instant::now();
                     match job {
-                        Ok(Some(job)) => self.take(job),
+                        Ok(Some(job)) => self.take(job)?,
                         Ok(None) => self.finish_files().await,
                         Err(status) if is_not_found(&status) && self.job.is_some() => {
                             return Err(Error::failure(format!("{} was deleted", self.name)));
@@ -211,7 +217,7 @@ impl Follow {
     }
 
     /// A new state of the job.
-    fn take(&mut self, job: Job) {
+    fn take(&mut self, job: Job) -> Result<(), Error> {
         for line in self.story.tell(&job) {
             match line {
                 Line::Happened(text) => {
@@ -225,7 +231,7 @@ impl Follow {
                 }
             }
         }
-        self.open_files(&job);
+        self.open_files(&job)?;
         // Files that appear later are printed from their start.
         self.options.start = Start::Whole;
         let ended = is_finished(&job);
@@ -233,12 +239,13 @@ impl Follow {
         if ended {
             self.console.done_waiting();
         }
+        Ok(())
     }
 
     /// Starts a pump for each file that the nodes have reported.
-    fn open_files(&mut self, job: &Job) {
+    fn open_files(&mut self, job: &Job) -> Result<(), Error> {
         let Some(attempts) = &mut self.options.logs else {
-            return;
+            return Ok(());
         };
         if *attempts == Attempts::Latest
             && let Some(latest) = job.attempts.last()
@@ -260,10 +267,36 @@ impl Follow {
             if matches!(wanted, Attempts::Only(number) if number != attempt.number) {
                 continue;
             }
+            if attempt.min_nodes > 0 {
+                self.note_writers(attempt)?;
+            }
             for file in reported_files(attempt) {
                 self.open(job, (attempt.number, file));
             }
         }
+        Ok(())
+    }
+
+    /// Forgets the files whose writer has returned or was replaced, so that they are opened again.
+    fn note_writers(&mut self, attempt: &Attempt) -> Result<(), Error> {
+        for part in &attempt.nodes {
+            for file in part.status.iter().flat_map(|status| &status.files) {
+                let key = (attempt.number, file.clone());
+                let cursor = self.cursors.entry(key.clone()).or_default();
+                if cursor.pump.is_none() || cursor.epoch == part.epoch {
+                    (cursor.node, cursor.epoch) = (part.node.clone(), part.epoch);
+                    continue;
+                }
+                cursor.move_to(&part.node, part.epoch);
+                self.close(&key)?;
+                self.files.remove(&key);
+                let node = &part.node;
+                self.say(&format!(
+                    "{file} continues on {node}, after a node was lost"
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn open(&mut self, job: &Job, key: Key) {
@@ -290,14 +323,20 @@ impl Follow {
             }
         }
         let lines = Lines::new(label.prefix(several)).only(self.only.as_deref());
-        self.pumps.spawn(pump(
+        let cursor = self.cursors.entry(key.clone()).or_default();
+        let start = match cursor.offset {
+            0 => self.options.start,
+            offset => Start::Offset(offset),
+        };
+        cursor.pump = Some(self.pumps.spawn(pump(
             self.api.clone(),
             self.name.to_string(),
             key.clone(),
-            self.options.start,
+            cursor.epoch,
+            start,
             self.events.clone(),
             self.ended.subscribe(),
-        ));
+        )));
         self.files.insert(key, Some((label, lines)));
     }
 
@@ -357,16 +396,21 @@ impl Follow {
         self.files.values().any(Option::is_some)
     }
 
-    fn print(&mut self, event: Event) -> Result<(), Error> {
+    fn print(&mut self, (key, epoch, event): Message) -> Result<(), Error> {
+        let cursor = self.cursors.get_mut(&key);
+        let Some(cursor) = cursor.filter(|cursor| cursor.epoch == epoch) else {
+            return Ok(());
+        };
         match event {
-            Event::Data(key, data) => {
+            Event::Data(offset, data) => {
+                cursor.offset = offset.saturating_add(data.len() as u64);
                 if let Some(Some((label, lines))) = self.files.get_mut(&key) {
                     let ready = lines.push(&data);
                     label.write(&mut self.console, &ready)?;
                 }
             }
-            Event::End(key) => self.close(&key)?,
-            Event::Broken(key, status) => {
+            Event::End => self.close(&key)?,
+            Event::Broken(status) => {
                 self.close(&key)?;
                 self.say(&format!(
                     "cannot read the rest of {}: {}",

@@ -19,13 +19,16 @@ pub(super) type Key = (u32, String);
 /// What happens to a file.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// Its next bytes.
-    Data(Key, Vec<u8>),
+    /// Its next bytes, and their offset. The first event has only the offset.
+    Data(u64, Vec<u8>),
     /// All of it has been sent.
-    End(Key),
+    End,
     /// The rest of the file cannot be read.
-    Broken(Key, Status),
+    Broken(Status),
 }
+
+/// An event with its file, and the epoch of the file's writer.
+pub(super) type Message = (Key, u64, Event);
 
 /// Sends a file from `start` to its end. Once `ended` is true, a missing file is no longer waited
 /// for.
@@ -33,8 +36,9 @@ pub(super) async fn pump(
     api: Api,
     job: String,
     key: Key,
+    epoch: u64,
     start: Start,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<Message>,
     mut ended: watch::Receiver<bool>,
 ) {
     let mut request = StreamLogsRequest {
@@ -46,38 +50,27 @@ pub(super) async fn pump(
     };
     // If the offset is unknown, read the whole file rather than skip a part.
     request.offset = start.offset(&api, &request).await.unwrap_or(0);
+    // Fails only if the printer has stopped, which aborts this task.
+    let send = async |event| drop(events.send((key.clone(), epoch, event)).await);
+    send(Event::Data(request.offset, Vec::new())).await;
     loop {
         let was_ended = *ended.borrow();
         let mut chunks = api.client().stream_logs(request.clone());
         let mut any = false;
-        let last = loop {
+        loop {
             match chunks.message().await {
                 Ok(Some(chunk)) => {
                     any = true;
-                    if events
-                        .send(Event::Data(key.clone(), chunk.data.into()))
-                        .await
-                        .is_err()
-                    {
-                        return;
-                    }
+                    send(Event::Data(chunk.offset, chunk.data.into())).await;
                 }
-                Ok(None) => break Event::End(key.clone()),
-                Err(status) if is_no_file(&status) && !any => {
-                    if was_ended {
-                        break Event::End(key.clone());
-                    }
-                    let _ = tokio::time::timeout(POLL_INTERVAL, ended.changed()).await;
-                    break Event::Data(key.clone(), Vec::new());
-                }
-                Err(status) => break Event::Broken(key.clone(), status),
+                Ok(None) => return send(Event::End).await,
+                Err(status) if is_no_file(&status) && !any => break,
+                Err(status) => return send(Event::Broken(status)).await,
             }
-        };
-        if matches!(last, Event::Data(..)) {
-            continue;
         }
-        // Fails only if the printer has stopped.
-        let _ = events.send(last).await;
-        return;
+        if was_ended {
+            return send(Event::End).await;
+        }
+        let _ = tokio::time::timeout(POLL_INTERVAL, ended.changed()).await;
     }
 }

@@ -8,11 +8,14 @@ pub(crate) mod tail;
 use std::collections::BTreeSet;
 
 use clap::Args;
+use tonic::Code;
 use trainyard_proto::v1::{
     Attempt, AttemptOutcome, ExecutionState, GetJobRequest, Job, ListJobFilesRequest,
     ListJobFilesResponse, StreamLogsRequest,
 };
+use trainyard_runtime::rpc::overload::is_refused_for;
 use trainyard_shared::names::JobName;
+use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use super::file;
 use super::follow::{Attempts, Follow, Label, Lines, Options, prefixes, reported_files};
@@ -20,7 +23,7 @@ use super::outcome::reasons;
 use super::selection::as_array;
 use super::state::{is_finished, shown_state};
 use crate::api::Api;
-use crate::api::errors::is_no_file;
+use crate::api::errors::{describe, is_no_file};
 use crate::args::job_name::{NameArg, flags};
 use crate::context::Context;
 use crate::error::{Error, INTERRUPTED};
@@ -156,7 +159,8 @@ async fn print_some(
     console.out(&lines.finish())
 }
 
-/// Prints the current content of each file in turn, and the reason if the job failed.
+/// Prints the current content of each file in turn, and the reason if the job failed. A file that
+/// its node cannot provide fails the command only after the others are printed.
 async fn print_present(
     api: &Api,
     name: &JobName,
@@ -176,29 +180,34 @@ async fn print_present(
         .filter_map(|file| Label::of(&file).map(|label| (label, file)))
         .collect();
     labels.sort();
+    let (mut failures, mut skipped) = (Vec::new(), BTreeSet::new());
     for (label, file) in labels {
+        if skipped.contains(&file) {
+            continue;
+        }
         let mut lines = Lines::new(label.prefix(prefixed)).only(args.grep.as_deref());
-        let mut request = StreamLogsRequest {
+        let request = StreamLogsRequest {
             name: name.to_string(),
-            file,
+            file: file.clone(),
             attempt: attempt.number,
             ..StreamLogsRequest::default()
         };
-        request.offset = args.start().offset(api, &request).await?;
-        let mut chunks = api.client().stream_logs(request);
-        // The file may grow faster than it can be read.
-        let mut left = args.tail.unwrap_or(usize::MAX);
-        while left > 0 {
-            match chunks.message().await {
-                Ok(Some(chunk)) => {
-                    let data = tail::take_lines(&chunk.data, &mut left);
-                    label.write(console, &lines.push(data))?;
-                }
-                Ok(None) => break,
-                // Announced before the launch, which then failed.
-                Err(status) if is_no_file(&status) && may_lack_files(attempt) => break,
-                Err(status) => return Err(status.into()),
+        let write = |data: &[u8]| label.write(console, &lines.push(data));
+        match read_present(api, request, args, write).await {
+            // Announced before the launch, which then failed.
+            Err(Error::Remote(status)) if is_no_file(&status) && may_lack_files(attempt) => {}
+            Err(Error::Remote(status)) if is_refused_for(&status, NODE_UNREACHABLE) => {
+                // Each of the node's other files would take as long to fail.
+                let parts = attempt.nodes.iter().filter_map(|part| part.status.as_ref());
+                let writers = parts.filter(|part| part.files.contains(&file));
+                skipped.extend(writers.flat_map(|part| &part.files));
+                failures.push(status);
             }
+            // The node is lost, or has removed the file.
+            Err(Error::Remote(status)) if status.code() == Code::FailedPrecondition => {
+                failures.push(status);
+            }
+            result => result?,
         }
         label.write(console, &lines.finish())?;
     }
@@ -210,6 +219,31 @@ async fn print_present(
         for line in reasons(&job) {
             console.line(&format!("trainyard: {line}"));
         }
+    }
+    failures.dedup_by(|a, b| a.message() == b.message());
+    let mut failures = failures.into_iter();
+    let first = failures.next();
+    for other in failures {
+        console.line(&format!("trainyard: {}", describe(&other)));
+    }
+    first.map_or(Ok(()), |status| Err(Error::Remote(status)))
+}
+
+/// Passes the requested part of one file to `write`.
+async fn read_present(
+    api: &Api,
+    mut request: StreamLogsRequest,
+    args: &LogsArgs,
+    mut write: impl FnMut(&[u8]) -> Result<(), Error>,
+) -> Result<(), Error> {
+    request.offset = args.start().offset(api, &request).await?;
+    let mut chunks = api.client().stream_logs(request);
+    // The file may grow faster than it can be read.
+    let mut left = args.tail.unwrap_or(usize::MAX);
+    while left > 0
+        && let Some(chunk) = chunks.message().await?
+    {
+        write(tail::take_lines(&chunk.data, &mut left))?;
     }
     Ok(())
 }

@@ -10,6 +10,8 @@ use crate::api::Api;
 pub(crate) enum Start {
     /// At the first byte.
     Whole,
+    /// At this byte.
+    Offset(u64),
     /// This many lines before the current end.
     Lines(usize),
     /// At the first output after this time.
@@ -25,6 +27,7 @@ impl Start {
     ) -> Result<u64, Status> {
         match self {
             Self::Whole => Ok(0),
+            Self::Offset(offset) => Ok(offset),
             Self::Lines(lines) => tail::begin(api, request, lines).await,
             Self::Time(time) => since::begin(api, request, time).await,
         }

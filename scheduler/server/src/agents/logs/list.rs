@@ -34,10 +34,13 @@ pub async fn list(
         let attempt = locate::attempt(&job, request.attempt)
             .map_err(|place| refused(&request.name, place))?;
         let all: Vec<_> = attempt.nodes.iter().collect();
-        let nodes = locate::reachable(&state, &all);
+        let mut nodes = locate::reachable(&state, &all);
         let shared = (nodes.is_empty() || !locate::is_alive(attempt))
             .then(|| locate::shared(&job, &wanted, &state, &context.clock.now()))
             .flatten();
+        if shared.is_none() {
+            nodes.extend(locate::returned(&state, &all));
+        }
         (job.uid.clone(), attempt.clone(), nodes, shared)
     };
     let lost = || {

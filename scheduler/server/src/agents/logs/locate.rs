@@ -126,6 +126,9 @@ pub(super) fn file(
     let shared = (!is_alive(attempt))
         .then(|| shared(job, wanted, state, now))
         .flatten();
+    if shared.is_none() {
+        nodes.extend(returned(state, &candidates));
+    }
     let lost = nodes
         .is_empty()
         .then(|| lost(job, attempt, &candidates, wanted, &file));
@@ -208,9 +211,23 @@ pub(super) fn shared(
 
 /// The nodes that are not lost, with the addresses of their agents.
 pub(super) fn reachable(state: &State, nodes: &[&AttemptNode]) -> Vec<(String, String)> {
+    agents(state, nodes, |phase| phase != AttemptNodePhase::Lost)
+}
+
+/// The nodes that the attempt lost and that are back. A copy on a share is preferred to theirs,
+/// which a power cut may have shortened.
+pub(super) fn returned(state: &State, nodes: &[&AttemptNode]) -> Vec<(String, String)> {
+    agents(state, nodes, |phase| phase == AttemptNodePhase::Lost)
+}
+
+fn agents(
+    state: &State,
+    nodes: &[&AttemptNode],
+    is_wanted: fn(AttemptNodePhase) -> bool,
+) -> Vec<(String, String)> {
     nodes
         .iter()
-        .filter(|node| phase(node) != AttemptNodePhase::Lost)
+        .filter(|node| is_wanted(phase(node)))
         .filter_map(|node| state.node(&node.node))
         .filter(|node| node.state() != NodeState::Lost)
         .map(|node| (node.name, node.agent_address))

@@ -43,6 +43,7 @@ fn commands_of_earlier_releases_give_the_same_state() {
     same_state("level-12", Feature::PLAIN_MESSAGES.level(), 54);
     same_state("level-13", Feature::SLURM.level(), 67);
     same_state("level-14", Feature::WITNESSES.level(), 68);
+    same_state("level-15", Feature::HOST_FAULTS.level(), 68);
 }
 
 /// Applies what a release wrote that knew commands of so many kinds, up to this level.
@@ -62,6 +63,9 @@ fn same_state(release: &str, newest: Level, known: usize) {
         let mut today = levels::command(kind.clone(), Default::default());
         if let Some(caller) = &command.caller {
             today = levels::asked_by(caller.clone(), today);
+        }
+        if !command.request_id.is_empty() {
+            today = levels::with_request_id(today, &command.request_id, newest);
         }
         assert_eq!(
             today.format, command.format,

@@ -76,6 +76,17 @@ pub fn parse_slurm(text: &str) -> Result<Duration, DurationError> {
     }
 }
 
+/// Reads a job's time limit: `unlimited`, `infinite`, or any form of [`parse_slurm`].
+pub fn parse_limit(text: &str) -> Result<Duration, DurationError> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "unlimited" | "infinite" => Ok(Duration {
+            seconds: crate::limits::UNLIMITED_TIME_S,
+            nanos: 0,
+        }),
+        _ => parse_slurm(text),
+    }
+}
+
 /// Reads only Slurm's forms: `m`, `m:s`, `h:m:s` and `d-h[:m[:s]]`. The result saturates.
 #[must_use]
 pub fn slurm_seconds(text: &str) -> Option<i64> {
@@ -300,6 +311,8 @@ mod tests {
             assert_eq!(parse_slurm(text), Ok(Duration { seconds, nanos: 0 }));
         }
         assert!(matches!(parse_slurm("1:"), Err(DurationError::Form(_))));
+        assert_eq!(parse_limit("UNLIMITED"), parse("3650d"));
+        assert_eq!(parse_limit("30"), parse("30m"));
         let long = parse_slurm("99999999999999999999");
         assert!(matches!(long, Err(DurationError::TooLong(_))));
     }

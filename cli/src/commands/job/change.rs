@@ -37,8 +37,9 @@ pub(crate) struct ChangeArgs {
     /// New time limit (timeout) for each attempt, such as 1h30m; also applies to running jobs
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
-    /// New time limit, such as 2h, 90m or 1-12:00:00. As in Slurm, a plain number means minutes
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse_slurm, conflicts_with = "max_wall_clock_time")]
+    /// New time limit, such as 2h, 90m, 1-12:00:00 or unlimited. As in Slurm, a plain number means
+    /// minutes
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit, conflicts_with = "max_wall_clock_time")]
     time: Option<Duration>,
     /// Maximum number of retries after a failure; also applies to running jobs
     #[arg(long, value_name = "COUNT")]

@@ -14,6 +14,7 @@ from ._errors import invalid
 Duration = Union[float, str, timedelta]
 """Seconds, a `timedelta`, or text such as `90m`, `PT1H30M` or `2-00:00:00`."""
 
+UNLIMITED = timedelta(days=3650)
 MAX_SECONDS = 315_576_000_000
 NUMBER = r"[0-9]+(?:[.,][0-9]+)?"
 SIXTY = "0*[0-5]?[0-9]"
@@ -46,6 +47,8 @@ def duration(value: object, key: str, *, slurm: bool = False) -> timedelta:
     if isinstance(value, numbers.Real) and not isinstance(value, bool):
         seconds = float(value)
     elif isinstance(value, str):
+        if slurm and value.strip().lower() in ("unlimited", "infinite"):
+            return UNLIMITED
         for form in SLURM_FORMS + FORMS if slurm else FORMS:
             if found := re.fullmatch(form, value.strip(), re.IGNORECASE):
                 seconds = sum(float(count.replace(",", ".")) * SECONDS[unit] for unit, count in found.groupdict("0").items())

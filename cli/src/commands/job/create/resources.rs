@@ -29,9 +29,9 @@ pub(super) struct ResourceArgs {
     /// 2031-05-17T22:00
     #[arg(long, value_name = "TIME", value_parser = crate::args::time::begin)]
     begin: Option<Timestamp>,
-    /// Time limit for each attempt, such as 2h, 90m or 1-12:00:00. As in Slurm, a plain number
-    /// means minutes
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse_slurm, conflicts_with = "max_wall_clock_time")]
+    /// Time limit for each attempt, such as 2h, 90m, 1-12:00:00 or unlimited. As in Slurm, a plain
+    /// number means minutes
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit, conflicts_with = "max_wall_clock_time")]
     time: Option<Duration>,
     /// Priority in the cluster's queue [default: normal]
     #[arg(long, value_enum, ignore_case = true)]

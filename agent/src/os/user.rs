@@ -110,7 +110,11 @@ impl TaskUser {
         task_users
             .iter()
             .map(|name| {
-                let user = Self::resolve(Some(name))?;
+                let user = Self::resolve(Some(name)).map_err(|error| match error {
+                    UserError::NoUser(name) => UserError::NoFurtherUser(name),
+                    UserError::NotRoot { wanted, .. } => UserError::FurtherUserNeedsRoot(wanted),
+                    other => other,
+                })?;
                 if user.credentials.is_root() && Uid::effective().is_root() {
                     return Err(UserError::Root(name.clone()));
                 }
@@ -243,6 +247,16 @@ pub enum UserError {
         /// The agent's.
         own: String,
     },
+    /// The host does not know one of `task_users`.
+    #[error(
+        "task_users: this host has no user `{0}`; create it (`useradd --system {0}`) or remove it from the list"
+    )]
+    NoFurtherUser(String),
+    /// The agent cannot become one of `task_users`.
+    #[error(
+        "task_users: the agent cannot start tasks as `{0}`; run the agent as root or remove the user from the list"
+    )]
+    FurtherUserNeedsRoot(String),
     /// Root is no user to choose.
     #[error(
         "task_users: `{0}` is root; remove it, because tasks run as root only in workspaces that allow it (allowRoot)"

@@ -7,7 +7,7 @@ use trainyard_shared::job::accessors::detail;
 use super::ending::{Ended, Ending, Origin};
 use super::problem::Problem;
 use crate::launch::slurm::settings_of;
-use crate::process::shim::lacks_directory;
+use crate::process::shim::{is_about_own_file, lacks_directory};
 
 /// Failures that a node reports.
 const KEPT: usize = 4;
@@ -57,7 +57,12 @@ pub(super) fn note_failure(
     let kind = if ended.ending.is_node_failure() || lacks_job_directory(assignment, ended) {
         SubtaskFailureKind::Node
     } else {
-        problem.subtask_kind()
+        match problem.subtask_kind() {
+            SubtaskFailureKind::Start if is_about_own_file(ended.message()) => {
+                SubtaskFailureKind::Program
+            }
+            kind => kind,
+        }
     };
     if kind == SubtaskFailureKind::Program && ended.has_lost_peer {
         return;

@@ -31,6 +31,8 @@ use super::task::{Pipes, StartError, open_spool, output_pipe, pipe};
 use crate::isolation::paths::{AsUser, UserPath};
 use crate::process::log_gaps::Room;
 
+/// Follows the error of an output file whose directory this node lacks.
+const NO_DIRECTORY: &str = "while creating its directory";
 /// The message that the task has ended.
 const END: &str = "\0";
 /// The message that asks for what is in the pipes to be stored.
@@ -194,7 +196,9 @@ fn open_files(
         let open = || user.open_file(&directory, path, flags);
         let file = open().or_else(|error| match whole.split() {
             Some((parent, _)) if error.kind() == io::ErrorKind::NotFound => {
-                std::fs::create_dir_all(user.path(&parent)).and_then(|()| open())
+                let created = std::fs::create_dir_all(user.path(&parent));
+                created.map_err(|error| io::Error::other(format!("{error} {NO_DIRECTORY}")))?;
+                open()
             }
             _ => Err(error),
         });
@@ -412,4 +416,10 @@ impl Channel {
         }
         self.error.take().map_or(Ok(()), Err)
     }
+}
+
+/// Whether a task did not start because of an output file in an existing directory. Each task can
+/// have its own, so the start of other tasks says nothing about its node.
+pub(crate) fn is_about_own_file(message: &str) -> bool {
+    message.starts_with("cannot open the output file ") && !message.contains(NO_DIRECTORY)
 }

@@ -100,6 +100,9 @@ fn a_failed_job_names_its_first_failed_task_and_a_lost_task_requeues_it() {
     let job = site.submit("-N2", "srun -K no-such-program");
     assert!(site.first_failure(&job).starts_with("user JobFailed"));
     assert!(site.wait(&job).starts_with("FAILED"));
+    // Only the second task's output file cannot be opened.
+    let job = site.submit("-N2", "mkdir out.1; srun -o out.%t true");
+    assert_eq!(site.first_failure(&job), "user JobFailed nodes/node-2");
 
     let note = "echo $PPID >shim.new; mv shim.new shim";
     let task = HANGS.replace("touch runs", &format!("{{ {note}; }}"));

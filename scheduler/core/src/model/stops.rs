@@ -55,7 +55,7 @@ pub(crate) fn terminated(cause: TerminateCause) -> BatchAiError {
         ),
         TerminateCause::WallClock => (
             ErrorCode::JobWallClockTimeExceeded,
-            "The job ran longer than constraints.maxWallClockTime and was ended; raise the limit to let it run on.",
+            "The job reached its time limit and was stopped; raise the limit with --time, or with constraints.maxWallClockTime in a job file.",
         ),
         TerminateCause::ClusterDeleted => (
             ErrorCode::ClusterDeleted,

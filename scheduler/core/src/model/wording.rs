@@ -5,7 +5,7 @@
 //! the same bytes as the older release did. The code therefore writes only today's wording, and
 //! [`stored`] converts it back while the feature level is lower.
 //!
-//! `wording_before_14.txt` and `earlier_wording.txt` (before level 12) have one paragraph for each
+//! `wording_before_N.txt` and `earlier_wording.txt` (before level 12) have one paragraph for each
 //! phrase: the newer text, then the earlier text, each between bars.
 
 use prost_types::Timestamp;
@@ -16,6 +16,7 @@ use crate::model::outcome::Refusal;
 
 const BEFORE_12: &str = include_str!("earlier_wording.txt");
 const BEFORE_14: &str = include_str!("wording_before_14.txt");
+const BEFORE_16: &str = include_str!("wording_before_16.txt");
 
 /// Phrases that follow a duration, which was in ISO 8601 before level 14.
 const AFTER_DURATIONS: &[&str] = &[
@@ -28,6 +29,9 @@ const AFTER_DURATIONS: &[&str] = &[
 
 /// The message as the state stores it at this feature level.
 pub(crate) fn stored(mut message: String, level: Level) -> String {
+    if !level.has(Feature::PRECISE_REASONS) {
+        message = replace(message, BEFORE_16);
+    }
     if !level.has(Feature::READABLE_TIMES) {
         message = before_14(message);
     }

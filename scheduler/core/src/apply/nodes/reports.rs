@@ -155,8 +155,15 @@ impl State {
             if node.session_epoch != lost.session_epoch || node.state() == NodeState::Lost {
                 continue;
             }
-            let reason = "no heartbeat within the lease and the fencing time: the host or its network is down";
-            self.lose_node(context, &lost.node, reason);
+            let reason = if context.user.is_empty() || !self.level.has(Feature::PRECISE_REASONS) {
+                "no heartbeat within the lease and the fencing time: the host or its network is down".to_owned()
+            } else {
+                format!(
+                    "its agent did not respond, and {} marked it as lost",
+                    context.user
+                )
+            };
+            self.lose_node(context, &lost.node, &reason);
         }
         Ok(Reply::None)
     }

@@ -222,4 +222,13 @@ impl Feature {
     pub const PREPARATION_TIMES: Self = Self(15);
     /// A failing disk, a fabric that is not ready and a shutdown exclude any number of nodes.
     pub const HOST_FAULTS: Self = Self(15);
+
+    /// Elastic attempts record their sizes and former nodes, and continue if a node cannot join.
+    pub const ELASTIC_HISTORY: Self = Self(16);
+    /// Jobs that could not start on a node at the same time count as one fault.
+    pub const SIMULTANEOUS_FAULTS: Self = Self(16);
+    /// A check that failed in a manual node test is remembered until it passes.
+    pub const UNRESOLVED_CHECKS: Self = Self(16);
+    /// Stored messages name `--time` for a time limit, and the user who marked a node as lost.
+    pub const PRECISE_REASONS: Self = Self(16);
 }

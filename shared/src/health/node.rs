@@ -156,11 +156,25 @@ pub fn of_node(node: &Node, now: &Timestamp) -> Vec<Problem> {
 fn failed_test(node: &Node) -> Option<Problem> {
     let test = node.last_test.as_ref()?;
     let is_held = node.conditions.iter().any(|it| it.name == NODE_TEST_FAILS);
-    (test.result() == NodeTestResult::Failed && !is_held).then(|| {
-        let message = format!("it failed its last node test: {}", test.reason);
-        let remedy = "drain the node or fix the cause, then run `trainyard node test -n NODE`";
-        Problem::new(Severity::Warning, Kind::Degraded, &message, remedy).since(test.time)
-    })
+    let has_failed = test.result() == NodeTestResult::Failed;
+    if is_held || !has_failed && test.unresolved_checks.is_empty() {
+        return None;
+    }
+    let (message, remedy) = if has_failed {
+        (
+            format!("it failed its last node test: {}", test.reason),
+            "drain the node or fix the cause, then run `trainyard node test -n NODE`",
+        )
+    } else {
+        let checks = test.unresolved_checks.join(", ");
+        (
+            format!(
+                "it failed checks of an earlier node test that have not passed since: {checks}"
+            ),
+            "repeat that test with the same nodes and options, or dismiss this with `trainyard node retry -n NODE`",
+        )
+    };
+    Some(Problem::new(Severity::Warning, Kind::Degraded, &message, remedy).since(test.time))
 }
 
 fn drained(drain: &NodeReservation) -> Problem {

@@ -77,8 +77,8 @@ pub(crate) enum Command {
     Reserve(ReserveArgs),
     /// Remove reservations from a node
     Release(ReleaseArgs),
-    /// Retry the setup of an unusable node, try again to power it on, or offer its GPUs again after
-    /// a reset
+    /// Retry the setup of an unusable node, try again to power it on, offer its GPUs again after a
+    /// reset, or dismiss the failed checks of earlier tests
     Retry(NodesArg),
     /// Declare that an unresponsive node is powered off or its tasks are dead, so that its jobs
     /// restart now

@@ -200,3 +200,25 @@ fn a_quarantined_node_waits_for_its_test() {
     assert_eq!(state(&w, "n1"), NodeState::Ready);
     assert_eq!(orders(&w, policy), Orders::default());
 }
+
+#[test]
+fn the_warning_of_a_manual_test_stays_until_its_check_passes_or_is_dismissed() {
+    use NodeTestResult::{Failed, Passed};
+    let name = "nodes/n1".to_owned();
+    let retry = Kind::RetryNode(store::RetryNode { name });
+    for clearing in [result("n1", Passed, "network", false), retry] {
+        let mut w = world(2);
+        let problems = |w: &World| {
+            let node = w.state.node("nodes/n1").unwrap();
+            assert_eq!(node.state(), NodeState::Ready);
+            trainyard_shared::health::of_node(&node, &w.time()).len()
+        };
+        w.ok(result("n1", Failed, "network", false));
+        // The manual failure must not keep the node out of service after an automatic one.
+        w.ok(result("n1", Failed, "disk", true));
+        w.ok(result("n1", Passed, "disk", true));
+        assert_eq!(problems(&w), 1);
+        w.ok(clearing);
+        assert_eq!(problems(&w), 0);
+    }
+}

@@ -19,6 +19,7 @@ use trainyard_store::v1::{RecordNodeTest, Start, StartNodeTest};
 use crate::apply::context::{Applied, Context, alive, incomplete, parse};
 use crate::model::capacity::{self, Part};
 use crate::model::job::NODE_TEST_CLUSTER;
+use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::node_tests::{
     EXPERIMENT, NODE_TEST_FAILS, WORKSPACE, WORKSPACE_UID, is_held, is_newly_quarantined,
@@ -158,11 +159,22 @@ impl State {
             .ok_or_else(|| incomplete("status"))?;
         let held = is_held(node);
         let before = node.last_test.clone().filter(|_| held).unwrap_or_default();
+        let earlier = node
+            .last_test
+            .iter()
+            .flat_map(|test| &test.unresolved_checks);
+        let mut unresolved: BTreeSet<&String> = earlier
+            .filter(|check| !command.passed_checks.contains(check))
+            .collect();
+        if !command.automatic && self.level.has(Feature::UNRESOLVED_CHECKS) {
+            unresolved.extend(&found.failed_checks);
+        }
         let mut status = NodeTestStatus {
             result: found.result,
             time: Some(context.now),
             reason: cut(found.reason.trim_end_matches('.'), REASON_MAX).into_owned(),
             failed_checks: before.failed_checks,
+            unresolved_checks: unresolved.into_iter().cloned().collect(),
         };
         status
             .failed_checks

@@ -71,6 +71,14 @@ impl State {
             .nodes
             .get_mut(name)
             .ok_or_else(|| Refusal::not_found(name))?;
+        let unresolved = node
+            .last_test
+            .as_mut()
+            .map(|test| &mut test.unresolved_checks);
+        let dismisses_checks = unresolved.is_some_and(|checks| !std::mem::take(checks).is_empty());
+        if dismisses_checks {
+            context.changed(Change::Node(name.clone()));
+        }
         let setup_failed = node
             .setup
             .as_ref()
@@ -97,7 +105,7 @@ impl State {
         } else if setup_failed && node.state() != NodeState::Lost {
             self.forgive(context, name);
             self.order_setup(context, name);
-        } else if self.forgive(context, name) || retries_gpus || was_held {
+        } else if self.forgive(context, name) || retries_gpus || was_held || dismisses_checks {
             // What its agent finds is told by the agent alone.
         } else if let Some(reason) = reported {
             let message = format!(

@@ -378,6 +378,7 @@ impl Test {
                     .map(reason)
                     .unwrap_or_default(),
                 failed_checks: failed.into_iter().collect(),
+                unresolved_checks: Vec::new(),
             }),
             automatic: self.jobs.automatic,
         };

@@ -215,7 +215,14 @@ impl State {
         let uncounted = job.avoided_nodes.iter().filter(|avoided| !avoided.counted);
         for avoided in uncounted.filter(|avoided| !runs_on(&job, &avoided.node)) {
             let evidence = Evidence::of(&job, &avoided.node, avoided.reason.clone(), false);
-            self.add_fault(context, &evidence, &avoided.time.unwrap_or_default());
+            // A missing file may have appeared on all nodes since the job failed. So only a failure
+            // after this moment is further evidence.
+            if self.add_fault(context, &evidence, &avoided.time.unwrap_or_default())
+                && self.level.has(Feature::SIMULTANEOUS_FAULTS)
+                && let Some(node) = self.nodes.get_mut(&avoided.node)
+            {
+                node.faults_since = Some(context.now);
+            }
         }
         self.jobs.edit(name, |edited| {
             for avoided in &mut edited.avoided_nodes {
@@ -293,23 +300,24 @@ impl State {
         (is_quick && !is_flaky && !runs_on(job, node)).then_some((evidence, time))
     }
 
-    /// Counts a failure at that time against a node.
-    fn add_fault(&mut self, context: &mut Context, evidence: &Evidence, at: &Timestamp) {
+    /// Counts a failure at that time against a node. Returns whether it counted.
+    fn add_fault(&mut self, context: &mut Context, evidence: &Evidence, at: &Timestamp) -> bool {
         if self.is_blame_suspended(&evidence.node) {
-            return;
+            return false;
         }
         let Some(node) = self.nodes.get_mut(&evidence.node) else {
-            return;
+            return false;
         };
         let is_settled =
             |since: &Timestamp| time::passed(since, &context.now) && !time::passed(since, at);
         if reports_error(node) || node.faults_since.as_ref().is_some_and(is_settled) {
-            return;
+            return false;
         }
         node.faults = node.faults.saturating_add(1);
         if node.faults >= MAX_FAULTS || node.quarantine.is_some() {
             self.quarantine(context, evidence);
         }
+        true
     }
 
     fn edit_attempt(&mut self, name: &str, change: impl FnOnce(&mut Attempt)) {

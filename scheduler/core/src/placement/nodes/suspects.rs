@@ -12,12 +12,14 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, AttemptPhase, Job, NodeQuarantine, WaitingForStorage};
+use trainyard_shared::health::outage;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::{NodeTally, NodeVerdict, SimilarJobs, Verdict};
 
 use super::shared_outage::is_last_to_recover;
 use crate::model::capacity::Shape;
 use crate::model::cause::{Failure, failure};
+use crate::model::job::workspace_of;
 use crate::model::time;
 use crate::state::index::fleet::Fleet;
 use crate::state::node_failures::is_review_due;
@@ -49,6 +51,8 @@ const LONGEST_WAIT_S: i64 = 600;
 const STORAGE_PAUSE_S: i64 = 4;
 /// Most running jobs of an experiment that are examined.
 const EXAMINED: usize = 256;
+/// Most finished jobs that are examined. Each has to be decoded.
+const FINISHED_EXAMINED: usize = 32;
 
 /// What follows from a node's failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,6 +131,31 @@ impl<'a> Trial<'a> {
         is_alone && self.now.saturating_sub(self.set.last_failure) >= ALONE_S
     }
 
+    /// Whether the jobs only failed to start, and nothing shows that they could have started on
+    /// another node at that time. A missing file may have appeared since.
+    fn may_have_failed_anywhere(&self, tally: &NodeTally) -> bool {
+        let (state, set) = (self.state, self.set);
+        let node = state.nodes.get(&tally.node);
+        let has_outage = node.is_some_and(|node| outage::among(&node.conditions).is_some());
+        let started_meanwhile = |run: &Attempt| {
+            run.number == 1
+                && start_of(run) <= tally.last_failure
+                && (run.launch_time.is_some() || run.exit_code == Some(0))
+        };
+        let finished = state.indexes.finished.get(workspace_of(&set.experiment));
+        let finished = finished
+            .into_iter()
+            .flat_map(|jobs| jobs.range((tally.first_start, 0, 0, 0)..));
+        let mut similar = finished
+            .take(FINISHED_EXAMINED)
+            .filter_map(|(_, name)| state.jobs.lean(name))
+            .filter(|job| key_of(job) == set.key);
+        !(tally.has_started
+            || has_outage
+            || self.running().iter().any(|(_, run)| started_meanwhile(run))
+            || similar.any(|job| job.attempts.iter().any(started_meanwhile)))
+    }
+
     fn findings(&self) -> impl Iterator<Item = (&'a str, Finding)> {
         let tallies = || self.set.nodes.iter();
         let all = || tallies().map(|tally| self.find(tally)).collect();
@@ -151,8 +180,10 @@ impl<'a> Trial<'a> {
                 let mut running = self.running().iter();
                 running.any(|(node, run)| *node == tally.node && start_of(run) >= tally.first_start)
             };
-            let is_due = tally.quarantines == 0 && tally.failures > FEW;
-            return match is_due && self.now.saturating_sub(since) >= TEST_S && !is_tested() {
+            let is_due = tally.quarantines == 0
+                && tally.failures > FEW
+                && self.now.saturating_sub(since) >= TEST_S;
+            return match is_due && !is_tested() && !self.may_have_failed_anywhere(tally) {
                 true => Finding::Verdict(Verdict::Quarantine),
                 false => Finding::Nothing,
             };

@@ -34,6 +34,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.boxed(".trainyard.v1.JobSummary.attempt");
     config.boxed(".trainyard.v1.JobSummary.details");
     config.boxed(".trainyard.v1.Attempt.usage");
+    config.boxed(".trainyard.v1.Attempt.elastic");
+    config.boxed(".trainyard.v1.AttemptNode.join");
     config.boxed(".trainyard.v1.AttemptNodeStatus.usage");
     config.boxed(".trainyard.v1.AttemptNodeStatus.subtasks");
     config.boxed(".trainyard.v1.AttemptNodeStatus.task_totals");

@@ -211,9 +211,12 @@ impl Problem {
         time: Timestamp,
     ) -> Problem {
         let node = node_name(assignment);
+        let own = assignment.nodes.get(assignment.node_index as usize);
+        let has_joined = own.is_some_and(|part| part.epoch != 0);
+        let place = if has_joined { " there" } else { "" };
         let message = format!(
-            "The job preparation exited with status {exit_code}{} on {node}, so the job was not started; see {stderr} \
-             in the stdouterr directory.",
+            "The job preparation exited with status {exit_code}{} on {node}, so the job was not started{place}; see \
+             {stderr} in the stdouterr directory.",
             signal_words(exit_code)
         );
         Problem {

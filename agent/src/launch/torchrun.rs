@@ -111,12 +111,19 @@ pub(super) fn plan(
     if is_module {
         preflight.files.clear();
     }
-    let mut task = context.task(
-        format!("torchrun-{node}"),
-        command,
-        &format!("-{node}"),
-        env,
-    );
+    // Each run in a position has its own logs, so that none replaces those of a lost node.
+    let own = context
+        .assignment
+        .nodes
+        .get(context.assignment.node_index as usize);
+    let suffix = match own
+        .and_then(|part| part.join.as_ref())
+        .map_or(0, |join| join.earlier_runs)
+    {
+        0 => format!("-{node}"),
+        earlier => format!("-{node}.{}", earlier.saturating_add(1)),
+    };
+    let mut task = context.task(format!("torchrun-{node}"), command, &suffix, env);
     if settings.min_nodes > 0 && node > 0 {
         // A node that came in the place of a lost one may find the others done.
         task.purpose = Purpose::Follower;

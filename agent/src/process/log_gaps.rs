@@ -5,7 +5,7 @@
 //! the gap therefore passes the notice on, and the notice tells this kind of gap from bytes that
 //! have only moved to the share.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
@@ -154,12 +154,23 @@ pub(crate) fn set_log_aside(
     name: &OsStr,
     attempt: u32,
 ) -> std::io::Result<()> {
-    let mut kept = name.to_owned();
-    kept.push(format!(".attempt-{attempt}"));
+    let kept = kept_name(name, attempt);
     match nix::fcntl::renameat(directory, name, directory, kept.as_os_str()) {
         Ok(()) | Err(nix::Error::ENOENT) => Ok(()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Whether [`set_log_aside`] has kept a log of this attempt.
+pub(crate) fn is_set_aside(directory: &OwnedFd, name: &OsStr, attempt: u32) -> bool {
+    let flags = nix::fcntl::AtFlags::AT_SYMLINK_NOFOLLOW;
+    nix::sys::stat::fstatat(directory, kept_name(name, attempt).as_os_str(), flags).is_ok()
+}
+
+fn kept_name(name: &OsStr, attempt: u32) -> OsString {
+    let mut kept = name.to_owned();
+    kept.push(format!(".attempt-{attempt}"));
+    kept
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Small accessors for protocol messages that every program needs.
 
 use trainyard_proto::v1::{
-    ExecutionState, Job, JobAction, JobArrayMember, JobChange, JobSpec, NameValuePair, ResourceId,
+    Attempt, AttemptNode, AttemptNodePhase, ExecutionState, Job, JobAction, JobArrayMember,
+    JobChange, JobSpec, NameValuePair, ResourceId,
 };
 
 use crate::job::error_code::ErrorCode;
@@ -35,6 +36,41 @@ pub fn is_final(state: ExecutionState) -> bool {
         | ExecutionState::Running
         | ExecutionState::Terminating => false,
     }
+}
+
+/// The nodes that have left an elastic attempt and no longer have a position in it, oldest first.
+#[must_use]
+pub fn former_nodes(attempt: &Attempt) -> &[AttemptNode] {
+    attempt
+        .elastic
+        .as_ref()
+        .map_or(&[], |history| &history.former_nodes)
+}
+
+/// The former nodes of an attempt, and then its positions. A node can appear several times.
+pub fn all_parts(attempt: &Attempt) -> impl DoubleEndedIterator<Item = &AttemptNode> + Clone {
+    former_nodes(attempt).iter().chain(&attempt.nodes)
+}
+
+/// Whether the position has a node, other than a lost one that an elastic attempt continued
+/// without. The schedulers give such a node an exit code.
+#[must_use]
+pub fn is_held(attempt: &Attempt, part: &AttemptNode) -> bool {
+    let mut status = part.status.iter().filter(|_| attempt.min_nodes > 0);
+    !part.node.is_empty()
+        && !status
+            .any(|status| status.phase() == AttemptNodePhase::Lost && status.exit_code.is_some())
+}
+
+/// The nodes that an attempt holds, or held at its end.
+pub fn held_nodes(attempt: &Attempt) -> impl Iterator<Item = &AttemptNode> + Clone {
+    attempt.nodes.iter().filter(|part| is_held(attempt, part))
+}
+
+/// Whether the node could not join a running elastic attempt, which continues without it.
+#[must_use]
+pub fn failed_to_join(part: &AttemptNode) -> bool {
+    part.join.iter().any(|join| join.failure_time.is_some())
 }
 
 /// The clusters in which a job may start, in order of preference.

@@ -7,7 +7,7 @@ use prost_types::Timestamp;
 use trainyard_agent::layout::AttemptKey;
 use trainyard_core::levels::{Feature, Level};
 use trainyard_proto::v1::{AttemptNodePhase, AttemptOutcome, AttemptPhase, Job, JobSpec};
-use trainyard_shared::job::accessors::{forbids_requeue, has_ended};
+use trainyard_shared::job::accessors::{forbids_requeue, has_ended, held_nodes};
 
 use crate::clock::{MS, Nanos, SECOND};
 
@@ -139,4 +139,36 @@ pub(crate) fn wrongly_requeued(job: &Job) -> Option<String> {
         |it: AttemptOutcome| matches!(it, AttemptOutcome::NodeLost | AttemptOutcome::Preempted);
     (forbids_requeue(job.spec.as_ref()?) && earlier.iter().any(|it| lost_nodes(it.outcome())))
         .then(|| format!("{} was requeued despite noRequeue", job.name))
+}
+
+/// Whether a running elastic attempt is charged for other GPUs than it holds, or fails for the
+/// preparation of a new node while it has enough of its first nodes.
+pub(crate) fn wrongly_resized(job: &Job) -> Option<String> {
+    let attempt = job.attempts.last()?;
+    let charged: u32 = attempt
+        .elastic
+        .as_ref()?
+        .periods
+        .last()?
+        .gpus
+        .values()
+        .sum();
+    let held: usize = held_nodes(attempt).map(|part| part.gpus.len()).sum();
+    if attempt.phase() == AttemptPhase::Run && charged as usize != held {
+        return Some(format!(
+            "{} holds {held} GPUs and is charged for {charged}",
+            job.name
+        ));
+    }
+    let error = attempt
+        .errors
+        .first()
+        .filter(|error| error.code == "MountFailed")?;
+    let (new, first): (Vec<_>, Vec<_>) = held_nodes(attempt).partition(|part| part.join.is_some());
+    let mut errors = new
+        .iter()
+        .flat_map(|part| &part.status)
+        .flat_map(|status| &status.errors);
+    (errors.any(|own| own == error) && first.len() >= attempt.min_nodes as usize)
+        .then(|| format!("{} has failed for a node that could not join", job.name))
 }

@@ -34,7 +34,7 @@ use trainyard_shared::job::accessors::has_ended;
 use trainyard_store::v1::{Command, command::Kind};
 
 use crate::clock::Nanos;
-use crate::job_checks::{Numbers, Timing, wrongly_requeued, wrongly_started};
+use crate::job_checks::{Numbers, Timing, wrongly_requeued, wrongly_resized, wrongly_started};
 
 /// States are compared at each index that this divides: encoding one is dear.
 const COMPARE_EVERY: u64 = 16;
@@ -233,6 +233,7 @@ impl Witness {
             violation = violation.or_else(|| self.timing.judge(job.as_ref()?, level, now));
             violation = violation.or_else(|| self.numbers.judge(job.as_ref()?, level));
             violation = violation.or_else(|| wrongly_requeued(job.as_ref()?));
+            violation = violation.or_else(|| wrongly_resized(job.as_ref()?));
             violation = violation.or_else(|| wrongly_started(job.as_ref()?));
             violation = violation.or_else(|| self.steps.judge(job.as_ref()?));
             let ended = job.as_ref().is_none_or(|job| has_ended(job));

@@ -342,7 +342,8 @@ fn limit_local_copy(spool: &File, copy: &File, length: u64, most: u64) {
 fn open_target(user: &AsUser<'_>, path: &UserPath, attempt: u32) -> io::Result<File> {
     let (directory, name) = path.split().ok_or(io::ErrorKind::InvalidInput)?;
     let directory = user.open_own_directory(&directory)?;
-    if attempt > 1 {
+    // A node that returns to an elastic attempt finds its own log, not the previous attempt's.
+    if attempt > 1 && !log_gaps::is_set_aside(&directory, name, attempt - 1) {
         set_log_aside(&directory, name, attempt - 1)?;
     }
     let file = user.open_log(&directory, name)?;

@@ -5,6 +5,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptOutcome, AttemptPhase, BatchAiError,
     FailureCause, Step,
 };
+use trainyard_shared::job::accessors::{failed_to_join, former_nodes, held_nodes, is_held};
 use trainyard_shared::text::{escape, plural};
 
 use super::outcome::error_text;
@@ -71,11 +72,12 @@ pub(super) fn attempt_lines(
     lines.extend(causes.iter().map(|error| error_text(error)));
     // Do not repeat the attempt's errors for each node.
     let known: Vec<&BatchAiError> = known.iter().chain(&attempt.errors).collect();
-    // An elastic job may have places that no node has taken.
-    let taken = attempt.nodes.iter().filter(|node| !node.node.is_empty());
-    let free = attempt.nodes.len() - taken.clone().count();
-    lines.extend(taken.map(|node| node_line(node, &known)));
-    if free > 0 {
+    lines.extend(held_nodes(attempt).map(|node| node_line(node, &known)));
+    let unfilled = attempt.nodes.iter().filter(|node| !is_held(attempt, node));
+    let free = unfilled.clone().count();
+    let departed = former_nodes(attempt).iter().chain(unfilled);
+    lines.extend(departed.filter(|node| !node.node.is_empty()).map(departure));
+    if free > 0 && attempt.outcome() == AttemptOutcome::Unspecified {
         lines.push(format!("{free} more will join as nodes become free"));
     }
     let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
@@ -85,6 +87,20 @@ pub(super) fn attempt_lines(
             .map(|step| step_line(step, attempt, now)),
     );
     lines
+}
+
+/// Why a node has left an elastic attempt.
+pub(super) fn departure(node: &AttemptNode) -> String {
+    let name = last_segment(&node.node);
+    if !failed_to_join(node) {
+        return format!("{name} was lost, and the job continued without it");
+    }
+    let error = node
+        .status
+        .as_ref()
+        .and_then(|status| status.errors.first());
+    let reason = error.map_or_else(String::new, |error| format!(": {}", error_text(error)));
+    format!("{name} could not join, and the job continued without it{reason}")
 }
 
 /// `step 0 (python): 4 tasks on 2 nodes, exit code 0 after 5s`.

@@ -222,4 +222,5 @@ def is_preparation(name: re.Match[str]) -> bool:
 def order(name: re.Match[str]) -> tuple[bool, int, str, bool]:
     """Sorts logs: the preparation first, then ranks by number, and stdout before stderr."""
     source = name["source"] or "0"
-    return not is_preparation(name), int(source) if source.isdecimal() else 1 << 64, source, name["stream"] == "err"
+    position = source.partition(".")[0]
+    return not is_preparation(name), int(position) if position.isdecimal() else 1 << 64, source, name["stream"] == "err"

@@ -18,6 +18,8 @@ use trainyard_store::v1::{
 use crate::apply::context::{Applied, Context, set_state};
 use crate::model::attempt::{keep_history, may_take, replaceable, vacancy};
 use crate::model::job::{cluster_of, clusters_of, is_early, is_startable, queue_key, workspace_of};
+use crate::model::joins;
+use crate::model::levels::Feature;
 use crate::model::outcome::Reply;
 use crate::model::{capacity, stops};
 use crate::rules::admission::Admission;
@@ -358,9 +360,9 @@ impl State {
         else {
             return;
         };
-        let mut nodes = attempt.nodes.iter_mut();
-        if let Some(lost) = nodes.find(|n| n.node == replacement.lost) {
-            *lost = node;
+        let mut nodes = attempt.nodes.iter();
+        if let Some(position) = nodes.position(|n| n.node == replacement.lost) {
+            joins::replace(attempt, position, node);
         }
         self.job_changed(context, &replacement.job);
     }
@@ -414,8 +416,10 @@ impl State {
         };
         let spec = job.spec.as_ref();
         let torchrun = spec.and_then(|spec| spec.torchrun_settings.as_ref());
+        let min_nodes = torchrun.map_or(0, |settings| settings.min_nodes);
         job.attempts.push(Attempt {
-            min_nodes: torchrun.map_or(0, |settings| settings.min_nodes),
+            min_nodes,
+            elastic: (min_nodes > 0 && self.level.has(Feature::ELASTIC_HISTORY)).then(Box::default),
             number,
             epoch: context.index,
             nodes,

@@ -4,6 +4,7 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Gpu, Job, Node};
+use trainyard_shared::job::accessors::held_nodes;
 use trainyard_shared::job::gpu_links::{NUMA, NVLINK, SWITCH, closeness};
 use trainyard_shared::names::last_segment;
 
@@ -21,9 +22,8 @@ const FIRST_REPORT_MS: u64 = 3_000;
 pub(crate) fn of(state: &State, job: &Job) -> String {
     let running = |attempt: &&Attempt| attempt.phase() != AttemptPhase::Ended;
     let attempt = job.attempts.last().filter(running);
-    let parts = attempt.map_or(&[][..], |attempt| &attempt.nodes);
+    let parts = attempt.into_iter().flat_map(held_nodes);
     let held: Vec<(&AttemptNode, &Node)> = parts
-        .iter()
         .filter_map(|part| Some((part, state.nodes.get(&part.node)?)))
         .collect();
     match held[..] {

@@ -9,7 +9,7 @@
 //!
 //! An elastic attempt (`min_nodes`, torchrun's elastic range) continues after losing nodes, as long
 //! as its first node and enough others remain. It may also start with empty slots, which placement
-//! fills later.
+//! fills later: see [`joins`].
 //!
 //! The outcome is decided when the attempt enters STOP. Until the attempt has ended, the outcome
 //! changes in only three cases: a success does not get its files into an object store, a failure
@@ -23,10 +23,10 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptNodeStatus, AttemptOutcome, AttemptPhase,
     BatchAiError,
 };
-use trainyard_shared::job::accessors::detail;
+use trainyard_shared::job::accessors::{detail, failed_to_join};
 use trainyard_shared::job::error_code::ErrorCode;
 
-use crate::model::{time, uploads};
+use crate::model::{joins, time, uploads};
 
 /// Most errors that [`killed`] returns.
 const KILLED_MAX: usize = 4;
@@ -53,10 +53,7 @@ pub(crate) fn phase_of(node: &AttemptNode) -> AttemptNodePhase {
 
 /// Stores a node's report, unless the node is CLEANED or LOST. Returns whether anything changed.
 pub(crate) fn merge_status(node: &mut AttemptNode, reported: &AttemptNodeStatus) -> bool {
-    if matches!(
-        phase_of(node),
-        AttemptNodePhase::Cleaned | AttemptNodePhase::Lost
-    ) {
+    if is_released(node) {
         return false;
     }
     if reported.phase() == AttemptNodePhase::Lost {
@@ -78,6 +75,9 @@ pub(crate) fn mark_lost(node: &mut AttemptNode) {
 
 /// Moves the attempt on as far as its nodes' reports allow.
 pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
+    if attempt.elastic.is_some() {
+        follow_joins(attempt, now);
+    }
     match attempt.phase() {
         AttemptPhase::Prepare | AttemptPhase::Run => {
             let goes_on = goes_on(attempt);
@@ -104,7 +104,7 @@ pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
                 matches!(
                     phase_of(n),
                     AttemptNodePhase::Exited | AttemptNodePhase::Lost
-                )
+                ) || joins::is_unlaunched(n)
             }) {
                 stop(attempt, AttemptOutcome::Succeeded, Some(0), Vec::new());
             }
@@ -112,19 +112,41 @@ pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
         AttemptPhase::Stop => blame_lost_node(attempt),
         AttemptPhase::Unspecified | AttemptPhase::Ended => {}
     }
-    let done = attempt.nodes.iter().all(|n| {
-        matches!(
-            phase_of(n),
-            AttemptNodePhase::Cleaned | AttemptNodePhase::Lost
-        )
-    });
-    if attempt.phase() == AttemptPhase::Stop && done {
+    if attempt.phase() == AttemptPhase::Stop && attempt.nodes.iter().all(is_released) {
         revoke_unsaved_success(attempt);
         attempt.set_phase(AttemptPhase::Ended);
         let measured = measured_end(attempt).filter(|end| !time::are_near(end, now, REPORT_MS));
         attempt.end_time = Some(measured.unwrap_or(*now));
         attempt.release_time = measured.and(Some(*now));
     }
+}
+
+/// Marks the nodes that could not join, and vacates their positions when they have cleaned up.
+fn follow_joins(attempt: &mut Attempt, now: &Timestamp) {
+    for position in 0..attempt.nodes.len() {
+        joins::note_launch(&mut attempt.nodes[position], now);
+        let part = &attempt.nodes[position];
+        let is_dropped = has_failed(part)
+            && !is_gone(part)
+            && joins::is_join_failure(part, now)
+            && goes_on(attempt)
+            && nodes_left(attempt) > attempt.min_nodes as usize;
+        let part = &mut attempt.nodes[position];
+        if is_dropped {
+            part.join.get_or_insert_default().failure_time = Some(*now);
+        }
+        if failed_to_join(part) && is_released(part) {
+            joins::replace(attempt, position, vacancy());
+        }
+    }
+}
+
+/// Whether nothing of the attempt is left on the node.
+fn is_released(node: &AttemptNode) -> bool {
+    matches!(
+        phase_of(node),
+        AttemptNodePhase::Cleaned | AttemptNodePhase::Lost
+    )
 }
 
 /// An attempt has not succeeded if a node could not upload its files, or was lost before it had.
@@ -187,16 +209,21 @@ pub(crate) fn is_vacant(place: &AttemptNode) -> bool {
 
 /// Whether an elastic attempt can do without the nodes that it has lost.
 fn goes_on(attempt: &Attempt) -> bool {
-    let left = attempt.nodes.iter().filter(|node| !is_gone(node)).count();
     attempt.min_nodes > 0
         && attempt.phase() == AttemptPhase::Run
         && attempt.nodes.first().is_some_and(|master| !is_gone(master))
-        && u32::try_from(left).is_ok_and(|left| left >= attempt.min_nodes)
+        && nodes_left(attempt) >= attempt.min_nodes as usize
 }
 
-/// Whether the node is lost, or reports that a lost connection or a reboot ended its tasks.
+fn nodes_left(attempt: &Attempt) -> usize {
+    attempt.nodes.iter().filter(|node| !is_gone(node)).count()
+}
+
+/// Whether the node is lost, could not join, or reports that a lost connection or a reboot ended
+/// its tasks.
 fn is_gone(node: &AttemptNode) -> bool {
     match phase_of(node) {
+        _ if failed_to_join(node) => true,
         AttemptNodePhase::Lost => true,
         AttemptNodePhase::Failed | AttemptNodePhase::Cleaned => says_lost(node),
         _ => false,
@@ -242,11 +269,7 @@ pub(crate) fn stop_cause(attempt: &Attempt) -> trainyard_proto::v1::StopCause {
 /// nothing later.
 fn write_off_lost(attempt: &mut Attempt) {
     for node in &mut attempt.nodes {
-        let over = matches!(
-            phase_of(node),
-            AttemptNodePhase::Lost | AttemptNodePhase::Cleaned
-        );
-        if over && is_gone(node) {
+        if is_released(node) && is_gone(node) {
             mark_lost(node);
             let status = node.status.get_or_insert_default();
             status.exit_code.get_or_insert(DONE_WITHOUT);
@@ -330,7 +353,7 @@ pub(crate) fn blame_first(attempt: &mut Attempt) {
         return;
     }
     let failures = attempt.nodes.iter().filter_map(|node| {
-        let status = node.status.as_ref()?;
+        let status = node.status.as_ref().filter(|_| !failed_to_join(node))?;
         let time = status.failure_time.as_ref()?;
         let first = status.errors.first().filter(|error| is_failure(error))?;
         Some(((time.seconds, time.nanos), status.exit_code, first.clone()))
@@ -391,6 +414,20 @@ fn is_past_barrier(phase: AttemptNodePhase) -> bool {
     )
 }
 
+fn has_failed(node: &AttemptNode) -> bool {
+    node.status.iter().any(|status| match status.phase() {
+        AttemptNodePhase::Failed => true,
+        AttemptNodePhase::Exited => status.exit_code.unwrap_or(0) != 0,
+        // An agent that cleaned up without being told to has given the attempt up.
+        AttemptNodePhase::Cleaned => true,
+        AttemptNodePhase::Unspecified
+        | AttemptNodePhase::Preparing
+        | AttemptNodePhase::Prepared
+        | AttemptNodePhase::Running
+        | AttemptNodePhase::Lost => false,
+    })
+}
+
 /// The failure that happened first by the nodes' clocks, if any: exit code and errors. An attempt
 /// that `goes_on` blames no lost node.
 fn first_failure(attempt: &Attempt, goes_on: bool) -> Option<(Option<i32>, Vec<BatchAiError>)> {
@@ -398,25 +435,15 @@ fn first_failure(attempt: &Attempt, goes_on: bool) -> Option<(Option<i32>, Vec<B
         .nodes
         .iter()
         .enumerate()
+        .filter(|(_, node)| has_failed(node) && !failed_to_join(node))
         .filter(|(_, node)| !(goes_on && is_gone(node)))
         .filter_map(|(position, node)| {
             let status = node.status.as_ref()?;
-            let failed = match status.phase() {
-                AttemptNodePhase::Failed => true,
-                AttemptNodePhase::Exited => status.exit_code.unwrap_or(0) != 0,
-                // An agent that cleaned up without being told to has given the attempt up.
-                AttemptNodePhase::Cleaned => true,
-                AttemptNodePhase::Unspecified
-                | AttemptNodePhase::Preparing
-                | AttemptNodePhase::Prepared
-                | AttemptNodePhase::Running
-                | AttemptNodePhase::Lost => false,
-            };
             let at = status
                 .failure_time
                 .as_ref()
                 .map_or((i64::MAX, 0), |t| (t.seconds, t.nanos));
-            failed.then_some((at, position, node, status))
+            Some((at, position, node, status))
         })
         .min_by_key(|(at, position, _, _)| (*at, *position))
         .map(|(_, _, node, status)| {

@@ -5,7 +5,7 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, ExecutionState, Job, PrintedMetric, SchedulingPriority};
-use trainyard_shared::job::accessors::is_final;
+use trainyard_shared::job::accessors::{held_nodes, is_final};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::log_metrics;
 
@@ -59,7 +59,7 @@ impl<'a> Digest<&'a str> {
         let attempt = shown_attempt(job);
         let node_count = spec.map_or(0, |spec| spec.node_count);
         let requested = spec.and_then(|spec| spec.resources_per_node?.gpus);
-        let held = attempt.map(|it| it.nodes.iter().map(|node| node.gpus.len()).sum::<usize>());
+        let held = attempt.map(|it| held_nodes(it).map(|node| node.gpus.len()).sum::<usize>());
         let facts = Facts {
             order: order_key(job),
             number: job.number,

@@ -4,15 +4,19 @@
 //! The parts always add up to GPUs × allocated time. Time counts as productive or idle only if a
 //! node measured it. The manual's page on goodput describes the method.
 
+use std::ops::Range;
+
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptNodeUsage, AttemptOutcome, AttemptPhase,
     AttemptUsage, ExecutionState, FailureCause, Goodput, Job, StalledPeriod, UsageCurve,
 };
+use trainyard_shared::job::accessors::{all_parts, former_nodes};
 use trainyard_shared::job::curve;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::goodput::{Part, parts};
 
+use crate::model::allocation_periods;
 use crate::model::attempt::is_vacant;
 
 /// Most stalled periods of an attempt. The shortest are dropped.
@@ -34,7 +38,14 @@ pub(crate) fn settle(job: &mut Job, now: &Timestamp) {
     }
     let is_lost = is_queued || is_interrupted(attempt);
     let usage = measure(attempt, now, is_lost, |_| None);
-    for status in attempt.nodes.iter_mut().filter_map(|it| it.status.as_mut()) {
+    let former = attempt
+        .elastic
+        .iter_mut()
+        .flat_map(|history| &mut history.former_nodes);
+    for status in former
+        .chain(&mut attempt.nodes)
+        .flat_map(|part| &mut part.status)
+    {
         status.usage = None;
     }
     // Anything else can be computed again, so a short job stores nothing.
@@ -167,10 +178,12 @@ fn measure<'a>(
     let length = seconds(start, attempt.end_time.as_ref().unwrap_or(now));
     let mut usage = attempt.usage.as_deref().cloned().unwrap_or_default();
     let (mut curves, mut warm_up, mut possible) = (Vec::new(), 0.0, 0);
-    for part in &attempt.nodes {
+    for (index, part) in all_parts(attempt).enumerate() {
         let stored = part.status.as_ref().and_then(|it| it.usage.as_deref());
         let end = |it: &AttemptNodeUsage| it.curve.as_ref().map_or(0.0, |it| it.end_seconds);
-        let newer = recent(part).filter(|it| stored.is_none_or(|stored| end(it) > end(stored)));
+        // The samples of a node that has returned belong to its new part.
+        let recent = recent(part).filter(|_| index >= former_nodes(attempt).len());
+        let newer = recent.filter(|it| stored.is_none_or(|stored| end(it) > end(stored)));
         let Some(own) = newer.or(stored).filter(|it| is_valid(it)) else {
             continue;
         };
@@ -187,9 +200,9 @@ fn measure<'a>(
         usage.possible_checkpoint_seconds = possible;
     }
     usage.curve = curve::total(&curves);
-    let gpus = gpus(attempt) as f64;
     let launch = launch_seconds(attempt, length, usage.curve.is_some());
-    usage.goodput = (gpus > 0.0).then(|| {
+    usage.goodput = (gpus(attempt) > 0).then(|| {
+        let gpus = HeldGpus::of(attempt);
         let timeline = Timeline::new(usage.curve.as_ref(), gpus, launch, warm_up, length);
         timeline.split(&usage, is_lost)
     });
@@ -218,9 +231,41 @@ fn launch_seconds(attempt: &Attempt, length: f64, is_measured: bool) -> f64 {
     launch
 }
 
+/// The number of GPUs in each period of an attempt, in seconds from its start.
+struct HeldGpus(Vec<(Range<f64>, f64)>);
+
+impl HeldGpus {
+    fn of(attempt: &Attempt) -> Self {
+        if attempt.elastic.is_none() {
+            return Self(vec![(0.0..f64::INFINITY, gpus(attempt) as f64)]);
+        }
+        let periods = allocation_periods::of(attempt).map(|(ms, period)| {
+            let seconds = ms.start as f64 / 1e3..ms.end as f64 / 1e3;
+            (seconds, f64::from(allocation_periods::gpus(period)))
+        });
+        Self(periods.collect())
+    }
+
+    fn gpu_seconds(&self, from: f64, to: f64) -> f64 {
+        self.0.iter().fold(0.0, |sum, (period, gpus)| {
+            sum + (to.min(period.end) - from.max(period.start)).max(0.0) * gpus
+        })
+    }
+
+    /// The time at which this many GPU-seconds have passed since `from`.
+    fn time_after(&self, from: f64, gpu_seconds: f64) -> f64 {
+        let found = self.0.iter().find_map(|(period, gpus)| {
+            let start = from.max(period.start);
+            let time = start + (gpu_seconds - self.gpu_seconds(from, start)) / gpus;
+            (time <= period.end).then_some(time)
+        });
+        found.unwrap_or(from)
+    }
+}
+
 /// The GPU time of an attempt. All times are in seconds from its start.
 struct Timeline {
-    gpus: f64,
+    gpus: HeldGpus,
     /// The end of the start-up.
     started: f64,
     end: f64,
@@ -236,8 +281,14 @@ struct Step {
 }
 
 impl Timeline {
-    fn new(curve: Option<&UsageCurve>, gpus: f64, launch: f64, warm_up: f64, end: f64) -> Self {
-        let started = (launch + warm_up / gpus).min(end);
+    fn new(
+        curve: Option<&UsageCurve>,
+        gpus: HeldGpus,
+        launch: f64,
+        warm_up: f64,
+        end: f64,
+    ) -> Self {
+        let started = gpus.time_after(launch, warm_up).min(end);
         let mut warm_up = warm_up;
         let spans = curve.into_iter().flat_map(curve::spans);
         let steps = spans.map(|(from, to, point)| {
@@ -274,7 +325,7 @@ impl Timeline {
             busy += step.busy * share;
             idle += step.idle * share;
         }
-        (busy, ((to - from) * self.gpus - idle).max(0.0))
+        (busy, (self.gpus.gpu_seconds(from, to) - idle).max(0.0))
     }
 
     fn split(&self, usage: &AttemptUsage, is_lost: bool) -> Goodput {
@@ -296,14 +347,14 @@ impl Timeline {
             lost -= self.within(from.max(maybe_saved), to).1;
         }
         // The nodes' clocks and the leader's differ slightly, and the total is the leader's.
-        let mut left = self.end * self.gpus;
+        let mut left = self.gpus.gpu_seconds(0.0, self.end);
         let mut take = |seconds: f64| {
             let taken = seconds.max(0.0).min(left);
             left -= taken;
             taken / 3_600.0
         };
         Goodput {
-            startup_gpu_hours: take(self.started * self.gpus),
+            startup_gpu_hours: take(self.gpus.gpu_seconds(0.0, self.started)),
             idle_gpu_hours: take(self.steps.iter().fold(0.0, |sum, step| sum + step.idle)),
             stalled_gpu_hours: take(stalled),
             lost_gpu_hours: take(lost),

@@ -3,6 +3,7 @@
 //!
 //! This layer uses no other layer and never sees the state.
 
+pub(crate) mod allocation_periods;
 pub(crate) mod attempt;
 pub(crate) mod capacity;
 pub(crate) mod cause;
@@ -12,6 +13,7 @@ pub mod goodput;
 pub(crate) mod gpu_choice;
 pub(crate) mod iterators;
 pub(crate) mod job;
+pub(crate) mod joins;
 pub mod levels;
 pub(crate) mod memory;
 pub(crate) mod outcome;

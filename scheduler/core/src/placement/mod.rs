@@ -260,6 +260,7 @@ pub fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
             .find(|begin| *begin > now.seconds)
             .map(|seconds| Timestamp { seconds, nanos: 0 }),
         targets::next_change(state, now),
+        replacements::next_change(state, now),
         state.next_quota_period(now),
         node_reservations::next_change(state, now),
         nodes::suspects::next_change(state, now),

@@ -10,9 +10,11 @@ use trainyard_store::v1::Replacement;
 use crate::model::attempt::{is_vacant, may_take, replaceable};
 use crate::model::capacity::{Part, Shape, count};
 use crate::model::job::cluster_of;
+use crate::model::{joins, time};
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::nodes::fit::FreeCapacity;
 use crate::placement::nodes::selection::Selection;
+use crate::placement::nodes::suspects::Suspects;
 use crate::placement::nodes::team_nodes::TeamNodes;
 use crate::placement::queue::reservations::claimed;
 use crate::placement::run_time::ExpectedRunTime;
@@ -42,8 +44,13 @@ pub(super) fn replacements(
         let (Some(spec), Some(attempt)) = (job.spec.as_ref(), job.attempts.last()) else {
             continue;
         };
+        let pauses = joins::pauses(attempt, now).into_iter();
+        let Some(mut closed) = pauses.map(|(node, _)| node).collect::<Option<Vec<&str>>>() else {
+            continue;
+        };
         let one = Shape::new(Part::of(spec), 1);
         let cluster = cluster_of(job);
+        closed.extend(Suspects::new(state, cluster, now.seconds).closed(job));
         let room = rooms
             .entry(cluster)
             .or_insert_with(|| FreeCapacity::new(state, cluster, now, absent));
@@ -68,6 +75,7 @@ pub(super) fn replacements(
                 let allowed = |node: &str| {
                     may_take(attempt, &lost.node, node)
                         && !taken.contains(node)
+                        && !closed.contains(&node)
                         && reserved.allows(&job.name, length.limit, node)
                         && suits(node)
                         && !lacking.contains(&node)
@@ -92,6 +100,14 @@ pub(super) fn replacements(
         }
     }
     found
+}
+
+/// When the next pause after a failure to join ends.
+pub(super) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
+    let short = state.indexes.short.iter();
+    let attempts = short.filter_map(|name| state.jobs.open(name)?.attempts.last());
+    let pauses = attempts.flat_map(|attempt| joins::pauses(attempt, now));
+    pauses.map(|(_, end)| end).min_by_key(time::key)
 }
 
 /// Whether a job of the cluster's queue could run some time.

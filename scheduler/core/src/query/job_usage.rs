@@ -5,9 +5,9 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     AllocatedGpu, Goodput, GpuAllocation, JobAttemptUsage, JobUsage, ListGpuAllocationsResponse,
 };
+use trainyard_shared::job::accessors::held_nodes;
 use trainyard_shared::job::goodput::parts;
 
-use crate::model::attempt::is_vacant;
 use crate::model::goodput;
 use crate::model::job::{cluster_of, workspace_of};
 use crate::model::samples::Samples;
@@ -61,7 +61,7 @@ impl State {
                 continue;
             };
             let mut gpus = Vec::new();
-            for part in attempt.nodes.iter().filter(|part| !is_vacant(part)) {
+            for part in held_nodes(attempt) {
                 let measured = samples.of(&part.node, job).map_or(&[][..], |it| &it.gpus);
                 gpus.extend(part.gpus.iter().map(|index| {
                     let measured = measured.iter().find(|gpu| gpu.index == *index);

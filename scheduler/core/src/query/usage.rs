@@ -5,7 +5,7 @@
 //! the end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::ops::Range;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
@@ -57,15 +57,9 @@ struct Totals {
 impl State {
     /// The records now. Attempts that have not ended count up to `now`.
     pub fn accounts(&self, samples: &Samples, now: &Timestamp) -> Accounts {
-        let mut live = self.live_usage(now);
-        for record in live.iter_mut().filter(|record| record.gpus > 0) {
-            let job = self.jobs.open(&record.job);
-            let detail = job.and_then(|job| self.usage_detail(job, samples, now));
-            record.detail = detail.map(Arc::new);
-        }
         Accounts {
             ledger: self.usage.clone(),
-            live,
+            live: self.live_usage(Some(samples), now),
             now: (now.seconds, now.nanos),
             workspaces: None,
         }
@@ -167,10 +161,10 @@ fn add<'a>(
         }
         (UsageGrouping::Month | UsageGrouping::Day, _) => {
             let mut start = from.max(record.start);
-            while let Some((group, end)) = period_of(by, start.0) {
-                let end = to.min((end, 0));
+            while let Some((group, period)) = period_of(by, start.0) {
+                let end = to.min((period.end, 0));
                 let row = rows.entry(group).or_default();
-                row.add(record, record.gpus, start, end);
+                row.add(record, record.gpus, from.max((period.start, 0)), end);
                 if end >= to.min(record.end) {
                     break;
                 }
@@ -183,24 +177,26 @@ fn add<'a>(
     row.add(record, record.gpus, from, to);
 }
 
-/// The month or the day that contains this second, and its end.
-fn period_of<'a>(by: UsageGrouping, seconds: i64) -> Option<(Group<'a>, i64)> {
+/// The month or the day that contains this second.
+fn period_of<'a>(by: UsageGrouping, seconds: i64) -> Option<(Group<'a>, Range<i64>)> {
     if by == UsageGrouping::Month {
-        return time::month_of(seconds).map(|month| (Group::Month(month.start), month.end));
+        return time::month_of(seconds).map(|month| (Group::Month(month.start), month));
     }
     let start = seconds - seconds.rem_euclid(DAY_S);
-    Some((Group::Day(start), start.checked_add(DAY_S)?))
+    Some((Group::Day(start), start..start.checked_add(DAY_S)?))
 }
 
 impl Totals {
     /// Adds what `gpus` of the record's GPUs used within the period.
     fn add(&mut self, record: &Record, gpus: u32, from: Moment, to: Moment) {
+        // An attempt counts with the first of its records in the period.
+        let is_first = !record.continued || record.start <= from || self.sum.attempts == 0;
         let mut sum = Sum::default();
         record.add_to(&mut sum, from, to);
         let share = |all: u128| (all * u128::from(gpus)).checked_div(record.gpus.into());
         self.sum.gpu_ns += share(sum.gpu_ns).unwrap_or(0);
         self.sum.milli_node_ns += share(sum.milli_node_ns).unwrap_or(sum.milli_node_ns);
-        self.sum.attempts += 1;
+        self.sum.attempts += u64::from(is_first);
         let whole = record.detail.as_ref().and_then(|it| it.goodput.as_ref());
         if let Some(whole) = whole.filter(|_| sum.gpu_ns > 0) {
             let length = nanoseconds(record.start, record.end) as f64;

@@ -188,7 +188,7 @@ impl<'a> Hours<'a> {
         Self {
             state,
             now,
-            live: state.live_usage(now),
+            live: state.live_usage(None, now),
             used: BTreeMap::new(),
         }
     }

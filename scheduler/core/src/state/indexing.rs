@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trainyard_proto::v1::{ExecutionState, Job, ProvisioningState};
-use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::accessors::{all_parts, has_ended};
 use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::job::hardware::{Requirement, lacking_gpus};
@@ -168,7 +168,7 @@ impl State {
                 self.indexes.short.remove(&**name);
             }
             let run = Run::of(name, job, || self.indexes.runs.user(job));
-            for part in &attempt.nodes {
+            for part in all_parts(attempt) {
                 let spec = job.spec.as_ref();
                 match spec.and_then(|spec| Holding::of(spec, attempt, part, &run)) {
                     Some(holding) => {

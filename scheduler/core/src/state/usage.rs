@@ -4,10 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Attempt, AttemptOutcome, Inventory, Job};
+use trainyard_proto::v1::{
+    AllocationPeriod, Attempt, AttemptNode, AttemptOutcome, AttemptPhase, Inventory, Job,
+};
+use trainyard_shared::job::accessors::held_nodes;
 use trainyard_shared::job::gpu_sharing::card_of;
 use trainyard_store::v1::{DropUsage, GpuModels};
 
+use crate::model::allocation_periods;
 use crate::model::attempt::is_vacant;
 use crate::model::capacity;
 use crate::model::goodput;
@@ -15,8 +19,9 @@ use crate::model::job::is_node_test;
 use crate::model::job::period;
 use crate::model::levels::Feature;
 use crate::model::samples::Samples;
+use crate::model::time;
 use crate::state::State;
-use crate::state::ledger::{Detail, Moment, Record, UserHistories, moment};
+use crate::state::ledger::{Detail, Record, UserHistories, moment, nanoseconds};
 
 /// The model of a GPU, which may have been drained or have failed since it was allocated. Of a
 /// failed card, only the card itself is listed.
@@ -29,45 +34,104 @@ fn model_of(inventory: &Inventory, index: u32) -> Option<&String> {
     found.map(|gpu| &gpu.model)
 }
 
+/// Splits the record of an elastic attempt where its allocation changed.
+fn split(whole: &Record, attempt: &Attempt) -> Vec<Record> {
+    let start = attempt.start_time.unwrap_or_default();
+    let at = |ms: u64| moment(Some(&time::after_ms(&start, ms))).min(whole.end);
+    let periods: Vec<_> = allocation_periods::of(attempt)
+        .filter(|(ms, _)| ms.start == 0 || at(ms.start) < whole.end)
+        .map(|(ms, period)| {
+            let (start, end, gpus) = (at(ms.start), at(ms.end), allocation_periods::gpus(period));
+            (
+                start,
+                end,
+                period,
+                nanoseconds(start, end) as f64 * f64::from(gpus),
+            )
+        })
+        .collect();
+    let total = periods
+        .iter()
+        .map(|(.., gpu_ns)| gpu_ns)
+        .sum::<f64>()
+        .max(1.0);
+    let mut used = 0.0;
+    let records = periods.iter().map(|&(start, end, period, gpu_ns)| {
+        let (from, to) = (used / total, (used + gpu_ns) / total);
+        used += gpu_ns;
+        let detail = whole.detail.as_ref().filter(|_| !period.gpus.is_empty());
+        let detail = detail.map(|detail| Detail {
+            models: Arc::new(GpuModels {
+                counts: period.gpus.clone(),
+            }),
+            goodput: detail.goodput.map(|all| goodput::between(&all, from, to)),
+        });
+        Record {
+            start,
+            end,
+            gpus: allocation_periods::gpus(period),
+            milli_nodes: period.milli_nodes,
+            interrupted: whole.interrupted || periods.len() > 1,
+            continued: start > whole.start,
+            detail: detail.map(Arc::new),
+            ..whole.clone()
+        }
+    });
+    records.collect()
+}
+
 impl State {
     /// Writes the latest attempt of a job, which has ended just now, into the ledger.
     pub(crate) fn record_usage(&mut self, name: &str) {
         let Some(job) = self.jobs.lean(name).filter(|job| !is_node_test(job)) else {
             return;
         };
-        let Some(attempt) = job.attempts.last() else {
+        let (Some(attempt), Some(key)) = (job.attempts.last(), self.jobs.key(name)) else {
             return;
         };
-        let end = moment(attempt.end_time.as_ref());
-        let (start, gpus, milli_nodes) = self.held(attempt);
-        let detail = attempt
-            .end_time
-            .filter(|_| self.level.has(Feature::GOODPUT) && gpus > 0);
-        let detail = detail.and_then(|end| self.usage_detail(&job, &Samples::default(), &end));
-        let detail = detail.and_then(|detail| self.usage.detail(detail));
-        let interrupted = self.has_feature(Feature::INTERRUPTED_RUNS)
-            && matches!(
-                attempt.outcome(),
-                AttemptOutcome::Preempted | AttemptOutcome::NodeLost
-            );
-        let user = job.user.clone();
-        let Some(job) = self.jobs.key(name) else {
+        let samples = Samples::default();
+        let has_detail = self.level.has(Feature::GOODPUT) && attempt.end_time.is_some();
+        let end = attempt.end_time.unwrap_or_default();
+        let mut records = Vec::new();
+        self.add_records(
+            &mut records,
+            key,
+            &job,
+            has_detail.then_some(&samples),
+            &end,
+        );
+        for mut record in records {
+            record.user = self.usage.user(&record.user);
+            let detail = record.detail.map(Arc::unwrap_or_clone);
+            record.detail = detail.and_then(|detail| self.usage.detail(detail));
+            self.usage.push(record.clone());
+            self.indexes.spent.add(&self.usage, &record);
+            self.indexes.user_histories.add(&record);
+        }
+    }
+
+    /// Records what a job's elastic attempt holds from now on. Like any attempt, it is charged for
+    /// all its nodes while it stops.
+    pub(crate) fn record_allocation(&mut self, name: &str, now: &Timestamp) {
+        let attempt = self.jobs.open(name).and_then(|job| job.attempts.last());
+        let is_live = |attempt: &&Attempt| {
+            matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run)
+        };
+        let Some(parts) = attempt.filter(is_live).map(held_nodes) else {
             return;
         };
-        let user = self.usage.user(&user);
-        let record = Record {
-            job,
-            user,
-            start,
-            end: end.max(start),
-            gpus,
-            milli_nodes,
-            interrupted,
-            detail,
+        let allocation = AllocationPeriod {
+            length_ms: 0,
+            gpus: self.models(parts.clone()),
+            milli_nodes: self.held(parts).1,
         };
-        self.usage.push(record.clone());
-        self.indexes.spent.add(&self.usage, &record);
-        self.indexes.user_histories.add(&record);
+        if let Some(attempt) = self
+            .jobs
+            .get_mut(name)
+            .and_then(|job| job.attempts.last_mut())
+        {
+            allocation_periods::change(attempt, allocation, now);
+        }
     }
 
     /// Drops records that ended earlier.
@@ -103,63 +167,86 @@ impl State {
         spent.gpu_hours(&self.usage, length, now, live)
     }
 
-    /// What attempts that have not ended have used so far.
-    pub(crate) fn live_usage(&self, now: &Timestamp) -> Vec<Record> {
-        let now = (now.seconds, now.nanos);
-        self.indexes
-            .runs
-            .names()
-            .filter_map(|name| {
-                let job = self.jobs.open(name).filter(|job| !is_node_test(job))?;
-                let (start, gpus, milli_nodes) = self.held(job.attempts.last()?);
-                Some(Record {
-                    job: self.jobs.key(name)?,
-                    user: job.user.as_str().into(),
-                    start,
-                    end: now.max(start),
-                    gpus,
-                    milli_nodes,
-                    interrupted: false,
-                    detail: None,
-                })
-            })
-            .collect()
+    /// What attempts that have not ended have used so far. `samples` adds their details.
+    pub(crate) fn live_usage(&self, samples: Option<&Samples>, now: &Timestamp) -> Vec<Record> {
+        let mut records = Vec::new();
+        for name in self.indexes.runs.names() {
+            if let Some(job) = self.jobs.open(name).filter(|job| !is_node_test(job)) {
+                self.add_records(&mut records, Arc::clone(name), job, samples, now);
+            }
+        }
+        records
     }
 
-    /// The GPU models and the goodput of a job's latest attempt.
-    pub(crate) fn usage_detail(
+    /// Adds what a job's latest attempt has used until `end`: one record for each of its sizes.
+    fn add_records(
         &self,
+        records: &mut Vec<Record>,
+        name: Arc<str>,
         job: &Job,
-        samples: &Samples,
-        now: &Timestamp,
-    ) -> Option<Detail> {
-        let attempt = job.attempts.last()?;
-        let mut models = GpuModels::default();
-        for part in attempt.nodes.iter().filter(|part| !is_vacant(part)) {
+        samples: Option<&Samples>,
+        end: &Timestamp,
+    ) {
+        let Some(attempt) = job.attempts.last() else {
+            return;
+        };
+        let parts = || attempt.nodes.iter().filter(|part| !is_vacant(part));
+        let (gpus, milli_nodes) = self.held(parts());
+        let detail = samples.filter(|_| gpus > 0).map(|samples| {
+            let usage = goodput::usage_of(attempt, end, |part| {
+                samples.of(&part.node, job)?.usage.as_ref()
+            });
+            let is_known = |split: &_| goodput::accounted_hours(split) > 0.0;
+            let counts = self.models(parts());
+            Arc::new(Detail {
+                models: Arc::new(GpuModels { counts }),
+                goodput: usage.goodput.filter(is_known),
+            })
+        });
+        let start = moment(attempt.start_time.as_ref());
+        let whole = Record {
+            job: name,
+            user: job.user.as_str().into(),
+            start,
+            end: moment(Some(end)).max(start),
+            gpus,
+            milli_nodes,
+            interrupted: self.has_feature(Feature::INTERRUPTED_RUNS)
+                && matches!(
+                    attempt.outcome(),
+                    AttemptOutcome::Preempted | AttemptOutcome::NodeLost
+                ),
+            continued: false,
+            detail,
+        };
+        if attempt.elastic.is_some() {
+            records.extend(split(&whole, attempt));
+        } else {
+            records.push(whole);
+        }
+    }
+
+    /// The number of GPUs of each model.
+    fn models<'a>(&self, parts: impl Iterator<Item = &'a AttemptNode>) -> BTreeMap<String, u32> {
+        let mut counts = BTreeMap::new();
+        for part in parts {
             let node = self.nodes.get(&part.node);
             let inventory = node.and_then(|node| node.inventory.as_ref());
             for index in &part.gpus {
                 let model = inventory.and_then(|it| model_of(it, *index));
-                let model = model.cloned().unwrap_or_default();
-                *models.counts.entry(model).or_default() += 1;
+                *counts
+                    .entry(model.cloned().unwrap_or_default())
+                    .or_default() += 1;
             }
         }
-        let usage = goodput::usage_of(attempt, now, |part| {
-            samples.of(&part.node, job)?.usage.as_ref()
-        });
-        let is_known = |split: &_| goodput::accounted_hours(split) > 0.0;
-        Some(Detail {
-            models: Arc::new(models),
-            goodput: usage.goodput.filter(is_known),
-        })
+        counts
     }
 
-    /// Since when, how many GPUs, and thousandths of nodes. A part of a node that is gone counts as
-    /// a whole one.
-    fn held(&self, attempt: &Attempt) -> (Moment, u32, u32) {
+    /// GPUs, and thousandths of nodes. A part of a node that is gone counts as a whole one.
+    fn held<'a>(&self, parts: impl Iterator<Item = &'a AttemptNode>) -> (u32, u32) {
         let mut gpus: u32 = 0;
         let mut milli_nodes: u32 = 0;
-        for part in attempt.nodes.iter().filter(|part| !is_vacant(part)) {
+        for part in parts {
             let held = u32::try_from(part.gpus.len()).unwrap_or(u32::MAX);
             gpus = gpus.saturating_add(held);
             let all = self.nodes.get(&part.node).map_or(0, capacity::gpu_count);
@@ -170,6 +257,6 @@ impl State {
             };
             milli_nodes = milli_nodes.saturating_add(share);
         }
-        (moment(attempt.start_time.as_ref()), gpus, milli_nodes)
+        (gpus, milli_nodes)
     }
 }

@@ -24,7 +24,7 @@ fn finish(w: &mut World, id: &str) {
     }
 }
 
-fn elastic_spec(nodes: u32) -> JobSpec {
+pub(crate) fn elastic_spec(nodes: u32) -> JobSpec {
     JobSpec {
         custom_toolkit_settings: None,
         torchrun_settings: Some(Box::new(TorchrunSettings {

@@ -20,6 +20,7 @@ mod credentials;
 mod deletion;
 mod dependencies;
 mod elastic;
+mod elastic_history;
 mod events;
 mod failure_limit;
 mod fence;

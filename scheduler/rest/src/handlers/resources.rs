@@ -14,7 +14,7 @@ use trainyard_grpc::node_service_client::NodeServiceClient;
 use trainyard_grpc::usage_service_client::UsageServiceClient;
 use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
-use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::accessors::{has_ended, held_nodes};
 use trainyard_shared::names::{ClusterName, WorkspaceName, last_segment};
 
 use crate::error::{ApiError, elsewhere};
@@ -449,11 +449,10 @@ pub(crate) async fn nodes_of_job(
     name: String,
 ) -> Result<Response, ApiError> {
     let job = find::<Jobs>(req, scope, &name).await?;
-    let nodes = job.attempts.last().map(|attempt| attempt.nodes.iter());
+    let nodes = job.attempts.last().map(held_nodes);
     let logins: Vec<Json> = nodes
         .into_iter()
         .flatten()
-        .filter(|node| !node.node.is_empty())
         .map(|node| login(&node.node, &node.address))
         .collect();
     Ok(json_response(StatusCode::OK, &json!({ "value": logins })))

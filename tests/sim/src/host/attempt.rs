@@ -187,6 +187,12 @@ impl Host {
         let Some(record) = self.disk.records.get_mut(key) else {
             return;
         };
+        // Nodes rarely join a running attempt, so their preparation fails more often.
+        let own = record
+            .assignment
+            .nodes
+            .get(record.assignment.node_index as usize);
+        let fails = fails || own.is_some_and(|part| part.join.is_some() && part.epoch % 3 == 0);
         if !record.prepared && self.is_full {
             return self.fail(env, key, "NodeError", None);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use trainyard_proto::v1::{Attempt, Job, JobSpec};
+use trainyard_shared::job::accessors::all_parts;
 
 use crate::error::Error;
 use crate::output::console::Console;
@@ -49,7 +50,9 @@ impl Label {
         let number = if text.is_empty() {
             0
         } else {
-            text.parse().unwrap_or(u64::MAX)
+            // `1.2` is the second run in position 1 of an elastic job.
+            let position = text.split('.').next().unwrap_or_default();
+            position.parse().unwrap_or(u64::MAX)
         };
         Some(Self {
             of_task: true,
@@ -89,7 +92,7 @@ impl Label {
 
 /// Files that the nodes of an attempt reported.
 pub(crate) fn reported_files(attempt: &Attempt) -> BTreeSet<String> {
-    let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
+    let statuses = all_parts(attempt).filter_map(|node| node.status.as_ref());
     statuses
         .flat_map(|status| status.files.iter().cloned())
         .collect()

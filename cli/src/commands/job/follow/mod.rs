@@ -290,10 +290,6 @@ impl Follow {
                 cursor.move_to(&part.node, part.epoch);
                 self.close(&key)?;
                 self.files.remove(&key);
-                let node = &part.node;
-                self.say(&format!(
-                    "{file} continues on {node}, after a node was lost"
-                ));
             }
         }
         Ok(())

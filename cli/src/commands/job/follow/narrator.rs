@@ -1,10 +1,12 @@
 //! Describes in sentences what happens to a job, by comparing each state with the previous one.
 //! Pure, so that following, waiting and tests produce the same text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::{Attempt, AttemptOutcome, AttemptPhase, ExecutionState, Job};
+use trainyard_shared::job::accessors::{all_parts, failed_to_join, is_held};
 
+use crate::commands::job::attempt_lines::departure;
 use crate::commands::job::outcome::error_text;
 use crate::output::text::last_segment;
 
@@ -24,6 +26,8 @@ pub(super) struct Narrator {
     state: ExecutionState,
     /// The phase and outcome that were last reported for each attempt.
     attempts: BTreeMap<u32, (AttemptPhase, AttemptOutcome)>,
+    /// The attempt, epoch and name of each node whose departure was reported.
+    departed: BTreeSet<(u32, u64, String)>,
 }
 
 impl Narrator {
@@ -71,6 +75,15 @@ impl Narrator {
                 AttemptPhase::Run => lines.push(Line::Happened("running".to_owned())),
                 AttemptPhase::Stop => lines.push(Line::Lasts("stopping".to_owned())),
                 AttemptPhase::Unspecified | AttemptPhase::Ended => {}
+            }
+        }
+        for part in all_parts(attempt).filter(|part| !part.node.is_empty()) {
+            if (failed_to_join(part) || !is_held(attempt, part))
+                && self
+                    .departed
+                    .insert((attempt.number, part.epoch, part.node.clone()))
+            {
+                lines.push(Line::Happened(departure(part)));
             }
         }
         // The final result does not explain why an earlier attempt failed, so report that here.

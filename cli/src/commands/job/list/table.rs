@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, ExecutionState, Job};
+use trainyard_shared::job::accessors::held_nodes;
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::text::escape;
 
@@ -244,13 +245,13 @@ fn gpus(attempt: &Attempt) -> String {
 }
 
 fn held(attempt: &Attempt) -> usize {
-    attempt.nodes.iter().map(|node| node.gpus.len()).sum()
+    held_nodes(attempt).map(|node| node.gpus.len()).sum()
 }
 
 /// Nodes of the run: `n1,n2,n3,+5`.
 fn on(attempt: &Attempt) -> String {
-    let nodes = attempt.nodes.iter().map(|node| last_segment(&node.node));
-    let nodes: Vec<&str> = nodes.filter(|node| !node.is_empty()).collect();
+    let nodes = held_nodes(attempt).map(|node| last_segment(&node.node));
+    let nodes: Vec<&str> = nodes.collect();
     let mut text = nodes[..nodes.len().min(MAX_NODES)].join(",");
     if nodes.len() > MAX_NODES {
         text.push_str(&format!(",+{}", nodes.len() - MAX_NODES));

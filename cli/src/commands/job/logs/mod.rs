@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 use clap::Args;
 use tonic::Code;
 use trainyard_proto::v1::{
-    Attempt, AttemptOutcome, ExecutionState, GetJobRequest, Job, ListJobFilesRequest,
+    Attempt, AttemptNode, AttemptOutcome, ExecutionState, GetJobRequest, Job, ListJobFilesRequest,
     ListJobFilesResponse, StreamLogsRequest,
 };
 use trainyard_runtime::rpc::overload::is_refused_for;
+use trainyard_shared::job::accessors::{all_parts, former_nodes};
 use trainyard_shared::names::JobName;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
@@ -196,16 +197,26 @@ async fn print_present(
         match read_present(api, request, args, write).await {
             // Announced before the launch, which then failed.
             Err(Error::Remote(status)) if is_no_file(&status) && may_lack_files(attempt) => {}
+            Err(Error::Remote(status))
+                if is_no_file(&status) && is_of_unlaunched_node(attempt, &file) => {}
             Err(Error::Remote(status)) if is_refused_for(&status, NODE_UNREACHABLE) => {
                 // Each of the node's other files would take as long to fail.
-                let parts = attempt.nodes.iter().filter_map(|part| part.status.as_ref());
+                let parts = all_parts(attempt).filter_map(|part| part.status.as_ref());
                 let writers = parts.filter(|part| part.files.contains(&file));
                 skipped.extend(writers.flat_map(|part| &part.files));
                 failures.push(status);
             }
             // The node is lost, or has removed the file.
             Err(Error::Remote(status)) if status.code() == Code::FailedPrecondition => {
-                failures.push(status);
+                // A node that was replaced may never return.
+                if former_nodes(attempt).iter().any(|part| writes(part, &file)) {
+                    console.line(&format!(
+                        "trainyard: cannot read {file}: {}",
+                        describe(&status)
+                    ));
+                } else {
+                    failures.push(status);
+                }
             }
             result => result?,
         }
@@ -267,6 +278,18 @@ fn may_lack_files(attempt: &Attempt) -> bool {
     outcome && attempt.exit_code.is_none()
 }
 
+/// Whether the file was announced by a node that was added to the attempt and started no task.
+fn is_of_unlaunched_node(attempt: &Attempt, file: &String) -> bool {
+    let writer = all_parts(attempt).rfind(|part| writes(part, file));
+    writer
+        .and_then(|part| part.join.as_ref())
+        .is_some_and(|join| join.launch_time.is_none())
+}
+
+fn writes(part: &AttemptNode, file: &String) -> bool {
+    part.status.iter().any(|status| status.files.contains(file))
+}
+
 fn pick<'a>(job: &'a Job, number: Option<u32>, name: &JobName) -> Result<&'a Attempt, Error> {
     let found = match number {
         Some(number) => job.attempts.iter().find(|attempt| attempt.number == number),
@@ -317,7 +340,7 @@ async fn known_files(api: &Api, job: &Job, attempt: &Attempt) -> Result<BTreeSet
 
 #[cfg(test)]
 mod tests {
-    use trainyard_proto::v1::{AttemptNode, AttemptNodeStatus, BatchAiError, ExecutionInfo};
+    use trainyard_proto::v1::{AttemptNodeStatus, BatchAiError, ExecutionInfo};
 
     use super::*;
     use crate::args::ExperimentArg;

@@ -2,6 +2,7 @@
 
 use tonic::Status;
 use trainyard_proto::v1::{Attempt, GetJobRequest, Job, StreamLogsRequest};
+use trainyard_shared::job::accessors::all_parts;
 use trainyard_shared::text::duration;
 
 use crate::api::Api;
@@ -89,7 +90,7 @@ fn notes(job: &Job, request: &StreamLogsRequest) -> Option<String> {
     let [_, _, ..] = attempt.nodes[..] else {
         return Some("times.txt".to_owned());
     };
-    let node = attempt.nodes.iter().find(|node| {
+    let node = all_parts(attempt).rfind(|node| {
         let files = node.status.as_ref().map(|status| &status.files);
         files.is_some_and(|files| files.contains(&request.file))
     })?;

@@ -17,9 +17,10 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, AvoidedNode, BatchAiError,
-    FailureCause, Job,
+    Attempt, AttemptNode, AttemptNodePhase, AttemptOutcome, AttemptPhase, AvoidedNode,
+    BatchAiError, FailureCause, Job,
 };
+use trainyard_shared::job::accessors::is_held;
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 
 use crate::apply::context::Context;
@@ -354,8 +355,13 @@ fn blamed_part(attempt: &Attempt) -> Option<(&str, Vec<u32>)> {
 
 /// Whether the tasks have started on all nodes, and some still run.
 fn is_running(attempt: &Attempt) -> bool {
+    // An elastic attempt waits neither for a node that joins nor for one that it has lost.
+    let is_awaited = |node: &&AttemptNode| match attempt.elastic {
+        Some(_) => node.join.is_none() && is_held(attempt, node),
+        None => !is_vacant(node),
+    };
     let phases = || {
-        let taken = attempt.nodes.iter().filter(|node| !is_vacant(node));
+        let taken = attempt.nodes.iter().filter(is_awaited);
         taken.map(phase_of)
     };
     attempt.phase() == AttemptPhase::Run

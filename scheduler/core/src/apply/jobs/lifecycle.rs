@@ -30,7 +30,9 @@ use trainyard_proto::v1::{
     AttemptOutcome, AttemptPhase, BatchAiError, ExecutionInfo, ExecutionState, Job, JobSpec,
     ProvisioningState, ResourceId,
 };
-use trainyard_shared::job::accessors::{forbids_requeue, has_ended, is_final, set_clusters};
+use trainyard_shared::job::accessors::{
+    all_parts, forbids_requeue, has_ended, is_final, set_clusters,
+};
 use trainyard_shared::job::shapes;
 use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::names::{ExperimentName, JobName};
@@ -406,6 +408,8 @@ impl State {
         let last = self.jobs.open(name).and_then(|job| job.attempts.last());
         if last.is_some_and(subtasks::is_due) {
             self.jobs.edit(name, subtasks::settle);
+        } else if last.is_some_and(|attempt| attempt.elastic.is_some()) {
+            self.record_allocation(name, &context.now);
         }
         self.update_idle_warning(context, name);
         let rules = Rules {
@@ -443,7 +447,7 @@ impl State {
                 .attempts
                 .last()
                 .map(|a| {
-                    let taken = a.nodes.iter().filter(|node| !attempt::is_vacant(node));
+                    let taken = all_parts(a).filter(|node| !attempt::is_vacant(node));
                     taken.map(|node| node.node.clone()).collect()
                 })
                 .unwrap_or_default();

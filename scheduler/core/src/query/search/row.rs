@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job, JobRow};
-use trainyard_shared::job::accessors::detail;
+use trainyard_shared::job::accessors::{detail, held_nodes};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::sweep::PREFIX;
 use trainyard_shared::text::time::seconds_between;
@@ -147,10 +147,8 @@ pub(super) fn common(job: &Job, totals: &Totals) -> JobRow {
 /// The row of a single job.
 pub(super) fn of_job(job: &Job, samples: &Samples, now: &Timestamp) -> JobRow {
     let facts = live_digest(job, samples).facts;
-    let parts = digest::shown_attempt(job)
-        .into_iter()
-        .flat_map(|it| &it.nodes);
-    let nodes = parts.map(|part| &part.node).filter(|node| !node.is_empty());
+    let parts = digest::shown_attempt(job).into_iter().flat_map(held_nodes);
+    let nodes = parts.map(|part| &part.node);
     let errors = job.execution_info.as_ref().and_then(|it| it.errors.first());
     let variables = job.spec.iter().flat_map(|spec| &spec.environment_variables);
     let cut = |text: &str| text.chars().take(CHARACTERS).collect::<String>();

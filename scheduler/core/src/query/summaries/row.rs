@@ -5,7 +5,9 @@ use trainyard_proto::v1::{
     AllocatedGpus, Attempt, AttemptSummary, ExecutionState, Job, JobDependency, JobSpec,
     JobSummary, JobSummaryDetails, ListJobSummariesRequest, NumberedDependency,
 };
-use trainyard_shared::job::accessors::{self, SINGLETON_SUFFIX, has_ended, is_cancelled};
+use trainyard_shared::job::accessors::{
+    self, SINGLETON_SUFFIX, has_ended, held_nodes, is_cancelled, is_held,
+};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::steps::add_totals;
 use trainyard_shared::job::{shapes, slurm_tasks};
@@ -87,26 +89,27 @@ fn attempt(state: &State, spec: &JobSpec, attempt: &Attempt, with_steps: bool) -
         .map_or(spec.resources_per_node, |shape| shape.resources_per_node)
         .map_or(0, |resources| resources.cpus)
         .max(1);
-    let cpus = attempt
-        .nodes
-        .iter()
-        .filter(|part| !part.node.is_empty())
-        .map(|part| {
-            let whole = part
-                .whole_node
-                .then(|| state.nodes.get(&part.node))
-                .flatten();
-            whole.map_or(requested, |node| capacity::size(node).cpus)
-        });
+    let cpus = held_nodes(attempt).map(|part| {
+        let whole = part
+            .whole_node
+            .then(|| state.nodes.get(&part.node))
+            .flatten();
+        whole.map_or(requested, |node| capacity::size(node).cpus)
+    });
     let decisive = statuses().find(|status| status.exit_code == attempt.exit_code);
     let steps = statuses()
         .filter(|_| with_steps)
         .flat_map(|status| &status.steps);
+    // Steps refer to nodes by their positions.
+    let nodes = attempt
+        .nodes
+        .iter()
+        .map(|part| is_held(attempt, part).then(|| part.node.clone()));
     AttemptSummary {
         start_time: attempt.start_time,
         end_time: attempt.end_time,
-        nodes: attempt.nodes.iter().map(|part| part.node.clone()).collect(),
-        gpus: count(attempt.nodes.iter().map(|part| part.gpus.len()).sum()),
+        nodes: nodes.map(Option::unwrap_or_default).collect(),
+        gpus: count(held_nodes(attempt).map(|part| part.gpus.len()).sum()),
         cpus: cpus.fold(0, u32::saturating_add),
         exit_code: attempt.exit_code.or_else(|| statuses().next()?.exit_code),
         exit_signal: decisive

@@ -10,6 +10,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job};
 use trainyard_shared::job::accessors::has_ended;
 
+use crate::model::allocation_periods;
 use crate::model::job::{cluster_of, gpus_held, workspace_of};
 use crate::model::outcome::AttemptTurn;
 
@@ -41,8 +42,9 @@ pub(crate) type Sums = BTreeMap<Arc<str>, Sum>;
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Counted {
     gpus: u64,
-    /// Seconds since 1970.
-    start: i64,
+    /// Its parts of the fields of [`Sum`] with these names.
+    charged_gpus: u64,
+    since: i128,
     job: Standing,
 }
 
@@ -67,7 +69,8 @@ pub(crate) struct Sum {
     pub(crate) queued: u64,
     /// Those that have their result already.
     pub(crate) over: u64,
-    /// Charged GPUs × seconds from 1970 to their starts.
+    /// Charged GPUs × seconds from 1970 to their starts. For an elastic attempt: to its last change
+    /// of size, less the GPU-seconds until then.
     since: i128,
 }
 
@@ -82,18 +85,18 @@ impl Sum {
         if let Some(now) = now {
             self.jobs += 1;
             self.gpus += now.gpus;
-            self.charged_gpus += now.gpus.max(1);
+            self.charged_gpus += now.charged_gpus;
             self.queued += u64::from(now.job == Standing::Queued);
             self.over += u64::from(now.job == Standing::Over);
-            self.since += i128::from(now.gpus.max(1)) * i128::from(now.start);
+            self.since += now.since;
         }
         if let Some(before) = before {
             self.jobs -= 1;
             self.gpus -= before.gpus;
-            self.charged_gpus -= before.gpus.max(1);
+            self.charged_gpus -= before.charged_gpus;
             self.queued -= u64::from(before.job == Standing::Queued);
             self.over -= u64::from(before.job == Standing::Over);
-            self.since -= i128::from(before.gpus.max(1)) * i128::from(before.start);
+            self.since -= before.since;
         }
     }
 }
@@ -103,9 +106,20 @@ impl Counted {
     fn of(job: &Job) -> Option<Self> {
         let attempt = job.attempts.last();
         let attempt = attempt.filter(|attempt| attempt.phase() != AttemptPhase::Ended)?;
+        let start = i128::from(attempt.start_time.unwrap_or_default().seconds);
+        let gpus = gpus_held(job);
+        let mut charged_gpus = gpus.max(1);
+        let mut since = i128::from(charged_gpus) * start;
+        for (ms, period) in allocation_periods::of(attempt) {
+            let held = allocation_periods::gpus(period).max(1);
+            let added = i128::from(held) - i128::from(charged_gpus);
+            since += added * (start + i128::from(ms.start / 1_000));
+            charged_gpus = held.into();
+        }
         Some(Self {
-            gpus: gpus_held(job),
-            start: attempt.start_time.unwrap_or_default().seconds,
+            gpus,
+            charged_gpus,
+            since,
             job: match job.execution_state() {
                 ExecutionState::Queued => Standing::Queued,
                 _ if has_ended(job) => Standing::Over,

@@ -1,4 +1,5 @@
-//! The usage ledger: one record for each finished attempt, in the order of their end times.
+//! The usage ledger: one record for each finished attempt, or for each size of an elastic attempt,
+//! in the order of their end times.
 //!
 //! Records outlive their jobs and are removed by age. The ledger must never lose a record silently:
 //! `complete_since` is the time from which it is complete.
@@ -38,8 +39,10 @@ pub(crate) struct Record {
     pub(crate) end: Moment,
     pub(crate) gpus: u32,
     pub(crate) milli_nodes: u32,
-    /// The attempt was cut short, so its length says nothing about the job's run time.
+    /// The attempt was cut short or resized, so this length says nothing about the job's run time.
     pub(crate) interrupted: bool,
+    /// An earlier record belongs to the same attempt.
+    pub(crate) continued: bool,
     /// `None`: the attempt had no GPUs, or ended before the feature level for this.
     pub(crate) detail: Option<Arc<Detail>>,
 }
@@ -111,6 +114,7 @@ impl Ledger {
                 gpus: record.gpus,
                 milli_nodes: record.milli_nodes,
                 interrupted: record.interrupted,
+                continued: record.continued,
                 detail,
             });
         }
@@ -195,6 +199,7 @@ impl Record {
             gpus: self.gpus,
             milli_nodes: self.milli_nodes,
             interrupted: self.interrupted,
+            continued: self.continued,
             goodput: self.detail.as_ref().and_then(|it| it.goodput),
             gpu_models: self.detail.as_ref().map(|it| GpuModels::clone(&it.models)),
         }

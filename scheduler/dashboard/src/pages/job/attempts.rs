@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use trainyard_proto::v1::{Attempt, AttemptOutcome, FailureCause, Job};
+use trainyard_shared::job::accessors::held_nodes;
 
 use super::address::FileQuery;
 use crate::view::text::{ago, count, gpus, length, link, now, seconds, sentence};
@@ -28,11 +29,7 @@ pub(super) fn outcome(attempt: &Attempt) -> (&'static str, &'static str) {
 
 /// The nodes of an attempt with their GPUs.
 pub(super) fn nodes(attempt: &Attempt) -> Markup {
-    let nodes: Vec<_> = attempt
-        .nodes
-        .iter()
-        .filter(|it| !it.node.is_empty())
-        .collect();
+    let nodes: Vec<_> = held_nodes(attempt).collect();
     html! {
         @for (index, node) in nodes.iter().take(NODES).enumerate() {
             @if index > 0 { ", " }

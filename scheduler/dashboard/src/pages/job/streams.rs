@@ -31,7 +31,8 @@ pub(super) fn ranks(files: &[FileInfo]) -> Vec<&str> {
         let number = if text.is_empty() {
             0
         } else {
-            text.parse().unwrap_or(u64::MAX)
+            let position = text.split_once('.').map_or(text, |(position, _)| position);
+            position.parse().unwrap_or(u64::MAX)
         };
         (
             text.starts_with("job_prep"),
@@ -48,7 +49,9 @@ pub(super) fn ranks(files: &[FileInfo]) -> Vec<&str> {
 pub(super) fn label(rank: &str) -> String {
     match rank.trim_start_matches('-') {
         "" => "Job".to_owned(),
-        number if number.parse::<u32>().is_ok() => format!("Rank {number}"),
+        number if number.split('.').all(|part| part.parse::<u32>().is_ok()) => {
+            format!("Rank {number}")
+        }
         other => other.replacen("job_prep", "Preparation", 1),
     }
 }

@@ -9,6 +9,7 @@ use trainyard_proto::v1::{
     Attempt, FileInfo, ListJobFilesRequest, ListJobFilesResponse, ListNodeFilesRequest,
     ListNodeFilesResponse,
 };
+use trainyard_shared::job::accessors::former_nodes;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use super::locate::{self, FileLocation};
@@ -33,7 +34,12 @@ pub async fn list(
             .ok_or_else(|| status::not_found(&request.name))?;
         let attempt = locate::attempt(&job, request.attempt)
             .map_err(|place| refused(&request.name, place))?;
-        let all: Vec<_> = attempt.nodes.iter().collect();
+        let mut all: Vec<_> = attempt.nodes.iter().collect();
+        for former in former_nodes(attempt) {
+            if wanted.is_reported() && all.iter().all(|part| part.node != former.node) {
+                all.push(former);
+            }
+        }
         let mut nodes = locate::reachable(&state, &all);
         let shared = (nodes.is_empty() || !locate::is_alive(attempt))
             .then(|| locate::shared(&job, &wanted, &state, &context.clock.now()))

@@ -6,7 +6,7 @@ use trainyard_core::State;
 use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Job, NodeState, SharedDirectory,
 };
-use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::accessors::{all_parts, former_nodes, has_ended, is_held};
 
 use super::request::{RequestedFile, STDOUTERR};
 use crate::rpc::status;
@@ -32,7 +32,7 @@ pub(super) struct FileCandidates {
     pub(super) uid: String,
     /// Number of the attempt.
     pub(super) attempt: u32,
-    /// Whether nodes still work on the attempt.
+    /// Whether the file may still be written.
     pub(super) alive: bool,
     /// Name of the file, as resolved.
     pub(super) file: String,
@@ -102,12 +102,13 @@ pub(super) fn file(
         Ok(file) => file,
         Err(place) => return place,
     };
-    let writers: Vec<&AttemptNode> = if wanted.is_reported() {
-        let writes = |node: &&AttemptNode| files(node).contains(&file);
-        attempt.nodes.iter().filter(writes).collect()
-    } else {
-        Vec::new()
-    };
+    let writes = |node: &&AttemptNode| wanted.is_reported() && files(node).contains(&file);
+    let mut writers: Vec<&AttemptNode> = attempt.nodes.iter().filter(writes).collect();
+    let has_writer = writers.iter().any(|node| is_held(attempt, node));
+    if writers.is_empty() {
+        writers.extend(former_nodes(attempt).iter().rfind(writes));
+    }
+    let has_writer_left = !has_writer && !writers.is_empty();
     if writers.is_empty() && is_of_other_attempt(job, attempt, wanted, &file) {
         let number = attempt.number;
         let text = format!("attempt {number} of {name} did not start the task that writes {file}");
@@ -132,6 +133,10 @@ pub(super) fn file(
     let lost = nodes
         .is_empty()
         .then(|| lost(job, attempt, &candidates, wanted, &file));
+    if has_writer_left && is_alive(attempt) {
+        // The first node of an elastic attempt has its share mounted.
+        nodes.splice(..0, reachable(state, attempt.nodes.first().as_slice()));
+    }
     if let Some((_, others)) = &shared {
         let others = others
             .iter()
@@ -144,7 +149,7 @@ pub(super) fn file(
         lost => FileLocation::At(Box::new(FileCandidates {
             uid: job.uid.clone(),
             attempt: attempt.number,
-            alive: is_alive(attempt),
+            alive: is_alive(attempt) && !has_writer_left,
             file,
             nodes,
             written_to,
@@ -239,10 +244,7 @@ fn resolve(job: &Job, attempt: &Attempt, wanted: &RequestedFile) -> Result<Strin
     if !wanted.file.is_empty() {
         let unknown = wanted.is_reported()
             && is_alive(attempt)
-            && !attempt
-                .nodes
-                .iter()
-                .any(|n| files(n).contains(&wanted.file))
+            && !all_parts(attempt).any(|n| files(n).contains(&wanted.file))
             && attempt.nodes.iter().any(|n| !has_launched(n));
         if unknown {
             return Err(FileLocation::NotYet(format!(

@@ -233,8 +233,8 @@ impl Relay {
             include_private: self.wanted.include_private,
             file: found.file.clone(),
             offset: self.offset,
-            follow: self.follow,
-            verify: self.verify,
+            follow: self.follow && found.alive,
+            verify: self.verify && !self.follow,
             shared: found
                 .shared
                 .clone()

@@ -155,7 +155,7 @@ pub(crate) fn preempt_for(
         }
         node => {
             let message = format!(
-                "{node} is reserved for others, and the deadline is over; the job is queued again."
+                "{node} is drained or reserved for others, and the deadline is over; the job is queued again."
             );
             (ErrorCode::NodeReserved, message, detail("node", node))
         }

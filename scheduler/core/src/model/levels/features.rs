@@ -229,6 +229,6 @@ impl Feature {
     pub const SIMULTANEOUS_FAULTS: Self = Self(16);
     /// A check that failed in a manual node test is remembered until it passes.
     pub const UNRESOLVED_CHECKS: Self = Self(16);
-    /// Stored messages name `--time` for a time limit, and the user who marked a node as lost.
+    /// Stored messages name `--time`, drains, and the user who marked a node as lost.
     pub const PRECISE_REASONS: Self = Self(16);
 }

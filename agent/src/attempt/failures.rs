@@ -68,6 +68,10 @@ pub(super) fn note_failure(
         return;
     }
     let mut error = problem.error;
+    // The schedulers may append the error of the job's script.
+    if ended.ending == Ending::NotStarted && !error.message.ends_with('.') {
+        error.message.push('.');
+    }
     error.details.push(detail(SUBTASK, ended.name.as_str()));
     if let Origin::Step { number, rank } = ended.origin {
         error.details.push(detail("step", number.to_string()));

@@ -76,9 +76,13 @@ pub(super) fn attempt_lines(
     let unfilled = attempt.nodes.iter().filter(|node| !is_held(attempt, node));
     let free = unfilled.clone().count();
     let departed = former_nodes(attempt).iter().chain(unfilled);
-    lines.extend(departed.filter(|node| !node.node.is_empty()).map(departure));
+    lines.extend(
+        departed
+            .filter(|node| !node.node.is_empty())
+            .map(|node| format!("earlier: {}", departure(node))),
+    );
     if free > 0 && attempt.outcome() == AttemptOutcome::Unspecified {
-        lines.push(format!("{free} more will join as nodes become free"));
+        lines.push(format!("{free} more can join if nodes are free, quotas and queued jobs allow it, and no join has just failed"));
     }
     let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
     lines.extend(
@@ -100,7 +104,12 @@ pub(super) fn departure(node: &AttemptNode) -> String {
         .as_ref()
         .and_then(|status| status.errors.first());
     let reason = error.map_or_else(String::new, |error| format!(": {}", error_text(error)));
-    format!("{name} could not join, and the job continued without it{reason}")
+    let join = node.join.clone().unwrap_or_default();
+    let what = join
+        .launch_time
+        .map_or("could not join", |_| "had joined but failed");
+    let when = time(join.failure_time.as_ref());
+    format!("{name} {what} at {when}, and the job continued without it{reason}")
 }
 
 /// `step 0 (python): 4 tasks on 2 nodes, exit code 0 after 5s`.

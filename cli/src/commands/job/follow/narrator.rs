@@ -26,8 +26,8 @@ pub(super) struct Narrator {
     state: ExecutionState,
     /// The phase and outcome that were last reported for each attempt.
     attempts: BTreeMap<u32, (AttemptPhase, AttemptOutcome)>,
-    /// The attempt, epoch and name of each node whose departure was reported.
-    departed: BTreeSet<(u32, u64, String)>,
+    /// The arrivals and departures of nodes that were reported, each with its attempt and epoch.
+    node_changes: BTreeSet<(u32, u64, String)>,
 }
 
 impl Narrator {
@@ -78,12 +78,18 @@ impl Narrator {
             }
         }
         for part in all_parts(attempt).filter(|part| !part.node.is_empty()) {
-            if (failed_to_join(part) || !is_held(attempt, part))
-                && self
-                    .departed
-                    .insert((attempt.number, part.epoch, part.node.clone()))
+            let change = if failed_to_join(part) || !is_held(attempt, part) {
+                departure(part)
+            } else if part.join.iter().any(|join| join.launch_time.is_some()) {
+                format!("{} has joined", last_segment(&part.node))
+            } else {
+                continue;
+            };
+            if self
+                .node_changes
+                .insert((attempt.number, part.epoch, change.clone()))
             {
-                lines.push(Line::Happened(departure(part)));
+                lines.push(Line::Happened(change));
             }
         }
         // The final result does not explain why an earlier attempt failed, so report that here.

@@ -163,7 +163,10 @@ fn of_job(name: String, job: &Job, now: &Timestamp) -> [String; 11] {
         name,
         cluster(job),
         job.tool_type.clone(),
-        nodes(job).to_string(),
+        latest
+            .filter(|attempt| attempt.min_nodes > 0)
+            .map_or(nodes(job) as usize, |elastic| held_nodes(elastic).count())
+            .to_string(),
         state_of(job),
         exit_code(job),
         age(job.creation_time.as_ref(), now),

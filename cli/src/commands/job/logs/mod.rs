@@ -37,6 +37,7 @@ pub(crate) struct LogsArgs {
     #[command(flatten)]
     pub(super) name: NameArg,
     /// Print only this file of the stdouterr directory, such as stdout-1.txt or execution.log
+    /// (execution-NODE.log in a multi-node job)
     #[arg(long, value_name = "NAME")]
     file: Option<String>,
     /// Keep printing new output until the job finishes

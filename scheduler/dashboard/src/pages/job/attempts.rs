@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use trainyard_proto::v1::{Attempt, AttemptOutcome, FailureCause, Job};
-use trainyard_shared::job::accessors::held_nodes;
+use trainyard_shared::job::accessors::{all_parts, failed_to_join, held_nodes, is_held};
 
 use super::address::FileQuery;
 use crate::view::text::{ago, count, gpus, length, link, now, seconds, sentence};
@@ -40,6 +40,27 @@ pub(super) fn nodes(attempt: &Attempt) -> Markup {
     }
 }
 
+/// The nodes that the latest attempt of an elastic job continued without.
+fn departures(job: &Job) -> Markup {
+    let departed = job.attempts.last().into_iter().flat_map(|attempt| {
+        let taken = all_parts(attempt).filter(|part| !part.node.is_empty());
+        taken.filter(|part| failed_to_join(part) || !is_held(attempt, part))
+    });
+    let departed: Vec<_> = departed.collect();
+    html! {
+        @if !departed.is_empty() { section.card {
+            h2 { "Nodes that left" }
+            @for part in departed {
+                @let error = part.status.as_ref().and_then(|status| status.errors.first());
+                p {
+                    (link(&part.node)) (if failed_to_join(part) { " failed. " } else { " was lost. " })
+                    @if let Some(error) = error { span.quiet { (sentence(&super::error::message(error))) } }
+                }
+            }
+        } }
+    }
+}
+
 /// The steps of the latest attempt, the latest first.
 fn steps(job: &Job) -> Markup {
     let (now, attempt) = (now(), job.attempts.last());
@@ -74,7 +95,7 @@ pub(super) fn card(job: &Job) -> Markup {
     let is_requeued =
         super::lookup::is_live(job) && job.attempts.last().is_some_and(|it| it.end_time.is_some());
     html! {
-        div #attempts data-part { (steps(job)) @if job.attempts.len() > 1 || is_requeued { section.card {
+        div #attempts data-part { (steps(job)) (departures(job)) @if job.attempts.len() > 1 || is_requeued { section.card {
             h2 { "Attempts" }
             table.plain {
                 thead { tr { th { "Attempt" } th { "Result" } th.wide { "Nodes" } th.number.wide { "Started" } th.number { "Duration" } } }

@@ -75,8 +75,9 @@ pub(crate) fn mark_lost(node: &mut AttemptNode) {
 
 /// Moves the attempt on as far as its nodes' reports allow.
 pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
-    if attempt.elastic.is_some() {
-        follow_joins(attempt, now);
+    let has_left = |part: &AttemptNode| failed_to_join(part) && is_released(part);
+    while let Some(position) = attempt.nodes.iter().position(has_left) {
+        joins::replace(attempt, position, vacancy());
     }
     match attempt.phase() {
         AttemptPhase::Prepare | AttemptPhase::Run => {
@@ -121,24 +122,13 @@ pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
     }
 }
 
-/// Marks the nodes that could not join, and vacates their positions when they have cleaned up.
-fn follow_joins(attempt: &mut Attempt, now: &Timestamp) {
-    for position in 0..attempt.nodes.len() {
-        joins::note_launch(&mut attempt.nodes[position], now);
-        let part = &attempt.nodes[position];
-        let is_dropped = has_failed(part)
-            && !is_gone(part)
-            && joins::is_join_failure(part, now)
-            && goes_on(attempt)
-            && nodes_left(attempt) > attempt.min_nodes as usize;
-        let part = &mut attempt.nodes[position];
-        if is_dropped {
-            part.join.get_or_insert_default().failure_time = Some(*now);
-        }
-        if failed_to_join(part) && is_released(part) {
-            joins::replace(attempt, position, vacancy());
-        }
-    }
+/// Whether this node has just failed, and the attempt has enough other nodes to continue.
+pub(crate) fn can_drop(attempt: &Attempt, part: &AttemptNode) -> bool {
+    let others = nodes_left(attempt).filter(|other| other.node != part.node);
+    has_failed(part)
+        && !is_gone(part)
+        && goes_on(attempt)
+        && others.count() >= attempt.min_nodes as usize
 }
 
 /// Whether nothing of the attempt is left on the node.
@@ -212,11 +202,15 @@ fn goes_on(attempt: &Attempt) -> bool {
     attempt.min_nodes > 0
         && attempt.phase() == AttemptPhase::Run
         && attempt.nodes.first().is_some_and(|master| !is_gone(master))
-        && nodes_left(attempt) >= attempt.min_nodes as usize
+        && nodes_left(attempt).count() >= attempt.min_nodes as usize
 }
 
-fn nodes_left(attempt: &Attempt) -> usize {
-    attempt.nodes.iter().filter(|node| !is_gone(node)).count()
+/// A new node counts only from its launch, because its preparation may fail or hang.
+fn nodes_left(attempt: &Attempt) -> impl Iterator<Item = &AttemptNode> {
+    attempt
+        .nodes
+        .iter()
+        .filter(|node| !is_gone(node) && !joins::is_unlaunched(node))
 }
 
 /// Whether the node is lost, could not join, or reports that a lost connection or a reboot ended

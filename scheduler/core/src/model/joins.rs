@@ -20,7 +20,7 @@ const FAILURES_IN_PAUSE: usize = 3;
 const KEPT: usize = 16;
 
 /// Records when the tasks of a new node are first seen.
-pub(super) fn note_launch(part: &mut AttemptNode, now: &Timestamp) {
+pub(crate) fn note_launch(part: &mut AttemptNode, now: &Timestamp) {
     let phase = part.status.as_ref().map(|status| status.phase());
     if let (Some(join), Some(AttemptNodePhase::Running | AttemptNodePhase::Exited)) =
         (&mut part.join, phase)
@@ -37,15 +37,19 @@ pub(super) fn is_unlaunched(part: &AttemptNode) -> bool {
 /// Whether the failure that a node reports now is a failure to join. After the launch, a known
 /// cause such as a GPU fault stops the attempt as on any node, so that the job is not blamed if its
 /// other ranks fail too.
-pub(super) fn is_join_failure(part: &AttemptNode, now: &Timestamp) -> bool {
+///
+/// A torchrun with restarts exits only after its workers have failed again and again, which can
+/// take any time. If the program is at fault, the first node fails in the same way.
+pub(crate) fn is_join_failure(part: &AttemptNode, has_restarts: bool, now: &Timestamp) -> bool {
     let is_plain_exit = first_error(part).is_none_or(|error| {
         error.code == ErrorCode::JobFailed
             && error.details.iter().all(|detail| detail.name != "cause")
     });
-    let is_early = |launch| is_plain_exit && time::are_near(&launch, now, JOINING_MS);
+    let is_excused =
+        |launch| is_plain_exit && (has_restarts || time::are_near(&launch, now, JOINING_MS));
     part.join
         .iter()
-        .any(|join| join.launch_time.is_none_or(is_early))
+        .any(|join| join.launch_time.is_none_or(is_excused))
 }
 
 /// Gives a position to a new node or to a vacancy, and remembers the node that had it.
@@ -112,6 +116,7 @@ fn may_have_run(part: &AttemptNode) -> bool {
     !part.node.is_empty() && !has_failed_before_launch
 }
 
-fn first_error(part: &AttemptNode) -> Option<&BatchAiError> {
+/// The cause of the failure that a node reports.
+pub(crate) fn first_error(part: &AttemptNode) -> Option<&BatchAiError> {
     part.status.as_ref()?.errors.first()
 }

@@ -11,11 +11,11 @@ use crate::world::{World, job, status};
 const HOUR: i64 = 3_600;
 
 /// The job `j` runs on n1 to n3, each with four GPUs, and needs two nodes.
-fn running(nodes: u32) -> World {
+fn running(nodes: u32, spec: JobSpec) -> World {
     let mut w = World::new(nodes, 4);
     w.rise();
     w.now = (w.now / (24 * HOUR) + 1) * 24 * HOUR;
-    w.try_job("j", elastic_spec(3), "").unwrap();
+    w.try_job("j", spec, "").unwrap();
     w.plan();
     for phase in [Prepared, Running] {
         for node in ["n1", "n2", "n3"] {
@@ -27,7 +27,7 @@ fn running(nodes: u32) -> World {
 
 /// As [`running`], but n4 has just replaced n2.
 fn joining(nodes: u32) -> World {
-    let mut w = running(nodes);
+    let mut w = running(nodes, elastic_spec(3));
     w.lose("n2");
     w.plan();
     assert_eq!(w.nodes_of("j"), ["n1", "n4", "n3"]);
@@ -84,7 +84,7 @@ fn usage(w: &World, by: UsageGrouping) -> Vec<String> {
 
 #[test]
 fn a_node_is_charged_only_while_the_job_has_it() {
-    let mut w = running(3);
+    let mut w = running(3, elastic_spec(3));
     w.now += 10 * HOUR;
     w.lose("n2");
     assert_eq!(w.explain("j").location, "2 nodes");
@@ -129,7 +129,7 @@ fn a_node_that_cannot_join_is_free_for_other_jobs_and_the_job_succeeds() {
 }
 
 #[test]
-fn only_an_early_exit_without_a_known_cause_is_a_failure_to_join() {
+fn without_restarts_only_an_early_exit_without_a_known_cause_is_a_failure_to_join() {
     for (ran, cause, phase) in [
         (5, None, AttemptPhase::Run),
         (120, None, AttemptPhase::Stop),
@@ -148,13 +148,43 @@ fn only_an_early_exit_without_a_known_cause_is_a_failure_to_join() {
 }
 
 #[test]
-fn a_job_that_needs_its_new_node_stops_when_that_cannot_join() {
+fn a_node_that_still_prepares_does_not_count_towards_the_minimum() {
     let mut w = joining(4);
+    w.report("n4", "j", Preparing);
     w.lose("n3");
-    w.report_status("n4", "j", failure(Failed, "LaunchError"));
-    w.report_status("n4", "j", failure(Cleaned, "LaunchError"));
-    w.report("n1", "j", Cleaned);
     assert_eq!(w.execution("j"), ExecutionState::Queued);
+
+    let mut w = joining(4);
+    w.report("n4", "j", Running);
+    w.lose("n3");
+    assert_eq!(w.execution("j"), ExecutionState::Running);
+    w.exit("n4", "j", 1);
+    assert_eq!(w.attempt("j").phase(), AttemptPhase::Stop);
+}
+
+#[test]
+fn a_new_node_that_uses_up_its_restarts_is_dropped_at_any_time() {
+    let mut spec = elastic_spec(3);
+    spec.torchrun_settings.as_mut().unwrap().max_restarts = 3;
+    let mut w = running(4, spec);
+    w.lose("n2");
+    w.plan();
+    w.report("n4", "j", Running);
+    w.now += HOUR;
+    fail_to_join(&mut w, "n4", "JobFailed");
+    w.exit("n1", "j", 1);
+    assert_eq!(w.attempt("j").outcome(), AttemptOutcome::Failed);
+}
+
+#[test]
+fn the_next_attempt_starts_without_a_node_that_could_not_join() {
+    let mut w = joining(4);
+    fail_to_join(&mut w, "n4", "JobPreparationFailed");
+    w.hello("n1", 4, "boot-2", vec![]);
+    w.report("n3", "j", Cleaned);
+    w.plan();
+    assert_eq!(w.attempt("j").number, 2);
+    assert_eq!(w.nodes_of("j"), ["n1", "n3", ""]);
 }
 
 #[test]

@@ -11,6 +11,7 @@ pub(crate) mod clusters;
 pub(crate) mod dependencies;
 mod failure_limit;
 pub(crate) mod idle_gpus;
+pub(crate) mod joins;
 pub(crate) mod lifecycle;
 pub(crate) mod numbers;
 mod requests;

@@ -13,6 +13,7 @@ use trainyard_shared::names::NodeName;
 use trainyard_store::v1::{MarkNodesLost, RegisterNode, ReportAttempts};
 
 use crate::apply::context::{Applied, Context, incomplete, parse};
+use crate::apply::jobs::joins;
 use crate::apply::nodes::deletion::AgentResources;
 use crate::apply::nodes::setup;
 use crate::apply::nodes::witnesses::NOT_RESPONDING;
@@ -277,21 +278,25 @@ impl State {
             let Some(status) = report.status.as_ref() else {
                 continue;
             };
-            let Some(attempt) = self
-                .jobs
-                .get_mut(&report.job)
-                .and_then(|j| j.attempts.last_mut())
-            else {
+            let Some(job) = self.jobs.get_mut(&report.job) else {
                 continue;
             };
-            let Some(mine) = attempt.nodes.iter_mut().find(|n| n.node == node) else {
+            let mut parts = job
+                .attempts
+                .last_mut()
+                .into_iter()
+                .flat_map(|last| &mut last.nodes);
+            let Some(mine) = parts.find(|n| n.node == node) else {
                 continue;
             };
             let works = status.exit_code == Some(0);
             if merge_status(mine, status) {
-                advance(attempt, &context.now);
-                if level.has(Feature::STOP_GRACE) {
-                    blame_first(attempt);
+                joins::follow_report(job, node, &context.now);
+                if let Some(attempt) = job.attempts.last_mut() {
+                    advance(attempt, &context.now);
+                    if level.has(Feature::STOP_GRACE) {
+                        blame_first(attempt);
+                    }
                 }
                 self.job_changed(context, &report.job);
                 if works {

@@ -25,6 +25,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptPhase, ExecutionState, ExplainJobRequest, Job, ListJobFilesRequest,
     TerminateJobRequest,
 };
+use trainyard_shared::job::accessors::former_nodes;
 use trainyard_shared::names::JobName;
 
 pub(crate) use label::{Label, prefixes, reported_files};
@@ -286,6 +287,12 @@ impl Follow {
                 if cursor.pump.is_none() || cursor.epoch == part.epoch {
                     (cursor.node, cursor.epoch) = (part.node.clone(), part.epoch);
                     continue;
+                }
+                // A node that could not join only announced the file, so anything that was read
+                // came from the new writer.
+                let mut former = former_nodes(attempt).iter().flat_map(|part| &part.status);
+                if attempt.elastic.is_some() && !former.any(|status| status.files.contains(file)) {
+                    cursor.node.clone_from(&part.node);
                 }
                 cursor.move_to(&part.node, part.epoch);
                 self.close(&key)?;

@@ -100,7 +100,8 @@ impl Narrator {
             let told = errors.map(|error| format!("attempt {} failed: {error}", attempt.number));
             lines.extend(told.map(Line::Happened));
         }
-        if now.1 == AttemptOutcome::NodeLost && before.is_none_or(|(_, outcome)| outcome != now.1) {
+        let is_interrupted = matches!(now.1, AttemptOutcome::NodeLost | AttemptOutcome::Preempted);
+        if is_interrupted && before.is_none_or(|(_, outcome)| outcome != now.1) {
             let text = match attempt.errors.first() {
                 Some(error) => format!("attempt {} ended: {}", attempt.number, error_text(error)),
                 None => format!(

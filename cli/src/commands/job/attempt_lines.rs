@@ -109,7 +109,8 @@ pub(super) fn departure(node: &AttemptNode) -> String {
         .launch_time
         .map_or("could not join", |_| "had joined but failed");
     let when = time(join.failure_time.as_ref());
-    format!("{name} {what} at {when}, and the job continued without it{reason}")
+    let hint = join.launch_time.map_or("", |_| " If other nodes now fail with RendezvousClosedError, `trainyard job requeue` lets the job grow again.");
+    format!("{name} {what} at {when}, and the job continued without it{reason}{hint}")
 }
 
 /// `step 0 (python): 4 tasks on 2 nodes, exit code 0 after 5s`.

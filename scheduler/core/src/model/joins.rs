@@ -4,8 +4,8 @@
 //! It cleans up, its position becomes vacant, and it is tried again after a pause.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, BatchAiError, NodeJoin};
-use trainyard_shared::job::accessors::{failed_to_join, former_nodes};
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, BatchAiError, Job, NodeJoin};
+use trainyard_shared::job::accessors::{all_parts, failed_to_join, former_nodes};
 use trainyard_shared::job::error_code::ErrorCode;
 
 use crate::model::time;
@@ -78,8 +78,13 @@ pub(crate) fn replace(attempt: &mut Attempt, position: usize, new: AttemptNode) 
     }
     let is_same_kind = |other: &AttemptNode| failed_to_join(other) == failed_to_join(&former);
     let kept = &mut history.former_nodes;
+    // Later failures may only follow from this one, which must therefore be kept.
+    let closer = kept
+        .iter()
+        .position(|other| failed_to_join(other) && may_close_rendezvous(other));
     if kept.iter().filter(|other| is_same_kind(other)).count() >= KEPT
-        && let Some(oldest) = kept.iter().position(is_same_kind)
+        && let Some(oldest) =
+            (0..kept.len()).find(|index| is_same_kind(&kept[*index]) && Some(*index) != closer)
     {
         kept.remove(oldest);
     }
@@ -88,12 +93,10 @@ pub(crate) fn replace(attempt: &mut Attempt, position: usize, new: AttemptNode) 
 
 /// The pauses after failures to join that have not ended yet: the node, or `None` for all nodes,
 /// and the end.
-pub(crate) fn pauses<'a>(
-    attempt: &'a Attempt,
-    now: &Timestamp,
-) -> Vec<(Option<&'a str>, Timestamp)> {
-    let failures: Vec<(&str, Timestamp)> = former_nodes(attempt)
-        .iter()
+pub(crate) fn pauses<'a>(job: &'a Job, now: &Timestamp) -> Vec<(Option<&'a str>, Timestamp)> {
+    let last_two = job.attempts.iter().rev().take(2).rev();
+    let failures: Vec<(&str, Timestamp)> = last_two
+        .flat_map(former_nodes)
         .filter_map(|part| Some((part.node.as_str(), part.join.as_ref()?.failure_time?)))
         .collect();
     let of_nodes = failures.iter().enumerate().map(|(index, (node, failed))| {
@@ -105,6 +108,31 @@ pub(crate) fn pauses<'a>(
     let of_all = series.map(|(_, first)| (None, time::after_ms(first, PAUSE_MS)));
     let pauses = of_nodes.chain(of_all);
     pauses.filter(|(_, end)| !time::passed(end, now)).collect()
+}
+
+/// Whether the node's torchrun exited with an error, and was not killed. It then closes the
+/// rendezvous, if it had reached it: the other ranks keep running, but can no longer restart.
+pub(crate) fn may_close_rendezvous(part: &AttemptNode) -> bool {
+    let exit_code = part.status.as_ref().and_then(|status| status.exit_code);
+    matches!(exit_code, Some(1..128))
+        && first_error(part).is_none_or(|error| error.code == ErrorCode::JobFailed)
+}
+
+/// The first added node that may have closed the attempt's rendezvous.
+pub(crate) fn rendezvous_closer(attempt: &Attempt) -> Option<&str> {
+    let mut failed = all_parts(attempt).filter(|part| failed_to_join(part));
+    Some(&failed.find(|part| may_close_rendezvous(part))?.node)
+}
+
+/// The nodes that are not added again, because each try would interrupt the other ranks. A user's
+/// retry of the job ends this.
+pub(crate) fn excluded(job: &Job) -> impl Iterator<Item = &str> {
+    let closers = job.attempts.iter().filter_map(rendezvous_closer);
+    closers.filter(|node| {
+        job.avoided_nodes
+            .iter()
+            .any(|avoided| avoided.node == *node)
+    })
 }
 
 /// A lost node may have launched its tasks without reporting it.

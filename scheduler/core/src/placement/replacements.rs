@@ -44,12 +44,13 @@ pub(super) fn replacements(
         let (Some(spec), Some(attempt)) = (job.spec.as_ref(), job.attempts.last()) else {
             continue;
         };
-        let pauses = joins::pauses(attempt, now).into_iter();
+        let pauses = joins::pauses(job, now).into_iter();
         let Some(mut closed) = pauses.map(|(node, _)| node).collect::<Option<Vec<&str>>>() else {
             continue;
         };
         let one = Shape::new(Part::of(spec), 1);
         let cluster = cluster_of(job);
+        closed.extend(joins::excluded(job));
         closed.extend(Suspects::new(state, cluster, now.seconds).closed(job));
         let room = rooms
             .entry(cluster)
@@ -105,8 +106,8 @@ pub(super) fn replacements(
 /// When the next pause after a failure to join ends.
 pub(super) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
     let short = state.indexes.short.iter();
-    let attempts = short.filter_map(|name| state.jobs.open(name)?.attempts.last());
-    let pauses = attempts.flat_map(|attempt| joins::pauses(attempt, now));
+    let jobs = short.filter_map(|name| state.jobs.open(name));
+    let pauses = jobs.flat_map(|job| joins::pauses(job, now));
     pauses.map(|(_, end)| end).min_by_key(time::key)
 }
 

@@ -226,3 +226,49 @@ fn a_finished_job_does_not_wait_for_the_preparation_of_a_new_node() {
     w.report("n4", "j", Cleaned);
     assert_eq!(w.execution("j"), ExecutionState::Succeeded);
 }
+
+#[test]
+fn a_job_whose_rendezvous_may_be_closed_runs_again_without_the_node_that_closed_it() {
+    let mut w = joining(5);
+    let fail = |w: &mut World, node: &str| {
+        for phase in [AttemptNodePhase::Exited, Cleaned] {
+            let exit_code = Some(1);
+            w.report_status(
+                node,
+                "j",
+                AttemptNodeStatus {
+                    exit_code,
+                    ..failure(phase, "JobFailed")
+                },
+            );
+        }
+        w.plan();
+    };
+    fail(&mut w, "n4");
+    for _ in 0..17 {
+        assert_eq!(w.nodes_of("j"), ["n1", "n5", "n3"]);
+        fail(&mut w, "n5");
+        w.now += 10_000 * HOUR;
+        w.plan();
+    }
+    fail(&mut w, "n1");
+    for node in ["n3", "n5"] {
+        w.report(node, "j", Cleaned);
+    }
+    w.now += HOUR;
+    w.plan();
+    assert_eq!((w.attempt("j").number, w.job("j").retry_count), (2, 0));
+    // The node of the last failure is the last choice, and joins later.
+    for node in ["n3", "n5"] {
+        w.report(node, "j", Prepared);
+    }
+    w.plan();
+    assert_eq!(w.nodes_of("j"), ["n3", "n5", "n1"]);
+    w.lose("n1");
+    w.plan();
+    assert_eq!(w.desired_phase("n4", "j"), None);
+    // A failure of the program itself is final.
+    fail(&mut w, "n3");
+    w.report("n5", "j", Cleaned);
+    assert_eq!(w.execution("j"), ExecutionState::Failed);
+}

@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | the node reports its own fault | is queued again and avoids the node | gets a fault |
 //! | a GPU failed | the same, unless GPUs fail it quickly on three nodes | gets a fault if that was quick and the job then succeeds elsewhere |
+//! | the program failed after a node that was added to its elastic attempt had | is queued again, three times | |
 //! | storage did not respond | is queued again | is compared with other nodes, see `state::similar_failures` |
 //! | the program did not start | tries three nodes, then fails | is compared with other nodes, and gets a fault once the job runs elsewhere |
 //! | a node, a volume or Trainyard failed the running program | is queued again, a limited number of times in a row | is compared with other nodes |
@@ -24,6 +25,7 @@ use trainyard_shared::job::accessors::is_held;
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 
 use crate::apply::context::Context;
+use crate::apply::jobs::joins::excuse_failure;
 use crate::apply::nodes::failures::failed_gpus;
 use crate::apply::nodes::health::{MAX_FAULTS, MAX_TRIED, avoid, leaves_gpu, reports_error};
 use crate::apply::nodes::quarantine::{Culprit, Evidence, blame};
@@ -88,6 +90,9 @@ impl State {
         let Some((kind, error, node)) = job.attempts.last().and_then(failure) else {
             return false;
         };
+        if kind != Failure::Gpu && self.jobs.get_mut(name).is_some_and(excuse_failure) {
+            return true;
+        }
         let mut evidence =
             Evidence::of(&job, node, reason(kind, error, &job), kind == Failure::Node);
         let avoided = |counted: bool| AvoidedNode {

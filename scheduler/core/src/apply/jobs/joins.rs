@@ -1,11 +1,17 @@
 //! Applies the reports of a node that was added to a running elastic attempt: see `model::joins`.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{AvoidedNode, Job};
+use trainyard_proto::v1::{AttemptOutcome, AvoidedNode, Job};
+use trainyard_shared::job::error_code::ErrorCode;
 
 use crate::apply::nodes::health::avoid;
 use crate::model::attempt::can_drop;
-use crate::model::joins::{first_error, is_join_failure, note_launch};
+use crate::model::joins::{
+    first_error, is_join_failure, may_close_rendezvous, note_launch, rendezvous_closer,
+};
+
+/// Times that a job is queued again because its rendezvous may have been closed.
+const MAX_REQUEUES: usize = 3;
 
 /// Call after the node's status has changed, and before the attempt advances.
 pub(in crate::apply) fn follow_report(job: &mut Job, node: &str, now: &Timestamp) {
@@ -23,7 +29,9 @@ pub(in crate::apply) fn follow_report(job: &mut Job, node: &str, now: &Timestamp
     if !can_drop(attempt, part) || !is_join_failure(part, has_restarts, now) {
         return;
     }
-    // The next attempt would fail if it started there. The node can still join it.
+    // A closed rendezvous fails healthy nodes too.
+    let is_explained = may_close_rendezvous(part) && rendezvous_closer(attempt).is_some();
+    // The next attempt would fail if it started there.
     let avoided = AvoidedNode {
         node: node.to_owned(),
         reason: first_error(part).map_or_else(String::new, |error| error.message.clone()),
@@ -34,6 +42,33 @@ pub(in crate::apply) fn follow_report(job: &mut Job, node: &str, now: &Timestamp
         .join
         .get_or_insert_default()
         .failure_time = Some(*now);
-    job.avoided_nodes.retain(|earlier| earlier.node != node);
-    avoid(job, avoided);
+    if !is_explained {
+        job.avoided_nodes.retain(|earlier| earlier.node != node);
+        avoid(job, avoided);
+    }
+}
+
+/// Whether the failure of the job's program is not held against it, because an added node may have
+/// kept torchrun from restarting. Adds that to the attempt's error.
+pub(super) fn excuse_failure(job: &mut Job) -> bool {
+    let failed = job
+        .attempts
+        .iter()
+        .filter(|attempt| attempt.outcome() == AttemptOutcome::Failed);
+    let may_requeue = failed.filter_map(rendezvous_closer).count() <= MAX_REQUEUES;
+    let Some(attempt) = job.attempts.last_mut().filter(|_| may_requeue) else {
+        return false;
+    };
+    let closer = rendezvous_closer(attempt).map(str::to_owned);
+    let error = attempt
+        .errors
+        .first_mut()
+        .filter(|error| error.code == ErrorCode::JobFailed);
+    let Some((node, error)) = closer.zip(error) else {
+        return false;
+    };
+    error.message.push_str(&format!(
+        " The earlier failure of the added node {node} may have kept torchrun from restarting, so this uses no retry."
+    ));
+    true
 }

@@ -418,8 +418,14 @@ impl Channel {
     }
 }
 
-/// Whether a task did not start because of an output file in an existing directory. Each task can
-/// have its own, so the start of other tasks says nothing about its node.
+/// Whether a task did not start because of the path or the permissions of an output file in an
+/// existing directory. Each task can have its own file, so the start of other tasks says nothing
+/// about its node. Errors of the file system, such as a read-only mount, may be the node's.
 pub(crate) fn is_about_own_file(message: &str) -> bool {
-    message.starts_with("cannot open the output file ") && !message.contains(NO_DIRECTORY)
+    let has_error = |code| message.contains(&io::Error::from_raw_os_error(code).to_string());
+    message.starts_with("cannot open the output file ")
+        && !message.contains(NO_DIRECTORY)
+        && [libc::EACCES, libc::EISDIR, libc::ENOTDIR, libc::ELOOP]
+            .into_iter()
+            .any(has_error)
 }

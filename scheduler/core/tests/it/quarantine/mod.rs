@@ -1,5 +1,6 @@
 //! Blame by evidence: a cluster in which jobs fail on some nodes, run second by second.
 
+mod failed_starts;
 mod series;
 
 use std::collections::BTreeMap;
@@ -341,57 +342,6 @@ fn a_user_who_fixes_a_program_blames_no_node() {
     }
     assert_eq!(site.named, None);
     assert!(site.all.iter().all(|id| site.w.job(id).attempts.len() == 1));
-}
-
-#[test]
-fn an_input_that_appears_late_quarantines_no_node() {
-    for run_s in [0, 100] {
-        let mut site = Site::new(2, 4);
-        site.submit("sweep", "ann", 4, 0);
-        let missing = std::cell::Cell::new(4_u32);
-        let end = |_: &str, _: &str| match missing.replace(missing.get().saturating_sub(1)) {
-            0 => End::Exit(run_s, 0),
-            _ => End::NoStart("LaunchError"),
-        };
-        // The clock of a real site advances between a failure and the next start.
-        site.w.plan();
-        for id in site.open.clone() {
-            site.advance(&id, &end);
-        }
-        site.w.now += 1;
-        site.run_for(200, end);
-        assert_eq!(
-            (site.open.len(), site.failed().len(), site.named),
-            (0, 0, None)
-        );
-    }
-}
-
-#[test]
-fn jobs_that_cannot_start_while_similar_ones_do_quarantine_their_node() {
-    for run_s in [2, 100] {
-        let mut site = Site::new(3, 4);
-        site.submit("sweep", "ann", 8, 0);
-        site.run_for(40, |_, node| match node {
-            "n1" => End::NoStart("LaunchError"),
-            _ => End::Exit(run_s, 0),
-        });
-        assert!(site.node("n1").quarantine.is_some(), "{run_s} s");
-    }
-}
-
-#[test]
-fn unrelated_jobs_that_cannot_start_one_after_another_quarantine_their_node() {
-    let mut site = Site::new(2, 4);
-    for name in ["train", "evaluate", "convert"] {
-        assert_eq!(site.named, None);
-        site.submit(name, "ann", 1, 0);
-        site.run(|_, node| match node {
-            "n1" => End::NoStart("LaunchError"),
-            _ => End::Exit(2, 0),
-        });
-    }
-    assert!(site.node("n1").quarantine.is_some());
 }
 
 #[test]

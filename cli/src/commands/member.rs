@@ -115,11 +115,16 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Remove(args) => {
             let name = args.member.to_string();
             let api = context.api()?;
+            let members = api.list_members(ListMembersRequest {}).await?.members;
+            let meant = members.iter().find(|member| member.name == name);
+            let request = RemoveMemberRequest {
+                name: name.clone(),
+                incarnation: meant.map_or(0, |member| member.incarnation),
+            };
             if !confirm(args.yes.yes, &format!("Remove {name}?"))? {
                 return Err(Error::failure(format!("{name} was not removed")));
             }
-            api.remove_member(RemoveMemberRequest { name: name.clone() })
-                .await?;
+            api.remove_member(request).await?;
             context.output().deleted(&name)?;
         }
         Command::TransferLeadership { to } => {

@@ -103,8 +103,15 @@ impl MemberService for Members {
         &self,
         request: Request<RemoveMemberRequest>,
     ) -> Result<Response<()>, Status> {
-        let member: MemberName = name("name", &request.into_inner().name)?;
-        let member = member.id();
+        let request = request.into_inner();
+        let member = name::<MemberName>("name", &request.name)?.id();
+        let is_meant = |found: Member| [0, found.incarnation].contains(&request.incarnation);
+        if !self.member(member).map_or(true, is_meant) {
+            return Err(Status::not_found(format!(
+                "{} was added again or has rejoined since it was listed, so it was not removed; check `trainyard member list`",
+                request.name
+            )));
+        }
         self.change(Change::Remove { member }).await?;
         Ok(Response::new(()))
     }
@@ -166,6 +173,7 @@ impl Members {
                     .map_err(|e| status::internal(e.to_string()))?
                     .to_string(),
                 id: member.id,
+                incarnation: member.raft_id,
                 address: member.address.clone(),
                 role: role.into(),
                 healthy: own || (leads && member.recent_active),
@@ -222,8 +230,7 @@ impl Members {
             .ok_or_else(|| status::not_found(&format!("members/{id}")))
     }
 
-    /// the leader changed while the command was in progress, so the command may have been applied:
-    /// retry with the same request ID
+    /// This scheduler's warnings, including those that only the leader can find.
     pub async fn own_warnings(&self) -> Vec<String> {
         let leads = self.0.leadership.borrow().is_some();
         let members = if leads {

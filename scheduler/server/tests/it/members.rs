@@ -94,11 +94,15 @@ async fn a_second_scheduler_joins_takes_over_and_the_first_one_leaves() {
         .await
         .unwrap();
     assert_eq!(leader.into_inner().leader, "members/2");
-    let name = "members/1".to_owned();
-    client
-        .remove_member(RemoveMemberRequest { name })
-        .await
-        .unwrap();
+    let removal = |incarnation| RemoveMemberRequest {
+        name: "members/1".to_owned(),
+        incarnation,
+    };
+    let other = client.remove_member(removal(listed[0].incarnation + 1));
+    assert_eq!(other.await.unwrap_err().code(), Code::NotFound);
+    assert_eq!(list(&first).await.len(), 2);
+    let meant = client.remove_member(removal(listed[0].incarnation));
+    meant.await.unwrap();
     let end = within(
         "the end of the first",
         group.daemons[0].as_ref().unwrap().failed(),

@@ -12,13 +12,17 @@ pub(super) const PEER_LOST: [&str; 5] = [
 ];
 /// How torchrun reports the first of its ranks that failed.
 pub(super) const FIRST_RANK: &str = "failed (exitcode: ";
+/// The exception of a torchrun that does not restart its ranks.
+const RANK_FAILED: &str = "ChildFailedError";
+/// The exceptions of a torchrun whose peers have given up.
+const RENDEZVOUS_ERRORS: [&str; 2] = ["RendezvousClosedError", "RendezvousConnectionError"];
 /// Exceptions by which launchers report that a rank failed or that they were stopped.
 const LAUNCHER_ERRORS: [&str; 5] = [
-    "ChildFailedError",
+    RANK_FAILED,
     "SignalException",
     "ProcessRaisedException",
-    "RendezvousClosedError",
-    "RendezvousConnectionError",
+    RENDEZVOUS_ERRORS[0],
+    RENDEZVOUS_ERRORS[1],
 ];
 /// Text that shows that several ranks wrote to the log.
 const SEVERAL_RANKS: [&str; 6] = [
@@ -61,10 +65,28 @@ pub(super) fn has_ranks(output: &str) -> bool {
     SEVERAL_RANKS.iter().any(|text| output.contains(text))
 }
 
+/// The output of one torchrun without the runs after which it restarted its ranks. It reports a
+/// failure once for each run, after the ranks have exited.
+pub(super) fn last_run(output: &str) -> &str {
+    let mut rests = output
+        .rmatch_indices(FIRST_RANK)
+        .map(|(start, _)| &output[start + FIRST_RANK.len()..]);
+    let Some(rest) = rests.next() else {
+        return output;
+    };
+    // The last run has no report if torchrun was stopped first, or failed in its rendezvous.
+    let has_restarted = !rest.contains(RANK_FAILED)
+        && (cause(rest, true).is_some() || RENDEZVOUS_ERRORS.iter().any(|it| rest.contains(it)));
+    if has_restarted {
+        rest
+    } else {
+        rests.next().unwrap_or(output)
+    }
+}
+
 /// The last exception of a single process. Of several ranks, the first exception that is not a
 /// consequence of another rank's failure.
-pub(super) fn cause(output: &str) -> Option<&str> {
-    let has_ranks = has_ranks(output);
+pub(super) fn cause(output: &str, has_ranks: bool) -> Option<&str> {
     let recent = if has_ranks {
         LINES_AFTER_RANKS
     } else {
@@ -148,6 +170,10 @@ fn is_exception(line: &str, ends_traceback: bool) -> bool {
 mod tests {
     use super::*;
 
+    fn cause(output: &str) -> Option<&str> {
+        super::cause(output, has_ranks(output))
+    }
+
     fn traceback(prefix: &str, last: &str) -> String {
         let lines = [
             "Traceback (most recent call last):",
@@ -206,6 +232,35 @@ mod tests {
         let tagged = traceback("[1,1]<stderr>:", "OSError: first")
             + &traceback("[1,0]<stderr>:", "OSError: second");
         assert_eq!(cause(&tagged), Some("OSError: first"));
+    }
+
+    #[test]
+    fn a_failure_before_a_restart_is_not_the_cause() {
+        let report = |status| format!("E api.py:882] failed (exitcode: {status}) local_rank: 0\n");
+        let error = |last: &str| traceback("", last);
+        let (gives_up, own) = (error("errors.ChildFailedError: "), error("OSError: last"));
+        let killed = Some("failed (exitcode: -9) local_rank: 0");
+        for recovered in [error("KeyError: 'a'") + &report(1), report(-11)] {
+            for (last, expected) in [
+                (
+                    format!("{own}{}{gives_up}", report(1)),
+                    Some("OSError: last"),
+                ),
+                (format!("{own}{}", report(1)), Some("OSError: last")),
+                (
+                    own.clone() + &error("api.SignalException: 15"),
+                    Some("OSError: last"),
+                ),
+                (report(-9) + &gives_up, killed),
+                (report(3) + &gives_up, None),
+                (error("api.RendezvousClosedError"), None),
+            ] {
+                let log = format!("{recovered}{recovered}{last}");
+                assert_eq!(super::cause(last_run(&log), true), expected, "{log}");
+            }
+        }
+        let only = format!("{own}{}{gives_up}", report(1));
+        assert_eq!(last_run(&only), only);
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::exception::{FIRST_RANK, PEER_LOST};
+use super::exception::{FIRST_RANK, PEER_LOST, last_run};
 
 /// Bytes of stderr that are searched for known words.
 pub(super) const LONG_TAIL: u64 = 32_768;
 
 /// Whether the task with this stderr failed because another rank had disappeared.
 pub(super) fn has_lost_peer(stderr: &Path) -> bool {
-    lost_a_peer(&tail(stderr, LONG_TAIL).unwrap_or_default())
+    lost_a_peer(last_run(&tail(stderr, LONG_TAIL).unwrap_or_default()))
 }
 
 pub(super) fn tail(path: &Path, most: u64) -> std::io::Result<String> {

@@ -161,7 +161,16 @@ impl Runner {
                 }
             }
         }
-        let sentences = quoted(&output, problem.exit_code.unwrap_or_default());
+        let has_ranks = exception::has_ranks(&output);
+        // Otherwise the log may have the reports of several nodes about the same run.
+        let is_of_this_node = self.assignment.nodes.len() == 1
+            || (self.assignment.spec.iter()).any(|spec| spec.torchrun_settings.is_some());
+        let output = if is_of_this_node {
+            exception::last_run(&output)
+        } else {
+            &output
+        };
+        let sentences = quoted(output, has_ranks, problem.exit_code.unwrap_or_default());
         problem.error.message.push_str(&sentences);
     }
 
@@ -256,18 +265,19 @@ fn told(reports: &[(u32, Report)], culprit: Culprit) -> Option<String> {
 }
 
 /// The exception and the hint. An exception that has a hint of its own is quoted once.
-fn quoted(output: &str, exit_code: i32) -> String {
+fn quoted(output: &str, has_ranks: bool, exit_code: i32) -> String {
     let recent = output
         .len()
         .saturating_sub(usize::try_from(LONG_TAIL).unwrap_or(0));
     let start = (recent..).find(|at| output.is_char_boundary(*at));
     let hint = printed(&output[start.unwrap_or(0)..]).unwrap_or_default();
-    let Some(cause) = exception::cause(output).filter(|_| UNCAUGHT.contains(&exit_code)) else {
+    let Some(cause) = exception::cause(output, has_ranks).filter(|_| UNCAUGHT.contains(&exit_code))
+    else {
         return hint;
     };
     printed(cause).unwrap_or_else(|| {
         // Further output may mean that the program handled it.
-        let is_certain = exception::has_ranks(output) || output.trim_end().ends_with(cause);
+        let is_certain = has_ranks || output.trim_end().ends_with(cause);
         let lead = if is_certain {
             "It failed with"
         } else {
@@ -327,16 +337,16 @@ mod tests {
     #[test]
     fn a_handled_exception_is_not_called_the_cause() {
         let output = "KeyError: 'a'\ncontinuing\n";
-        assert_eq!(quoted(output, 9), "");
+        assert_eq!(quoted(output, false, 9), "");
         assert_eq!(
-            quoted(output, 1),
+            quoted(output, false, 1),
             " Its last exception was `KeyError: 'a'`."
         );
     }
 
     #[test]
     fn an_exception_is_quoted_once_on_one_short_line() {
-        let quoted = |output: &str| quoted(output, 1);
+        let quoted = |output: &str| quoted(output, false, 1);
         assert_eq!(
             quoted("ValueError: a\u{7}b\n"),
             r" It failed with `ValueError: a\u{7}b`."

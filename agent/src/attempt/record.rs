@@ -57,6 +57,9 @@ pub struct Progress {
     pub log_on_share: bool,
     /// Files of the stdouterr directory to which nothing more will be written.
     pub closed_files: Vec<String>,
+    /// The first reason why a task's output did not reach its file or the share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incomplete_output: Option<String>,
     /// The output directories, for serving their files. Those on volumes are reachable while these
     /// are mounted.
     pub directories: Vec<Directory>,

@@ -109,6 +109,7 @@ impl State {
             | ErrorCode::TasksKilled
             | ErrorCode::ExitedAfterWarning
             | ErrorCode::DiskFull
+            | ErrorCode::OutputIncomplete
             | ErrorCode::NodeSetupFailed
             | ErrorCode::NodeSetupTaskFailed
             | ErrorCode::NodeUnusable

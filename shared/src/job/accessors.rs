@@ -1,8 +1,8 @@
 //! Small accessors for protocol messages that every program needs.
 
 use trainyard_proto::v1::{
-    Attempt, AttemptNode, AttemptNodePhase, ExecutionState, Job, JobAction, JobArrayMember,
-    JobChange, JobSpec, NameValuePair, ResourceId,
+    Attempt, AttemptNode, AttemptNodePhase, BatchAiError, ExecutionState, Job, JobAction,
+    JobArrayMember, JobChange, JobSpec, NameValuePair, ResourceId,
 };
 
 use crate::job::error_code::ErrorCode;
@@ -60,6 +60,18 @@ pub fn is_held(attempt: &Attempt, part: &AttemptNode) -> bool {
     !part.node.is_empty()
         && !status
             .any(|status| status.phase() == AttemptNodePhase::Lost && status.exit_code.is_some())
+}
+
+/// What the nodes of the latest attempt report about output that may be incomplete. It does not
+/// change the job's result.
+pub fn output_warnings(job: &Job) -> impl Iterator<Item = &BatchAiError> {
+    let nodes = job.attempts.last().into_iter().flat_map(|last| &last.nodes);
+    let errors = nodes
+        .flat_map(|node| &node.status)
+        .flat_map(|status| &status.errors);
+    errors.filter(|error| {
+        error.code == ErrorCode::DiskFull || error.code == ErrorCode::OutputIncomplete
+    })
 }
 
 /// The nodes that an attempt holds, or held at its end.

@@ -68,6 +68,7 @@ error_codes! {
     TasksKilled,
     ExitedAfterWarning,
     DiskFull,
+    OutputIncomplete,
     // Clusters and file servers
     NodeSetupFailed,
     NodeSetupTaskFailed,

@@ -114,6 +114,7 @@ impl Runner {
             files.left_bytes = left.map(|left| left.bytes);
         });
         self.credit_subtasks();
+        self.warn_of_incomplete_output();
         // Before the schedulers can give the CPUs to another job.
         self.reservation = None;
         self.set_phase(AttemptNodePhase::Cleaned);

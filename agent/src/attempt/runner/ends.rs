@@ -13,7 +13,7 @@ use trainyard_proto::v1::{BatchAiError, Subtasks};
 use trainyard_shared::job::steps::add_totals;
 
 use super::Runner;
-use crate::attempt::ending::{End, Ended, Ending, Origin};
+use crate::attempt::ending::{Ended, Ending, Origin};
 use crate::attempt::failures;
 use crate::attempt::monitor::{Peer, Report};
 use crate::attempt::problem::{Killed, Problem, node_name};
@@ -252,43 +252,6 @@ impl Runner {
         let has_own_result = self.tasks.had_work() || self.holds_allocation();
         if self.last_subtask == Some(Ending::Succeeded) && !has_own_result && !self.has_failures() {
             self.progress.status.exit_code.get_or_insert(0);
-        }
-    }
-
-    /// Tells the readers of a task's files that nothing more comes, and brings to the share what
-    /// its shim could not.
-    async fn close_files(&mut self, plan: &TaskPlan, end: &End) {
-        let names = [&plan.stdout, &plan.stderr];
-        if names.iter().any(|name| name.is_empty()) {
-            return;
-        }
-        for name in names {
-            if !self.progress.closed_files.contains(name) {
-                self.progress.closed_files.push(name.clone());
-            }
-        }
-        self.host.observed.set_files(&self.key, |files| {
-            files.closed.extend(names.into_iter().cloned());
-        });
-        let missing = match end {
-            Ok(record) => record.share_error.clone(),
-            Err(_) => Some("the task's supervisor process has exited".to_owned()),
-        };
-        let (Some(missing), Some(layout)) = (missing, &self.layout) else {
-            return;
-        };
-        self.log.line(&format!(
-            "task {}: output on the share: {missing}",
-            plan.name
-        ));
-        for name in names.into_iter().filter(|_| layout.has_stdouterr) {
-            let (from, to) = (layout.spool(name), layout.stdouterr_dir.join(name));
-            if let Err(error) = self.share.copy(&from, &to, None).await {
-                self.log
-                    .line(&format!("{name} is incomplete on the share: {error}"));
-                // A share that hangs would cost the deadline for each file.
-                return;
-            }
         }
     }
 }

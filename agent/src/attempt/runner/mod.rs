@@ -20,6 +20,7 @@ pub(super) mod idle_gpus;
 mod job_steps;
 mod memory;
 mod mounts;
+mod output;
 mod peers;
 mod prepare;
 mod processes;

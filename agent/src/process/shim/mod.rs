@@ -72,7 +72,7 @@ pub use protocol::{
     COPY_DEADLINE_MS, KILL_DEADLINE_MS, SlurmTask, Stream, StreamFiles, TaskSpec, Warning,
 };
 pub(crate) use relay::FULL_DISK_WAIT;
-pub(crate) use relay::is_about_own_file;
+pub(crate) use relay::{is_about_own_file, is_incomplete_file};
 pub(crate) use signals::{SLURM_SIGNAL_SPREAD, SignalFile};
 pub use slurm_signals::send_signal;
 pub(crate) use task::lacks_directory;

@@ -33,6 +33,8 @@ use crate::process::log_gaps::Room;
 
 /// Follows the error of an output file whose directory this node lacks.
 const NO_DIRECTORY: &str = "while creating its directory";
+/// Starts the error of an output file that could not be written completely.
+const OUTPUT_FILE: &str = "the output file ";
 /// The message that the task has ended.
 const END: &str = "\0";
 /// The message that asks for what is in the pipes to be stored.
@@ -402,7 +404,7 @@ impl Channel {
 
     fn fail(&mut self, error: &io::Error) {
         if let (None, Some(path)) = (&self.error, &self.path) {
-            let message = format!("the output file {path} is incomplete: {error}");
+            let message = format!("{OUTPUT_FILE}{path} is incomplete: {error}");
             self.write_spool(format!("\ntrainyard: error: {message}\n").as_bytes());
             self.error = Some(message);
         }
@@ -428,4 +430,10 @@ pub(crate) fn is_about_own_file(message: &str) -> bool {
         && [libc::EACCES, libc::EISDIR, libc::ENOTDIR, libc::ELOOP]
             .into_iter()
             .any(has_error)
+}
+
+/// Whether the error in an exit record is about a file that the user named. Unlike a log on the
+/// share, it cannot be completed later.
+pub(crate) fn is_incomplete_file(error: &str) -> bool {
+    error.starts_with(OUTPUT_FILE)
 }

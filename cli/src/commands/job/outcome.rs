@@ -3,7 +3,7 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
-use trainyard_shared::job::accessors::is_cancelled;
+use trainyard_shared::job::accessors::{is_cancelled, output_warnings};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::{log_metrics, oom_kills};
 use trainyard_shared::names::JobName;
@@ -56,18 +56,13 @@ pub(crate) fn result(job: &Job) -> Vec<String> {
     lines
 }
 
-/// What the nodes of the last attempt report about full disks, killed processes and a missing loss,
-/// which is no part of the job's result.
+/// What the nodes of the last attempt report about lost output, killed processes and a missing
+/// loss, which is no part of the job's result.
 fn warnings(job: &Job) -> impl Iterator<Item = String> {
-    let nodes = job.attempts.last().into_iter().flat_map(|it| &it.nodes);
-    let errors = nodes
-        .filter_map(|node| node.status.as_ref())
-        .flat_map(|it| &it.errors);
-    let warnings = errors.filter(|error| error.code == ErrorCode::DiskFull);
     let kills = oom_kills::warnings(job).into_iter();
     let unchecked =
         log_metrics::unchecked(job).filter(|_| job.execution_state() == ExecutionState::Succeeded);
-    warnings
+    output_warnings(job)
         .map(|warning| format!("  {}: {}", warning.code, warning.message))
         .chain(kills.map(|warning| format!("  OutOfMemory: {warning}")))
         .chain(unchecked.map(|warning| format!("  {warning}")))

@@ -7,7 +7,7 @@ use trainyard_http::Calls;
 use trainyard_proto::v1::start_option::Change;
 use trainyard_proto::v1::{EstimateBasis, ExecutionState, Job, JobExplanation, StartOption};
 use trainyard_shared::health::Severity;
-use trainyard_shared::job::accessors::{has_ended, is_cancelled};
+use trainyard_shared::job::accessors::{has_ended, is_cancelled, output_warnings};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::log_metrics::{diverged_loss, last_value, metrics, short, warnings};
 use trainyard_shared::job::{idle_gpus, oom_kills, stall};
@@ -46,6 +46,7 @@ pub(super) async fn draw(calls: &Calls, job: &Job, now: &Timestamp) -> Markup {
         @if let Some(idle) = idle_gpus::of(job) { p.remark { (idle_gpus::describe(idle)) } }
         @if let Some(loss) = diverged_loss(&metrics(job)) { p.problem { "The job has diverged: " (loss.name) " is " (short(last_value(loss))) "." } }
         @for warning in oom_kills::warnings(job) { p.remark { (warning) } }
+        @for warning in output_warnings(job) { p.remark { (warning.message) } }
         @for warning in warnings(job) { p.remark { (warning) } }
         (stacks)
         (output)

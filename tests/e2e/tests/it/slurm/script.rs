@@ -45,6 +45,12 @@ fn a_script_has_slurms_files_names_and_signals() {
     let killed = site.submit("-N2 -o /dev/null", body);
     assert_eq!(site.wait(&killed), "FAILED|0:9");
 
+    let unwritten = site.submit("-o /dev/full", "echo result");
+    assert_eq!(site.wait(&unwritten), "COMPLETED|0:0");
+    let result = site.run(&format!("trainyard job wait {unwritten} 2>&1"));
+    let warning = "the output file /dev/full is incomplete: No space left";
+    assert!(result.contains(warning), "{result}");
+
     let lost = site.submit("--chdir missing", "true");
     assert!(site.wait(&lost).starts_with("FAILED"));
     assert!(!site.directory.join("missing").exists());

@@ -74,6 +74,12 @@ pub fn output_warnings(job: &Job) -> impl Iterator<Item = &BatchAiError> {
     })
 }
 
+/// Whether the attempt has certainly started a process of the job.
+#[must_use]
+pub fn has_run(attempt: &Attempt) -> bool {
+    attempt.launch_time.is_some() || attempt.exit_code.is_some()
+}
+
 /// The nodes that an attempt holds, or held at its end.
 pub fn held_nodes(attempt: &Attempt) -> impl Iterator<Item = &AttemptNode> + Clone {
     attempt.nodes.iter().filter(|part| is_held(attempt, part))

@@ -157,6 +157,7 @@ impl Runner {
                 plural::count(layout.outputs.len() as u64, "output directory"),
                 took(started)
             ));
+            self.set_earlier_logs_aside(layout).await?;
         }
         self.progress.directories = directories(&self.assignment, layout);
         self.store();
@@ -164,6 +165,22 @@ impl Runner {
         self.host
             .observed
             .set_files(&self.key, |files| files.directories = directories);
+        Ok(())
+    }
+
+    /// A failure only loses the exact names: each log is also set aside when its name is used again.
+    async fn set_earlier_logs_aside(&mut self, layout: &Layout) -> Step<()> {
+        let logs = &self.assignment.earlier_logs;
+        // Once the directories are recorded, the names may be this attempt's.
+        if logs.is_empty() || !self.progress.directories.is_empty() {
+            return Ok(());
+        }
+        let renaming = self.share.set_logs_aside(&layout.stdouterr_dir, logs);
+        if let Err(error) = interruptible(&mut self.goal, renaming).await? {
+            self.log.line(&format!(
+                "the logs of earlier attempts were not renamed: {error}"
+            ));
+        }
         Ok(())
     }
 

@@ -30,7 +30,7 @@ use super::{checkpoints, tails};
 use crate::isolation::paths::job_dirs::{self, JobDirectory};
 use crate::isolation::paths::{AsUser, UserPath};
 use crate::os::user::Credentials;
-use crate::process::log_gaps::{read_after_gap, set_log_aside};
+use crate::process::log_gaps::{is_set_aside, read_after_gap, set_log_aside};
 use crate::process::program::write_line;
 
 /// Longest request line, in bytes.
@@ -79,6 +79,13 @@ pub enum Operation {
         /// Set when the file of the share cannot be ours yet: number of the attempt whose name an
         /// older file gets.
         set_aside: Option<u32>,
+    },
+    /// Give the logs of earlier attempts the numbers of those attempts.
+    SetAside {
+        /// The stdouterr directory.
+        directory: UserPath,
+        /// The attempts and their files, in order of precedence.
+        logs: Vec<(u32, Vec<String>)>,
     },
     /// List a directory, not recursively.
     List {
@@ -197,6 +204,10 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
                     AsUser::during(credentials, |user| copy(user, &from, &to, set_aside))
                         .map_err(|error| to.error(error))
                 }))
+            }
+            Operation::SetAside { directory, logs } => {
+                let done = AsUser::during(credentials, |user| set_aside(user, &directory, &logs));
+                nothing(done.map_err(|error| directory.error(error)))
             }
             Operation::List {
                 root,
@@ -319,6 +330,19 @@ fn send_verified(file: &File, path: &Path, offset: u64, output: &mut impl Write)
     let mut check = reader.finish(&path.to_string_lossy(), drop)?;
     check.is_changed |= !has_offset;
     send(&[], Some(check))
+}
+
+fn set_aside(user: &AsUser<'_>, path: &UserPath, logs: &[(u32, Vec<String>)]) -> io::Result<()> {
+    let directory = user.open_own_directory(path)?;
+    for (attempt, files) in logs {
+        let names = files.iter().map(OsStr::new);
+        for name in names.filter(|name| Path::new(name).file_name() == Some(name)) {
+            if !is_set_aside(&directory, name, *attempt) {
+                set_log_aside(&directory, name, *attempt)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn copy(user: &AsUser<'_>, from: &File, to: &UserPath, set_aside: Option<u32>) -> io::Result<()> {

@@ -24,6 +24,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::sync::Mutex;
+use trainyard_proto::v1::EarlierLogs;
 use trainyard_shared::text::file_name;
 
 use crate::isolation::paths::UserPath;
@@ -181,6 +182,21 @@ impl JobFiles {
             to: to.to_owned(),
             set_aside,
         };
+        self.call(what, operation).await
+    }
+
+    /// Renames the logs of earlier attempts to `NAME.attempt-N`.
+    pub(crate) async fn set_logs_aside(
+        &self,
+        directory: &UserPath,
+        logs: &[EarlierLogs],
+    ) -> Result<(), JobFilesError> {
+        let logs = logs.iter().map(|logs| (logs.attempt, logs.files.clone()));
+        let operation = Operation::SetAside {
+            directory: directory.clone(),
+            logs: logs.collect(),
+        };
+        let what = format!("renaming the logs in {directory}");
         self.call(what, operation).await
     }
 

@@ -7,6 +7,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::names::JobName;
 
+use super::earlier_logs;
 use crate::model::attempt::{epoch_of, phase_for, phase_of, ran_too_long};
 use crate::model::job::{cluster_of, node_is_involved, workspace_of};
 use crate::model::restarts::restart_count;
@@ -183,6 +184,7 @@ impl State {
             number: job.number,
             array: job.array.clone(),
             restart_count: restart_count(job),
+            earlier_logs: earlier_logs::to_rename(job, position),
         })
     }
 

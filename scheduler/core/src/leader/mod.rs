@@ -7,6 +7,7 @@
 pub mod clocks;
 pub mod deadlines;
 pub(crate) mod desired;
+mod earlier_logs;
 pub mod fence;
 pub mod identity;
 mod limit_warnings;

@@ -1,16 +1,14 @@
 //! What earlier attempts mean for a job that runs again, or must not.
 
 use trainyard_proto::v1::{Attempt, AttemptOutcome, Job};
+use trainyard_shared::job::accessors::has_run;
 
 use crate::model::attempt::was_requeued;
 
 /// Whether the tasks of the attempt may have started. A job can requeue itself before its node has
 /// reported it running.
 pub(crate) fn may_have_run(attempt: &Attempt) -> bool {
-    attempt.launch_time.is_some()
-        || attempt.exit_code.is_some()
-        || attempt.outcome() == AttemptOutcome::Terminated
-        || was_requeued(attempt)
+    has_run(attempt) || attempt.outcome() == AttemptOutcome::Terminated || was_requeued(attempt)
 }
 
 /// How often the job has run before its latest attempt. Attempts that are no longer in its history

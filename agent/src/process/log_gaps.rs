@@ -167,7 +167,8 @@ pub(crate) fn is_set_aside(directory: &OwnedFd, name: &OsStr, attempt: u32) -> b
     nix::sys::stat::fstatat(directory, kept_name(name, attempt).as_os_str(), flags).is_ok()
 }
 
-fn kept_name(name: &OsStr, attempt: u32) -> OsString {
+/// The name that [`set_log_aside`] gives a log.
+pub(crate) fn kept_name(name: &OsStr, attempt: u32) -> OsString {
     let mut kept = name.to_owned();
     kept.push(format!(".attempt-{attempt}"));
     kept

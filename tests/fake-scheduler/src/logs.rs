@@ -1,6 +1,7 @@
 //! Serves the growing log files of the fake scheduler's jobs.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{mpsc, watch};
@@ -8,6 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use trainyard_proto::v1::{FileInfo, StreamLogsRequest, StreamLogsResponse};
+use trainyard_shared::rpc::reason::{DOMAIN, NODE_UNREACHABLE};
 
 use crate::script::Messages;
 
@@ -26,6 +28,7 @@ pub struct Logs {
     files: watch::Sender<BTreeMap<(u32, String), LogFile>>,
     /// The offset at which the next stream breaks.
     break_at: Arc<Mutex<Option<u64>>>,
+    is_unreachable: Arc<AtomicBool>,
 }
 
 impl Logs {
@@ -58,6 +61,11 @@ impl Logs {
         *self.break_at.lock().unwrap() = Some(offset);
     }
 
+    /// Whether new streams fail because the node does not respond.
+    pub fn set_unreachable(&self, is_unreachable: bool) {
+        self.is_unreachable.store(is_unreachable, Ordering::Relaxed);
+    }
+
     pub(crate) fn list(&self, attempt: u32) -> Vec<FileInfo> {
         let files = self.files.borrow();
         let of_attempt = files.iter().filter(|((number, _), _)| *number == attempt);
@@ -74,6 +82,13 @@ impl Logs {
         &self,
         request: StreamLogsRequest,
     ) -> Result<Messages<StreamLogsResponse>, Status> {
+        if self.is_unreachable.load(Ordering::Relaxed) {
+            return Err(Status::with_error_details(
+                Code::Unavailable,
+                "node-1 does not respond",
+                ErrorDetails::with_error_info(NODE_UNREACHABLE, DOMAIN, HashMap::new()),
+            ));
+        }
         let mut files = self.files.subscribe();
         let key = match files.borrow().keys().next_back() {
             Some(newest) if request.attempt == 0 && request.file.is_empty() => newest.clone(),

@@ -33,6 +33,7 @@ use crate::observed::{AttemptFiles, ObservedState};
 use crate::os::inotify::Watcher;
 use crate::permits::Permits;
 use crate::process::helper::Helper;
+use crate::process::log_gaps::kept_name;
 use crate::storage::on_demand::Mounter;
 use crate::storage::volumes;
 pub use relay::CHUNK_MAX;
@@ -202,11 +203,8 @@ impl Files {
             let mut path = directory.join(decode(&name));
             if !(was_here && alive) && id == STDOUTERR {
                 let now = files.borrow().clone();
-                let [kept, _] = shared_storage::names(key.attempt, &directory, &name);
-                let known = self.open_share(&now, wanted, &kept, ReadMode::Plain, asked.offset);
-                if known.await.is_ok() {
-                    path = kept;
-                }
+                let attempts = (key.attempt, asked.other_attempt);
+                path = self.path_of_log(&now, wanted, path, attempts).await?;
             }
             let mut files = files;
             let sending = loop {
@@ -233,6 +231,30 @@ impl Files {
             }
         }
         Ok(ReceiverStream::new(receiver))
+    }
+
+    /// The path of an attempt's log on the share, where later attempts rename it. For `other`, see
+    /// `ReadNodeFileRequest.other_attempt`.
+    async fn path_of_log(
+        &self,
+        files: &AttemptFiles,
+        wanted: Wanted<'_>,
+        path: PathBuf,
+        (attempt, other): (u32, u32),
+    ) -> Result<PathBuf, Status> {
+        let kept = |attempt| PathBuf::from(kept_name(path.as_os_str(), attempt));
+        let exists = async |path: PathBuf| {
+            let opened = self.open_share(files, wanted, &path, ReadMode::Plain, 0);
+            opened.await.is_ok()
+        };
+        if other > attempt || exists(kept(attempt)).await {
+            Ok(kept(attempt))
+        } else if other == 0 || exists(kept(other)).await {
+            Ok(path)
+        } else {
+            let text = format!("{} is the log of attempt {other}", path.display());
+            Err(Status::not_found(text))
+        }
     }
 
     async fn open_share(

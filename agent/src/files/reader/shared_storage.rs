@@ -85,21 +85,3 @@ impl SharedStorage {
         volumes::holding(root, path).is_some()
     }
 }
-
-/// The names that an attempt's file may have on the share, where the next attempt renames it.
-pub(super) fn names(attempt: u32, directory: &Path, name: &str) -> [PathBuf; 2] {
-    let kept = format!("{name}.attempt-{attempt}");
-    [directory.join(kept), directory.join(name)]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_file_of_an_earlier_attempt_has_its_number() {
-        let [kept, latest] = names(1, Path::new(""), "stdout.txt");
-        assert_eq!(kept, Path::new("stdout.txt.attempt-1"));
-        assert_eq!(latest, Path::new("stdout.txt"));
-    }
-}

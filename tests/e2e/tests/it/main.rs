@@ -54,6 +54,7 @@ mod jobs;
 mod journal;
 mod leases;
 mod legacy_frameworks;
+mod log_copies;
 mod login;
 mod login_nodes;
 mod membership;

@@ -413,6 +413,9 @@ impl Follow {
                 }
             }
             Event::End => self.close(&key)?,
+            Event::Delayed(status) => {
+                self.say(&format!("waiting for {}: {}", key.1, describe(&status)));
+            }
             Event::Broken(status) => {
                 self.close(&key)?;
                 self.say(&format!(

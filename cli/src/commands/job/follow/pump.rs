@@ -5,6 +5,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use trainyard_proto::v1::StreamLogsRequest;
+use trainyard_runtime::rpc::overload::is_refused_for;
+use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use crate::api::Api;
 use crate::api::errors::is_no_file;
@@ -23,6 +25,8 @@ pub(super) enum Event {
     Data(u64, Vec<u8>),
     /// All of it has been sent.
     End,
+    /// Its node does not respond. The pump keeps trying.
+    Delayed(Status),
     /// The rest of the file cannot be read.
     Broken(Status),
 }
@@ -53,18 +57,26 @@ pub(super) async fn pump(
     // Fails only if the printer has stopped, which aborts this task.
     let send = async |event| drop(events.send((key.clone(), epoch, event)).await);
     send(Event::Data(request.offset, Vec::new())).await;
+    let (mut any, mut is_delayed) = (false, false);
     loop {
         let was_ended = *ended.borrow();
         let mut chunks = api.client().stream_logs(request.clone());
-        let mut any = false;
         loop {
             match chunks.message().await {
                 Ok(Some(chunk)) => {
-                    any = true;
+                    (any, is_delayed) = (true, false);
+                    request.offset = chunk.offset.saturating_add(chunk.data.len() as u64);
                     send(Event::Data(chunk.offset, chunk.data.into())).await;
                 }
                 Ok(None) => return send(Event::End).await,
                 Err(status) if is_no_file(&status) && !any => break,
+                // The job continues while an agent is down for minutes.
+                Err(status) if is_refused_for(&status, NODE_UNREACHABLE) && !was_ended => {
+                    if !std::mem::replace(&mut is_delayed, true) {
+                        send(Event::Delayed(status)).await;
+                    }
+                    break;
+                }
                 Err(status) => return send(Event::Broken(status)).await,
             }
         }

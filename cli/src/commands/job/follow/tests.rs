@@ -278,3 +278,27 @@ async fn a_deleted_job_says_so() {
     let (result, _, _) = following.result().await;
     assert!(result.unwrap_err().to_string().ends_with("was deleted"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn following_outlasts_an_agent_that_is_down_for_longer_than_the_timeout() {
+    let (scheduler, api) = start_scheduler().await;
+    let now_running = job(
+        ExecutionState::Running,
+        vec![running(1, &[&["stdout.txt"]])],
+    );
+    scheduler.logs.write(1, "stdout.txt", "before\n");
+    scheduler.logs.break_once_at(13);
+    scheduler.put_job(now_running.clone());
+    let following = follow(api, Options::whole_job());
+    following.stdout.shows("before\n").await;
+    scheduler.logs.set_unreachable(true);
+    scheduler.logs.write(1, "stdout.txt", "until\nafter\n");
+    let notice = "waiting for stdout.txt: node-1 does not respond";
+    following.stderr.shows(notice).await;
+    scheduler.logs.set_unreachable(false);
+    following.stdout.shows("after\n").await;
+    scheduler.logs.complete(1);
+    scheduler.put_job(ended(now_running, 0));
+    let (result, stdout, _) = following.result().await;
+    assert_eq!((result.unwrap(), &*stdout), (0, "before\nuntil\nafter\n"));
+}

@@ -7,14 +7,14 @@ use tonic::{Code, Status};
 use trainyard_grpc::node_file_service_client::NodeFileServiceClient;
 use trainyard_proto::v1::{
     Attempt, FileInfo, ListJobFilesRequest, ListJobFilesResponse, ListNodeFilesRequest,
-    ListNodeFilesResponse,
+    ListNodeFilesResponse, SharedDirectory,
 };
 use trainyard_shared::job::accessors::former_nodes;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use super::locate::{self, FileLocation};
 use super::request::{RequestedFile, list_command, removal};
-use super::workdir;
+use super::{copies, workdir};
 use crate::agents::fanout::ask_all;
 use crate::context::Context;
 use crate::rpc::status;
@@ -27,11 +27,16 @@ pub async fn list(
     // A listing names no file, so any valid name will do.
     let mut wanted = RequestedFile::check(&request.output_directory_id, &request.directory, "-")?;
     workdir::resolve(context, &request.name, &mut wanted)?;
-    let (uid, attempt, nodes, shared) = {
+    let missing = || status::not_found(&request.name);
+    let find_shared = || {
         let state = context.state();
-        let job = state
-            .job(&request.name)
-            .ok_or_else(|| status::not_found(&request.name))?;
+        let job = state.job(&request.name)?;
+        let (directory, others) = copies::shared(&job, &wanted, &state, &context.clock.now())?;
+        Some((context.secrets.unlock(directory, &state), others))
+    };
+    let (uid, attempt, mut nodes, returned) = {
+        let state = context.state();
+        let job = state.job(&request.name).ok_or_else(missing)?;
         let attempt = locate::attempt(&job, request.attempt)
             .map_err(|place| refused(&request.name, place))?;
         let mut all: Vec<_> = attempt.nodes.iter().collect();
@@ -40,16 +45,34 @@ pub async fn list(
                 all.push(former);
             }
         }
-        let mut nodes = locate::reachable(&state, &all);
-        let shared = (nodes.is_empty() || !locate::is_alive(attempt))
-            .then(|| locate::shared(&job, &wanted, &state, &context.clock.now()))
-            .flatten();
-        if shared.is_none() {
-            nodes.extend(locate::returned(&state, &all));
-        }
-        (job.uid.clone(), attempt.clone(), nodes, shared)
+        let nodes = locate::reachable(&state, &all);
+        let returned = locate::returned(&state, &all);
+        (job.uid.clone(), attempt.clone(), nodes, returned)
     };
-    let lost = || {
+    let mut shared = (nodes.is_empty() || !locate::is_alive(&attempt))
+        .then(find_shared)
+        .flatten();
+    if shared.is_none() {
+        nodes.extend(returned);
+    }
+    let ask = async |nodes: Vec<(String, String)>, shared: Option<SharedDirectory>| {
+        let asked = ListNodeFilesRequest {
+            uid: uid.clone(),
+            attempt: attempt.number,
+            output_directory_id: wanted.id_on_node(),
+            directory: wanted.directory.clone(),
+            shared,
+            include_private: wanted.include_private,
+            after: request.after.clone(),
+        };
+        merge(
+            &request.name,
+            &attempt,
+            &wanted,
+            ask_nodes(context, nodes, asked).await,
+        )
+    };
+    let error = if nodes.is_empty() {
         let number = attempt.number;
         status::precondition(
             "NODE_LOST",
@@ -57,44 +80,38 @@ pub async fn list(
             format!("every node of attempt {number} of {} is lost", request.name),
             [("attempt", number.to_string())],
         )
-    };
-    let (shared, others) = shared.unzip();
-    let shared = shared.map(|it| context.secrets.unlock(it, &context.state()));
-    let others = others
-        .into_iter()
-        .flatten()
-        .filter(|other| !nodes.contains(other));
-    let others: Vec<_> = others.take(locate::MAX_OTHER_NODES).collect();
-    let asked = ListNodeFilesRequest {
-        uid,
-        attempt: attempt.number,
-        output_directory_id: wanted.id_on_node(),
-        directory: wanted.directory.clone(),
-        shared,
-        include_private: wanted.include_private,
-        after: request.after.clone(),
-    };
-    let ask = |nodes| {
-        ask_all(context, nodes, |channel| {
-            let asked = asked.clone();
-            async move {
-                let mut agent = NodeFileServiceClient::new(channel);
-                let answer = agent.list_node_files(asked).await?;
-                Ok(answer.into_inner())
-            }
-        })
-    };
-    let own = match nodes.is_empty() {
-        true => Err(lost()),
-        false => merge(&request.name, &attempt, &wanted, ask(nodes).await),
-    };
-    match own {
-        // Other nodes can read what reached shared storage, but they need not have it.
-        Err(error) if !others.is_empty() => {
-            merge(&request.name, &attempt, &wanted, ask(others).await).map_err(|_| error)
+    } else {
+        let directory = shared.as_ref().map(|(directory, _)| directory.clone());
+        match ask(nodes.clone(), directory).await {
+            Ok(listing) => return Ok(listing),
+            Err(error) => error,
         }
-        own => own,
+    };
+    if shared.is_none() && error.code() == Code::Unavailable {
+        shared = find_shared().filter(|(directory, _)| directory.remote.is_none());
     }
+    // Other nodes can read what reached shared storage, but they need not have it.
+    let Some((directory, mut others)) = shared else {
+        return Err(error);
+    };
+    others.retain(|other| !nodes.contains(other));
+    others.truncate(locate::MAX_OTHER_NODES);
+    ask(others, Some(directory)).await.map_err(|_| error)
+}
+
+async fn ask_nodes(
+    context: &Context,
+    nodes: Vec<(String, String)>,
+    request: ListNodeFilesRequest,
+) -> Vec<NodeListing> {
+    let ask = |channel| {
+        let request = request.clone();
+        async move {
+            let mut agent = NodeFileServiceClient::new(channel);
+            Ok(agent.list_node_files(request).await?.into_inner())
+        }
+    };
+    ask_all(context, nodes, ask).await
 }
 
 type NodeListing = (String, Result<ListNodeFilesResponse, Status>);

@@ -1,5 +1,7 @@
 //! Finds the node that has a job's file, using only the state.
 
+use std::collections::BTreeMap;
+
 use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_core::State;
@@ -8,7 +10,8 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::accessors::{all_parts, former_nodes, has_ended, is_held};
 
-use super::request::{RequestedFile, STDOUTERR};
+use super::copies::{other_attempt, path_on_share, shared};
+use super::request::RequestedFile;
 use crate::rpc::status;
 
 /// Most nodes outside the job that are asked for a file.
@@ -38,6 +41,8 @@ pub(super) struct FileCandidates {
     pub(super) file: String,
     /// The nodes and the addresses of their agents.
     pub(super) nodes: Vec<(String, String)>,
+    /// By node: see `ReadNodeFileRequest.other_attempt`.
+    pub(super) other_attempts: BTreeMap<String, u32>,
     /// The path on the job's nodes, if one of them reported it.
     pub(super) written_to: Option<String>,
     /// The directory as nodes outside the job reach it. They are asked last.
@@ -81,14 +86,23 @@ pub(super) fn is_alive(attempt: &Attempt) -> bool {
     }
 }
 
+/// Which nodes to find for a log that is still being written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The node that writes it.
+    Writer,
+    /// Other nodes, which can read its copy on the share.
+    Copy,
+}
+
 /// Finds a file of the job `name` with the UUID `uid`.
 pub(super) fn file(
     state: &State,
     now: &Timestamp,
-    name: &str,
-    uid: &str,
+    (name, uid): (&str, &str),
     number: u32,
     wanted: &RequestedFile,
+    source: Source,
 ) -> FileLocation {
     let Some(job) = state.job(name).filter(|job| job.uid == uid) else {
         return FileLocation::Never(status::not_found(name));
@@ -108,48 +122,64 @@ pub(super) fn file(
     if writers.is_empty() {
         writers.extend(former_nodes(attempt).iter().rfind(writes));
     }
-    let has_writer_left = !has_writer && !writers.is_empty();
-    if writers.is_empty() && is_of_other_attempt(job, attempt, wanted, &file) {
+    let is_known = !writers.is_empty();
+    let is_lost = |node: &&AttemptNode| phase(node) == AttemptNodePhase::Lost;
+    let has_writer_left = is_known && (!has_writer || writers.iter().all(is_lost));
+    if !is_known && is_of_other_attempt(job, attempt, wanted, &file) {
         let number = attempt.number;
         let text = format!("attempt {number} of {name} did not start the task that writes {file}");
         let facts = [("attempt", number.to_string())];
         return FileLocation::Never(status::precondition("NO_FILE", name, text, facts));
     }
-    let written_to = (!writers.is_empty()).then(|| path_on_share(job, wanted, &file));
+    let written_to = is_known.then(|| path_on_share(job, wanted, &file));
     // A file that no agent reported, such as one of an output directory, may lie on a share that
     // all nodes mount.
-    let candidates = if writers.is_empty() {
-        attempt.nodes.iter().collect()
-    } else {
+    let candidates = if is_known {
         writers
+    } else {
+        attempt.nodes.iter().collect()
     };
-    let mut nodes = reachable(state, &candidates);
-    let shared = (!is_alive(attempt))
+    let alive = is_alive(attempt) && !has_writer_left;
+    let wants_copy = !alive || is_known && source == Source::Copy;
+    let shared = wants_copy
         .then(|| shared(job, wanted, state, now))
-        .flatten();
-    if shared.is_none() {
+        .flatten()
+        // An object store has no file that is still open.
+        .filter(|(directory, _)| !alive || directory.remote.is_none());
+    let mut nodes = reachable(state, &candidates);
+    if shared.is_none() || is_alive(attempt) {
         nodes.extend(returned(state, &candidates));
     }
     let lost = nodes
         .is_empty()
         .then(|| lost(job, attempt, &candidates, wanted, &file));
-    if has_writer_left && is_alive(attempt) {
-        // The first node of an elastic attempt has its share mounted.
-        nodes.splice(..0, reachable(state, attempt.nodes.first().as_slice()));
+    let is_other = |(node, _): &&(String, String)| nodes.iter().all(|(own, _)| own != node);
+    // The other nodes of a running attempt have its share mounted, even if only the job mounts it.
+    let peers = attempt
+        .nodes
+        .iter()
+        .filter(|node| wants_copy && is_alive(attempt) && has_launched(node));
+    let peers = reachable(state, &peers.collect::<Vec<_>>());
+    let peers = peers.iter().filter(is_other).take(MAX_OTHER_NODES);
+    let peers: Vec<_> = peers.cloned().collect();
+    let others = shared.iter().flat_map(|(_, others)| others);
+    let others = others.filter(|other| is_other(other) && !peers.contains(other));
+    let others: Vec<_> = others.take(MAX_OTHER_NODES).cloned().collect();
+    if source == Source::Copy {
+        nodes.clear();
     }
-    if let Some((_, others)) = &shared {
-        let others = others
-            .iter()
-            .filter(|other| !nodes.iter().any(|(node, _)| *node == other.0));
-        let others: Vec<_> = others.take(MAX_OTHER_NODES).cloned().collect();
-        nodes.extend(others);
-    }
+    let nodes = [peers, nodes, others].concat();
+    let other_attempts = nodes
+        .iter()
+        .filter(|_| is_known)
+        .filter_map(|(node, _)| Some((node.clone(), other_attempt(job, attempt, &file, node)?)));
     match lost {
         Some(lost) if nodes.is_empty() => FileLocation::Never(lost),
         lost => FileLocation::At(Box::new(FileCandidates {
             uid: job.uid.clone(),
             attempt: attempt.number,
-            alive: is_alive(attempt) && !has_writer_left,
+            alive,
+            other_attempts: other_attempts.collect(),
             file,
             nodes,
             written_to,
@@ -169,49 +199,6 @@ fn is_of_other_attempt(job: &Job, attempt: &Attempt, wanted: &RequestedFile, fil
         && is_log
         && attempt.nodes.iter().all(has_reported)
         && (job.attempts.len() > 1 || !has_ended(job))
-}
-
-/// The directory as nodes outside the job reach it, and those nodes. `None` if only the job mounted
-/// its volume.
-pub(super) fn shared(
-    job: &Job,
-    wanted: &RequestedFile,
-    state: &State,
-    now: &Timestamp,
-) -> Option<(SharedDirectory, Vec<(String, String)>)> {
-    let written = directory_on_share(job, wanted);
-    let (nodes, run_as_root, task_user) = state.readers_of(job);
-    let directory = |cluster, path, remote| SharedDirectory {
-        remote,
-        cluster,
-        path,
-        run_as_root,
-        task_user: task_user.clone(),
-        user: job.user.clone(),
-    };
-    let own_cluster = job.spec.as_ref()?.cluster.as_ref()?.id.clone();
-    let path = state.path_elsewhere(job, &written);
-    let places = match path.is_none() || nodes.is_empty() {
-        true => state.job_volume_places(job, &written, now),
-        false => Vec::new(),
-    };
-    let Some(first) = places.first().map(|place| place.directory.clone()) else {
-        let nodes = nodes.into_iter();
-        let nodes = nodes.map(|node| (node.name.clone(), node.agent_address.clone()));
-        return Some((directory(own_cluster, path?, None), nodes.collect()));
-    };
-    // One request goes to all of them.
-    let alike = places
-        .into_iter()
-        .filter(|place| place.directory.path == first.path);
-    let nodes = alike
-        .map(|place| (place.node, place.agent_address))
-        .collect();
-    let cluster = Some(first.cluster).filter(|it| !it.is_empty());
-    Some((
-        directory(cluster.unwrap_or(own_cluster), first.path, first.remote),
-        nodes,
-    ))
 }
 
 /// The nodes that are not lost, with the addresses of their agents.
@@ -359,41 +346,6 @@ fn lost(
         ("path", path),
     ];
     status::precondition("NODE_LOST", &job.name, text, facts)
-}
-
-/// The path of a file as the job's nodes see it.
-fn path_on_share(job: &Job, wanted: &RequestedFile, file: &str) -> String {
-    let directory = directory_on_share(job, wanted);
-    join([directory.as_str(), &wanted.directory, file])
-}
-
-/// The path of the output directory itself.
-fn directory_on_share(job: &Job, wanted: &RequestedFile) -> String {
-    let spec = job.spec.as_ref();
-    let segment = job.job_output_directory_path_segment.as_str();
-    if wanted.is_named_workdir {
-        // Other nodes do not know the job's variables, and would take them for empty.
-        let named = spec.map_or("", |s| &s.working_directory);
-        let rest = named.strip_prefix("$AZ_BATCHAI_").unwrap_or(named);
-        return if rest.contains('$') { "" } else { named }.to_owned();
-    }
-    if wanted.output_directory_id == STDOUTERR {
-        let prefix = spec.map_or("", |s| &s.std_out_err_path_prefix);
-        return join([prefix, segment, STDOUTERR]);
-    }
-    let output = spec.and_then(|s| {
-        let mut outputs = s.output_directories.iter();
-        outputs.find(|o| o.id == wanted.output_directory_id)
-    });
-    let prefix = output.map_or("", |o| &o.path_prefix);
-    let suffix = output.map_or("", |o| &o.path_suffix);
-    join([prefix, segment, "outputs", suffix])
-}
-
-fn join<const N: usize>(parts: [&str; N]) -> String {
-    let parts = parts.map(|part| part.trim_end_matches('/'));
-    let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-    parts.join("/")
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! byte must never be repeated or skipped: a relay that loses its agent resumes after the last byte
 //! sent.
 
+mod copies;
 mod list;
 mod locate;
 mod relay;

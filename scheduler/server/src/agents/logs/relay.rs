@@ -13,7 +13,7 @@ use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::rpc::overload;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
-use super::locate::{self, FileCandidates, FileLocation};
+use super::locate::{self, FileCandidates, FileLocation, Source};
 use super::request::{RequestedFile, list_command, removal};
 use super::workdir;
 use crate::auth::open_streams;
@@ -109,15 +109,7 @@ enum RelayOutcome {
 impl Relay {
     async fn run(&mut self, mut subscription: Subscription) -> Result<(), Status> {
         loop {
-            let place = locate::file(
-                &self.context.state(),
-                &self.context.clock.now(),
-                &self.name,
-                &self.uid,
-                self.attempt,
-                &self.wanted,
-            );
-            let found = match place {
+            let found = match self.locate(Source::Writer) {
                 FileLocation::Never(status) => return Err(status),
                 FileLocation::NotYet(_) if self.follow => {
                     subscription.changed().await;
@@ -154,12 +146,48 @@ impl Relay {
             if let Some(lost) = &found.lost {
                 return Err(lost.clone());
             }
-            let pause = self.pause(&found, last)?;
+            let is_silent = found.alive && matches!(last, RelayOutcome::Broken(_));
+            let pause = if is_silent && self.read_copy().await {
+                if !self.follow {
+                    return Ok(());
+                }
+                self.failing = None;
+                PAUSE.1
+            } else {
+                self.pause(&found, last)?
+            };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = subscription.changed() => {}
             }
         }
+    }
+
+    fn locate(&self, source: Source) -> FileLocation {
+        locate::file(
+            &self.context.state(),
+            &self.context.clock.now(),
+            (&self.name, &self.uid),
+            self.attempt,
+            &self.wanted,
+            source,
+        )
+    }
+
+    /// Sends what the share has of a log whose writer does not respond. Returns whether another
+    /// node could read it.
+    async fn read_copy(&mut self) -> bool {
+        let FileLocation::At(mut found) = self.locate(Source::Copy) else {
+            return false;
+        };
+        // Only the writer knows when the log ends.
+        found.alive = false;
+        for (node, address) in &found.nodes {
+            if matches!(self.read(&found, node, address).await, RelayOutcome::Done) {
+                return true;
+            }
+        }
+        false
     }
 
     /// The pause before the next try, or an error if retrying cannot help.
@@ -235,6 +263,7 @@ impl Relay {
             offset: self.offset,
             follow: self.follow && found.alive,
             verify: self.verify && !self.follow,
+            other_attempt: found.other_attempts.get(node).copied().unwrap_or(0),
             shared: found
                 .shared
                 .clone()

@@ -1,0 +1,93 @@
+//! The copies of logs on a share: their names after retries, and reading them without their node.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::json;
+use trainyard_e2e::cluster::{Cluster, Gate, JobFile, Timing, in_experiment, text};
+use trainyard_e2e::wait_until;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn log_directory(cluster: &Cluster) -> PathBuf {
+    let shown = cluster.show("j").unwrap();
+    let segment = text(&shown, "/jobOutputDirectoryPathSegment");
+    cluster.logs().join(segment).join("stdouterr")
+}
+
+fn wait_for_copy(cluster: &Cluster, expected: &str) {
+    let copy = log_directory(cluster).join("stdout.txt");
+    let read = || std::fs::read_to_string(&copy).ok();
+    let is_copied = || Ok(read().filter(|text| text == expected));
+    wait_until("the log is on the share", TIMEOUT, is_copied).unwrap();
+}
+
+#[test]
+fn a_log_is_read_from_the_share_while_its_agent_is_down() {
+    let mut cluster = Cluster::builder().nodes(2).start().unwrap();
+    cluster.open_workspace(2).unwrap();
+    let gates = ["down", "up"].map(|name| Gate::new(cluster.folder(), name).unwrap());
+    let [down, up] = gates.each_ref().map(Gate::wait_command);
+    let command = format!("echo $TRAINYARD_NODE; {down}; echo down; {up}; echo up");
+    cluster.submit("j", &JobFile::custom(&command)).unwrap();
+    let mut following = cluster.follow("j").unwrap();
+    following.wait_line("node-1").unwrap();
+
+    cluster.node("node-1").daemon.kill().unwrap();
+    gates[0].open().unwrap();
+    following.wait_line("down").unwrap();
+    let logs = |more: &[&str]| {
+        let arguments = [in_experiment(&["job", "logs"], &["-n", "j"]), more.to_vec()];
+        cluster.command(arguments.concat()).unwrap()
+    };
+    assert_eq!(logs(&[]), "node-1\ndown\n");
+    assert_eq!(logs(&["--tail", "1"]), "down\n");
+
+    cluster.node("node-1").daemon.start().unwrap();
+    gates[1].open().unwrap();
+    let followed = following.finish(TIMEOUT).unwrap();
+    assert_eq!(followed.stdout, "node-1\ndown\nup\n", "{followed:?}");
+}
+
+#[test]
+fn a_log_gets_the_number_of_the_attempt_that_wrote_it() {
+    let cluster = Cluster::builder().start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let job = JobFile::custom("echo attempt $TRAINYARD_ATTEMPT; false")
+        .preparation("[ $((TRAINYARD_ATTEMPT % 2)) = 1 ]")
+        .set("constraints", json!({ "maxRetryCount": 3 }));
+    cluster.submit("j", &job).unwrap();
+    assert_eq!(cluster.wait("j").unwrap(), 1);
+    let entries = std::fs::read_dir(log_directory(&cluster))
+        .unwrap()
+        .flatten();
+    let mut logs: Vec<String> = entries
+        .map(|entry| {
+            let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
+            format!("{}: {text}", entry.file_name().display())
+        })
+        .filter(|log| log.starts_with("stdout.txt"))
+        .collect();
+    logs.sort();
+    let expected = [1, 3].map(|n| format!("stdout.txt.attempt-{n}: attempt {n}\n"));
+    assert_eq!(logs, expected);
+}
+
+#[test]
+fn a_later_log_is_not_shown_for_the_attempt_of_a_lost_node() {
+    let timing = Timing::short_lease();
+    let mut cluster = Cluster::builder().nodes(3).timing(timing).start().unwrap();
+    cluster.open_workspace(3).unwrap();
+    let job = JobFile::custom("echo attempt $TRAINYARD_ATTEMPT; sleep 1000");
+    cluster.submit("j", &job).unwrap();
+    wait_for_copy(&cluster, "attempt 1\n");
+    cluster.node("node-1").kill_all().unwrap();
+    wait_for_copy(&cluster, "attempt 2\n");
+    let first = || in_experiment(&["job", "logs"], &["-n", "j", "--attempt", "1"]);
+    assert_eq!(cluster.command(first()).unwrap(), "attempt 1\n");
+
+    std::fs::remove_file(log_directory(&cluster).join("stdout.txt.attempt-1")).unwrap();
+    let printed = cluster.attempt(first()).unwrap();
+    assert_eq!(printed.stdout, "");
+    printed.refused(1, &["node-1, which is lost"]).unwrap();
+}

@@ -11,7 +11,9 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Attempt, AttemptPhase, Job, NodeQuarantine, WaitingForStorage};
+use trainyard_proto::v1::{
+    Attempt, AttemptOutcome, AttemptPhase, Job, NodeQuarantine, WaitingForStorage,
+};
 use trainyard_shared::health::outage;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::{NodeTally, NodeVerdict, SimilarJobs, Verdict};
@@ -131,16 +133,21 @@ impl<'a> Trial<'a> {
         is_alone && self.now.saturating_sub(self.set.last_failure) >= ALONE_S
     }
 
-    /// Whether the jobs only failed to start, and nothing shows that they could have started on
-    /// another node at that time. A missing file may have appeared since.
+    /// Whether nothing shows that the jobs would have worked on another node at the time of their
+    /// failures. A missing file may have appeared since, or the user may have fixed the program.
     fn may_have_failed_anywhere(&self, tally: &NodeTally) -> bool {
         let (state, set) = (self.state, self.set);
         let node = state.nodes.get(&tally.node);
         let has_outage = node.is_some_and(|node| outage::among(&node.conditions).is_some());
+        let got_further = |run: &Attempt| {
+            let has_failed_alike = tally.has_started && run.outcome() == AttemptOutcome::Failed;
+            run.exit_code == Some(0) || run.launch_time.is_some() && !has_failed_alike
+        };
         let started_meanwhile = |run: &Attempt| {
             run.number == 1
                 && start_of(run) <= tally.last_failure
-                && (run.launch_time.is_some() || run.exit_code == Some(0))
+                && run.nodes.iter().all(|part| part.node != tally.node)
+                && got_further(run)
         };
         let finished = state.indexes.finished.get(workspace_of(&set.experiment));
         let finished = finished
@@ -150,8 +157,7 @@ impl<'a> Trial<'a> {
             .take(FINISHED_EXAMINED)
             .filter_map(|(_, name)| state.jobs.lean(name))
             .filter(|job| key_of(job) == set.key);
-        !(tally.has_started
-            || has_outage
+        !(has_outage
             || self.running().iter().any(|(_, run)| started_meanwhile(run))
             || similar.any(|job| job.attempts.iter().any(started_meanwhile)))
     }

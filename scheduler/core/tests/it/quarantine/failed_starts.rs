@@ -52,3 +52,18 @@ fn unrelated_jobs_that_cannot_start_one_after_another_quarantine_their_node() {
     }
     assert!(site.node("n1").quarantine.is_some());
 }
+
+#[test]
+fn a_sweep_that_works_once_its_input_exists_quarantines_no_node() {
+    for run_s in [0, 100] {
+        let mut site = Site::new(2, 4);
+        site.submit("sweep", "ann", 4, 0);
+        site.run_for(2, |_, _| End::Exit(0, 1));
+        assert_eq!(site.failed().len(), 4);
+        site.submit_as("again", "sweep", "ann", 1, 0);
+        site.run_for(200, |_, _| End::Exit(run_s, 0));
+        assert_eq!(site.w.nodes_of("again-0"), ["n2"]);
+        assert_eq!(site.named, None, "{run_s} s");
+        assert!(!site.failed().iter().any(super::is_blamed));
+    }
+}

@@ -60,6 +60,10 @@ impl Site {
 
     /// Queues jobs `PREFIX-0` and so on, as a loop would.
     fn submit(&mut self, prefix: &str, user: &str, count: usize, retries: u32) {
+        self.submit_as(prefix, prefix, user, count, retries);
+    }
+
+    fn submit_as(&mut self, prefix: &str, program: &str, user: &str, count: usize, retries: u32) {
         for index in 0..count {
             let id = format!("{prefix}-{index}");
             let spec = JobSpec {
@@ -71,7 +75,7 @@ impl Site {
                     max_retry_count: retries,
                     ..Default::default()
                 })),
-                custom_toolkit_settings: Some(custom_toolkit(format!("{prefix} --seed {index}"))),
+                custom_toolkit_settings: Some(custom_toolkit(format!("{program} --seed {index}"))),
                 ..spec(1)
             };
             self.apply(Kind::CreateJob(store::CreateJob {

@@ -82,7 +82,9 @@ pub(super) fn attempt_lines(
             .map(|node| format!("earlier: {}", departure(node))),
     );
     if free > 0 && attempt.outcome() == AttemptOutcome::Unspecified {
-        lines.push(format!("{free} more can join if nodes are free, quotas and queued jobs allow it, and no join has just failed"));
+        lines.push(format!(
+            "{free} more can join; `trainyard job explain` says what prevents it"
+        ));
     }
     let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
     lines.extend(

@@ -81,6 +81,9 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
             host_list::compress(preparing.iter().map(|node| last_segment(node)))
         ));
     }
+    if !explanation.growth_obstacle.is_empty() {
+        text.push_str(&format!("- {}\n", one_line(&explanation.growth_obstacle)));
+    }
     if !explanation.suspension.is_empty() {
         text.push_str(&format!(
             "- stall and idle times are not counted while {}\n",
@@ -144,13 +147,13 @@ fn problem_text(problem: &NodeProblem) -> String {
 /// The expected start time, and the basis of the estimate.
 fn estimate_text(estimate: &StartEstimate) -> String {
     let expected = format!("expected to start at {}", time(estimate.time.as_ref()));
+    let unknown = "the start time is unknown, because a job ahead has no time limit or the queue is very long";
     let (start, basis) = match estimate.basis() {
-EstimateBasis::Limit => (expected, "based on the time limits of"),
-EstimateBasis::Learned => (expected, "estimated from the users' earlier jobs; after"),
-EstimateBasis::Idle => (expected, "if the idle-GPU policy stops"),
-EstimateBasis::Guess | EstimateBasis::Unspecified => (
-"the start time is unknown, because a job ahead has no time limit or the queue is very long".to_owned(), "it waits for"),
-};
+        EstimateBasis::Limit => (expected, "based on the time limits of"),
+        EstimateBasis::Learned => (expected, "estimated from the users' earlier jobs; after"),
+        EstimateBasis::Idle => (expected, "if the idle-GPU policy stops"),
+        EstimateBasis::Guess | EstimateBasis::Unspecified => (unknown.to_owned(), "it waits for"),
+    };
     let after = match estimate.after.first() {
         None => String::new(),
         Some(first) if estimate.after_count == 1 => format!(" ({basis} {})", ids(first)),

@@ -5,6 +5,7 @@
 //! other programs can each present them in their own way.
 
 pub mod census;
+mod growth;
 pub(crate) mod hardware;
 mod impossible;
 mod limits;
@@ -66,6 +67,10 @@ impl State {
             explanation.location = location::of(self, job);
             explanation.preparing_nodes = location::preparing_nodes(job, now);
             explanation.summary = state_summary(job, &explanation);
+            explanation.growth_obstacle = growth::obstacle(self, job, unresponsive, now);
+            if !explanation.growth_obstacle.is_empty() {
+                explanation.summary += &format!("; {}", explanation.growth_obstacle);
+            }
             explanation.stall = stall::of(job).cloned();
             if let Some(stall) = &explanation.stall {
                 explanation.summary += &format!(", but has stalled: {}", stall::describe(stall));
@@ -383,7 +388,7 @@ fn summary(blocker: &Blocker) -> String {
             let more = r.jobs.len().saturating_sub(named.len());
             let named = named.join(", ");
             if more > 0 {
-let more = plural::count(more as u64, "more job");
+                let more = plural::count(more as u64, "more job");
                 format!("the job is waiting for {named} and {more}")
             } else {
                 format!("the job is waiting for {named}")

@@ -135,6 +135,16 @@ pub(crate) fn excluded(job: &Job) -> impl Iterator<Item = &str> {
     })
 }
 
+/// The nodes that were added to the job's last attempt, and failed or never started their tasks.
+/// The same failure on a node with which an attempt starts would fail or block the job.
+pub(crate) fn unproven(job: &Job) -> impl Iterator<Item = &str> {
+    let parts = job.attempts.last().into_iter().flat_map(all_parts);
+    let parts = parts.filter(|part| failed_to_join(part) || is_unlaunched(part));
+    parts
+        .map(|part| &*part.node)
+        .filter(|node| !node.is_empty())
+}
+
 /// A lost node may have launched its tasks without reporting it.
 fn may_have_run(part: &AttemptNode) -> bool {
     let code = first_error(part).and_then(|error| ErrorCode::parse(&error.code));

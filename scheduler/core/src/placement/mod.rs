@@ -40,7 +40,7 @@ pub(crate) mod nodes;
 mod policy;
 pub(crate) mod pool;
 pub(crate) mod queue;
-mod replacements;
+pub(crate) mod replacements;
 pub(crate) mod run_time;
 
 use std::collections::BTreeSet;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
+use trainyard_proto::v1::{AttemptNode, Job};
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::Requirements;
 use trainyard_store::v1::Replacement;
@@ -16,11 +17,35 @@ use crate::placement::nodes::fit::FreeCapacity;
 use crate::placement::nodes::selection::Selection;
 use crate::placement::nodes::suspects::Suspects;
 use crate::placement::nodes::team_nodes::TeamNodes;
+use crate::placement::queue::quota_claims::admission;
 use crate::placement::queue::reservations::claimed;
 use crate::placement::run_time::ExpectedRunTime;
 use crate::rules::admission::Admission;
 use crate::state::State;
 use crate::state::index::queue::QueueIndex;
+
+/// Why a running elastic job gets no further node now.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Obstacle<'a> {
+    /// Its nodes are still preparing, or one has finished.
+    NotRunning,
+    /// Several nodes could not join. No node is tried until this time.
+    Pause(Timestamp),
+    Quota,
+    /// Queued jobs come before a position that never had a node.
+    Queue,
+    /// No suitable node is free. These nodes were not considered, because they could not join.
+    NoNode(Vec<&'a str>),
+}
+
+/// The search for nodes in one plan.
+struct Search<'a, F> {
+    state: &'a State,
+    now: &'a Timestamp,
+    absent: F,
+    rooms: BTreeMap<&'a str, FreeCapacity<'a>>,
+    taken: BTreeSet<String>,
+}
 
 /// A free node for each place that a running job does without, one for a job at a time. The place
 /// of a lost node goes before jobs that wait, one that was never taken comes after them.
@@ -32,75 +57,112 @@ pub(super) fn replacements(
     now: &Timestamp,
 ) -> Vec<Replacement> {
     let absent = |node: &str| unresponsive.contains(node) || leaving.contains(node);
-    let mut rooms: BTreeMap<&str, FreeCapacity<'_>> = BTreeMap::new();
-    let mut taken: BTreeSet<String> = BTreeSet::new();
-    let mut found = Vec::new();
-    for job in state
-        .indexes
-        .short
-        .iter()
-        .filter_map(|name| state.jobs.open(name))
-    {
+    let mut search = Search::new(state, absent, now);
+    let short = state.indexes.short.iter();
+    let jobs = short.filter_map(|name| state.jobs.open(name));
+    jobs.filter_map(|job| search.find(job, admission).ok())
+        .collect()
+}
+
+/// What a plan finds for this job. `None`: it has all its nodes, or is about to get one.
+pub(crate) fn obstacle<'a>(
+    state: &'a State,
+    job: &str,
+    unresponsive: &BTreeSet<String>,
+    now: &'a Timestamp,
+) -> Option<Obstacle<'a>> {
+    let job = state.jobs.open(state.indexes.short.get(job)?)?;
+    let absent = |node: &str| unresponsive.contains(node);
+    let mut admission = admission(state, absent, now);
+    Search::new(state, absent, now)
+        .find(job, &mut admission)
+        .err()
+}
+
+impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
+    fn new(state: &'a State, absent: F, now: &'a Timestamp) -> Self {
+        Self {
+            state,
+            now,
+            absent,
+            rooms: BTreeMap::new(),
+            taken: BTreeSet::new(),
+        }
+    }
+
+    fn find(
+        &mut self,
+        job: &'a Job,
+        admission: &mut Admission,
+    ) -> Result<Replacement, Obstacle<'a>> {
+        let (state, now) = (self.state, self.now);
         let (Some(spec), Some(attempt)) = (job.spec.as_ref(), job.attempts.last()) else {
-            continue;
+            return Err(Obstacle::NotRunning);
         };
+        let mut places: Vec<&AttemptNode> = replaceable(attempt).collect();
+        if places.is_empty() {
+            return Err(Obstacle::NotRunning);
+        }
         let pauses = joins::pauses(job, now).into_iter();
-        let Some(mut closed) = pauses.map(|(node, _)| node).collect::<Option<Vec<&str>>>() else {
-            continue;
-        };
+        let paused = pauses.map(|(node, end)| node.ok_or(Obstacle::Pause(end)));
+        let mut closed = paused.collect::<Result<Vec<&str>, _>>()?;
         let one = Shape::new(Part::of(spec), 1);
         let cluster = cluster_of(job);
         closed.extend(joins::excluded(job));
-        closed.extend(Suspects::new(state, cluster, now.seconds).closed(job));
-        let room = rooms
-            .entry(cluster)
-            .or_insert_with(|| FreeCapacity::new(state, cluster, now, absent));
+        let suspected: Vec<&str> = Suspects::new(state, cluster, now.seconds)
+            .closed(job)
+            .collect();
+        let room = (self.rooms.entry(cluster))
+            .or_insert_with(|| FreeCapacity::new(state, cluster, now, self.absent));
+        // The GPUs of a lost node still count against the quotas, so only a vacancy needs more.
+        let no_vacancy =
+            if admission.nodes_to_join(state, job, one.gpus(room.gpus_of_a_node())) == 0 {
+                Some(Obstacle::Quota)
+            } else {
+                let has_vacancy = places.iter().any(|place| is_vacant(place));
+                (has_vacancy && someone_waits(state, cluster)).then_some(Obstacle::Queue)
+            };
+        if let Some(obstacle) = no_vacancy {
+            places.retain(|place| !is_vacant(place));
+            if places.is_empty() {
+                return Err(obstacle);
+            }
+        }
         let length = ExpectedRunTime::of(state, job, 0);
         let reserved = TeamNodes::new(state, cluster, now);
         let claimed = claimed(state, cluster);
-        let places = replaceable(attempt);
         let requirements = Requirements::of(spec).on(state.architecture_of(attempt));
         let gpus = WantedGpus::of(spec);
         let lacking = room.without_usable_gpus(gpus);
         let suits = |node: &str| {
-            state
-                .nodes
-                .get(node)
-                .is_some_and(|it| requirements.allow(it))
+            let node = state.nodes.get(node);
+            node.is_some_and(|node| requirements.allow(node))
         };
-        // The GPUs of a lost node still count against the quotas, so only a vacancy needs more.
-        let has_quota = admission.nodes_to_join(state, job, one.gpus(room.gpus_of_a_node())) > 0;
-        let found_one = places
-            .filter(|lost| !is_vacant(lost) || has_quota && !someone_waits(state, cluster))
-            .find_map(|lost| {
-                let allowed = |node: &str| {
-                    may_take(attempt, &lost.node, node)
-                        && !taken.contains(node)
-                        && !closed.contains(&node)
-                        && reserved.allows(&job.name, length.limit, node)
-                        && suits(node)
-                        && !lacking.contains(&node)
-                        && !claimed.contains(node)
-                };
-                let node = room
-                    .place(&job.name, &one, gpus, now.seconds, length, allowed)?
-                    .into_iter()
-                    .next()?;
-                Some((lost, node))
-            });
-        if let Some((lost, node)) = found_one {
-            admission.join(job, count(node.gpus.len().saturating_sub(lost.gpus.len())));
-            taken.insert(node.node.clone());
-            found.push(Replacement {
-                job: job.name.clone(),
-                uid: job.uid.clone(),
-                attempt: attempt.number,
-                lost: lost.node.clone(),
-                node: Some(node),
-            });
-        }
+        let found = places.into_iter().find_map(|lost| {
+            let allowed = |node: &str| {
+                may_take(attempt, &lost.node, node)
+                    && !self.taken.contains(node)
+                    && !closed.contains(&node)
+                    && !suspected.contains(&node)
+                    && reserved.allows(&job.name, length.limit, node)
+                    && suits(node)
+                    && !lacking.contains(&node)
+                    && !claimed.contains(node)
+            };
+            let nodes = room.place(&job.name, &one, gpus, now.seconds, length, allowed)?;
+            Some((lost, nodes.into_iter().next()?))
+        });
+        let (lost, node) = found.ok_or(Obstacle::NoNode(closed))?;
+        admission.join(job, count(node.gpus.len().saturating_sub(lost.gpus.len())));
+        self.taken.insert(node.node.clone());
+        Ok(Replacement {
+            job: job.name.clone(),
+            uid: job.uid.clone(),
+            attempt: attempt.number,
+            lost: lost.node.clone(),
+            node: Some(node),
+        })
     }
-    found
 }
 
 /// When the next pause after a failure to join ends.

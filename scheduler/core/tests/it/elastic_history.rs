@@ -188,6 +188,52 @@ fn the_next_attempt_starts_without_a_node_that_could_not_join() {
 }
 
 #[test]
+fn the_next_attempt_starts_on_a_node_that_never_finished_preparing_only_if_it_must() {
+    for (lost, expected) in [(None, ["n1", "n3", ""]), (Some("n3"), ["n1", "n4", ""])] {
+        let mut w = joining(4);
+        w.report("n4", "j", Preparing);
+        w.hello("n1", 4, "boot-2", vec![]);
+        for node in ["n3", "n4"] {
+            w.report(node, "j", Cleaned);
+        }
+        lost.into_iter().for_each(|node| w.lose(node));
+        w.plan();
+        assert_eq!(w.attempt("j").number, 2);
+        assert_eq!(w.nodes_of("j"), expected);
+    }
+}
+
+#[test]
+fn explain_says_why_a_job_does_not_grow() {
+    let says = |w: &World, words: &str| {
+        let explanation = w.explain("j");
+        assert!(
+            explanation.growth_obstacle.contains(words),
+            "{explanation:?}"
+        );
+        assert!(explanation.summary.ends_with(&explanation.growth_obstacle));
+    };
+    let mut w = running(3, elastic_spec(3));
+    assert_eq!(w.explain("j").growth_obstacle, "");
+    w.lose("n2");
+    says(&w, "it could use 1 more node, but no suitable node");
+
+    let mut w = joining(4);
+    fail_to_join(&mut w, "n4", "JobPreparationFailed");
+    says(&w, "n4 could not join and no other");
+    w.now += HOUR;
+    assert_eq!(w.explain("j").growth_obstacle, "", "n4 is tried again");
+    w.submit("other", 1);
+    says(&w, "queued jobs get free nodes first");
+
+    let mut w = joining(9);
+    for node in ["n4", "n5", "n6"] {
+        fail_to_join(&mut w, node, "JobPreparationFailed");
+    }
+    says(&w, "none is tried until");
+}
+
+#[test]
 fn a_node_is_tried_again_less_and_less_often() {
     let mut w = joining(4);
     for round in 0..20 {
@@ -258,17 +304,18 @@ fn a_job_whose_rendezvous_may_be_closed_runs_again_without_the_node_that_closed_
     w.now += HOUR;
     w.plan();
     assert_eq!((w.attempt("j").number, w.job("j").retry_count), (2, 0));
-    // The node of the last failure is the last choice, and joins later.
-    for node in ["n3", "n5"] {
+    // n5 may have a fault of its own, so it only joins, which cannot fail the job.
+    assert_eq!(w.nodes_of("j"), ["n1", "n3", ""]);
+    for node in ["n1", "n3"] {
         w.report(node, "j", Prepared);
     }
     w.plan();
-    assert_eq!(w.nodes_of("j"), ["n3", "n5", "n1"]);
-    w.lose("n1");
+    assert_eq!(w.nodes_of("j"), ["n1", "n3", "n5"]);
+    w.lose("n5");
     w.plan();
     assert_eq!(w.desired_phase("n4", "j"), None);
     // A failure of the program itself is final.
     fail(&mut w, "n3");
-    w.report("n5", "j", Cleaned);
+    w.report("n1", "j", Cleaned);
     assert_eq!(w.execution("j"), ExecutionState::Failed);
 }

@@ -20,6 +20,7 @@ use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_store::v1::StartNode;
 
 use crate::model::capacity::{Part, Shape};
+use crate::model::joins;
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::nodes::fit::FreeCapacity;
 use crate::placement::nodes::selection::Selection;
@@ -351,6 +352,8 @@ impl<'a> Walk<'a> {
             let mut avoided = self.avoided(waits);
             avoided.extend(self.rival_claims(waits));
             let required = avoided.len();
+            avoided.extend(joins::unproven(waits.job.model()));
+            let preferred = avoided.len();
             avoided.extend(self.suspects.last_choices(waits.job.model(), &waits.shape));
             let mut place = |avoided: &[&str]| {
                 let allowed = |node: &str| !avoided.contains(&node);
@@ -364,9 +367,11 @@ impl<'a> Walk<'a> {
                 )
             };
             let mut placed = place(&avoided);
-            if placed.is_none() && avoided.len() > required {
-                avoided.truncate(required);
-                placed = place(&avoided);
+            for kept in [preferred, required] {
+                if placed.is_none() && avoided.len() > kept {
+                    avoided.truncate(kept);
+                    placed = place(&avoided);
+                }
             }
             if placed.is_some() || avoided.len() > unsuitable {
                 return placed;

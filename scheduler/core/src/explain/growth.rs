@@ -1,0 +1,48 @@
+//! Explains why a running elastic job has fewer nodes than it requested.
+
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::Job;
+use trainyard_shared::names::{host_list, last_segment};
+use trainyard_shared::text::time;
+
+use super::phrases::count;
+use crate::model::attempt::missing_nodes;
+use crate::placement::replacements::{self, Obstacle};
+use crate::state::State;
+
+/// The reason, as a clause about the job. Empty if nothing keeps it from growing.
+pub(super) fn obstacle(
+    state: &State,
+    job: &Job,
+    unresponsive: &BTreeSet<String>,
+    now: &Timestamp,
+) -> String {
+    let missing = job.attempts.last().map_or(0, missing_nodes);
+    if missing == 0 {
+        return String::new();
+    }
+    let reason = match replacements::obstacle(state, &job.name, unresponsive, now) {
+        Some(Obstacle::NotRunning) => return String::new(),
+        _ if state.pause().is_some() => "no node joins while the site is paused".to_owned(),
+        None => return String::new(),
+        Some(Obstacle::Pause(end)) => format!(
+            "several nodes could not join, so none is tried until {}; `trainyard job show` has their errors",
+            time::readable(&end)
+        ),
+        Some(Obstacle::Quota) => "a quota or limit allows no more GPUs".to_owned(),
+        Some(Obstacle::Queue) => "the cluster's queued jobs get free nodes first".to_owned(),
+        Some(Obstacle::NoNode(failed)) if failed.is_empty() => {
+            "no suitable node of its cluster is free".to_owned()
+        }
+        Some(Obstacle::NoNode(failed)) => {
+            let names: BTreeSet<&str> = failed.into_iter().map(last_segment).collect();
+            format!(
+                "{} could not join and no other suitable node is free; `trainyard job show` has the errors",
+                host_list::compress(names)
+            )
+        }
+    };
+    format!("it could use {}, but {reason}", count(missing, "more node"))
+}

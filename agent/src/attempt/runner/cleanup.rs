@@ -393,6 +393,9 @@ impl Runner {
             step(released.map_err(|error| error.to_string()))?;
         }
         let _ = remove_tree(&state_dir.join(launch::slurm::TRUNCATED));
+        if launch::slurm::settings_of(&self.assignment).is_some() {
+            let _ = std::fs::remove_file(state_dir.join(launch::slurm::CLAIMED_KILLS));
+        }
         let tasks = state_dir.join("tasks");
         shim::remove_groups(&tasks);
         self.remove_steps();

@@ -30,6 +30,8 @@ pub(crate) const SCRIPT: &str = "script";
 pub(crate) const STEP_PREFIX: &str = "step-";
 /// Directory in an attempt's state for the lists of [`StreamFiles::truncated`].
 pub(crate) const TRUNCATED: &str = "truncated";
+/// File in an attempt's state: see [`SlurmTask::claimed_kills`].
+pub(crate) const CLAIMED_KILLS: &str = "claimed-kills";
 
 /// One task of a step.
 #[derive(Debug, Clone)]
@@ -164,6 +166,7 @@ impl Job<'_> {
             argv: start.command.iter().map(|word| word.to_vec()).collect(),
             directory,
             files,
+            claimed_kills: Some(self.layout.state_dir.join(CLAIMED_KILLS)),
             ..task
         };
         (plan, task)

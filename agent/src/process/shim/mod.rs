@@ -36,6 +36,7 @@ mod log_limit;
 mod log_pipes;
 mod node_guard;
 mod node_guard_service;
+mod oom_kills;
 mod pid_file;
 mod protocol;
 mod ranks;

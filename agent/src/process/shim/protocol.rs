@@ -153,6 +153,10 @@ pub struct SlurmTask {
     /// What it does about MPI.
     #[serde(default)]
     pub mpi: Option<TaskMpi>,
+    /// For a task of a step: a file of the agent with the number of the job's last out-of-memory
+    /// kill that a task has claimed.
+    #[serde(default)]
+    pub claimed_kills: Option<PathBuf>,
 }
 
 /// Files on the host, which are opened as the job's user.

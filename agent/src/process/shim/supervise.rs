@@ -21,6 +21,7 @@ use super::job_groups::Membership;
 use super::lease::Lease;
 use super::log_limit::LogLimit;
 use super::log_pipes::LogPipes;
+use super::oom_kills::OomKills;
 use super::pid_file::{PidFile, claim};
 use super::protocol::{Answer, READY, TaskSpec, answer, leave_pipes};
 use super::ranks::{LOOK_AGAIN, Ranks, children};
@@ -30,7 +31,6 @@ use super::slurm_signals::StepSignals;
 use super::spool_watch::SpoolWatch;
 use super::usage::Usage;
 use super::{job_groups, limits, relay, slurm_exec, stop, task};
-use crate::os::controllers::LimitGroup;
 use crate::os::processes::{self, Process, descendants, signal_all};
 use crate::os::{clock, sys};
 
@@ -87,7 +87,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     let guard = Guard::start(spec, &pipes).map_err(|error| not_started(RunError::Guard(error)))?;
     limits::raise();
     let delivery = Delivery::new(spec);
-    let killed_before = killed_for_memory(spec);
+    let oom_kills = OomKills::of(spec);
     let started = task::make_bounds(spec).and_then(|()| {
         let (relay, relayed) = relay::start(spec, &guard.descriptors())?.unzip();
         Ok((task::start(spec, relayed.or(task_ends))?, relay))
@@ -143,7 +143,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         status: None,
         detached: false,
         unrecorded: None,
-        killed_before,
+        oom_kills,
     };
     let leftover = supervisor.watch(spool_watch);
     supervisor.dismiss_guard();
@@ -180,10 +180,6 @@ fn attendant(pid: i32) -> io::Result<OwnedFd> {
         true => Ok(attendant),
         false => Err(io::ErrorKind::NotFound.into()),
     }
-}
-
-fn killed_for_memory(spec: &TaskSpec) -> u64 {
-    spec.bounds.iter().map(LimitGroup::killed_for_memory).sum()
 }
 
 fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
@@ -253,8 +249,7 @@ struct Supervisor<'a> {
     detached: bool,
     /// The exit status of the first process, until the relay has stored its output.
     unrecorded: Option<i32>,
-    /// The job's count of out-of-memory kills when this task started.
-    killed_before: u64,
+    oom_kills: OomKills,
 }
 
 impl Supervisor<'_> {
@@ -543,6 +538,8 @@ impl Supervisor<'_> {
             time_ms: clock::unix_ms(),
         });
         let reason = self.ending.unwrap_or(ExitReason::Exited);
+        let has_sigkill =
+            reason == ExitReason::Exited && status.code == 128 + Signal::SIGKILL as i32;
         let mut record = ExitRecord {
             exit_code: status.code,
             signal: status.signal,
@@ -561,7 +558,7 @@ impl Supervisor<'_> {
             overdue: self.overdue.clone(),
             warned: self.delivery.was_warning_received(),
             failed_ms: self.ranks.failed_ms(),
-            out_of_memory: killed_for_memory(self.spec) > self.killed_before,
+            out_of_memory: self.oom_kills.explain_end(self.spec, has_sigkill),
             written_bytes: processes::written_bytes().saturating_sub(self.pipes.copied_bytes()),
             usage: self.spec.slurm.as_ref().and_then(|_| Usage::of_children()),
         };

@@ -73,11 +73,17 @@ fn accounting_names_a_step_that_ran_out_of_memory() {
     let site = Site::start(1);
     let job = site.submit(
         "--mem=200M",
-        "srun dd if=/dev/zero of=/dev/null bs=600M count=1\nsrun true",
+        "srun --overlap bash -c 'touch up; until [ -e over ]; do sleep 0.05; done; kill -9 $$' &
+         until [ -e up ]; do sleep 0.05; done
+         srun dd if=/dev/zero of=/dev/null bs=600M count=1
+         touch over; wait; srun true",
     );
     site.wait(&job);
-    let steps = site.run(&format!("sacct -nP -j {job}.0,{job}.1 -o State,ExitCode"));
-    assert_eq!(steps, "OUT_OF_MEMORY|0:125\nCOMPLETED|0:0\n");
+    let steps = format!("sacct -nP -j {job}.0,{job}.1,{job}.2 -o State,ExitCode");
+    assert_eq!(
+        site.run(&steps),
+        "CANCELLED|0:9\nOUT_OF_MEMORY|0:125\nCOMPLETED|0:0\n"
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use tonic::{Code, Status};
 use trainyard_proto::v1::{
-    Job, JobNumber, ListJobSummariesRequest, ListWorkspacesRequest, WhoAmIRequest,
+    Job, JobNumber, JobSpec, ListJobSummariesRequest, ListWorkspacesRequest, WhoAmIRequest,
 };
 use trainyard_shared::job::accessors::array_name;
 use trainyard_shared::names::JobName;
@@ -136,6 +136,16 @@ async fn numbered(
         ));
     }
     Ok(Some(found))
+}
+
+/// Replaces the numbers of jobs in the dependencies with those jobs' names.
+pub(crate) async fn name_dependencies(context: &Context, spec: &mut JobSpec) -> Result<(), Error> {
+    for job in spec.depends_on.iter_mut().flat_map(|on| &mut on.job) {
+        if let Some(found) = numbered(context, &ExperimentArg::default(), &job.id).await? {
+            job.id = found.to_string();
+        }
+    }
+    Ok(())
 }
 
 /// Whether `name` was taken as the number of this job.

@@ -25,6 +25,7 @@ use trainyard_shared::validate::MAX_CLUSTERS;
 
 use super::job::create::{check_members, slurm_directives, use_venv};
 use crate::args::Format;
+use crate::args::job_name::name_dependencies;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::Output;
@@ -63,6 +64,7 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
     let mounts = args.job.mounts.add_to(spec, &api, &workspace).await;
     given.extend(mounts.map_err(ask_for_contributor)?);
     let experiment = scope::experiment(&api, args, &workspace).await?;
+    name_dependencies(context, spec).await?;
     if are_candidates {
         scope::keep_suitable(&api, &experiment, clusters, spec).await?;
     }

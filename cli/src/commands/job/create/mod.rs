@@ -35,7 +35,7 @@ use super::wait::wait_for;
 use crate::api::Api;
 use crate::args::Format;
 use crate::args::defaults::{self, Key};
-use crate::args::job_name::{NameArg, flags};
+use crate::args::job_name::{NameArg, flags, name_dependencies};
 use crate::args::scope::references_to_clusters;
 use crate::context::Context;
 use crate::context_dir::ContextArgs;
@@ -132,6 +132,7 @@ pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error
             &args.job.secret_files(),
         )
         .await?;
+    name_dependencies(context, &mut wanted.spec).await?;
     for (index, members) in whole_arrays(&api, &name, &mut wanted.spec, jobs.unwrap_or(1)).await? {
         for member in members {
             parsed.same_place(

@@ -21,9 +21,9 @@ pub(crate) struct OptionArgs {
     #[command(flatten)]
     hardware: HardwareArgs,
     /// Dependency: start only after this job, or all jobs of this array, have succeeded. Give a
-    /// name in the same experiment or a resource name. With `:end` any result counts, and with
-    /// `:failure` the job (or at least one job of the array) must fail. With `:start` it only needs
-    /// to have started. Can be repeated; adds to dependsOn in the job file
+    /// name in the same experiment, a number or a resource name. With `:end` any result counts, and
+    /// with `:failure` the job (or at least one job of the array) must fail. With `:start` it only
+    /// needs to have started. Can be repeated; adds to dependsOn in the job file
     #[arg(long, value_name = "JOB[:end|:failure|:start]", value_parser = dependency)]
     depends_on: Vec<JobDependency>,
     /// Give the job this display name, and start it only after all of your earlier jobs with that

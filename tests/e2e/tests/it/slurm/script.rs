@@ -50,6 +50,7 @@ fn a_script_has_slurms_files_names_and_signals() {
     let result = site.run(&format!("trainyard job wait {unwritten} 2>&1"));
     let warning = "the output file /dev/full is incomplete: No space left";
     assert!(result.contains(warning), "{result}");
+    site.run(&format!("trainyard run --depends-on {unwritten} -- true"));
 
     let lost = site.submit("--chdir missing", "true");
     assert!(site.wait(&lost).starts_with("FAILED"));

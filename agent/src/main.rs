@@ -217,6 +217,12 @@ fn check(config: &Config) -> ExitCode {
         for warning in [daemon::missing_accounts(config), warnings()].concat() {
             eprintln!("trainyard-agent: warning: {warning}");
         }
+        println!(
+            "ok: node {}, connects to {}, keeps its data in {}",
+            config.node,
+            config.schedulers.join(", "),
+            config.data_dir.display()
+        );
         return ExitCode::SUCCESS;
     }
     for mistake in mistakes {

@@ -156,6 +156,9 @@ impl Ended {
             Ok(record) if self.ending == Ending::OutputLost => {
                 record.share_error.as_deref().unwrap_or_default()
             }
+            Ok(_) if self.ending == Ending::KilledFromOutside => {
+                "stopped by something other than Trainyard on its host"
+            }
             Ok(record) => &record.message,
         }
     }

@@ -208,6 +208,8 @@ async fn bad_settings_are_refused_with_place_and_reason() {
     };
     let output = run(&["--scheduler", "127.0.0.1:1"]).await.unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(printed.contains("\nok: node n1, connects to 127.0.0.1:1,"));
     for (arguments, wanted) in [
         (vec![], "schedulers: no scheduler is set"),
         (

@@ -1,6 +1,7 @@
 //! `trainyard member`: list, add, remove, replace, transfer-leadership, token.
 
 use clap::{Args, Subcommand};
+use tonic::Code;
 use trainyard_proto::v1::{
     AddMemberRequest, JoinTokenKind, ListMembersRequest, Member, MemberRole, RemoveMemberRequest,
     ReplaceMemberRequest, TransferLeadershipRequest,
@@ -115,7 +116,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Remove(args) => {
             let name = args.member.to_string();
             let api = context.api()?;
-            let members = api.list_members(ListMembersRequest {}).await?.members;
+            let members = match api.list_members(ListMembersRequest {}).await {
+                // The refusal of the removal names the role that is needed.
+                Err(status) if status.code() == Code::PermissionDenied => Vec::new(),
+                listed => listed?.members,
+            };
             let meant = members.iter().find(|member| member.name == name);
             let request = RemoveMemberRequest {
                 name: name.clone(),

@@ -8,6 +8,7 @@ use trainyard_shared::text::escape;
 use super::Runner;
 use crate::attempt::ending::End;
 use crate::attempt::problem::node_name;
+use crate::files::job::JobFilesError;
 use crate::launch::TaskPlan;
 use crate::process::shim::is_incomplete_file;
 
@@ -47,8 +48,14 @@ impl Runner {
         for name in names.into_iter().filter(|_| layout.has_stdouterr) {
             let (from, to) = (layout.spool(name), layout.stdouterr_dir.join(name));
             if let Err(error) = self.share.copy(&from, &to, None).await {
-                let reason = format!("{name} is incomplete on the share: {error}");
-                self.log.line(&reason);
+                self.log
+                    .line(&format!("{name} is incomplete on the share: {error}"));
+                let cause = match error {
+                    JobFilesError::Deadline { .. } => "the storage does not respond".to_owned(),
+                    // The path is only the node's mount point.
+                    other => other.to_string().replace(&format!("{to}: "), ""),
+                };
+                let reason = format!("{name} is incomplete on the share: {cause}");
                 // A task that did not start has no log.
                 if from.exists() {
                     self.progress.incomplete_output.get_or_insert(reason);

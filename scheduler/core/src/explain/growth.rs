@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::Job;
+use trainyard_proto::v1::{AttemptNodePhase, AttemptPhase, Job};
 use trainyard_shared::names::{host_list, last_segment};
 use trainyard_shared::text::time;
 
 use super::phrases::count;
-use crate::model::attempt::missing_nodes;
+use crate::model::attempt::{missing_nodes, phase_of};
 use crate::placement::replacements::{self, Obstacle};
 use crate::state::State;
 
@@ -21,7 +21,7 @@ pub(super) fn obstacle(
 ) -> String {
     let missing = job.attempts.last().map_or(0, missing_nodes);
     if missing == 0 {
-        return String::new();
+        return preparing(job);
     }
     let reason = match replacements::obstacle(state, &job.name, unresponsive, now) {
         Some(Obstacle::NotRunning) => return String::new(),
@@ -45,4 +45,19 @@ pub(super) fn obstacle(
         }
     };
     format!("it could use {}, but {reason}", count(missing, "more node"))
+}
+
+/// The nodes that were added to the running job and have not started their tasks.
+fn preparing(job: &Job) -> String {
+    let running = job
+        .attempts
+        .last()
+        .filter(|last| last.phase() == AttemptPhase::Run);
+    let parts = running.into_iter().flat_map(|attempt| &attempt.nodes);
+    let added =
+        parts.filter(|part| part.epoch != 0 && phase_of(part) == AttemptNodePhase::Preparing);
+    match host_list::compress(added.map(|part| last_segment(&part.node))) {
+        nodes if nodes.is_empty() => nodes,
+        nodes => format!("it runs without {nodes}, where its preparation has not finished"),
+    }
 }

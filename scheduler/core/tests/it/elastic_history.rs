@@ -219,6 +219,8 @@ fn explain_says_why_a_job_does_not_grow() {
     says(&w, "it could use 1 more node, but no suitable node");
 
     let mut w = joining(4);
+    w.report("n4", "j", Preparing);
+    says(&w, "without n4, where its preparation has not finished");
     fail_to_join(&mut w, "n4", "JobPreparationFailed");
     says(&w, "n4 could not join and no other");
     w.now += HOUR;

@@ -84,6 +84,13 @@ pub(crate) fn abbreviated_list(names: &[String], what: &str) -> String {
     text
 }
 
+/// The notice for logs that were read from the share instead of their node.
+pub(crate) fn copy_notice(files: &str) -> String {
+    format!(
+        "trainyard: read {files} from the share, which may lack the end; a node is lost or does not respond"
+    )
+}
+
 /// From now on, times are written for a person at this machine.
 pub(crate) fn use_local_times() {
     READER_ZONE.get_or_init(|| TimeZone::try_system().unwrap_or(TimeZone::UTC));

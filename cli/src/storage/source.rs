@@ -14,6 +14,8 @@ use super::tree::failed;
 use super::warnings::Warnings;
 use crate::api::Api;
 use crate::error::Error;
+use crate::output::console::note;
+use crate::output::text::copy_notice;
 
 /// The entries of a remote directory.
 #[derive(Debug, Default)]
@@ -161,11 +163,16 @@ impl Source for JobDirectory {
                 next = chunks.message().await;
             }
             let mut received = Received::new(file, 0);
+            let mut may_be_incomplete = false;
             while let Some(chunk) = next? {
+                may_be_incomplete |= chunk.may_be_incomplete;
                 (&to.file).write_all(&chunk.data).map_err(local)?;
                 received.add(&chunk);
                 progress.add(chunk.data.len());
                 next = chunks.message().await;
+            }
+            if may_be_incomplete {
+                note(&copy_notice(path));
             }
             Ok(received.check().clone())
         };

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use serde_json::json;
 use trainyard_e2e::cluster::{Cluster, Gate, JobFile, Timing, in_experiment, text};
 use trainyard_e2e::wait_until;
@@ -22,8 +23,7 @@ fn wait_for_copy(cluster: &Cluster, expected: &str) {
     wait_until("the log is on the share", TIMEOUT, is_copied).unwrap();
 }
 
-#[test]
-fn a_log_is_read_from_the_share_while_its_agent_is_down() {
+fn read_from_the_share_after(signal: Signal) {
     let mut cluster = Cluster::builder().nodes(2).start().unwrap();
     cluster.open_workspace(2).unwrap();
     let gates = ["down", "up"].map(|name| Gate::new(cluster.folder(), name).unwrap());
@@ -33,20 +33,39 @@ fn a_log_is_read_from_the_share_while_its_agent_is_down() {
     let mut following = cluster.follow("j").unwrap();
     following.wait_line("node-1").unwrap();
 
-    cluster.node("node-1").daemon.kill().unwrap();
+    cluster.node("node-1").daemon.signal(signal).unwrap();
     gates[0].open().unwrap();
     following.wait_line("down").unwrap();
-    let logs = |more: &[&str]| {
+    let logs = |more: &[&str], expected: &str| {
         let arguments = [in_experiment(&["job", "logs"], &["-n", "j"]), more.to_vec()];
-        cluster.command(arguments.concat()).unwrap()
+        let printed = cluster.attempt(arguments.concat()).unwrap();
+        assert!(printed.stderr.contains("from the share"), "{printed:?}");
+        assert_eq!(printed.success().unwrap(), expected);
     };
-    assert_eq!(logs(&[]), "node-1\ndown\n");
-    assert_eq!(logs(&["--tail", "1"]), "down\n");
+    logs(&[], "node-1\ndown\n");
+    logs(&["--file", "stdout.txt", "--tail", "1"], "down\n");
+    logs(&["--file", "stdout.txt", "--since", "1h"], "node-1\ndown\n");
 
-    cluster.node("node-1").daemon.start().unwrap();
+    let agent = &mut cluster.node("node-1").daemon;
+    if signal == Signal::SIGKILL {
+        agent.wait(TIMEOUT).unwrap();
+        agent.start().unwrap();
+    } else {
+        agent.signal(Signal::SIGCONT).unwrap();
+    }
     gates[1].open().unwrap();
     let followed = following.finish(TIMEOUT).unwrap();
     assert_eq!(followed.stdout, "node-1\ndown\nup\n", "{followed:?}");
+}
+
+#[test]
+fn a_log_is_read_from_the_share_while_its_agent_is_down() {
+    read_from_the_share_after(Signal::SIGKILL);
+}
+
+#[test]
+fn nightly_a_log_is_read_from_the_share_while_its_agent_is_frozen() {
+    read_from_the_share_after(Signal::SIGSTOP);
 }
 
 #[test]
@@ -55,7 +74,7 @@ fn a_log_gets_the_number_of_the_attempt_that_wrote_it() {
     cluster.open_workspace(1).unwrap();
     let job = JobFile::custom("echo attempt $TRAINYARD_ATTEMPT; false")
         .preparation("[ $((TRAINYARD_ATTEMPT % 2)) = 1 ]")
-        .set("constraints", json!({ "maxRetryCount": 3 }));
+        .set("constraints", json!({ "maxRetryCount": 4 }));
     cluster.submit("j", &job).unwrap();
     assert_eq!(cluster.wait("j").unwrap(), 1);
     let entries = std::fs::read_dir(log_directory(&cluster))
@@ -66,11 +85,19 @@ fn a_log_gets_the_number_of_the_attempt_that_wrote_it() {
             let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
             format!("{}: {text}", entry.file_name().display())
         })
-        .filter(|log| log.starts_with("stdout.txt"))
+        .filter(|log| log.starts_with("stdout.txt."))
         .collect();
     logs.sort();
     let expected = [1, 3].map(|n| format!("stdout.txt.attempt-{n}: attempt {n}\n"));
     assert_eq!(logs, expected);
+    for (command, absent) in [
+        (&["job", "logs"][..], "attempt"),
+        (&["job", "file", "list"], "stdout.txt "),
+    ] {
+        let unstarted = in_experiment(command, &["-n", "j", "--attempt", "2"]);
+        let printed = cluster.command(unstarted).unwrap();
+        assert!(!printed.contains(absent), "{printed}");
+    }
 }
 
 #[test]

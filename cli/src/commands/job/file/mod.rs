@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::table::Table;
-use crate::output::text::{bytes, time_of_seconds};
+use crate::output::text::{bytes, copy_notice, time_of_seconds};
 use crate::storage::source::Source;
 use directory::{JobDirectoryArgs, below};
 
@@ -116,15 +116,21 @@ pub(super) async fn stream(
     let mut ended = false;
     loop {
         let mut chunks = api.client().stream_logs(request.clone());
-        let mut any = false;
+        let (mut any, mut copy) = (false, None);
         loop {
             match chunks.message().await {
                 Ok(Some(chunk)) => {
                     console.done_waiting();
                     console.out(&chunk.data)?;
                     any = true;
+                    copy = chunk.may_be_incomplete.then_some(chunk.file);
                 }
-                Ok(None) => return Ok(()),
+                Ok(None) => {
+                    if let Some(file) = copy {
+                        console.line(&copy_notice(&file));
+                    }
+                    return Ok(());
+                }
                 Err(status) if is_not_found(&status) && request.follow && !any && !ended => break,
                 Err(status) => return Err(status.into()),
             }

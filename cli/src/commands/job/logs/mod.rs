@@ -29,7 +29,7 @@ use crate::args::job_name::{NameArg, flags};
 use crate::context::Context;
 use crate::error::{Error, INTERRUPTED};
 use crate::output::console::{Console, note};
-use crate::output::text::last_segment;
+use crate::output::text::{copy_notice, last_segment};
 use start::Start;
 
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ pub(crate) struct LogsArgs {
     #[arg(long, value_name = "LINES")]
     tail: Option<usize>,
     /// Start with the output written after this time: a duration ago (10m, 2h) or a local time
-    /// (08:30, 2026-11-01T12:00). Accurate to ten seconds
+    /// (08:30, 2026-11-01T12:00). Accurate to ten seconds, or earlier if an agent was down
     #[arg(long, value_name = "TIME", value_parser = since::parse, conflicts_with = "tail")]
     since: Option<since::Since>,
     /// Print only lines that contain this text, case-insensitive
@@ -148,7 +148,9 @@ async fn print_some(
     let mut lines = Lines::new(String::new()).only(text);
     let mut chunks = api.client().stream_logs(request);
     let mut left = most.unwrap_or(usize::MAX);
+    let mut copy = None;
     while let Some(chunk) = chunks.message().await? {
+        copy = chunk.may_be_incomplete.then_some(chunk.file);
         let data = tail::take_lines(&chunk.data, &mut left);
         match text {
             Some(_) => console.out(&lines.push(data))?,
@@ -158,7 +160,11 @@ async fn print_some(
             break;
         }
     }
-    console.out(&lines.finish())
+    console.out(&lines.finish())?;
+    if let Some(file) = copy {
+        console.line(&copy_notice(&file));
+    }
+    Ok(())
 }
 
 /// Prints the current content of each file in turn, and the reason if the job failed. A file that
@@ -182,7 +188,7 @@ async fn print_present(
         .filter_map(|file| Label::of(&file).map(|label| (label, file)))
         .collect();
     labels.sort();
-    let (mut failures, mut skipped) = (Vec::new(), BTreeSet::new());
+    let (mut failures, mut skipped, mut copies) = (Vec::new(), BTreeSet::new(), Vec::new());
     for (label, file) in labels {
         if skipped.contains(&file) {
             continue;
@@ -196,6 +202,8 @@ async fn print_present(
         };
         let write = |data: &[u8]| label.write(console, &lines.push(data));
         match read_present(api, request, args, write).await {
+            Ok(true) => copies.push(file),
+            Ok(false) => {}
             // Announced before the launch, which then failed.
             Err(Error::Remote(status)) if is_no_file(&status) && may_lack_files(attempt) => {}
             Err(Error::Remote(status))
@@ -219,9 +227,12 @@ async fn print_present(
                     failures.push(status);
                 }
             }
-            result => result?,
+            Err(error) => return Err(error),
         }
         label.write(console, &lines.finish())?;
+    }
+    if !copies.is_empty() {
+        console.line(&copy_notice(&copies.join(", ")));
     }
     if args.attempt.is_none() {
         mention_earlier_attempts(&job, console);
@@ -241,23 +252,25 @@ async fn print_present(
     first.map_or(Ok(()), |status| Err(Error::Remote(status)))
 }
 
-/// Passes the requested part of one file to `write`.
+/// Passes the requested part of one file to `write`. Returns whether it may be incomplete.
 async fn read_present(
     api: &Api,
     mut request: StreamLogsRequest,
     args: &LogsArgs,
     mut write: impl FnMut(&[u8]) -> Result<(), Error>,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     request.offset = args.start().offset(api, &request).await?;
     let mut chunks = api.client().stream_logs(request);
     // The file may grow faster than it can be read.
     let mut left = args.tail.unwrap_or(usize::MAX);
+    let mut may_be_incomplete = false;
     while left > 0
         && let Some(chunk) = chunks.message().await?
     {
+        may_be_incomplete = chunk.may_be_incomplete;
         write(tail::take_lines(&chunk.data, &mut left))?;
     }
-    Ok(())
+    Ok(may_be_incomplete)
 }
 
 fn mention_earlier_attempts(job: &Job, console: &mut Console) {

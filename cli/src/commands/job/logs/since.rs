@@ -1,6 +1,9 @@
 //! Finds the offset in a log at a given time, from the node's periodic records of the log's length.
 
-use tonic::Status;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tonic::{Code, Status};
 use trainyard_proto::v1::{Attempt, GetJobRequest, Job, StreamLogsRequest};
 use trainyard_shared::job::accessors::all_parts;
 use trainyard_shared::text::duration;
@@ -10,6 +13,9 @@ use crate::api::errors::is_no_file;
 use crate::args::time;
 use crate::output::console::note;
 use crate::output::text::{last_segment, now};
+
+/// How long a node may take to send its records, which only it has.
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A moment in the past.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,27 +62,35 @@ pub(crate) async fn begin(
     let Some(file) = notes(&job, request) else {
         return Ok(0);
     };
-    let mut chunks = api.client().stream_logs(StreamLogsRequest {
+    let wanted = StreamLogsRequest {
         file,
         offset: 0,
         follow: false,
         ..request.clone()
-    });
-    let mut text = Vec::new();
-    loop {
-        match chunks.message().await {
-            Ok(Some(chunk)) => text.extend_from_slice(&chunk.data),
-            Ok(None) => break,
-            // A job that has just begun, or a node of an older release.
-            Err(status) if is_no_file(&status) => break,
-            Err(status) => return Err(status),
+    };
+    match timeout(RECORDS_TIMEOUT, read(api, wanted)).await {
+        Ok(Ok(text)) => Ok(offset(&text, &request.file, since)),
+        // A job that has just started, or a node of an older release.
+        Ok(Err(status)) if is_no_file(&status) => Ok(0),
+        Ok(Err(status)) if status.code() != Code::FailedPrecondition => Err(status),
+        // The log itself may be on a share.
+        Ok(Err(_)) | Err(_) => {
+            note(&format!(
+                "trainyard: ignoring --since for {}, because its node is lost or does not respond",
+                request.file
+            ));
+            Ok(0)
         }
     }
-    Ok(offset(
-        &String::from_utf8_lossy(&text),
-        &request.file,
-        since,
-    ))
+}
+
+async fn read(api: &Api, request: StreamLogsRequest) -> Result<String, Status> {
+    let mut chunks = api.client().stream_logs(request);
+    let mut text = Vec::new();
+    while let Some(chunk) = chunks.message().await? {
+        text.extend_from_slice(&chunk.data);
+    }
+    Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 fn attempt<'a>(job: &'a Job, request: &StreamLogsRequest) -> Option<&'a Attempt> {

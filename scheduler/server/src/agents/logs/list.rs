@@ -27,11 +27,26 @@ pub async fn list(
     // A listing names no file, so any valid name will do.
     let mut wanted = RequestedFile::check(&request.output_directory_id, &request.directory, "-")?;
     workdir::resolve(context, &request.name, &mut wanted)?;
+    let mut listing = list_directory(context, request, &wanted).await?;
+    if let Some(job) = context.state().job(&request.name)
+        && let Ok(attempt) = locate::attempt(&job, request.attempt)
+    {
+        let files = &mut listing.files;
+        files.retain(|file| !locate::is_of_other_attempt(&job, attempt, &wanted, &file.name));
+    }
+    Ok(listing)
+}
+
+async fn list_directory(
+    context: &Context,
+    request: &ListJobFilesRequest,
+    wanted: &RequestedFile,
+) -> Result<ListJobFilesResponse, Status> {
     let missing = || status::not_found(&request.name);
     let find_shared = || {
         let state = context.state();
         let job = state.job(&request.name)?;
-        let (directory, others) = copies::shared(&job, &wanted, &state, &context.clock.now())?;
+        let (directory, others) = copies::shared(&job, wanted, &state, &context.clock.now())?;
         Some((context.secrets.unlock(directory, &state), others))
     };
     let (uid, attempt, mut nodes, returned) = {
@@ -68,7 +83,7 @@ pub async fn list(
         merge(
             &request.name,
             &attempt,
-            &wanted,
+            wanted,
             ask_nodes(context, nodes, asked).await,
         )
     };

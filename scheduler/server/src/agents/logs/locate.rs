@@ -1,7 +1,5 @@
 //! Finds the node that has a job's file, using only the state.
 
-use std::collections::BTreeMap;
-
 use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_core::State;
@@ -9,6 +7,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Job, NodeState, SharedDirectory,
 };
 use trainyard_shared::job::accessors::{all_parts, former_nodes, has_ended, is_held};
+use trainyard_shared::job::error_code::ErrorCode;
 
 use super::copies::{other_attempt, path_on_share, shared};
 use super::request::RequestedFile;
@@ -39,16 +38,25 @@ pub(super) struct FileCandidates {
     pub(super) alive: bool,
     /// Name of the file, as resolved.
     pub(super) file: String,
-    /// The nodes and the addresses of their agents.
-    pub(super) nodes: Vec<(String, String)>,
-    /// By node: see `ReadNodeFileRequest.other_attempt`.
-    pub(super) other_attempts: BTreeMap<String, u32>,
+    pub(super) readers: Vec<Reader>,
     /// The path on the job's nodes, if one of them reported it.
     pub(super) written_to: Option<String>,
     /// The directory as nodes outside the job reach it. They are asked last.
     pub(super) shared: Option<SharedDirectory>,
     /// The error if those nodes lack the file and the job's own nodes are lost.
     pub(super) lost: Option<Status>,
+}
+
+/// A node that may be able to read a file.
+#[derive(Debug)]
+pub(super) struct Reader {
+    pub(super) node: String,
+    /// Address of its agent.
+    pub(super) address: String,
+    /// See `ReadNodeFileRequest.other_attempt`.
+    pub(super) other_attempt: u32,
+    /// Whether it reads the copy of a log that the writer is not known to have completed.
+    pub(super) may_be_incomplete: bool,
 }
 
 /// Finds the attempt: `number`, or the latest for 0.
@@ -125,7 +133,7 @@ pub(super) fn file(
     let is_known = !writers.is_empty();
     let is_lost = |node: &&AttemptNode| phase(node) == AttemptNodePhase::Lost;
     let has_writer_left = is_known && (!has_writer || writers.iter().all(is_lost));
-    if !is_known && is_of_other_attempt(job, attempt, wanted, &file) {
+    if is_of_other_attempt(job, attempt, wanted, &file) {
         let number = attempt.number;
         let text = format!("attempt {number} of {name} did not start the task that writes {file}");
         let facts = [("attempt", number.to_string())];
@@ -153,35 +161,37 @@ pub(super) fn file(
     let lost = nodes
         .is_empty()
         .then(|| lost(job, attempt, &candidates, wanted, &file));
-    let is_other = |(node, _): &&(String, String)| nodes.iter().all(|(own, _)| own != node);
     // The other nodes of a running attempt have its share mounted, even if only the job mounts it.
-    let peers = attempt
-        .nodes
-        .iter()
-        .filter(|node| wants_copy && is_alive(attempt) && has_launched(node));
-    let peers = reachable(state, &peers.collect::<Vec<_>>());
-    let peers = peers.iter().filter(is_other).take(MAX_OTHER_NODES);
-    let peers: Vec<_> = peers.cloned().collect();
-    let others = shared.iter().flat_map(|(_, others)| others);
-    let others = others.filter(|other| is_other(other) && !peers.contains(other));
-    let others: Vec<_> = others.take(MAX_OTHER_NODES).cloned().collect();
+    let peers = attempt.nodes.iter().filter(|node| has_launched(node));
+    let peers: Vec<_> = peers.filter(|_| wants_copy && is_alive(attempt)).collect();
+    let peers = some_others(&reachable(state, &peers), &[&nodes]);
+    let others = shared.as_ref().map_or(&[][..], |(_, others)| others);
+    let others = some_others(others, &[&nodes, &peers]);
     if source == Source::Copy {
         nodes.clear();
     }
-    let nodes = [peers, nodes, others].concat();
-    let other_attempts = nodes
-        .iter()
-        .filter(|_| is_known)
-        .filter_map(|(node, _)| Some((node.clone(), other_attempt(job, attempt, &file, node)?)));
+    let unfinished = candidates.iter().find(|part| is_known && !has_copied(part));
+    let reader = |(node, address): (String, String)| Reader {
+        other_attempt: other_attempt(job, attempt, &file, &node)
+            .filter(|_| is_known)
+            .unwrap_or(0),
+        may_be_incomplete: unfinished.is_some_and(|writer| writer.node != node),
+        node,
+        address,
+    };
+    let readers: Vec<Reader> = [peers, nodes, others]
+        .into_iter()
+        .flatten()
+        .map(reader)
+        .collect();
     match lost {
-        Some(lost) if nodes.is_empty() => FileLocation::Never(lost),
+        Some(lost) if readers.is_empty() => FileLocation::Never(lost),
         lost => FileLocation::At(Box::new(FileCandidates {
             uid: job.uid.clone(),
             attempt: attempt.number,
             alive,
-            other_attempts: other_attempts.collect(),
             file,
-            nodes,
+            readers,
             written_to,
             shared: shared.map(|(directory, _)| directory),
             lost,
@@ -189,9 +199,29 @@ pub(super) fn file(
     }
 }
 
-/// Whether a task's log that no node of an ended attempt has reported can only be another
-/// attempt's: all attempts write to one directory on the share.
-fn is_of_other_attempt(job: &Job, attempt: &Attempt, wanted: &RequestedFile, file: &str) -> bool {
+/// The first few of these nodes that are not `known`.
+fn some_others(nodes: &[(String, String)], known: &[&[(String, String)]]) -> Vec<(String, String)> {
+    let others = nodes
+        .iter()
+        .filter(|node| !known.iter().any(|list| list.contains(node)));
+    others.take(MAX_OTHER_NODES).cloned().collect()
+}
+
+/// Whether the node has brought all its output to the share, if the job has one.
+fn has_copied(node: &AttemptNode) -> bool {
+    let mut errors = node.status.iter().flat_map(|status| &status.errors);
+    phase(node) == AttemptNodePhase::Cleaned
+        && errors.all(|error| error.code != ErrorCode::OutputIncomplete)
+}
+
+/// Whether this is a task's log that no node of an ended attempt has reported, and so can only be
+/// another attempt's: all attempts write to one directory on the share.
+pub(super) fn is_of_other_attempt(
+    job: &Job,
+    attempt: &Attempt,
+    wanted: &RequestedFile,
+    file: &str,
+) -> bool {
     let is_log =
         (file.starts_with("stdout") || file.starts_with("stderr")) && file.ends_with(".txt");
     let has_reported = |node| phase(node) == AttemptNodePhase::Cleaned;
@@ -199,6 +229,7 @@ fn is_of_other_attempt(job: &Job, attempt: &Attempt, wanted: &RequestedFile, fil
         && is_log
         && attempt.nodes.iter().all(has_reported)
         && (job.attempts.len() > 1 || !has_ended(job))
+        && !all_parts(attempt).flat_map(files).any(|name| name == file)
 }
 
 /// The nodes that are not lost, with the addresses of their agents.
@@ -329,7 +360,14 @@ fn lost(
 ) -> Status {
     let names: Vec<&str> = nodes.iter().map(|n| n.node.as_str()).collect();
     let path = path_on_share(job, wanted, file);
-    let place = if path.starts_with("$AZ_BATCHAI_JOB_TEMP") {
+    let has_only_output_file = (job.spec.iter())
+        .any(|spec| spec.slurm_settings.is_some() && spec.std_out_err_path_prefix.is_empty());
+    let place = if has_only_output_file {
+        format!(
+            "`scontrol show job {}` names the script's output file",
+            job.number
+        )
+    } else if path.starts_with("$AZ_BATCHAI_JOB_TEMP") {
         "its output is only on that node".to_owned()
     } else {
         format!("the output that reached the share is in {path}")

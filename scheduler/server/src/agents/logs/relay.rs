@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 use trainyard_core::access::Need;
@@ -13,7 +14,7 @@ use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::rpc::overload;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
-use super::locate::{self, FileCandidates, FileLocation, Source};
+use super::locate::{self, FileCandidates, FileLocation, Reader, Source};
 use super::request::{RequestedFile, list_command, removal};
 use super::workdir;
 use crate::auth::open_streams;
@@ -28,6 +29,14 @@ pub type LogStream = ReceiverStream<Result<StreamLogsResponse, Status>>;
 const OUTBOUND: usize = 4;
 /// How long an unresponsive agent is retried while its node is not lost.
 const AGENT_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a node may take to start sending a log before the share is tried. Requests to a frozen
+/// agent would each wait for a connection of their own, one after another.
+const BRIEF_WAIT: Duration = Duration::from_secs(2);
+/// The same for a node that did not respond within [`RECENT`].
+const SILENT_NODE_WAIT: Duration = Duration::from_millis(300);
+const RECENT: Duration = Duration::from_secs(10);
+/// The same for a node that reads the share.
+const COPY_WAIT: Duration = Duration::from_secs(5);
 /// First and longest pause before an agent is asked again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
@@ -108,6 +117,7 @@ enum RelayOutcome {
 
 impl Relay {
     async fn run(&mut self, mut subscription: Subscription) -> Result<(), Status> {
+        let mut is_retry = false;
         loop {
             let found = match self.locate(Source::Writer) {
                 FileLocation::Never(status) => return Err(status),
@@ -122,45 +132,73 @@ impl Relay {
             };
             self.attempt = found.attempt;
             self.wanted.file.clone_from(&found.file);
-            let (mut last, mut refusal) = (RelayOutcome::Missing, None);
-            for (node, address) in &found.nodes {
-                match self.read(&found, node, address).await {
-                    RelayOutcome::Done => return Ok(()),
-                    // The path on shared storage may be open only on another node, such as the one
-                    // that exports it.
-                    RelayOutcome::Refused(status)
-                        if status.code() == Code::FailedPrecondition && found.shared.is_some() =>
-                    {
-                        refusal.get_or_insert(status);
-                    }
-                    RelayOutcome::Refused(status) => return Err(status),
-                    // A node that does not respond may still have the file.
-                    RelayOutcome::Missing => {}
-                    RelayOutcome::Broken(error) => last = RelayOutcome::Broken(error),
-                }
-            }
-            if let Some(refusal) = refusal {
-                return Err(refusal);
-            }
-            // The others need not have it.
-            if let Some(lost) = &found.lost {
-                return Err(lost.clone());
-            }
-            let is_silent = found.alive && matches!(last, RelayOutcome::Broken(_));
-            let pause = if is_silent && self.read_copy().await {
+            // Mounting an object store takes longer than the short wait.
+            let is_remote = found.shared.iter().any(|shared| shared.remote.is_some());
+            let is_brief = self.wanted.is_reported() && !is_remote && !is_retry;
+            let Some(silent) = self.ask_each(&found, is_brief).await? else {
+                return Ok(());
+            };
+            is_retry = false;
+            let pause = if !silent.is_empty() && found.alive && self.read_copy().await {
                 if !self.follow {
                     return Ok(());
                 }
                 self.failing = None;
                 PAUSE.1
+            } else if is_brief && silent.iter().any(|(_, error)| is_late(error)) {
+                // No other node has the file, so the slow one gets its time.
+                is_retry = true;
+                continue;
+            } else if let Some(lost) = &found.lost {
+                // The others need not have it.
+                return Err(lost.clone());
             } else {
-                self.pause(&found, last)?
+                self.pause(&found, &silent)?
             };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = subscription.changed() => {}
             }
         }
+    }
+
+    /// Asks the nodes in turn. Returns `None` once one has sent the whole file, and otherwise those
+    /// that did not respond. `is_brief`: whether each has only a short time to start its response.
+    async fn ask_each<'a>(
+        &mut self,
+        found: &'a FileCandidates,
+        is_brief: bool,
+    ) -> Result<Option<Vec<(&'a str, Status)>>, Status> {
+        let (mut silent, mut refusal) = (Vec::new(), None);
+        for reader in &found.readers {
+            // The writer knows that the copy is incomplete, and still has the whole log.
+            if reader.may_be_incomplete && !silent.is_empty() && found.lost.is_none() {
+                continue;
+            }
+            let silence = self.context.channels.last_silence(&reader.node);
+            let wait = match silence {
+                Some(time) if time.elapsed() < RECENT => SILENT_NODE_WAIT,
+                _ => BRIEF_WAIT,
+            };
+            match self.read(found, reader, is_brief.then_some(wait)).await {
+                RelayOutcome::Done => return Ok(None),
+                // The path on shared storage may be open only on another node, such as the one that
+                // exports it.
+                RelayOutcome::Refused(status)
+                    if status.code() == Code::FailedPrecondition && found.shared.is_some() =>
+                {
+                    refusal.get_or_insert(status);
+                }
+                RelayOutcome::Refused(status) => return Err(status),
+                RelayOutcome::Missing => {}
+                // A node that does not respond may still have the file.
+                RelayOutcome::Broken(error) => {
+                    self.context.channels.note_silence(&reader.node);
+                    silent.push((&*reader.node, error));
+                }
+            }
+        }
+        refusal.map_or(Ok(Some(silent)), Err)
     }
 
     fn locate(&self, source: Source) -> FileLocation {
@@ -182,45 +220,49 @@ impl Relay {
         };
         // Only the writer knows when the log ends.
         found.alive = false;
-        for (node, address) in &found.nodes {
-            if matches!(self.read(&found, node, address).await, RelayOutcome::Done) {
-                return true;
+        let channels = &self.context.channels;
+        (found.readers).sort_by_cached_key(|reader| channels.last_silence(&reader.node));
+        for reader in &found.readers {
+            match self.read(&found, reader, Some(COPY_WAIT)).await {
+                RelayOutcome::Done => return true,
+                RelayOutcome::Broken(_) => self.context.channels.note_silence(&reader.node),
+                RelayOutcome::Missing | RelayOutcome::Refused(_) => {}
             }
         }
         false
     }
 
     /// The pause before the next try, or an error if retrying cannot help.
-    fn pause(&mut self, found: &FileCandidates, last: RelayOutcome) -> Result<Duration, Status> {
+    fn pause(
+        &mut self,
+        found: &FileCandidates,
+        silent: &[(&str, Status)],
+    ) -> Result<Duration, Status> {
         let (since, pause) = *self.failing.get_or_insert((Instant::now(), PAUSE.0));
         self.failing = Some((since, (pause * 2).min(PAUSE.1)));
-        match last {
+        let patience = if self.follow {
+            AGENT_RETRY_TIMEOUT
+        } else {
+            PAUSE.1
+        };
+        match silent.last() {
             // The agent may not have seen the attempt yet; once the attempt is over nothing more
             // comes.
-            RelayOutcome::Missing if self.follow && found.alive => Ok(pause),
-            RelayOutcome::Missing => Err(status::precondition(
+            None if self.follow && found.alive => Ok(pause),
+            None => Err(status::precondition(
                 "NO_FILE",
                 &self.name,
                 self.missing(found),
                 [("attempt", found.attempt.to_string())],
             )),
-            RelayOutcome::Broken(_) if since.elapsed() < AGENT_RETRY_TIMEOUT && self.follow => {
-                Ok(pause)
-            }
-            RelayOutcome::Broken(_) if since.elapsed() < PAUSE.1 => Ok(pause),
-            RelayOutcome::Broken(error) => {
-                let nodes: Vec<&str> = found.nodes.iter().map(|(node, _)| node.as_str()).collect();
-                Err(status::unavailable(
-                    NODE_UNREACHABLE,
-                    format!(
-                        "{} does not respond: {}; the file can be read when the node is back",
-                        nodes.join(", "),
-                        error.message()
-                    ),
-                ))
-            }
-            RelayOutcome::Refused(status) => Err(status),
-            RelayOutcome::Done => Ok(Duration::ZERO),
+            Some(_) if since.elapsed() < patience => Ok(pause),
+            Some((node, error)) => Err(status::unavailable(
+                NODE_UNREACHABLE,
+                format!(
+                    "{node} does not respond: {}; the file can be read when the node is back",
+                    error.message()
+                ),
+            )),
         }
     }
 
@@ -247,9 +289,16 @@ impl Relay {
         }
     }
 
-    /// Reads from one node until the end of the file, or until something breaks.
-    async fn read(&mut self, found: &FileCandidates, node: &str, address: &str) -> RelayOutcome {
-        let channel = match self.context.channels.agent(node, address) {
+    /// Reads from one node until the end of the file, or until something breaks. `wait` limits the
+    /// time until its response starts.
+    async fn read(
+        &mut self,
+        found: &FileCandidates,
+        reader: &Reader,
+        wait: Option<Duration>,
+    ) -> RelayOutcome {
+        let node = reader.node.as_str();
+        let channel = match self.context.channels.agent(node, &reader.address) {
             Ok(channel) => channel,
             Err(status) => return RelayOutcome::Refused(status),
         };
@@ -263,16 +312,16 @@ impl Relay {
             offset: self.offset,
             follow: self.follow && found.alive,
             verify: self.verify && !self.follow,
-            other_attempt: found.other_attempts.get(node).copied().unwrap_or(0),
+            other_attempt: reader.other_attempt,
             shared: found
                 .shared
                 .clone()
                 .map(|it| self.context.secrets.unlock(it, &self.context.state())),
         };
-        let mut chunks = match NodeFileServiceClient::new(channel)
-            .read_node_file(request)
-            .await
-        {
+        let mut agent = NodeFileServiceClient::new(channel);
+        let response = timeout(wait.unwrap_or(Duration::MAX), agent.read_node_file(request)).await;
+        let late = |_| Err(Status::deadline_exceeded("no response"));
+        let mut chunks = match response.unwrap_or_else(late) {
             Ok(response) => response.into_inner(),
             Err(status) => {
                 self.removed = self.removed.take().or_else(|| removal(node, &status));
@@ -301,6 +350,7 @@ impl Relay {
                 data: chunk.data,
                 after_gap: chunk.after_gap,
                 check: chunk.check,
+                may_be_incomplete: reader.may_be_incomplete,
                 attempt: found.attempt,
                 file: found.file.clone(),
             };
@@ -310,6 +360,10 @@ impl Relay {
             self.offset += u64::try_from(bytes).unwrap_or(u64::MAX);
         }
     }
+}
+
+fn is_late(error: &Status) -> bool {
+    error.code() == Code::DeadlineExceeded
 }
 
 fn sort(node: &str, error: Status) -> RelayOutcome {

@@ -263,3 +263,6 @@ END
 
 ### one-task-runs-several-mpi-programs
 sorted ranks srun --mpi=pmix sh -c 'reduce-mpich && reduce-mpich'
+
+### slow-step-that-exits-at-its-time-limit
+job <<<'tried step srun -t1 bash -c "trap \"exit 0\" TERM; sleep 200 & wait"; sleep 3; see state sacct -nP -j $SLURM_JOB_ID.0 -o State,ExitCode'

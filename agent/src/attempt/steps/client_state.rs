@@ -156,7 +156,7 @@ mod tests {
         let signal = Kind::Signal(StepSignal {
             number: 1,
             signal: 10,
-            unless_stopping: false,
+            ..StepSignal::default()
         });
         let mut state = ClientState::default();
         for kind in [input(5, b"one ", false), signal.clone(), signal.clone()] {

@@ -138,6 +138,17 @@ impl Ledger {
         Some(step)
     }
 
+    /// Notes that a running step has reached its time limit.
+    pub(super) fn time_out(&mut self, id: &str) -> io::Result<()> {
+        let path = self.path(id);
+        let record = self.open.get_mut(id);
+        let Some(record) = record.filter(|record| record.step.end_time.is_none()) else {
+            return Ok(());
+        };
+        record.step.timed_out = true;
+        replace(&path, &record.encode_to_vec())
+    }
+
     /// From now on the step cannot be resumed.
     pub(super) fn close(&mut self, id: &str) -> io::Result<()> {
         if !self.is_closed(id) {
@@ -206,6 +217,23 @@ mod tests {
         assert!(again.is_closed("closing") && !again.is_closed("running"));
         assert_eq!(again.finish("closing", &exit(137)).unwrap().exit_code, 3);
         assert_eq!(add(&mut again, "next"), 2);
+    }
+
+    #[test]
+    fn only_a_running_step_times_out_and_a_restart_keeps_that() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut ledger = Ledger::new(dir.path().to_owned());
+        for id in ["finished", "running"] {
+            add(&mut ledger, id);
+        }
+        ledger.finish("finished", &exit(0));
+        for id in ["finished", "running"] {
+            ledger.time_out(id).unwrap();
+        }
+        let mut again = Ledger::new(dir.path().to_owned());
+        again.load();
+        let timed_out = |id| again.finish(id, &exit(0)).unwrap().timed_out;
+        assert_eq!(["finished", "running"].map(timed_out), [false, true]);
     }
 
     #[test]

@@ -287,6 +287,13 @@ impl Coordinator {
             .collect()
     }
 
+    /// Notes that the client stops a step at its time limit.
+    pub(super) fn time_out(&self, id: &str) {
+        if let Err(error) = lock(&self.ledger).time_out(id) {
+            tracing::warn!(%error, "cannot record the timeout of a step");
+        }
+    }
+
     /// Notes that all tasks of a step have exited.
     pub(super) fn finish(self: &Arc<Self>, id: &str, highest: &StepTaskExit) -> Step {
         let step = lock(&self.ledger).finish(id, highest);

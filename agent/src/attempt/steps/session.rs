@@ -134,7 +134,7 @@ fn serve(
         let is_replaced = |it: &Attendance| it.client != own || it.is_closed;
         let result = tokio::select! {
             biased;
-            result = take_requests(&shared, requests) => result,
+            result = take_requests(&coordinator, &shared, requests) => result,
             () = until(&attendance, is_replaced) => Err(Status::unavailable("another client has resumed the step")),
             () = send_events(&coordinator, &shared, session) => Ok(false),
         };
@@ -184,6 +184,7 @@ fn check(start: &StepStart) -> Result<(), Status> {
 /// Reads the client's messages without ever waiting for a node. Returns whether the client is done,
 /// as opposed to disconnected.
 async fn take_requests(
+    coordinator: &Coordinator,
     shared: &Shared,
     mut requests: impl Stream<Item = StepRequest> + Unpin,
 ) -> Result<bool, Status> {
@@ -194,6 +195,9 @@ async fn take_requests(
             Some(step_request::Kind::Signal(signal))
                 if signal.unless_stopping && shared.parts.is_stopping() => {}
             Some(kind) => {
+                if matches!(kind, step_request::Kind::Signal(signal) if signal.is_timeout) {
+                    coordinator.time_out(&shared.record.id);
+                }
                 let mut taken = Ok(());
                 let tasks = shared.record.step.task_count;
                 (shared.client).send_modify(|client| taken = client.take(kind, tasks));

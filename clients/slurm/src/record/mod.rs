@@ -235,6 +235,7 @@ impl<'a> Record<'a> {
             (Part::Step(step), _) if step.usage.is_some_and(|usage| usage.out_of_memory) => {
                 State::OutOfMemory
             }
+            (Part::Step(step), _) if step.timed_out && step.end_time.is_some() => State::Timeout,
             (Part::Step(step), _) if step.end_time.is_some() => match (step.exit_code, step.signal)
             {
                 (0, 0) => State::Completed,

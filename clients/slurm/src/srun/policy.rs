@@ -52,6 +52,8 @@ pub(super) struct Policy {
     wait_until: Option<Instant>,
     kill_at: Option<Instant>,
     is_terminating: bool,
+    /// Whether the step is stopped because of its time limit.
+    pub(super) has_timed_out: bool,
     interrupted_at: Option<Instant>,
     has_forwarded_interrupt: bool,
     aborted_at: Option<Instant>,
@@ -190,7 +192,9 @@ impl Policy {
         if is_due(&mut self.kill_at) {
             vec![Action::Stop(Signal::SIGKILL)]
         } else if is_due(&mut self.limit_at) {
-            self.terminate("it reached its time limit", now + GRACE)
+            let actions = self.terminate("it reached its time limit", now + GRACE);
+            self.has_timed_out = !actions.is_empty();
+            actions
         } else if is_due(&mut self.wait_until) {
             let seconds = self.rules.wait.unwrap_or_default().as_secs();
             self.terminate(
@@ -390,6 +394,7 @@ mod tests {
             policy.tick(at(60_000))[0],
             Error("Terminating StepId=7.2: it reached its time limit".into())
         );
+        assert!(policy.has_timed_out);
     }
 
     #[test]

@@ -113,13 +113,10 @@ impl Resume {
             .retain(|input| input.last || input.offset + input.data.len() as u64 > offset);
     }
 
-    pub(super) fn signal(&mut self, signal: i32, unless_stopping: bool) -> Kind {
+    /// Numbers a signal.
+    pub(super) fn signal(&mut self, signal: StepSignal) -> Kind {
         let number = self.signals.back().map_or(1, |last| last.number + 1);
-        let signal = StepSignal {
-            number,
-            signal,
-            unless_stopping,
-        };
+        let signal = StepSignal { number, ..signal };
         if self.signals.len() == MAX_SIGNALS {
             self.signals.pop_front();
         }
@@ -152,7 +149,7 @@ mod tests {
         resume.count_output((1, Stream::Stdout), 2);
         resume.count_output((1, Stream::Stderr), 1);
         let inputs = ["ab", "cd", ""].map(|text| resume.input(text.into()));
-        let signal = resume.signal(10, false);
+        let signal = resume.signal(StepSignal::default());
         let size = resume.resize(TerminalSize {
             rows: 1,
             columns: 2,
@@ -201,7 +198,9 @@ mod tests {
     #[test]
     fn signals_keep_their_numbers_and_only_the_latest_are_kept() {
         let mut resume = with_input();
-        let sent: Vec<_> = (0..100).map(|_| resume.signal(12, false)).collect();
+        let sent: Vec<_> = (0..100)
+            .map(|_| resume.signal(StepSignal::default()))
+            .collect();
         assert!(matches!(
             sent[99],
             Kind::Signal(StepSignal { number: 100, .. })

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 use trainyard_proto::v1::step_event::Kind;
-use trainyard_proto::v1::{StepBegin, StepOutput, StepStart};
+use trainyard_proto::v1::{StepBegin, StepOutput, StepSignal, StepStart};
 use trainyard_runtime::client::is_outage;
 use trainyard_runtime::client::step_socket::OTHER_JOB;
 use trainyard_runtime::client::terminal::{self, RawMode};
@@ -192,16 +192,23 @@ impl Session {
             };
             for action in actions {
                 match action {
-                    Action::Forward(signal) => {
-                        self.link.send(self.resume.signal(signal as i32, false))
-                    }
-                    Action::Stop(signal) => self.link.send(self.resume.signal(signal as i32, true)),
+                    Action::Forward(signal) => self.send_signal(signal, false),
+                    Action::Stop(signal) => self.send_signal(signal, true),
                     Action::Note(text) => self.note(&text),
                     Action::Error(text) => self.error(&text),
                     Action::Quit(status) => return Ok(End::Quit(status)),
                 }
             }
         }
+    }
+
+    fn send_signal(&mut self, signal: Signal, stops: bool) {
+        self.link.send(self.resume.signal(StepSignal {
+            number: 0,
+            signal: signal as i32,
+            unless_stopping: stops,
+            is_timeout: stops && self.policy.has_timed_out,
+        }));
     }
 
     fn signal(&mut self, signal: Signal) -> Vec<Action> {

@@ -255,6 +255,10 @@ impl State {
             return;
         };
         let fault = previous.and_then(|previous| self.fault_before_success(job, previous, now));
+        let is_quick_exit = matches!(previous.and_then(failure), Some((Failure::QuickExit, ..)));
+        let works_since = attempt
+            .start_time
+            .filter(|_| is_quick_exit && self.level.has(Feature::SIMULTANEOUS_EXITS));
         let parts = attempt.nodes.iter();
         let on_probation: Vec<String> = parts
             .filter(|part| did_work(part) && self.passes_probation(&part.node, job, attempt))
@@ -275,8 +279,15 @@ impl State {
         for node in on_probation {
             self.end_quarantine(context, &node);
         }
-        if let Some((evidence, time)) = fault {
-            self.add_fault(context, &evidence, &time);
+        // The program may have missed a file that has appeared since. So only a failure after the
+        // start of this attempt is further evidence.
+        if let Some((evidence, time)) = fault
+            && self.add_fault(context, &evidence, &time)
+            && works_since.is_some()
+            && let Some(node) = self.nodes.get_mut(&evidence.node)
+            && node.faults > 0
+        {
+            node.faults_since = works_since;
         }
     }
 

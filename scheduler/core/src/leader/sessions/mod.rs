@@ -528,6 +528,12 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
         if !group.has(Feature::JOB_ACCOUNTS) || status.account.len() > 256 {
             status.account.clear();
         }
+        if !group.has(Feature::STEP_TIMEOUTS) {
+            status
+                .steps
+                .iter_mut()
+                .for_each(|step| step.timed_out = false);
+        }
         if !group.has(Feature::STEP_USAGE) {
             status.task_totals = None;
             status.steps.iter_mut().for_each(|step| step.usage = None);

@@ -231,4 +231,9 @@ impl Feature {
     pub const UNRESOLVED_CHECKS: Self = Self(16);
     /// Stored messages name `--time`, drains, and the user who marked a node as lost.
     pub const PRECISE_REASONS: Self = Self(16);
+
+    /// Programs that failed on a node at the same time count as one fault.
+    pub const SIMULTANEOUS_EXITS: Self = Self(17);
+    /// A step records that it reached its time limit.
+    pub const STEP_TIMEOUTS: Self = Self(17);
 }

@@ -141,6 +141,11 @@ const RULES: &[Rule] = &[
     }),
     (Feature::REMOTE_STORAGE, storage::binds_remote),
     (Feature::STEP_USAGE, steps::has_usage),
+    (Feature::STEP_TIMEOUTS, |kind| {
+        usage::reports(kind, |status| {
+            status.steps.iter().any(|step| step.timed_out)
+        })
+    }),
     (Feature::MPI_DEFAULT, |kind| match kind {
         Kind::UpdateSlurmConfig(config) => !config.default_mpi.is_empty(),
         _ => false,

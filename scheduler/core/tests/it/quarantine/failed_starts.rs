@@ -67,3 +67,28 @@ fn a_sweep_that_works_once_its_input_exists_quarantines_no_node() {
         assert!(!site.failed().iter().any(super::is_blamed));
     }
 }
+
+#[test]
+fn retries_that_succeed_are_evidence_only_if_a_failure_followed_such_a_retry() {
+    for is_late_file in [true, false] {
+        let mut site = Site::new(2, 4);
+        let end = |_: &str, node: &str| End::Exit(2, i32::from(node == "n1"));
+        for name in ["train", "evaluate", "convert"] {
+            site.submit(name, "ann", 1, 1);
+            if !is_late_file {
+                site.run(end);
+            }
+        }
+        // The clock of a real site advances between a failure and the next start.
+        if is_late_file {
+            site.w.plan();
+            for id in site.open.clone() {
+                site.advance(&id, &|_, _| End::Exit(0, 1));
+            }
+            site.w.now += 1;
+        }
+        site.run(end);
+        assert!(site.all.iter().all(|id| site.w.attempt(id).number == 2));
+        assert_eq!(site.named.is_none(), is_late_file);
+    }
+}

@@ -172,19 +172,27 @@ fn failures_of_unrelated_scripts_are_not_blamed_on_a_node() {
 }
 
 #[test]
-fn the_usage_of_steps_and_the_default_for_mpi_wait_for_their_level() {
+fn the_details_of_steps_and_the_default_for_mpi_wait_for_their_level() {
     use trainyard_core::levels::level_of;
     let step = Step {
         usage: Some(Default::default()),
         ..Default::default()
     };
-    for (steps, task_totals) in [(vec![step], None), (Vec::new(), Some(Box::default()))] {
+    let timed_out = Step {
+        timed_out: true,
+        ..Default::default()
+    };
+    for (steps, task_totals, feature) in [
+        (vec![step], None, Feature::STEP_USAGE),
+        (Vec::new(), Some(Box::default()), Feature::STEP_USAGE),
+        (vec![timed_out], None, Feature::STEP_TIMEOUTS),
+    ] {
         let status = Some(AttemptNodeStatus {
             steps,
             task_totals,
             ..status(Running)
         });
-        for level in [Feature::SLURM.level(), Feature::STEP_USAGE.level()] {
+        for level in [Feature::SLURM.level(), feature.level()] {
             let attempts = vec![ObservedAttempt {
                 status: status.clone(),
                 ..Default::default()

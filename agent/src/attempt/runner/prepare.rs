@@ -168,7 +168,7 @@ impl Runner {
         Ok(())
     }
 
-    /// A failure only loses the exact names: each log is also set aside when its name is used again.
+    /// A failure is not fatal, because each log is also renamed when its name is used again.
     async fn set_earlier_logs_aside(&mut self, layout: &Layout) -> Step<()> {
         let logs = &self.assignment.earlier_logs;
         // Once the directories are recorded, the names may be this attempt's.

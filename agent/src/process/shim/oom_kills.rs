@@ -20,8 +20,8 @@ impl OomKills {
         Self(spec.bounds.iter().map(LimitGroup::killed_for_memory).sum())
     }
 
-    /// Call once, when the task has ended. `has_sigkill`: it died of a SIGKILL that its shim did not
-    /// send.
+    /// Call once, when the task has ended. `has_sigkill`: it died of a SIGKILL that its shim did
+    /// not send.
     pub(super) fn explain_end(self, spec: &TaskSpec, has_sigkill: bool) -> bool {
         let (Self(before), Self(now)) = (self, Self::of(spec));
         let claims = spec

@@ -225,11 +225,17 @@ pub(super) fn is_of_other_attempt(
     let is_log =
         (file.starts_with("stdout") || file.starts_with("stderr")) && file.ends_with(".txt");
     let has_reported = |node| phase(node) == AttemptNodePhase::Cleaned;
+    let has_file = |attempt| all_parts(attempt).flat_map(files).any(|name| name == file);
+    // The job's own programs may write files with such names too.
+    let mut others = job
+        .attempts
+        .iter()
+        .filter(|other| other.number != attempt.number);
     wanted.is_reported()
         && is_log
         && attempt.nodes.iter().all(has_reported)
-        && (job.attempts.len() > 1 || !has_ended(job))
-        && !all_parts(attempt).flat_map(files).any(|name| name == file)
+        && (!has_ended(job) || others.any(has_file))
+        && !has_file(attempt)
 }
 
 /// The nodes that are not lost, with the addresses of their agents.
@@ -438,6 +444,19 @@ mod tests {
         assert!(!is_of_other(queued, cleaned, "events.json"));
         assert!(!is_of_other(queued, AttemptNodePhase::Lost, "stdout.txt"));
         assert!(!is_of_other(ExecutionState::Failed, cleaned, "stdout.txt"));
+    }
+
+    #[test]
+    fn a_file_that_a_retried_job_wrote_itself_is_no_other_attempts_log() {
+        let cleaned = |files| vec![node("a", AttemptNodePhase::Cleaned, files)];
+        let mut job = job(ExecutionState::Failed, cleaned(&[]), AttemptPhase::Ended);
+        job.attempts.push(Attempt {
+            number: 2,
+            nodes: cleaned(&["stdout.txt"]),
+            ..Attempt::default()
+        });
+        let is_of_other = |file| is_of_other_attempt(&job, &job.attempts[0], &wanted(file), file);
+        assert!(is_of_other("stdout.txt") && !is_of_other("stdout-eval.txt"));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use crate::attempt::ending::{Ended, Ending};
 pub(super) fn combine(one: StepTaskExit, other: StepTaskExit) -> StepTaskExit {
     StepTaskExit {
         usage: total_usage([one.usage, other.usage]),
+        was_stopped: one.was_stopped || other.was_stopped,
         ..if other.exit_code > one.exit_code {
             other
         } else {
@@ -44,6 +45,7 @@ pub(super) fn exit_of(rank: u32, ended: &Ended, sampled_bytes: u64) -> StepTaskE
         signal,
         message: message.to_owned(),
         node_failure,
+        was_stopped: ended.ending == Ending::Cancelled,
         usage: record
             .and_then(|record| record.usage)
             .map(|usage| TaskUsage {

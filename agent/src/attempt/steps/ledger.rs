@@ -132,6 +132,8 @@ impl Ledger {
             step.end_time = Some(clock::wall());
             (step.exit_code, step.signal) = (highest.exit_code, highest.signal);
             step.usage = highest.usage;
+            // While an agent is down, the client does not learn that the tasks have finished.
+            step.timed_out &= highest.was_stopped;
         }
         let step = step.clone();
         self.show(step.clone());
@@ -220,20 +222,22 @@ mod tests {
     }
 
     #[test]
-    fn only_a_running_step_times_out_and_a_restart_keeps_that() {
+    fn a_step_times_out_only_if_a_task_was_stopped_and_a_restart_keeps_that() {
         let dir = tempfile::tempdir().unwrap();
         let mut ledger = Ledger::new(dir.path().to_owned());
-        for id in ["finished", "running"] {
+        for id in ["finished", "stopped"] {
             add(&mut ledger, id);
-        }
-        ledger.finish("finished", &exit(0));
-        for id in ["finished", "running"] {
             ledger.time_out(id).unwrap();
         }
         let mut again = Ledger::new(dir.path().to_owned());
         again.load();
-        let timed_out = |id| again.finish(id, &exit(0)).unwrap().timed_out;
-        assert_eq!(["finished", "running"].map(timed_out), [false, true]);
+        for (id, was_stopped) in [("finished", false), ("stopped", true)] {
+            let highest = StepTaskExit {
+                was_stopped,
+                ..exit(0)
+            };
+            assert_eq!(again.finish(id, &highest).unwrap().timed_out, was_stopped);
+        }
     }
 
     #[test]

@@ -118,6 +118,9 @@ pub(super) fn departure(node: &AttemptNode) -> String {
 /// `step 0 (python): 4 tasks on 2 nodes, exit code 0 after 5s`.
 fn step_line(step: &Step, attempt: &Attempt, now: &Timestamp) -> String {
     let how = match (step.end_time, attempt.end_time) {
+        (Some(_), _) if step.usage.is_some_and(|usage| usage.out_of_memory) => {
+            format!("out of memory with exit code {} after", step.exit_code)
+        }
         (Some(_), _) if step.timed_out => {
             format!("timed out with exit code {} after", step.exit_code)
         }

@@ -132,7 +132,8 @@ async fn numbered(
     let is_of_array = number.exact && jobs.iter().any(|job| job.array_number == number.number);
     if let Some(array) = array_name(found.id()).filter(|_| is_of_array) {
         note(&format!(
-            "trainyard: {name} means only the first job of the array {array}; for all its jobs, pass that name"
+            "trainyard: {name} means only the first job of the array {array}; for all its jobs, pass {}/{array}",
+            ids(found.experiment().as_ref())
         ));
     }
     Ok(Some(found))

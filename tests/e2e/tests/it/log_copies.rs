@@ -56,6 +56,7 @@ fn read_from_the_share_after(signal: Signal) {
     gates[1].open().unwrap();
     let followed = following.finish(TIMEOUT).unwrap();
     assert_eq!(followed.stdout, "node-1\ndown\nup\n", "{followed:?}");
+    assert!(!followed.stderr.contains("from the share"), "{followed:?}");
 }
 
 #[test]
@@ -72,9 +73,11 @@ fn nightly_a_log_is_read_from_the_share_while_its_agent_is_frozen() {
 fn a_log_gets_the_number_of_the_attempt_that_wrote_it() {
     let cluster = Cluster::builder().start().unwrap();
     cluster.open_workspace(1).unwrap();
-    let job = JobFile::custom("echo attempt $TRAINYARD_ATTEMPT; false")
-        .preparation("[ $((TRAINYARD_ATTEMPT % 2)) = 1 ]")
-        .set("constraints", json!({ "maxRetryCount": 4 }));
+    let job = JobFile::custom(
+        "echo attempt $TRAINYARD_ATTEMPT | tee $AZ_BATCHAI_STDOUTERR_DIR/stdout-own.txt; false",
+    )
+    .preparation("[ $((TRAINYARD_ATTEMPT % 2)) = 1 ]")
+    .set("constraints", json!({ "maxRetryCount": 4 }));
     cluster.submit("j", &job).unwrap();
     assert_eq!(cluster.wait("j").unwrap(), 1);
     let entries = std::fs::read_dir(log_directory(&cluster))
@@ -107,8 +110,12 @@ fn a_later_log_is_not_shown_for_the_attempt_of_a_lost_node() {
     cluster.open_workspace(3).unwrap();
     let job = JobFile::custom("echo attempt $TRAINYARD_ATTEMPT; sleep 1000");
     cluster.submit("j", &job).unwrap();
+    let mut following = cluster.follow("j").unwrap();
+    following.wait_line("attempt 1").unwrap();
     wait_for_copy(&cluster, "attempt 1\n");
     cluster.node("node-1").kill_all().unwrap();
+    let notice = "read stdout.txt from the share";
+    following.wait_error_line(notice).unwrap();
     wait_for_copy(&cluster, "attempt 2\n");
     let first = || in_experiment(&["job", "logs"], &["-n", "j", "--attempt", "1"]);
     assert_eq!(cluster.command(first()).unwrap(), "attempt 1\n");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trainyard_proto::v1::{Attempt, Job, JobSpec};
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, Job, JobSpec};
 use trainyard_shared::job::accessors::all_parts;
 
 use crate::error::Error;
@@ -96,6 +96,15 @@ pub(crate) fn reported_files(attempt: &Attempt) -> BTreeSet<String> {
     statuses
         .flat_map(|status| status.files.iter().cloned())
         .collect()
+}
+
+/// Whether every node has sent its last report. The directory then has no further log of this
+/// attempt, but may have files of other attempts.
+pub(crate) fn has_reported_all_files(attempt: &Attempt) -> bool {
+    let is_clean = |node: &AttemptNode| {
+        (node.status.iter()).any(|status| status.phase() == AttemptNodePhase::Cleaned)
+    };
+    !attempt.nodes.is_empty() && attempt.nodes.iter().all(is_clean)
 }
 
 /// Whether lines need a prefix: several tasks write, or may.

@@ -28,7 +28,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::accessors::former_nodes;
 use trainyard_shared::names::JobName;
 
-pub(crate) use label::{Label, prefixes, reported_files};
+pub(crate) use label::{Label, has_reported_all_files, prefixes, reported_files};
 pub(crate) use lines::Lines;
 
 use super::explain::waiting_text;
@@ -40,6 +40,7 @@ use crate::api::errors::{describe, is_not_found};
 use crate::args::job_name::flags;
 use crate::error::Error;
 use crate::output::console::Console;
+use crate::output::text::copy_notice;
 use cursor::Cursor;
 use interrupt::Choice;
 use narrator::{Line, Narrator};
@@ -371,6 +372,10 @@ impl Follow {
     /// Whether tasks write and no file of theirs is known.
     fn lacks_files(&self) -> bool {
         self.writing_attempt().is_some_and(|attempt| {
+            let mut attempts = self.job.iter().flat_map(|job| &job.attempts);
+            if attempts.any(|known| known.number == attempt && has_reported_all_files(known)) {
+                return false;
+            }
             let mut of_attempt = self.files.keys().filter(|(number, _)| *number == attempt);
             !of_attempt.any(|(_, file)| Label::of(file).is_some_and(|label| label.is_of_task()))
         })
@@ -413,6 +418,10 @@ impl Follow {
                 }
             }
             Event::End => self.close(&key)?,
+            Event::EndOfCopy => {
+                self.close(&key)?;
+                self.console.line(&copy_notice(&key.1));
+            }
             Event::Delayed(status) => {
                 self.say(&format!("waiting for {}: {}", key.1, describe(&status)));
             }

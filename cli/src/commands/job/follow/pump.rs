@@ -25,6 +25,8 @@ pub(super) enum Event {
     Data(u64, Vec<u8>),
     /// All of it has been sent.
     End,
+    /// All that reached the share has been sent. Its node may have had more.
+    EndOfCopy,
     /// Its node does not respond. The pump keeps trying.
     Delayed(Status),
     /// The rest of the file cannot be read.
@@ -57,17 +59,18 @@ pub(super) async fn pump(
     // Fails only if the printer has stopped, which aborts this task.
     let send = async |event| drop(events.send((key.clone(), epoch, event)).await);
     send(Event::Data(request.offset, Vec::new())).await;
-    let (mut any, mut is_delayed) = (false, false);
+    let (mut any, mut is_delayed, mut is_copy) = (false, false, false);
     loop {
         let was_ended = *ended.borrow();
         let mut chunks = api.client().stream_logs(request.clone());
         loop {
             match chunks.message().await {
                 Ok(Some(chunk)) => {
-                    (any, is_delayed) = (true, false);
+                    (any, is_delayed, is_copy) = (true, false, chunk.may_be_incomplete);
                     request.offset = chunk.offset.saturating_add(chunk.data.len() as u64);
                     send(Event::Data(chunk.offset, chunk.data.into())).await;
                 }
+                Ok(None) if is_copy => return send(Event::EndOfCopy).await,
                 Ok(None) => return send(Event::End).await,
                 Err(status) if is_no_file(&status) && !any => break,
                 // The job continues while an agent is down for minutes.

@@ -19,7 +19,9 @@ use trainyard_shared::names::JobName;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use super::file;
-use super::follow::{Attempts, Follow, Label, Lines, Options, prefixes, reported_files};
+use super::follow::{
+    Attempts, Follow, Label, Lines, Options, has_reported_all_files, prefixes, reported_files,
+};
 use super::outcome::reasons;
 use super::selection::as_array;
 use super::state::{is_finished, shown_state};
@@ -40,7 +42,7 @@ pub(crate) struct LogsArgs {
     /// (execution-NODE.log in a multi-node job)
     #[arg(long, value_name = "NAME")]
     file: Option<String>,
-    /// Keep printing new output until the job finishes
+    /// Keep printing new output until the job finishes, or with --file until the attempt does
     #[arg(short, long)]
     follow: bool,
     /// Start with this many lines from the end of each existing file
@@ -331,7 +333,7 @@ fn pick<'a>(job: &'a Job, number: Option<u32>, name: &JobName) -> Result<&'a Att
 async fn known_files(api: &Api, job: &Job, attempt: &Attempt) -> Result<BTreeSet<String>, Error> {
     let mut files = reported_files(attempt);
     let is_of_task = |file: &String| Label::of(file).is_some_and(|label| label.is_of_task());
-    if !files.iter().any(is_of_task) {
+    if !files.iter().any(is_of_task) && !has_reported_all_files(attempt) {
         let request = ListJobFilesRequest {
             name: job.name.clone(),
             attempt: attempt.number,

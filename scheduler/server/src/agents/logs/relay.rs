@@ -69,6 +69,7 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
         follow: request.follow,
         verify: request.verify,
         failing: None,
+        is_copy: false,
         removed: None,
         sender: sender.clone(),
     };
@@ -99,6 +100,8 @@ struct Relay {
     verify: bool,
     /// Since when no agent has answered, and the next pause.
     failing: Option<(Instant, Duration)>,
+    /// `may_be_incomplete` of the last message.
+    is_copy: bool,
     /// When and why a node removed the file.
     removed: Option<String>,
     sender: mpsc::Sender<Result<StreamLogsResponse, Status>>,
@@ -141,6 +144,7 @@ impl Relay {
             is_retry = false;
             let pause = if !silent.is_empty() && found.alive && self.read_copy().await {
                 if !self.follow {
+                    self.send_end(&found, true).await;
                     return Ok(());
                 }
                 self.failing = None;
@@ -181,7 +185,10 @@ impl Relay {
                 _ => BRIEF_WAIT,
             };
             match self.read(found, reader, is_brief.then_some(wait)).await {
-                RelayOutcome::Done => return Ok(None),
+                RelayOutcome::Done => {
+                    self.send_end(found, reader.may_be_incomplete).await;
+                    return Ok(None);
+                }
                 // The path on shared storage may be open only on another node, such as the one that
                 // exports it.
                 RelayOutcome::Refused(status)
@@ -199,6 +206,21 @@ impl Relay {
             }
         }
         refusal.map_or(Ok(Some(silent)), Err)
+    }
+
+    /// Makes sure that the last message says whether the file may be incomplete.
+    async fn send_end(&self, found: &FileCandidates, may_be_incomplete: bool) {
+        if may_be_incomplete != self.is_copy {
+            let response = StreamLogsResponse {
+                offset: self.offset,
+                may_be_incomplete,
+                attempt: found.attempt,
+                file: found.file.clone(),
+                ..StreamLogsResponse::default()
+            };
+            // A client that has left needs no message.
+            let _ = self.sender.send(Ok(response)).await;
+        }
     }
 
     fn locate(&self, source: Source) -> FileLocation {
@@ -345,6 +367,7 @@ impl Relay {
                 )));
             }
             let bytes = chunk.data.len();
+            self.is_copy = reader.may_be_incomplete;
             let response = StreamLogsResponse {
                 offset: chunk.offset,
                 data: chunk.data,

@@ -31,7 +31,7 @@ pub(crate) const STEP_PREFIX: &str = "step-";
 /// Directory in an attempt's state for the lists of [`StreamFiles::truncated`].
 pub(crate) const TRUNCATED: &str = "truncated";
 /// File in an attempt's state: see [`SlurmTask::claimed_kills`].
-pub(crate) const CLAIMED_KILLS: &str = "claimed-kills";
+pub(crate) const CLAIMED_KILLS: &str = "kill-claims";
 
 /// One task of a step.
 #[derive(Debug, Clone)]

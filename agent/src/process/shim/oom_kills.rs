@@ -11,6 +11,9 @@ use std::path::Path;
 use super::protocol::TaskSpec;
 use crate::os::controllers::LimitGroup;
 
+/// How many of a job's latest kills a task can claim.
+const CLAIMABLE_MAX: u64 = 1 << 16;
+
 /// The job's count of kills when a task started.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct OomKills(u64);
@@ -35,7 +38,8 @@ impl OomKills {
     }
 }
 
-/// Claims one of the kills with the numbers after `before`, up to `now`, if one is left.
+/// Claims the oldest unclaimed kill among those numbered from `before` to just below `now`. Newer
+/// ones are left for tasks that started later.
 fn claim(path: &Path, before: u64, now: u64) -> io::Result<bool> {
     let mut options = File::options();
     let file = options
@@ -45,13 +49,14 @@ fn claim(path: &Path, before: u64, now: u64) -> io::Result<bool> {
         .mode(0o600)
         .open(path)?;
     file.lock()?;
-    let mut claimed = [0; 8];
-    file.read_at(&mut claimed, 0)?;
-    let next = u64::from_le_bytes(claimed).max(before).saturating_add(1);
-    if next <= now {
-        file.write_all_at(&next.to_le_bytes(), 0)?;
+    let first = before.max(now.saturating_sub(CLAIMABLE_MAX));
+    let mut claims = vec![0; (first..now).count()];
+    file.read_at(&mut claims, first)?;
+    let unclaimed = (first..).zip(claims).find(|(_, claim)| *claim == 0);
+    if let Some((number, _)) = unclaimed {
+        file.write_all_at(&[1], number)?;
     }
-    Ok(next <= now)
+    Ok(unclaimed.is_some())
 }
 
 #[cfg(test)]
@@ -62,8 +67,16 @@ mod tests {
     fn each_kill_explains_one_task() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("claims");
-        let claims = [(0, 2), (0, 2), (0, 2), (4, 5), (0, 5), (0, 6)];
+        let claims = [(0, 2), (0, 2), (0, 2), (2, 3), (0, 3), (0, 4)];
         let found = claims.map(|(before, now)| claim(&path, before, now).unwrap());
         assert_eq!(found, [true, true, false, true, false, true]);
+    }
+
+    #[test]
+    fn a_later_task_that_claims_first_leaves_the_earlier_kill() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("claims");
+        let found = [(1, 2), (0, 2), (0, 2)].map(|(before, now)| claim(&path, before, now));
+        assert_eq!(found.map(Result::unwrap), [true, true, false]);
     }
 }

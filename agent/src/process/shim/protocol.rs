@@ -153,8 +153,8 @@ pub struct SlurmTask {
     /// What it does about MPI.
     #[serde(default)]
     pub mpi: Option<TaskMpi>,
-    /// For a task of a step: a file of the agent with the number of the job's last out-of-memory
-    /// kill that a task has claimed.
+    /// For a task of a step: a file of the agent with a byte for each of the job's out-of-memory
+    /// kills, which is 1 once a task has claimed it.
     #[serde(default)]
     pub claimed_kills: Option<PathBuf>,
 }

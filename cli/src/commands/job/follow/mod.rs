@@ -15,7 +15,7 @@ mod pump;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
@@ -103,7 +103,8 @@ impl Options {
         }
     }
 
-    /// Prints the output of `attempts` from `start`, and exits with 0.
+    /// Prints the output of `attempts` from `start`. Exits with 0 unless the end of the last
+    /// attempt's output cannot be read.
     pub(crate) fn of_logs(attempts: Attempts, start: Start) -> Self {
         Self {
             logs: Some(attempts),
@@ -135,6 +136,8 @@ pub(crate) struct Follow {
     files: BTreeMap<Key, Option<(Label, Lines)>>,
     /// The positions in the files that were opened.
     cursors: BTreeMap<Key, Cursor>,
+    /// The files whose end could not be read.
+    unread: BTreeSet<Key>,
     pumps: JoinSet<()>,
     events: mpsc::Sender<Message>,
     ended: watch::Sender<bool>,
@@ -155,6 +158,7 @@ impl Follow {
             job: None,
             files: BTreeMap::new(),
             cursors: BTreeMap::new(),
+            unread: BTreeSet::new(),
             pumps: JoinSet::new(),
             events,
             ended: watch::Sender::new(false),
@@ -341,6 +345,7 @@ impl Follow {
             self.events.clone(),
             self.ended.subscribe(),
         )));
+        self.unread.remove(&key);
         self.files.insert(key, Some((label, lines)));
     }
 
@@ -432,6 +437,7 @@ impl Follow {
                     key.1,
                     describe(&status)
                 ));
+                self.unread.insert(key);
             }
         }
         Ok(())
@@ -456,12 +462,9 @@ impl Follow {
 
     /// Says which files are not complete.
     fn give_up_files(&mut self) {
-        let open: Vec<String> = self
-            .files
-            .iter()
-            .filter(|(_, slot)| slot.is_some())
-            .map(|((_, file), _)| file.clone())
-            .collect();
+        let open = self.files.iter().filter(|(_, slot)| slot.is_some());
+        self.unread.extend(open.clone().map(|(key, _)| key.clone()));
+        let open: Vec<&str> = open.map(|((_, file), _)| file.as_str()).collect();
         self.say(&format!(
             "timed out waiting for the end of {}; try again with: trainyard job logs {}",
             open.join(", "),
@@ -535,7 +538,20 @@ impl Follow {
         Ok(if self.options.own_exit_status {
             exit_status(&job)
         } else {
-            0
+            self.lacks_output(&job).into()
+        })
+    }
+
+    /// Whether a log of the last printed attempt was cut short. As without `--follow`, the logs of
+    /// replaced nodes do not count.
+    fn lacks_output(&self, job: &Job) -> bool {
+        let last = job.attempts.iter().rfind(|attempt| {
+            !matches!(self.options.logs, Some(Attempts::Only(number)) if number != attempt.number)
+        });
+        last.is_some_and(|attempt| {
+            let reports = attempt.nodes.iter().flat_map(|part| &part.status);
+            let mut files = reports.flat_map(|status| &status.files);
+            files.any(|file| self.unread.contains(&(attempt.number, file.clone())))
         })
     }
 }

@@ -302,3 +302,19 @@ async fn following_outlasts_an_agent_that_is_down_for_longer_than_the_timeout() 
     let (result, stdout, _) = following.result().await;
     assert_eq!((result.unwrap(), &*stdout), (0, "before\nuntil\nafter\n"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logs_fail_if_the_end_cannot_be_read_but_a_run_keeps_its_status() {
+    let (scheduler, api) = start_scheduler().await;
+    scheduler.logs.set_unreachable(true);
+    let attempts = vec![running(1, &[&["stdout.txt"]])];
+    scheduler.put_job(ended(job(ExecutionState::Running, attempts), 0));
+    let logs = Options::of_logs(Attempts::Latest, Start::Whole);
+    let followers = [(logs, 1), (Options::whole_job(), 0)];
+    let followers = followers.map(|(options, status)| (follow(api.clone(), options), status));
+    for (following, status) in followers {
+        let (result, _, stderr) = following.result().await;
+        assert!(stderr.contains("stdout.txt"), "{stderr}");
+        assert_eq!(result.unwrap(), status);
+    }
+}

@@ -110,9 +110,9 @@
       isPaused = true;
       say(data);
     });
-    source.addEventListener("end", () => {
+    source.addEventListener("end", ({ data }) => {
       view.hasEnded = true;
-      say("complete");
+      say(data === "copy" ? "copy on the share, may lack the end" : "complete");
       source.close();
       schedule();
     });

@@ -64,7 +64,7 @@ def stream_file(request: services_pb2.StreamLogsRequest, consume: Callable[[byte
 
     Returns what happened to the file meanwhile, if the request has `verify` and the node tells.
     """
-    stream, check = Next(request), None
+    stream, check, is_copy = Next(request), None, False
     digest = hashlib.sha256() if request.verify else None
     while (chunk := (yield stream)) is not None:
         if chunk.after_gap:
@@ -75,6 +75,7 @@ def stream_file(request: services_pb2.StreamLogsRequest, consume: Callable[[byte
         data = chunk.data[request.offset - chunk.offset :]
         request.attempt, request.file = request.attempt or chunk.attempt, request.file or chunk.file
         request.offset += len(data)
+        is_copy = chunk.may_be_incomplete
         if digest:
             digest.update(data)
         if chunk.HasField("check"):
@@ -82,6 +83,8 @@ def stream_file(request: services_pb2.StreamLogsRequest, consume: Callable[[byte
             check.is_changed |= digest is not None and digest.digest() != check.sha256
         if data and (value := consume(data)):
             yield Emit(value)
+    if is_copy:
+        warn(f"{request.name}: read {request.file} from the share, which may lack the end; a node is lost or does not respond")
     return check
 
 

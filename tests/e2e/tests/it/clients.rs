@@ -67,7 +67,7 @@ pub(crate) fn python_package(folder: &Path) -> PathBuf {
 }
 
 /// Runs Python with the package, behind a proxy that does not exist, and returns its output.
-fn run_python(cluster: &Cluster, package: &Path, arguments: &[&str]) -> String {
+pub(crate) fn run_python(cluster: &Cluster, package: &Path, arguments: &[&str]) -> String {
     let mut python = Command::new("/usr/bin/python3");
     python
         .args(arguments)

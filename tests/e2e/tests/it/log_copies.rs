@@ -5,8 +5,14 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-use trainyard_e2e::cluster::{Cluster, Gate, JobFile, Timing, in_experiment, text};
+use trainyard_e2e::browser::Browser;
+use trainyard_e2e::cluster::{
+    Cluster, EXPERIMENT, Gate, JobFile, Timing, WORKSPACE, in_experiment, text,
+};
 use trainyard_e2e::wait_until;
+
+use crate::clients::{python_package, run_python};
+use crate::dashboard;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -124,4 +130,40 @@ fn a_later_log_is_not_shown_for_the_attempt_of_a_lost_node() {
     let printed = cluster.attempt(first()).unwrap();
     assert_eq!(printed.stdout, "");
     printed.refused(1, &["node-1, which is lost"]).unwrap();
+}
+
+#[test]
+fn nightly_python_and_the_dashboard_say_that_a_log_may_lack_its_end() {
+    let builder = Cluster::builder().schedulers(1).nodes(3).host("desk");
+    let builder = builder.timing(Timing::short_lease());
+    let mut cluster = dashboard::serve(builder.prepare().unwrap(), 3);
+    let job = JobFile::custom(
+        "echo attempt $TRAINYARD_ATTEMPT; [ $TRAINYARD_ATTEMPT = 2 ] || sleep 1000",
+    );
+    cluster.submit("j", &job).unwrap();
+    wait_for_copy(&cluster, "attempt 1\n");
+    cluster.node("node-1").kill_all().unwrap();
+    assert_eq!(cluster.wait("j").unwrap(), 0);
+
+    let program = format!(
+        "import trainyard, warnings
+job = trainyard.Client().jobs.get('workspaces/{WORKSPACE}/experiments/{EXPERIMENT}/jobs/j')
+for attempt in 1, 2:
+    with warnings.catch_warnings(record=True) as seen:
+        print(''.join(job.logs(attempt=attempt)).strip(), ['may lack the end' in str(one.message) for one in seen])"
+    );
+    let package = python_package(cluster.folder());
+    let printed = run_python(&cluster, &package, &["-c", &program]);
+    assert_eq!(printed, "attempt 1 [True]\nattempt 2 []\n");
+
+    let token = cluster.command(["token", "create"]).unwrap();
+    let site = dashboard::site(&cluster, 1);
+    let browser = Browser::open(cluster.host("desk")).unwrap();
+    dashboard::sign_in(&browser, &site, token.trim());
+    browser.wait_text("#gpus", "used").unwrap();
+    for (attempt, state) in [(1, "may lack the end"), (2, "complete")] {
+        let page = format!("{site}/ui/jobs/{WORKSPACE}/{EXPERIMENT}/j?attempt={attempt}");
+        browser.go(&page).unwrap();
+        browser.wait_text("#log-state", state).unwrap();
+    }
 }

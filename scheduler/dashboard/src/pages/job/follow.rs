@@ -116,7 +116,8 @@ impl Reader {
     async fn run(mut self, job: &str, wanted: &FileQuery) {
         let end = self.read(job, wanted).await;
         let event = match end {
-            Ok(()) => Event::default().event("end").data("ended"),
+            Ok(false) => Event::default().event("end").data("ended"),
+            Ok(true) => Event::default().event("end").data("copy"),
             Err(status) => {
                 let (said, retry) = match status.code() {
                     Code::NotFound => ("no output yet".to_owned(), SOON),
@@ -130,11 +131,12 @@ impl Reader {
         let _ = self.page.send(Ok(event)).await;
     }
 
-    async fn read(&mut self, job: &str, wanted: &FileQuery) -> Result<(), Status> {
+    /// Returns whether the end came from a copy on the share that may be incomplete.
+    async fn read(&mut self, job: &str, wanted: &FileQuery) -> Result<bool, Status> {
         let mut client = JobServiceClient::new(self.calls.clone());
         let request = wanted.request(job, self.offset, true);
         let mut pieces = client.stream_logs(request).await?.into_inner();
-        let mut text = Utf8::default();
+        let (mut text, mut is_copy) = (Utf8::default(), false);
         // A browser drops an event that has no data. If the page has left, the caller stops
         // reading.
         let _ = self
@@ -142,6 +144,7 @@ impl Reader {
             .send(Ok(Event::default().event("ready").data("live")))
             .await;
         while let Some(piece) = pieces.message().await? {
+            is_copy = piece.may_be_incomplete;
             let mut skipped = 0;
             if std::mem::take(&mut self.aligns) {
                 skipped = partial_line(&piece.data);
@@ -158,10 +161,10 @@ impl Reader {
             // event.
             let event = event.data(serde_json::Value::from(said).to_string());
             if self.page.send(Ok(event)).await.is_err() {
-                return Ok(());
+                break;
             }
         }
-        Ok(())
+        Ok(is_copy)
     }
 }
 

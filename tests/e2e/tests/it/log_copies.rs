@@ -34,7 +34,8 @@ fn read_from_the_share_after(signal: Signal) {
     cluster.open_workspace(2).unwrap();
     let gates = ["down", "up"].map(|name| Gate::new(cluster.folder(), name).unwrap());
     let [down, up] = gates.each_ref().map(Gate::wait_command);
-    let command = format!("echo $TRAINYARD_NODE; {down}; echo down; {up}; echo up");
+    let own = "echo own >$AZ_BATCHAI_STDOUTERR_DIR/own.txt";
+    let command = format!("{own}; echo $TRAINYARD_NODE; {down}; echo down; {up}; echo up");
     cluster.submit("j", &JobFile::custom(&command)).unwrap();
     let mut following = cluster.follow("j").unwrap();
     following.wait_line("node-1").unwrap();
@@ -51,6 +52,7 @@ fn read_from_the_share_after(signal: Signal) {
     logs(&[], "node-1\ndown\n");
     logs(&["--file", "stdout.txt", "--tail", "1"], "down\n");
     logs(&["--file", "stdout.txt", "--since", "1h"], "node-1\ndown\n");
+    logs(&["--file", "own.txt"], "own\n");
 
     let agent = &mut cluster.node("node-1").daemon;
     if signal == Signal::SIGKILL {

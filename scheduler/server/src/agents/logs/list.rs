@@ -178,7 +178,7 @@ fn merge(
             Err(status) if status.code() == Code::FailedPrecondition => {
                 refusals.push(format!("{node}: {}", status.message()));
             }
-            Err(status) => silent.push(format!("{node}: {}", status.message())),
+            Err(status) => silent.push(format!("{node} does not respond: {}", status.message())),
         }
     }
     // The merged page ends where the shortest page of a node does.
@@ -192,7 +192,10 @@ fn merge(
             unreadable: unreadable.into_values().collect(),
             continue_after: end.unwrap_or_default(),
         }),
-        (false, false) => Err(status::unavailable(NODE_UNREACHABLE, silent.join("; "))),
+        (false, false) => {
+            silent.push("the files can be listed when the node is back".to_owned());
+            Err(status::unavailable(NODE_UNREACHABLE, silent.join("; ")))
+        }
         // The node has answered, so asking again would not help.
         (false, true) if !refusals.is_empty() => {
             Err(Status::failed_precondition(refusals.join("; ")))

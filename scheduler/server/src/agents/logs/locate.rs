@@ -94,7 +94,7 @@ pub(super) fn is_alive(attempt: &Attempt) -> bool {
     }
 }
 
-/// Which nodes to find for a log that is still being written.
+/// Which nodes to find for a file of a running attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     /// The node that writes it.
@@ -148,7 +148,7 @@ pub(super) fn file(
         attempt.nodes.iter().collect()
     };
     let alive = is_alive(attempt) && !has_writer_left;
-    let wants_copy = !alive || is_known && source == Source::Copy;
+    let wants_copy = !alive || source == Source::Copy;
     let shared = wants_copy
         .then(|| shared(job, wanted, state, now))
         .flatten()

@@ -12,6 +12,8 @@ use trainyard_proto::v1::{Attempt, AttemptNode, AttemptPhase, Job};
 use trainyard_store::v1::{Comparison, NodeFailures, QuickFailure};
 
 use crate::model::job::is_node_test;
+use crate::model::levels::Feature;
+use crate::rules::chance::FailureRate;
 use crate::state::State;
 use crate::state::node_failures::{FailureTable, TOGETHER_S, cards, compare, good_run_s};
 
@@ -80,10 +82,11 @@ impl<'a> Failures<'a> {
     }
 
     /// The GPUs of the last failure that are faulty.
-    pub(crate) fn faulty_gpus(self, support: Support) -> Vec<u32> {
+    pub(crate) fn faulty_gpus(self, state: &State, support: Support) -> Vec<u32> {
         let last = self.record.failures.last().into_iter();
         let gpus = last.flat_map(|failure| &failure.gpus).copied();
-        gpus.filter(|gpu| self.is_faulty(*gpu, support)).collect()
+        gpus.filter(|gpu| self.is_faulty(state, *gpu, support))
+            .collect()
     }
 
     /// The user of the failures on these GPUs, if there is exactly one.
@@ -94,7 +97,7 @@ impl<'a> Failures<'a> {
         users.all(|user| user == first).then_some(first)
     }
 
-    fn is_faulty(self, gpu: u32, support: Support) -> bool {
+    fn is_faulty(self, state: &State, gpu: u32, support: Support) -> bool {
         let counts = |failure: &&QuickFailure| support != Support::Nothing || !failure.is_blamed;
         let (on_gpu, on_others): (Vec<_>, Vec<_>) =
             (self.credible().filter(counts)).partition(|failure| failure.gpus.contains(&gpu));
@@ -113,9 +116,15 @@ impl<'a> Failures<'a> {
         let is_similar = |failure: &&QuickFailure| failure.similar_jobs == last.similar_jobs;
         let similar: Vec<&QuickFailure> = on_gpu.iter().copied().filter(is_similar).collect();
         let is_flaky = || on_others.iter().any(is_similar) || self.fails_elsewhere(last);
+        let may_be_chance = || {
+            state.level.has(Feature::FAILURE_RATES)
+                && FailureRate::of(state, last.similar_jobs, &last.job)
+                    .explains(count_jobs(&similar))
+        };
         let by_similar_jobs = worked_beside(&similar) == Comparison::Similar
             && (count_jobs(&similar) >= MANY
-                || count_jobs(&similar) >= FEW && support != Support::Nothing && !is_flaky());
+                || count_jobs(&similar) >= FEW && support != Support::Nothing && !is_flaky())
+            && !may_be_chance();
         let by_unrelated_jobs = are_many_programs(&on_gpu)
             && (beside >= Comparison::SameUser
                 || beside == Comparison::OtherUser && are_of_several_users(&on_gpu));

@@ -21,7 +21,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptOutcome, AttemptPhase, AvoidedNode,
     BatchAiError, FailureCause, Job,
 };
-use trainyard_shared::job::accessors::is_held;
+use trainyard_shared::job::accessors::{forbids_requeue, is_held};
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 
 use crate::apply::context::Context;
@@ -33,6 +33,7 @@ use crate::model::attempt::{is_vacant, phase_of};
 use crate::model::cause::{Failure, QUICK_S, blamed_node, failure, hidden_cause, run_time_s};
 use crate::model::job::{cluster_of, is_node_test};
 use crate::model::levels::Feature;
+use crate::model::restarts::may_have_run;
 use crate::model::subtasks::is_start_of_subtask;
 use crate::model::time;
 use crate::state::State;
@@ -124,13 +125,18 @@ impl State {
         let places = job.attempts.last().map_or(0, |attempt| attempt.nodes.len());
         let excuses = job.attempts.iter().filter_map(blamed_node).count();
         let is_suspected = self.is_suspected(&evidence, now);
+        let is_last = self.level.has(Feature::BLAME_WITHOUT_REQUEUE)
+            && job.spec.as_ref().is_some_and(forbids_requeue)
+            && job.attempts.last().is_some_and(may_have_run);
         let found = (kind == Failure::QuickExit)
             .then(|| self.add_quick_failure(context, &job, is_suspected))
             .flatten();
         if let Some(culprit @ Culprit::Gpus(gpus)) = &found {
             let is_repeated = self.repeats_failure(&job, node, nodes <= places);
             let is_excused = excuses < MAX_EXCUSES && !is_repeated;
-            self.edit_attempt(name, |attempt| blame(attempt, node, culprit, !is_excused));
+            self.edit_attempt(name, |attempt| {
+                blame(attempt, node, culprit, is_last || !is_excused)
+            });
             self.jobs.edit(name, |job| avoid(job, counted));
             if !is_repeated {
                 self.quarantine_gpus(context, node, gpus, &evidence.reason);
@@ -149,7 +155,7 @@ impl State {
             if found.is_some() || quarantine.is_some_and(|it| it.unrelated_jobs) {
                 (culprit, evidence) = (Culprit::NodeOfUnrelatedJobs, evidence.of_unrelated_jobs());
             }
-            self.edit_attempt(name, |attempt| blame(attempt, node, &culprit, false));
+            self.edit_attempt(name, |attempt| blame(attempt, node, &culprit, is_last));
             if kind != Failure::StorageTimeout {
                 self.jobs.edit(name, |job| avoid(job, counted));
             }

@@ -37,7 +37,7 @@ impl State {
         else {
             return Vec::new();
         };
-        let faulty = failures.faulty_gpus(support);
+        let faulty = failures.faulty_gpus(self, support);
         let is_over_budget = |user: &str| {
             let others = nodes_of(self, &node.cluster).filter(|other| other.name != name);
             let affected = others.filter(|other| {

@@ -236,4 +236,9 @@ impl Feature {
     pub const SIMULTANEOUS_EXITS: Self = Self(17);
     /// A step records that it reached its time limit.
     pub const STEP_TIMEOUTS: Self = Self(17);
+
+    /// A GPU is not blamed for a series that the jobs' own rate of failure explains.
+    pub const FAILURE_RATES: Self = Self(18);
+    /// The error of a job that forbids a requeue does not announce one when it blames a node.
+    pub const BLAME_WITHOUT_REQUEUE: Self = Self(18);
 }

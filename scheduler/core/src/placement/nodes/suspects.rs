@@ -23,6 +23,7 @@ use crate::model::capacity::Shape;
 use crate::model::cause::{Failure, failure};
 use crate::model::job::workspace_of;
 use crate::model::time;
+use crate::rules::chance::FailureRate;
 use crate::state::index::fleet::Fleet;
 use crate::state::node_failures::is_review_due;
 use crate::state::similar_failures::{is_expired, is_same_batch, key_in, key_of, start_of};
@@ -80,6 +81,7 @@ struct Trial<'a> {
     running: OnceCell<Vec<(&'a str, &'a Attempt)>>,
     /// For each tally of the set.
     findings: OnceCell<Vec<Finding>>,
+    rate: OnceCell<FailureRate>,
 }
 
 impl<'a> Trial<'a> {
@@ -90,6 +92,7 @@ impl<'a> Trial<'a> {
             now,
             running: OnceCell::new(),
             findings: OnceCell::new(),
+            rate: OnceCell::new(),
         })
     }
 
@@ -162,6 +165,13 @@ impl<'a> Trial<'a> {
             || similar.any(|job| job.attempts.iter().any(started_meanwhile)))
     }
 
+    fn may_be_chance(&self, tally: &NodeTally) -> bool {
+        let rate = || FailureRate::of(self.state, self.set.key, &self.set.experiment);
+        self.rate
+            .get_or_init(rate)
+            .explains(tally.failures as usize)
+    }
+
     fn findings(&self) -> impl Iterator<Item = (&'a str, Finding)> {
         let tallies = || self.set.nodes.iter();
         let all = || tallies().map(|tally| self.find(tally)).collect();
@@ -226,7 +236,7 @@ impl<'a> Trial<'a> {
         let in_a_row = failing().filter(|it| it.failures >= needed).count();
         if tally.failures < needed {
             Finding::Nothing
-        } else if witnesses.len() >= in_a_row || !tally.has_started {
+        } else if !tally.has_started || witnesses.len() >= in_a_row && !self.may_be_chance(tally) {
             // A program that fails on most nodes is more likely at fault. One that does not start
             // is safe to try again.
             Finding::Verdict(Verdict::Suspect)

@@ -1,5 +1,6 @@
 //! Blame by evidence: a cluster in which jobs fail on some nodes, run second by second.
 
+mod chance;
 mod failed_starts;
 mod series;
 
@@ -36,6 +37,8 @@ struct Site {
     /// When a node first had a condition.
     named: Option<i64>,
     most_unusable: usize,
+    /// Whether new jobs forbid a requeue.
+    no_requeue: bool,
 }
 
 impl Site {
@@ -49,6 +52,7 @@ impl Site {
             unusable: BTreeMap::new(),
             named: None,
             most_unusable: 0,
+            no_requeue: false,
         }
     }
 
@@ -73,6 +77,7 @@ impl Site {
                 }),
                 constraints: Some(Box::new(JobConstraints {
                     max_retry_count: retries,
+                    no_requeue: self.no_requeue,
                     ..Default::default()
                 })),
                 custom_toolkit_settings: Some(custom_toolkit(format!("{program} --seed {index}"))),

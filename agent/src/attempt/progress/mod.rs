@@ -314,7 +314,8 @@ impl Watcher {
         state_dir: &Path,
         logs: Vec<(File, PathBuf, Source)>,
     ) -> (Observation, Vec<Process>, u64) {
-        if self.started.is_none() {
+        let is_first = self.started.is_none();
+        if is_first {
             self.started = Some(Instant::now());
             let stored = std::fs::read(state_dir.join(PACE_FILE)).unwrap_or_default();
             self.monitor.pace = serde_json::from_slice(&stored).unwrap_or_default();
@@ -323,6 +324,10 @@ impl Watcher {
         let elapsed_ms = now_ms - self.monitor.sampled_ms;
         // The logs come first, so that the counters include the writes of all that was read.
         let (shown, log_bytes) = self.output.read(logs, now_ms);
+        // The job may already hang, and would otherwise be taken for one that is still starting.
+        if is_first && shown == lines::Shown::Step {
+            self.monitor.note_step();
+        }
         let (processes, has_session) = job_processes(state_dir);
         let counters = work::sample(&processes);
         let activity = work::between((&self.counters, &counters), elapsed_ms, log_bytes);

@@ -127,6 +127,17 @@ impl Monitor {
         self.signal_ms = Some(0);
     }
 
+    /// The job has printed a step.
+    pub(super) fn note_step(&mut self) {
+        if !self.pace.has_steps {
+            // Starting takes longer than any later pause should.
+            self.pace = Pace {
+                longest_pause_ms: 0,
+                has_steps: true,
+            };
+        }
+    }
+
     /// Whether the job has given its progress signal on this node.
     pub(super) fn has_signal(&self) -> bool {
         self.signal_ms.is_some()
@@ -187,13 +198,8 @@ impl Monitor {
                 (self.doubt, self.still_samples) = (Some((now_ms, why)), 0)
             }
         }
-        let has_step = seen.logs == Some(Shown::Step) || is_own && seen.files == Shown::Step;
-        if has_step && !self.pace.has_steps {
-            // Starting takes longer than any later pause should.
-            self.pace = Pace {
-                longest_pause_ms: 0,
-                has_steps: true,
-            };
+        if seen.logs == Some(Shown::Step) || is_own && seen.files == Shown::Step {
+            self.note_step();
         }
         self.signal_ms = seen.has_signalled.then_some(now_ms).or(self.signal_ms);
         self.output_ms = (logs >= Some(Shown::Repeat))

@@ -487,6 +487,23 @@ fn a_restarted_agent_keeps_the_pace() {
 }
 
 #[test]
+fn steps_before_the_first_poll_end_the_start_but_are_no_new_progress() {
+    for (text, has_steps) in [("step 1\nstep 2\n", true), ("loading\n", false)] {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("stdout.txt");
+        std::fs::write(&path, text).unwrap();
+        let log = std::fs::File::open(&path).unwrap();
+        let mut watcher = super::Watcher::default();
+        watcher.read(directory.path(), vec![(log, path, super::Source::Stdout)]);
+        let report = watcher.report(&ProgressWatch::default());
+        assert_eq!(
+            (report.has_steps, report.progress_age_ms),
+            (has_steps, None)
+        );
+    }
+}
+
+#[test]
 fn the_longest_pause_is_learned_from_the_first_step_on_and_not_from_an_outage() {
     let (mut monitor, watch) = (Monitor::default(), ProgressWatch::default());
     let step = Observation {

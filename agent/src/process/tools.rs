@@ -30,6 +30,15 @@ const SLURM_COMMANDS: [&str; 12] = [
     "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "squeue",
     "srun", "sshare", "sstat",
 ];
+/// The parts of glibc that a Rust program may need. The linker keeps only those that it uses, so
+/// the commands can need one that the agent has not loaded.
+const LIBC_PARTS: [&str; 5] = [
+    "libm.so.6",
+    "libdl.so.2",
+    "libpthread.so.0",
+    "librt.so.1",
+    "libutil.so.1",
+];
 /// `BASH_ENV` in a container whose image has its own. bash expands that value before it uses it as
 /// a file name, and so does this.
 const BASH_ENV: &str = r#"eval "trainyard_file=\"${TRAINYARD_IMAGE_BASH_ENV-}\""
@@ -59,7 +68,7 @@ impl Tools {
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
         place(Path::new(SELF), &dir.join(PROGRAM))?;
         let mut loader = None;
-        for library in libraries() {
+        for library in with_other_parts_of_libc(libraries()) {
             let Some(name) = library.file_name().and_then(|name| name.to_str()) else {
                 continue;
             };
@@ -193,6 +202,15 @@ fn install_script(script: &Path, command: &str) -> io::Result<()> {
     fs::set_permissions(script, fs::Permissions::from_mode(0o755))
 }
 
+/// Adds the [`LIBC_PARTS`] that are in the directory of the C library.
+fn with_other_parts_of_libc(mut libraries: Vec<PathBuf>) -> Vec<PathBuf> {
+    let libc = libraries.iter().find(|path| path.ends_with("libc.so.6"));
+    if let Some(parts) = libc.map(|libc| LIBC_PARTS.map(|name| libc.with_file_name(name))) {
+        libraries.extend(parts.into_iter().filter(|path| path.is_file()));
+    }
+    libraries
+}
+
 /// The shared libraries of this process, under the names by which the loader looks for them.
 /// `/proc/self/maps` has the targets of those links, such as `libc-2.28.so` for `libc.so.6`.
 #[allow(unsafe_code)]
@@ -270,6 +288,19 @@ mod tests {
             .unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(text.contains("the_program_runs_with"), "{output:?}");
+    }
+
+    #[test]
+    fn the_parts_of_libc_are_installed_even_if_the_agent_does_not_use_them() {
+        let mut loaded = libraries();
+        loaded.retain(|path| path.ends_with("libc.so.6"));
+        let all = with_other_parts_of_libc(loaded);
+        assert!(all.iter().any(|path| path.ends_with("libm.so.6")));
+        let root = tempfile::tempdir().unwrap();
+        let tools = Tools::install(root.path().to_owned()).unwrap();
+        for name in LIBC_PARTS {
+            assert!(tools.dir.join(name).is_file(), "{name}");
+        }
     }
 
     #[test]

@@ -78,6 +78,28 @@ fn nightly_a_log_is_read_from_the_share_while_its_agent_is_frozen() {
 }
 
 #[test]
+fn a_jobs_own_file_is_read_before_its_node_reports_a_task() {
+    let mut cluster = Cluster::builder().nodes(2).start().unwrap();
+    cluster.open_workspace(2).unwrap();
+    let gate = Gate::new(cluster.folder(), "prepared").unwrap();
+    let own = "echo own >$AZ_BATCHAI_STDOUTERR_DIR/own.txt";
+    let preparation = format!("{own}; {}", gate.wait_command());
+    let job = JobFile::custom("true").preparation(&preparation);
+    cluster.submit("j", &job).unwrap();
+    let arguments = in_experiment(&["job", "logs"], &["-n", "j", "--file", "own.txt"]);
+    let read = |cluster: &Cluster| cluster.attempt(&arguments).unwrap();
+    let is_written = || Ok((read(&cluster).stdout == "own\n").then_some(()));
+    wait_until("the file can be read", TIMEOUT, is_written).unwrap();
+
+    let agent = &mut cluster.node("node-1").daemon;
+    agent.signal(Signal::SIGKILL).unwrap();
+    agent.wait(TIMEOUT).unwrap();
+    let printed = read(&cluster);
+    assert!(printed.stderr.contains("from the share"), "{printed:?}");
+    assert_eq!(printed.success().unwrap(), "own\n");
+}
+
+#[test]
 fn a_log_gets_the_number_of_the_attempt_that_wrote_it() {
     let cluster = Cluster::builder().start().unwrap();
     cluster.open_workspace(1).unwrap();

@@ -222,8 +222,6 @@ pub(super) fn is_of_other_attempt(
     wanted: &RequestedFile,
     file: &str,
 ) -> bool {
-    let is_log =
-        (file.starts_with("stdout") || file.starts_with("stderr")) && file.ends_with(".txt");
     let has_reported = |node| phase(node) == AttemptNodePhase::Cleaned;
     let has_file = |attempt| all_parts(attempt).flat_map(files).any(|name| name == file);
     // The job's own programs may write files with such names too.
@@ -232,7 +230,7 @@ pub(super) fn is_of_other_attempt(
         .iter()
         .filter(|other| other.number != attempt.number);
     wanted.is_reported()
-        && is_log
+        && is_task_log(file)
         && attempt.nodes.iter().all(has_reported)
         && (!has_ended(job) || others.any(has_file))
         && !has_file(attempt)
@@ -266,13 +264,16 @@ fn agents(
 /// The name of the file: as given, or the first stdout of the job, which the master writes.
 fn resolve(job: &Job, attempt: &Attempt, wanted: &RequestedFile) -> Result<String, FileLocation> {
     if !wanted.file.is_empty() {
+        // Nodes report only logs, and a task may run before its node reports that it does. So only
+        // a node can tell whether any other file exists.
         let unknown = wanted.is_reported()
+            && (is_task_log(&wanted.file) || is_execution_log(&wanted.file))
             && is_alive(attempt)
             && !all_parts(attempt).any(|n| files(n).contains(&wanted.file))
             && attempt.nodes.iter().any(|n| !has_launched(n));
         if unknown {
             return Err(FileLocation::NotYet(format!(
-                "attempt {} of {} has not written {} yet",
+                "attempt {} of {} is starting, and no node has reported {} yet",
                 attempt.number, job.name, wanted.file
             )));
         }
@@ -344,6 +345,15 @@ fn has_launched(node: &AttemptNode) -> bool {
         | AttemptNodePhase::Cleaned
         | AttemptNodePhase::Lost => true,
     }
+}
+
+fn is_task_log(name: &str) -> bool {
+    (name.starts_with("stdout") || name.starts_with("stderr")) && name.ends_with(".txt")
+}
+
+fn is_execution_log(name: &str) -> bool {
+    name.strip_suffix(".log")
+        .is_some_and(|stem| stem == "execution" || stem.starts_with("execution-"))
 }
 
 fn is_stdout(name: &str) -> bool {
@@ -489,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_file_is_awaited_until_all_nodes_have_launched() {
+    fn only_a_log_is_awaited_until_all_nodes_have_launched() {
         let nodes = vec![
             node("a", AttemptNodePhase::Running, &["stdout-0.txt"]),
             node("b", AttemptNodePhase::Prepared, &[]),
@@ -498,6 +508,8 @@ mod tests {
         let file = |job: &Job, name: &str| resolve(job, &job.attempts[0], &wanted(name)).ok();
         assert_eq!(file(&job, "stdout-0.txt").as_deref(), Some("stdout-0.txt"));
         assert_eq!(file(&job, "stdout-1.txt"), None);
+        assert_eq!(file(&job, "execution-b.log"), None);
+        assert_eq!(file(&job, "own.txt").as_deref(), Some("own.txt"));
         job.attempts[0].set_phase(AttemptPhase::Ended);
         assert_eq!(file(&job, "stdout-1.txt").as_deref(), Some("stdout-1.txt"));
     }

@@ -22,6 +22,7 @@ use super::shared_outage::is_last_to_recover;
 use crate::model::capacity::Shape;
 use crate::model::cause::{Failure, failure};
 use crate::model::job::workspace_of;
+use crate::model::run_time::EndBasis;
 use crate::model::time;
 use crate::rules::chance::FailureRate;
 use crate::state::index::fleet::Fleet;
@@ -47,7 +48,8 @@ const ALONE_S: i64 = 5;
 const TEST_S: i64 = 10;
 /// Seconds for which a retry waits for another node.
 const RETRY_S: i64 = 30;
-/// The same while similar jobs run on other nodes, and the longest of all such waits.
+/// The same while similar jobs run on other nodes or other nodes are about to be free, and the
+/// longest of all such waits.
 const LONGEST_WAIT_S: i64 = 600;
 /// Seconds of the first pause after storage did not answer. Further pauses double, up to
 /// [`RETRY_S`].
@@ -249,11 +251,14 @@ impl<'a> Trial<'a> {
 /// The nodes of one cluster on which jobs have failed lately.
 #[derive(Debug, Clone)]
 pub(crate) struct Suspects<'a> {
+    state: &'a State,
     cluster: &'a str,
     trials: Vec<Trial<'a>>,
     quarantined: Vec<(&'a str, &'a NodeQuarantine)>,
     /// Pairs of a node and a user: see [`State::users_awaiting_comparison`].
     awaited: Vec<(&'a str, &'a str)>,
+    /// The nodes of multi-node attempts that are stopping.
+    stopping: OnceCell<BTreeSet<&'a str>>,
     now: i64,
 }
 
@@ -261,10 +266,12 @@ impl<'a> Suspects<'a> {
     pub(crate) fn new(state: &'a State, cluster: &'a str, now: i64) -> Self {
         let trials = Trial::all(state, now).filter(|trial| trial.set.cluster == cluster);
         Self {
+            state,
             cluster,
             trials: trials.collect(),
             quarantined: quarantined(state).collect(),
             awaited: awaited(state, now).collect(),
+            stopping: OnceCell::new(),
             now,
         }
     }
@@ -275,6 +282,25 @@ impl<'a> Suspects<'a> {
             trial.set.user == job.user
                 && trial.set.key == *key.get_or_init(|| key_in(job, self.cluster))
         })
+    }
+
+    /// Whether an attempt that ran on this node is about to release other nodes. The node on which
+    /// an attempt fails is free first, so a retry would otherwise start there each time.
+    fn frees_others_soon(&self, node: &str) -> bool {
+        let stopping = self.stopping.get_or_init(|| {
+            let fleet = self.state.indexes.fleets.get(self.cluster);
+            let nodes = fleet.map_or(&[][..], Fleet::fleet_nodes).iter();
+            let runs = nodes.flat_map(|node| &node.held).map(|held| &held.run);
+            let ending = runs.filter(|run| matches!(run.ends, EndBasis::Soon(_)));
+            let names: BTreeSet<&str> = ending.map(|run| &*run.job).collect();
+            let attempts = names
+                .into_iter()
+                .filter_map(|name| self.state.jobs.open(name)?.attempts.last());
+            let gangs = attempts.filter(|attempt| attempt.nodes.len() > 1);
+            let parts = gangs.flat_map(|attempt| &attempt.nodes);
+            parts.map(|part| part.node.as_str()).collect()
+        });
+        stopping.contains(node)
     }
 
     /// The nodes that are quarantined for this job only, or closed to its user for some seconds.
@@ -312,7 +338,8 @@ impl<'a> Suspects<'a> {
             )
         {
             let waited = since_release(attempt, self.now);
-            if waited < RETRY_S || waited < LONGEST_WAIT_S && trial.runs_elsewhere() {
+            let is_worth_waiting = || trial.runs_elsewhere() || self.frees_others_soon(node);
+            if waited < RETRY_S || waited < LONGEST_WAIT_S && is_worth_waiting() {
                 avoided.push(node);
             }
         }

@@ -2,6 +2,7 @@
 
 mod chance;
 mod failed_starts;
+mod retries;
 mod series;
 
 use std::collections::BTreeMap;
@@ -423,21 +424,6 @@ fn the_only_node_is_tried_less_and_less_often_while_it_reports_faults() {
     site.apply(Kind::RetryNode(store::RetryNode { name }));
     assert!(site.run(|_, _| End::Exit(0, 0)) <= 1);
     assert_eq!(site.failed().len(), 0);
-}
-
-#[test]
-fn a_retry_waits_briefly_for_another_node_and_says_so() {
-    let mut site = Site::new(2, 1);
-    site.submit("long", "bob", 1, 0);
-    site.submit("again", "ann", 1, 1);
-    let end = |id: &str, _: &str| End::Exit(if id == "long-0" { 900 } else { 0 }, 1);
-    site.run_for(20, end);
-    let summary = site.w.explain("again-0").summary;
-    assert!(summary.contains("1 busy, 1 avoided"), "{summary}");
-    let next = placement::next_change(&site.w.state, &site.w.time());
-    assert!(next.is_some_and(|time| time.seconds <= site.w.now + 10));
-    site.run_for(12, end);
-    assert_eq!(site.w.execution("again-0"), ExecutionState::Failed);
 }
 
 #[test]

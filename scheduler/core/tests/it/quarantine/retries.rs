@@ -1,0 +1,69 @@
+//! Where the retry of a quick failure starts, and how long it waits for another node.
+
+use super::*;
+
+#[test]
+fn a_retry_waits_briefly_for_another_node_and_says_so() {
+    let mut site = Site::new(2, 1);
+    site.submit("long", "bob", 1, 0);
+    site.submit("again", "ann", 1, 1);
+    let end = |id: &str, _: &str| End::Exit(if id == "long-0" { 900 } else { 0 }, 1);
+    site.run_for(20, end);
+    let summary = site.w.explain("again-0").summary;
+    assert!(summary.contains("1 busy, 1 avoided"), "{summary}");
+    let next = placement::next_change(&site.w.state, &site.w.time());
+    assert!(next.is_some_and(|time| time.seconds <= site.w.now + 10));
+    site.run_for(12, end);
+    assert_eq!(site.w.execution("again-0"), ExecutionState::Failed);
+}
+
+/// Three nodes. `first` has failed on n1, and `second` has just failed there and released only n1.
+fn two_gangs_fail_on_one_node() -> World {
+    let mut w = World::new(3, 1);
+    w.rise();
+    for id in ["first", "second"] {
+        let spec = JobSpec {
+            constraints: Some(Box::new(JobConstraints {
+                max_retry_count: 3,
+                ..Default::default()
+            })),
+            custom_toolkit_settings: Some(custom_toolkit(id.to_owned())),
+            ..spec(2)
+        };
+        w.try_job(id, spec, "").unwrap();
+    }
+    w.plan();
+    let fail = |w: &mut World, id: &str, seconds: i64| {
+        assert_eq!(w.nodes_of(id)[0], "n1");
+        for phase in [AttemptNodePhase::Prepared, AttemptNodePhase::Running] {
+            for node in w.nodes_of(id) {
+                w.report(&node, id, phase);
+            }
+        }
+        w.now += seconds;
+        w.exit("n1", id, 1);
+        w.report("n1", id, AttemptNodePhase::Cleaned);
+        w.plan();
+    };
+    fail(&mut w, "first", 10);
+    w.report("n2", "first", AttemptNodePhase::Cleaned);
+    fail(&mut w, "second", 120);
+    w
+}
+
+#[test]
+fn a_retry_waits_for_the_nodes_that_another_gang_is_releasing() {
+    let mut w = two_gangs_fail_on_one_node();
+    assert_eq!(w.execution("first"), ExecutionState::Queued);
+    w.report("n3", "second", AttemptNodePhase::Cleaned);
+    w.plan();
+    assert_eq!(w.nodes_of("first"), ["n2", "n3"]);
+}
+
+#[test]
+fn a_gang_that_does_not_stop_delays_a_retry_by_ten_minutes_at_most() {
+    let mut w = two_gangs_fail_on_one_node();
+    w.now += 600;
+    w.plan();
+    assert_eq!(w.nodes_of("first"), ["n1", "n2"]);
+}

@@ -8,11 +8,11 @@
 //! similar job tests it: see `apply::jobs::blame`.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    Attempt, AttemptOutcome, AttemptPhase, Job, NodeQuarantine, WaitingForStorage,
+    Attempt, AttemptNode, AttemptOutcome, AttemptPhase, Job, NodeQuarantine, WaitingForStorage,
 };
 use trainyard_shared::health::outage;
 use trainyard_shared::job::error_code::ErrorCode;
@@ -257,8 +257,8 @@ pub(crate) struct Suspects<'a> {
     quarantined: Vec<(&'a str, &'a NodeQuarantine)>,
     /// Pairs of a node and a user: see [`State::users_awaiting_comparison`].
     awaited: Vec<(&'a str, &'a str)>,
-    /// The nodes of multi-node attempts that are stopping.
-    stopping: OnceCell<BTreeSet<&'a str>>,
+    /// The parts of multi-node attempts that are stopping, by node.
+    stopping: OnceCell<BTreeMap<&'a str, &'a AttemptNode>>,
     now: i64,
 }
 
@@ -286,7 +286,10 @@ impl<'a> Suspects<'a> {
 
     /// Whether an attempt that ran on this node is about to release other nodes. The node on which
     /// an attempt fails is free first, so a retry would otherwise start there each time.
-    fn frees_others_soon(&self, node: &str) -> bool {
+    ///
+    /// That attempt may never stop, so the wait is limited. The limit counts from the later of its
+    /// failure on this node and the retry's own, which was `waited` seconds ago.
+    fn frees_others_soon(&self, node: &str, waited: i64) -> bool {
         let stopping = self.stopping.get_or_init(|| {
             let fleet = self.state.indexes.fleets.get(self.cluster);
             let nodes = fleet.map_or(&[][..], Fleet::fleet_nodes).iter();
@@ -298,9 +301,13 @@ impl<'a> Suspects<'a> {
                 .filter_map(|name| self.state.jobs.open(name)?.attempts.last());
             let gangs = attempts.filter(|attempt| attempt.nodes.len() > 1);
             let parts = gangs.flat_map(|attempt| &attempt.nodes);
-            parts.map(|part| part.node.as_str()).collect()
+            parts.map(|part| (part.node.as_str(), part)).collect()
         });
-        stopping.contains(node)
+        stopping.get(node).is_some_and(|part| {
+            let failed = part.status.as_ref().and_then(|it| it.failure_time);
+            let since = failed.map(|time| self.now.saturating_sub(time.seconds).saturating_abs());
+            since.unwrap_or(waited).min(waited) < LONGEST_WAIT_S
+        })
     }
 
     /// The nodes that are quarantined for this job only, or closed to its user for some seconds.
@@ -318,7 +325,9 @@ impl<'a> Suspects<'a> {
     /// The nodes on which a job should not start, even if it has to wait for others.
     pub(crate) fn avoided(&self, job: &'a Job) -> Vec<&'a str> {
         let mut avoided: Vec<&str> = job.avoided_nodes.iter().map(|it| &*it.node).collect();
-        let Some(trial) = self.trial_of(job) else {
+        let trial = self.trial_of(job);
+        avoided.extend(self.avoided_by_retry(job, trial));
+        let Some(trial) = trial else {
             return avoided;
         };
         // Two failures of separate jobs may be a user who is debugging.
@@ -330,20 +339,23 @@ impl<'a> Suspects<'a> {
             _ => false,
         });
         avoided.extend(waiting.map(|(node, _)| node));
-        if let Some(attempt) = job.attempts.last()
-            && let Some((kind, _, node)) = failure(attempt)
-            && matches!(
-                kind,
-                Failure::QuickExit | Failure::Interrupted | Failure::StorageTimeout
-            )
-        {
-            let waited = since_release(attempt, self.now);
-            let is_worth_waiting = || trial.runs_elsewhere() || self.frees_others_soon(node);
-            if waited < RETRY_S || waited < LONGEST_WAIT_S && is_worth_waiting() {
-                avoided.push(node);
-            }
-        }
         avoided
+    }
+
+    /// The node on which the job has failed, while it is worth waiting for another.
+    fn avoided_by_retry(&self, job: &'a Job, trial: Option<&Trial<'a>>) -> Option<&'a str> {
+        let attempt = job.attempts.last()?;
+        let (kind, _, node) = failure(attempt)?;
+        let may_be_node = matches!(
+            kind,
+            Failure::QuickExit | Failure::Interrupted | Failure::StorageTimeout
+        );
+        let waited = since_release(attempt, self.now);
+        let awaits_others = |trial: &Trial<'_>| {
+            waited < RETRY_S || waited < LONGEST_WAIT_S && trial.runs_elsewhere()
+        };
+        (may_be_node && (trial.is_some_and(awaits_others) || self.frees_others_soon(node, waited)))
+            .then_some(node)
     }
 
     /// The nodes on which a job starts only if no others have room.

@@ -17,8 +17,9 @@ fn a_retry_waits_briefly_for_another_node_and_says_so() {
     assert_eq!(site.w.execution("again-0"), ExecutionState::Failed);
 }
 
-/// Three nodes. `first` has failed on n1, and `second` has just failed there and released only n1.
-fn two_gangs_fail_on_one_node() -> World {
+/// Three nodes. `first` has failed on n1. `second` has failed there so many seconds later, and has
+/// released only n1.
+fn two_gangs_fail_on_one_node(later_s: i64) -> World {
     let mut w = World::new(3, 1);
     w.rise();
     for id in ["first", "second"] {
@@ -41,28 +42,37 @@ fn two_gangs_fail_on_one_node() -> World {
             }
         }
         w.now += seconds;
-        w.exit("n1", id, 1);
-        w.report("n1", id, AttemptNodePhase::Cleaned);
+        for phase in [AttemptNodePhase::Exited, AttemptNodePhase::Cleaned] {
+            let failed = AttemptNodeStatus {
+                exit_code: Some(1),
+                failure_time: Some(w.time()),
+                ..status(phase)
+            };
+            w.report_status("n1", id, failed);
+        }
         w.plan();
     };
     fail(&mut w, "first", 10);
     w.report("n2", "first", AttemptNodePhase::Cleaned);
-    fail(&mut w, "second", 120);
+    fail(&mut w, "second", later_s);
     w
 }
 
 #[test]
 fn a_retry_waits_for_the_nodes_that_another_gang_is_releasing() {
-    let mut w = two_gangs_fail_on_one_node();
-    assert_eq!(w.execution("first"), ExecutionState::Queued);
-    w.report("n3", "second", AttemptNodePhase::Cleaned);
-    w.plan();
-    assert_eq!(w.nodes_of("first"), ["n2", "n3"]);
+    // Also after the longest wait, and after the failure has stopped counting against the node.
+    for queued_s in [120, 700, 7_200] {
+        let mut w = two_gangs_fail_on_one_node(queued_s);
+        assert_eq!(w.execution("first"), ExecutionState::Queued, "{queued_s}");
+        w.report("n3", "second", AttemptNodePhase::Cleaned);
+        w.plan();
+        assert_eq!(w.nodes_of("first"), ["n2", "n3"], "{queued_s}");
+    }
 }
 
 #[test]
 fn a_gang_that_does_not_stop_delays_a_retry_by_ten_minutes_at_most() {
-    let mut w = two_gangs_fail_on_one_node();
+    let mut w = two_gangs_fail_on_one_node(120);
     w.now += 600;
     w.plan();
     assert_eq!(w.nodes_of("first"), ["n1", "n2"]);

@@ -46,6 +46,7 @@ fn commands_of_earlier_releases_give_the_same_state() {
     same_state("level-15", Feature::HOST_FAULTS.level(), 68);
     same_state("level-16", Feature::ELASTIC_HISTORY.level(), 69);
     same_state("level-17", Feature::STEP_TIMEOUTS.level(), 69);
+    same_state("level-18", Feature::FAILURE_RATES.level(), 69);
 }
 
 /// Applies what a release wrote that knew commands of so many kinds, up to this level.
@@ -91,6 +92,8 @@ fn same_state(release: &str, newest: Level, known: usize) {
 /// Kinds of commands that a history must have accepted, and its least length.
 const KINDS: usize = 53;
 const SHORTEST: usize = 1_600;
+/// Kinds of commands that it must contain, accepted or not.
+const ALL_KINDS: usize = 69;
 /// From this command on, the history is at the newest level.
 const RISES_AT: usize = 200;
 
@@ -108,7 +111,11 @@ fn write_files_of_this_release() {
     let mut accepted: Vec<Discriminant<Kind>> = Vec::new();
     let mut first = prelude().into_iter();
     // Every kind, and a state with something of everything in it.
-    while accepted.len() < KINDS || chaos.log.len() < SHORTEST || !is_full(&chaos.state) {
+    while accepted.len() < KINDS
+        || chaos.log.len() < SHORTEST
+        || count_kinds(&chaos.log) < ALL_KINDS
+        || !is_full(&chaos.state)
+    {
         if chaos.log.len() == LONGEST {
             chaos = Chaos::default();
             accepted.clear();
@@ -148,10 +155,16 @@ fn write_files_of_this_release() {
     std::fs::create_dir_all(&out).unwrap();
     std::fs::write(out.join("commands"), bytes).unwrap();
     std::fs::write(out.join("state"), chaos.state.to_snapshot()).unwrap();
-    let kinds = chaos.log.iter().flat_map(|command| &command.kind);
-    let kinds: HashSet<_> = kinds.map(discriminant).collect();
     let (count, level) = (chaos.log.len(), chaos.state.feature_level());
-    println!("{count} commands of {} kinds, at {level}", kinds.len());
+    println!(
+        "{count} commands of {} kinds, at {level}",
+        count_kinds(&chaos.log)
+    );
+}
+
+fn count_kinds(log: &[Command]) -> usize {
+    let kinds = log.iter().flat_map(|command| &command.kind);
+    kinds.map(discriminant).collect::<HashSet<_>>().len()
 }
 
 fn is_full(state: &State) -> bool {

@@ -65,10 +65,13 @@ pub fn is_held(attempt: &Attempt, part: &AttemptNode) -> bool {
 /// What the nodes of the latest attempt report about output that may be incomplete. It does not
 /// change the job's result.
 pub fn output_warnings(job: &Job) -> impl Iterator<Item = &BatchAiError> {
-    let nodes = job.attempts.last().into_iter().flat_map(|last| &last.nodes);
-    let errors = nodes
-        .flat_map(|node| &node.status)
-        .flat_map(|status| &status.errors);
+    job.attempts.last().into_iter().flat_map(output_warnings_of)
+}
+
+/// As [`output_warnings`], for any attempt.
+pub fn output_warnings_of(attempt: &Attempt) -> impl Iterator<Item = &BatchAiError> {
+    let statuses = attempt.nodes.iter().flat_map(|node| &node.status);
+    let errors = statuses.flat_map(|status| &status.errors);
     errors.filter(|error| {
         error.code == ErrorCode::DiskFull || error.code == ErrorCode::OutputIncomplete
     })

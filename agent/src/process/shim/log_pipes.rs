@@ -2,17 +2,17 @@
 //!
 //! A task never gets a log's spool itself: programs open `/dev/stderr`, which would be refused for
 //! a file of the agent, and would truncate a file of their own. The shim copies the pipes, because
-//! the spool is on the node's disk, and because a job cannot kill the shim. What a full disk
-//! refuses is dropped, and the log says so once it can be written again.
+//! the spool is on the node's disk, and because a job cannot kill the shim.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Instant;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::copier::timeout_until;
+use super::dropped_output::DroppedOutput;
 use super::protocol::{Stream, TaskSpec};
 use super::task::{Pipes, StartError, open_spool, output_pipe};
 
@@ -31,31 +31,15 @@ pub(super) struct LogPipes {
 
 struct Log {
     pipe: File,
-    spool: Spool<File>,
+    spool: File,
+    dropped: DroppedOutput,
     /// False once all writers have closed the pipe.
     is_open: bool,
 }
 
-/// A log file that marks the place where writes failed.
-struct Spool<W> {
-    file: W,
-    /// The first error since the last mark.
-    error: Option<io::Error>,
-}
-
-impl<W: Write> Spool<W> {
-    /// Returns whether all bytes were written.
+impl Log {
     fn append(&mut self, bytes: &[u8]) -> bool {
-        if let Some(error) = &self.error {
-            let mark = format!(
-                "\ntrainyard: output is missing here, because the node could not store it: {error}\n"
-            );
-            if self.file.write_all(mark.as_bytes()).is_err() {
-                return false;
-            }
-        }
-        self.error = self.file.write_all(bytes).err();
-        self.error.is_none()
+        self.dropped.append(&mut self.spool, bytes)
     }
 }
 
@@ -67,14 +51,12 @@ impl LogPipes {
             return Ok((own, None));
         }
         let mut add = |stream: &Stream| -> Result<File, StartError> {
-            let spool = Spool {
-                file: open_spool(&stream.spool)?,
-                error: None,
-            };
+            let spool = open_spool(&stream.spool)?;
             let (pipe, write) = output_pipe(spec)?;
             own.logs.push(Log {
                 pipe,
                 spool,
+                dropped: DroppedOutput::default(),
                 is_open: true,
             });
             Ok(write)
@@ -127,7 +109,7 @@ impl LogPipes {
     /// Appends a line to the task's stderr.
     pub(super) fn notify(&mut self, line: &str) {
         if let Some(stderr) = self.logs.last_mut() {
-            stderr.spool.append(line.as_bytes());
+            stderr.append(line.as_bytes());
         }
     }
 
@@ -141,38 +123,17 @@ impl LogPipes {
             match log.pipe.read(&mut self.buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Ok(0) | Err(_) => {
-                    // The last chance to mark missing output.
-                    log.spool.append(&[]);
+                    log.append(&[]);
                     log.is_open = false;
                 }
                 Ok(length) => {
                     has_moved = true;
-                    if log.spool.append(&self.buffer[..length]) {
+                    if log.append(&self.buffer[..length]) {
                         self.copied_bytes += length as u64;
                     }
                 }
             }
         }
         has_moved
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn output_that_a_full_disk_refuses_leaves_one_mark() {
-        let file = File::options().write(true).open("/dev/full").unwrap();
-        let mut full = Spool { file, error: None };
-        assert!(!full.append(b"one\n") && !full.append(b"two\n"));
-        let mut freed = Spool {
-            file: Vec::new(),
-            error: full.error,
-        };
-        assert!(freed.append(b"three\n") && freed.append(b"four\n"));
-        let text = String::from_utf8(freed.file).unwrap();
-        assert_eq!(text.matches("No space left").count(), 1, "{text}");
-        assert!(text.ends_with("\nthree\nfour\n"), "{text}");
     }
 }

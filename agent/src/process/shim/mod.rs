@@ -22,6 +22,7 @@
 
 mod copier;
 mod detached;
+mod dropped_output;
 mod exit;
 mod filters;
 mod graceful;

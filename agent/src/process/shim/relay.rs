@@ -6,9 +6,9 @@
 //! a file. The task gets pipes instead of the spool itself, because scripts open `/dev/stderr`,
 //! which would truncate a file.
 //!
-//! The spool of a script is a log: what a full disk refuses is dropped. Any other spool is the only
-//! way to `srun` or `trainyard-run`, so the task blocks while the disk is full, and fails if its
-//! output cannot be stored in the end.
+//! The spool of a script is a log: what a full disk refuses is replaced by a mark. Any other spool
+//! is the only way to `srun` or `trainyard-run`, so the task blocks while the disk is full, and
+//! fails if its output cannot be stored in the end.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -24,6 +24,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Whence, lseek};
 
 use super::copier::{Copier, MOVED, is_remote};
+use super::dropped_output::DroppedOutput;
 use super::protocol::{SlurmTask, Stream, StreamFiles, TaskSpec, leave_pipes};
 use super::signals::SignalFile;
 use super::slurm_exec::OPENED;
@@ -72,6 +73,8 @@ struct Channel {
     /// Data that the spool has refused so far, and since when.
     unstored: Vec<u8>,
     refused_at: Option<Instant>,
+    /// Only for a log.
+    dropped: DroppedOutput,
     spooled: u64,
     path: Option<UserPath>,
     file: Option<File>,
@@ -317,6 +320,7 @@ impl Channel {
             is_data: !task.is_script,
             unstored: Vec::new(),
             refused_at: None,
+            dropped: DroppedOutput::default(),
             spooled: 0,
             path: path.clone(),
             file: None,
@@ -397,7 +401,7 @@ impl Channel {
             self.store(false);
             return;
         }
-        if spool.write_all(bytes).is_ok() {
+        if self.dropped.append(spool, bytes) {
             self.spooled += bytes.len() as u64;
         }
     }
@@ -410,8 +414,10 @@ impl Channel {
         }
     }
 
-    /// Makes the file complete for readers on other hosts.
+    /// Marks output that the log lacks at its end, and makes the file complete for readers on other
+    /// hosts.
     fn finish(&mut self) -> Result<(), String> {
+        self.write_spool(&[]);
         let remote = self.file.as_ref().filter(|file| is_remote(file));
         if let Some(Err(error)) = remote.map(File::sync_data) {
             self.fail(&error);

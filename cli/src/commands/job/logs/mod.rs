@@ -14,7 +14,7 @@ use trainyard_proto::v1::{
     ListJobFilesResponse, StreamLogsRequest,
 };
 use trainyard_runtime::rpc::overload::is_refused_for;
-use trainyard_shared::job::accessors::{all_parts, former_nodes};
+use trainyard_shared::job::accessors::{all_parts, former_nodes, output_warnings_of};
 use trainyard_shared::names::JobName;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
@@ -103,12 +103,13 @@ pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error>
 /// Prints the logs of one job.
 async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
     let mut console = Console::standard();
+    let get_job = || {
+        api.get_job(GetJobRequest {
+            name: name.to_string(),
+        })
+    };
+    let mut job = get_job().await?;
     if args.attempt.is_none() && (args.follow || args.file.is_some()) {
-        let job = api
-            .get_job(GetJobRequest {
-                name: name.to_string(),
-            })
-            .await?;
         mention_earlier_attempts(&job, &mut console);
     }
     if let Some(file) = &args.file {
@@ -125,6 +126,13 @@ async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
             (None, None) => file::stream(&api, request, &mut console).await?,
             (text, most) => print_some(&api, request, text, most, &mut console).await?,
         }
+        let number = args.attempt.or(job.attempts.last().map(|last| last.number));
+        if args.follow {
+            job = get_job().await.unwrap_or(job);
+        }
+        if let Ok(attempt) = pick(&job, number, &name) {
+            mention_lost_output(attempt, &mut console);
+        }
         return Ok(0);
     }
     if args.follow {
@@ -134,7 +142,7 @@ async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
             .run()
             .await;
     }
-    print_present(&api, &name, args, &mut console).await?;
+    print_present(&api, &job, &name, args, &mut console).await?;
     Ok(0)
 }
 
@@ -173,18 +181,14 @@ async fn print_some(
 /// its node cannot provide fails the command only after the others are printed.
 async fn print_present(
     api: &Api,
+    job: &Job,
     name: &JobName,
     args: &LogsArgs,
     console: &mut Console,
 ) -> Result<(), Error> {
-    let job = api
-        .get_job(GetJobRequest {
-            name: name.to_string(),
-        })
-        .await?;
-    let attempt = pick(&job, args.attempt, name)?;
-    let files = known_files(api, &job, attempt).await?;
-    let prefixed = prefixes(&job, files.iter().map(String::as_str));
+    let attempt = pick(job, args.attempt, name)?;
+    let files = known_files(api, job, attempt).await?;
+    let prefixed = prefixes(job, files.iter().map(String::as_str));
     let mut labels: Vec<(Label, String)> = files
         .into_iter()
         .filter_map(|file| Label::of(&file).map(|label| (label, file)))
@@ -237,13 +241,15 @@ async fn print_present(
         console.line(&copy_notice(&copies.join(", ")));
     }
     if args.attempt.is_none() {
-        mention_earlier_attempts(&job, console);
+        mention_earlier_attempts(job, console);
     }
     let is_latest = job.attempts.last() == Some(attempt);
     if is_latest && job.execution_state() == ExecutionState::Failed {
-        for line in reasons(&job) {
+        for line in reasons(job) {
             console.line(&format!("trainyard: {line}"));
         }
+    } else {
+        mention_lost_output(attempt, console);
     }
     failures.dedup_by(|a, b| a.message() == b.message());
     let mut failures = failures.into_iter();
@@ -273,6 +279,12 @@ async fn read_present(
         write(tail::take_lines(&chunk.data, &mut left))?;
     }
     Ok(may_be_incomplete)
+}
+
+fn mention_lost_output(attempt: &Attempt, console: &mut Console) {
+    for warning in output_warnings_of(attempt) {
+        console.line(&format!("trainyard: {}: {}", warning.code, warning.message));
+    }
 }
 
 fn mention_earlier_attempts(job: &Job, console: &mut Console) {
@@ -380,7 +392,11 @@ mod tests {
             attempt: None,
         };
         let (output, mut console) = CapturedOutput::console();
-        print_present(api, &name(), &args, &mut console).await?;
+        let request = GetJobRequest {
+            name: name().to_string(),
+        };
+        let job = api.get_job(request).await?;
+        print_present(api, &job, &name(), &args, &mut console).await?;
         Ok(output.text())
     }
 

@@ -13,6 +13,7 @@ use super::Site;
 /// On the second node of a first attempt, a task notes that it runs and then hangs. So does the
 /// task on the first node, without the note.
 const HANGS: &str = "[ $TRAINYARD_ATTEMPT = 1 ] || exit 0; [ $TRAINYARD_NODE = node-1 ] || touch runs; exec sleep 1000";
+const FILL: &str = "cat /dev/zero >data/node-2/filler || true";
 
 impl Site {
     fn show(&self, job: &str) -> Value {
@@ -184,8 +185,8 @@ fn start_daemons(cluster: &mut Cluster) {
     cluster.wait_ready().unwrap();
 }
 
-#[test]
-fn nightly_data_of_steps_and_commands_waits_for_a_full_disk() {
+/// Two nodes. The second has a small disk of its own, which [`FILL`] fills.
+fn site_with_small_disk() -> Site {
     let mut cluster = Cluster::builder().nodes(2).prepare().unwrap();
     let data = cluster.open_folder("data/node-2").unwrap();
     let mut mount = cluster.node("node-2").host.command("/bin/mount");
@@ -196,7 +197,43 @@ fn nightly_data_of_steps_and_commands_waits_for_a_full_disk() {
     )
     .unwrap();
     start_daemons(&mut cluster);
-    let mut site = Site::on(cluster, 2);
+    Site::on(cluster, 2)
+}
+
+#[test]
+fn a_script_that_prints_on_a_full_disk_gets_a_mark_and_a_warning() {
+    let mut site = site_with_small_disk();
+    let script = "wait_for() { until [ -e $1 ]; do sleep .1; done; }
+        touch runs; wait_for full; seq 100000; wait_for freed; echo last";
+    let job = site.submit("-w node-2 -o job.out", script);
+    site.until_exists("runs");
+    site.on_second_host(FILL);
+    site.write("full", "");
+    site.until("the script has printed", || {
+        site.read("job.out").ends_with("100000\n")
+    });
+    site.until("the node reports its disk", || {
+        site.run("trainyard node show -n node-2")
+            .contains("is full")
+    });
+    site.on_second_host("rm data/node-2/filler");
+    site.write("freed", "");
+    assert_eq!(site.wait(&job), "COMPLETED|0:0");
+    assert_eq!(site.read("job.out").lines().count(), 100_001);
+    for options in ["", "--file stdout.txt"] {
+        let log = site.run(&format!("trainyard job logs -n {job} {options} 2>&1"));
+        let expected = [
+            "output is missing here",
+            "\nlast\n",
+            "trainyard: DiskFull: ",
+        ];
+        assert!(expected.iter().all(|text| log.contains(text)), "{log}");
+    }
+}
+
+#[test]
+fn nightly_data_of_steps_and_commands_waits_for_a_full_disk() {
+    let mut site = site_with_small_disk();
     let script = r#"
         wait_for() { echo "cd $PWD; touch $1; until [ -e full ]; do sleep .1; done"; }
         srun -N1 -n1 -r1 sh -c "$(wait_for step); seq 200000" </dev/null >step.rows &
@@ -210,8 +247,7 @@ fn nightly_data_of_steps_and_commands_waits_for_a_full_disk() {
     for name in ["step", "command", "background", "input"] {
         site.until_exists(name);
     }
-    let fill = "cat /dev/zero >data/node-2/filler || true";
-    site.on_second_host(fill);
+    site.on_second_host(FILL);
     site.write("full", "");
     std::thread::sleep(Duration::from_secs(3));
     site.on_second_host("rm data/node-2/filler");
@@ -230,7 +266,7 @@ fn nightly_data_of_steps_and_commands_waits_for_a_full_disk() {
         assert!(site.read(&format!("{name}.rows")) == rows(count), "{name}");
     }
 
-    site.on_second_host(fill);
+    site.on_second_host(FILL);
     site.write("again", "");
     assert_eq!(site.first_failure(&job), "node NodeError nodes/node-2");
     assert!(site.read("job.out").contains("its output is incomplete"));

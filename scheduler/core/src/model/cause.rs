@@ -9,6 +9,9 @@ use crate::model::levels::{Feature, Level};
 /// A program that fails within so many seconds may have failed because of its node.
 pub(crate) const QUICK_S: i64 = 300;
 
+/// Name of the detail with the node that a failure counts against instead of the one that exited
+/// first: see `rules::common_node`.
+pub(crate) const COMMON_NODE: &str = "commonNode";
 /// Value of the detail `cause` when storage did not answer.
 const STORAGE_TIMEOUT: &str = "StorageTimeout";
 /// Value of the detail `cause` when no node could run the job as it is defined.
@@ -35,14 +38,15 @@ pub(crate) enum Failure {
     Job,
 }
 
-/// How a failed attempt failed, with the first error and its node.
+/// How a failed attempt failed, with the first error and the node that it counts against.
 pub(crate) fn failure(attempt: &Attempt) -> Option<(Failure, &BatchAiError, &str)> {
     if attempt.outcome() != AttemptOutcome::Failed {
         return None;
     }
     let gpu = gpu_fault(attempt);
     let error = gpu.or(attempt.errors.first())?;
-    let named = node_in(error).filter(|node| attempt.nodes.iter().any(|part| part.node == *node));
+    let named = common_node_in(error).or(node_in(error));
+    let named = named.filter(|node| attempt.nodes.iter().any(|part| part.node == *node));
     let node = named.or(attempt.nodes.first().map(|part| part.node.as_str()))?;
     let failure = match ErrorCode::parse(&error.code) {
         _ if gpu.is_some() => Failure::Gpu,
@@ -67,6 +71,16 @@ pub(crate) fn failure(attempt: &Attempt) -> Option<(Failure, &BatchAiError, &str
         _ => Failure::Start,
     };
     Some((failure, error, node))
+}
+
+/// Whether any node of the attempt may have caused its quick failure. Only a running program waits
+/// for its peers, and a known cause, such as lack of memory, is local.
+pub(crate) fn may_be_any_node(attempt: &Attempt) -> bool {
+    let is_plain_exit = |error: &BatchAiError| {
+        error.code == ErrorCode::JobFailed && error.details.iter().all(|it| it.name != "cause")
+    };
+    attempt.nodes.len() > 1
+        && matches!(failure(attempt), Some((Failure::QuickExit, error, _)) if is_plain_exit(error))
 }
 
 /// The error of a node that could not do its part of a gang, if the attempt is attributed to a
@@ -98,6 +112,12 @@ pub(crate) fn run_time_s(attempt: &Attempt) -> i64 {
 pub(crate) fn node_in(error: &BatchAiError) -> Option<&str> {
     let mut details = error.details.iter();
     let node = details.find(|detail| detail.name == "node")?;
+    Some(node.value.as_str())
+}
+
+pub(crate) fn common_node_in(error: &BatchAiError) -> Option<&str> {
+    let mut details = error.details.iter();
+    let node = details.find(|detail| detail.name == COMMON_NODE)?;
     Some(node.value.as_str())
 }
 

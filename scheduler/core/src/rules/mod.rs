@@ -7,6 +7,7 @@
 pub mod access;
 pub(crate) mod admission;
 pub(crate) mod chance;
+pub(crate) mod common_node;
 pub(crate) mod exports;
 pub mod idle_gpus;
 pub mod job_limits;

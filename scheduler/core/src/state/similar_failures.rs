@@ -8,7 +8,8 @@
 use imbl::OrdMap;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, AttemptNode, Job, JobSpec, NodeQuarantine};
-use trainyard_store::v1::{NodeTally, SimilarJobs};
+use trainyard_shared::job::accessors::held_nodes;
+use trainyard_store::v1::{FailedRun, NodeTally, SimilarJobs};
 
 use crate::model::cause::run_time_s;
 use crate::model::job::cluster_of;
@@ -27,6 +28,8 @@ const SCRIPTS: [&str; 4] = [".py", ".sh", ".R", ".jl"];
 const MAX_SETS: usize = 128;
 /// Most nodes of a set.
 const MAX_NODES: usize = 32;
+/// Most failed attempts of a set.
+const MAX_RUNS: usize = 16;
 
 /// The sets that have failures, by key.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -63,11 +66,9 @@ impl SimilarTable {
         nodes.find(|tally| tally.node == node)
     }
 
-    /// Records that an attempt of a job failed quickly on a node.
-    pub(crate) fn add_failure(&mut self, job: &Job, node: &str, reason: &str, now: i64) {
-        let (key, Some(attempt)) = (key_of(job), job.attempts.last()) else {
-            return;
-        };
+    /// The set of a job that has just failed, which is added if it is new.
+    fn failing_set(&mut self, job: &Job, now: i64) -> &mut SimilarJobs {
+        let key = key_of(job);
         self.make_room(key, now);
         let set = self.0.entry(key).or_insert_with(|| SimilarJobs {
             key,
@@ -77,6 +78,29 @@ impl SimilarTable {
             ..SimilarJobs::default()
         });
         set.last_failure = now;
+        set
+    }
+
+    /// Records that any of its nodes may have caused the failure of the job's latest attempt.
+    pub(crate) fn add_failed_run(&mut self, job: &Job, now: i64) -> &SimilarJobs {
+        let set = self.failing_set(job, now);
+        if set.failed_runs.len() >= MAX_RUNS {
+            set.failed_runs.remove(0);
+        }
+        set.failed_runs
+            .extend(job.attempts.last().map(|attempt| FailedRun {
+                start: start_of(attempt),
+                nodes: held_nodes(attempt).map(|part| part.node.clone()).collect(),
+            }));
+        set
+    }
+
+    /// Records that an attempt of a job failed quickly on a node.
+    pub(crate) fn add_failure(&mut self, job: &Job, node: &str, reason: &str, now: i64) {
+        let Some(attempt) = job.attempts.last() else {
+            return;
+        };
+        let set = self.failing_set(job, now);
         if set.nodes.len() >= MAX_NODES && set.nodes.iter().all(|tally| tally.node != node) {
             let good = set.nodes.iter().position(|tally| tally.failures == 0);
             set.widespread |= good.map(|place| set.nodes.remove(place)).is_none();
@@ -113,6 +137,10 @@ impl SimilarTable {
         };
         let is_witness = is_same_batch(job, set);
         for part in attempt.nodes.iter().filter(|part| did_work(part)) {
+            let runs = set.failed_runs.iter_mut();
+            for run in runs.filter(|run| run.start <= start_of(attempt)) {
+                run.nodes.retain(|node| *node != part.node);
+            }
             let known = set.nodes.iter_mut().find(|tally| tally.node == part.node);
             match known {
                 // An attempt that started before the first failure says nothing about a fault that
@@ -126,12 +154,22 @@ impl SimilarTable {
         }
     }
 
+    /// Removes a node's tally from one set. Without failures, it would stand for a success.
+    pub(crate) fn forget_unless_mixed(&mut self, key: u64, node: &str) {
+        if let Some(set) = self.0.get_mut(&key) {
+            set.nodes.retain(|tally| tally.node != node || tally.mixed);
+        }
+    }
+
     /// Forgets what was recorded of a node.
     pub(crate) fn forget_node(&mut self, node: &str) {
         let keys: Vec<u64> = self.0.keys().copied().collect();
         for key in keys {
             if let Some(set) = self.0.get_mut(&key) {
                 set.nodes.retain(|tally| tally.node != node);
+                for run in &mut set.failed_runs {
+                    run.nodes.retain(|other| other != node);
+                }
             }
         }
     }

@@ -13,6 +13,8 @@
 //! | one of the last four, on a suspected node | is queued again and avoids the node | is quarantined |
 //! | the program failed quickly, after many others there | the same | is quarantined, or only its GPU: see `rules::node_failures` |
 //!
+//! In a multi-node attempt, "the node" is the one that fails first, or that of `common_node`.
+//!
 //! A job that is queued again here keeps its retries. Three faults in a row quarantine a node: see
 //! `apply::nodes::quarantine`.
 
@@ -74,6 +76,7 @@ impl State {
                         attempt.errors.insert(0, cause);
                     }
                 });
+                self.attribute_to_common_node(context, name);
                 self.note_failure(context, name)
             }
             _ => false,
@@ -94,8 +97,9 @@ impl State {
         if kind != Failure::Gpu && self.jobs.get_mut(name).is_some_and(excuse_failure) {
             return true;
         }
-        let mut evidence =
-            Evidence::of(&job, node, reason(kind, error, &job), kind == Failure::Node);
+        let now = context.now.seconds;
+        let reason = self.with_constant_peers(reason(kind, error, &job), &job, node, now);
+        let mut evidence = Evidence::of(&job, node, reason, kind == Failure::Node);
         let avoided = |counted: bool| AvoidedNode {
             node: node.to_owned(),
             reason: error.message.clone(),
@@ -120,7 +124,6 @@ impl State {
             | Failure::Start
             | Failure::QuickExit => {}
         }
-        let now = context.now.seconds;
         let nodes = self.node_counts(cluster_of(&job)).0;
         let places = job.attempts.last().map_or(0, |attempt| attempt.nodes.len());
         let excuses = job.attempts.iter().filter_map(blamed_node).count();
@@ -343,7 +346,7 @@ impl State {
         true
     }
 
-    fn edit_attempt(&mut self, name: &str, change: impl FnOnce(&mut Attempt)) {
+    pub(super) fn edit_attempt(&mut self, name: &str, change: impl FnOnce(&mut Attempt)) {
         let job = self.jobs.get_mut(name);
         if let Some(attempt) = job.and_then(|job| job.attempts.last_mut()) {
             change(attempt);

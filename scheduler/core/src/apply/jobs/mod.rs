@@ -8,6 +8,7 @@ pub(crate) mod blame;
 pub(crate) mod bulk_changes;
 pub(crate) mod changes;
 pub(crate) mod clusters;
+mod common_node;
 pub(crate) mod dependencies;
 mod failure_limit;
 pub(crate) mod idle_gpus;

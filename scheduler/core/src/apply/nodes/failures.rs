@@ -11,7 +11,7 @@ use trainyard_store::v1::{NodeFailures, QuickFailure};
 use crate::apply::context::Context;
 use crate::apply::nodes::health::reports_error;
 use crate::apply::nodes::quarantine::Culprit;
-use crate::model::cause::{QUICK_S, failure, run_time_s};
+use crate::model::cause::{QUICK_S, common_node_in, failure, run_time_s};
 use crate::model::levels::Feature;
 use crate::model::outcome::Change;
 use crate::rules::node_failures::{
@@ -285,7 +285,8 @@ pub(in crate::apply) fn failed_gpus(
     let part = attempt.nodes.iter().find(|part| part.node == node);
     let held = part.map_or_else(Vec::new, |part| cards(&part.gpus));
     let mut named = gpus_in(error);
-    named.retain(|gpu| held.contains(gpu));
+    // The task of an error with a common node ran on another node.
+    named.retain(|gpu| held.contains(gpu) && common_node_in(error).is_none());
     if named.is_empty() { held } else { named }
 }
 

@@ -29,12 +29,13 @@ use trainyard_store::v1::{NodeVerdict, Verdict};
 
 use crate::apply::context::Context;
 use crate::apply::nodes::health::{JOBS_FAIL, reports_error};
-use crate::model::cause::{self, Failure, QUICK_S, blamed_node, failure};
+use crate::model::cause::{self, Failure, QUICK_S, blamed_node, failure, may_be_any_node};
 use crate::model::job::workspace_of;
 use crate::model::levels::{Feature, Level};
 use crate::model::outcome::Change;
 use crate::model::time;
 use crate::model::wording;
+use crate::rules::common_node::FailedRuns;
 use crate::rules::node_failures::{Support, name_gpus};
 use crate::state::index::failed_checks::{budget, is_doubtful};
 use crate::state::node_failures::GPUS;
@@ -291,9 +292,22 @@ impl State {
         {
             return;
         }
+        self.withdraw_blame(context, name, job, true);
+    }
+
+    /// Stops counting the failures of jobs like this one against a node. `is_mixed`: no other node
+    /// explains them.
+    pub(in crate::apply) fn withdraw_blame(
+        &mut self,
+        context: &mut Context,
+        name: &str,
+        job: &Job,
+        is_mixed: bool,
+    ) {
+        let key = key_of(job);
         self.mark_failed_jobs(context, name, key, false);
         if let Some(tally) = self.similar.tally_mut(key, name) {
-            similar_failures::reset(tally, true);
+            similar_failures::reset(tally, is_mixed);
         }
         let quarantine = self.nodes.get(name).and_then(|it| it.quarantine.clone());
         if let Some(mut left) = quarantine.filter(|it| it.similar_jobs.contains(&key)) {
@@ -348,12 +362,18 @@ impl State {
             return;
         };
         let from = match self.similar.tally(key, node, now).filter(|_| is_blamed) {
-            Some(tally) => tally.first_start,
+            Some(tally) => (FailedRuns::of(set).with(node))
+                .fold(tally.first_start, |first, run| first.min(run.start)),
             None => i64::MIN,
         };
         let finished = self.indexes.finished.get(workspace_of(&set.experiment));
         let since = finished.map(|jobs| jobs.range((from, 0, 0, 0)..).rev());
-        let is_affected = |job: &Job| can_mark(job, node, is_blamed) && key_of(job) == key;
+        let is_affected = |job: &Job| {
+            let is_shared = self.level.has(Feature::COMMON_NODES)
+                && job.attempts.last().is_some_and(may_be_any_node);
+            let can_mark = if is_shared { can_mark_gang } else { can_mark };
+            can_mark(job, node, is_blamed) && key_of(job) == key
+        };
         let names = since.into_iter().flatten().map(|(_, name)| name);
         let names = names.filter(|name| name.starts_with(&set.experiment));
         let affected: Vec<Arc<str>> = (names.take(SEARCHED))
@@ -412,6 +432,15 @@ pub(super) fn can_mark(job: &Job, node: &str, is_blamed: bool) -> bool {
             ))
         )
         && blamed_node(attempt).is_some() != is_blamed
+}
+
+/// The same for a failure that any of the job's nodes may explain, whichever exited first.
+fn can_mark_gang(job: &Job, node: &str, is_blamed: bool) -> bool {
+    let is_due = |attempt: &Attempt| match blamed_node(attempt) {
+        Some(blamed) => !is_blamed && blamed == node,
+        None => is_blamed && attempt.nodes.iter().any(|part| part.node == node),
+    };
+    job.execution_state() == ExecutionState::Failed && job.attempts.last().is_some_and(is_due)
 }
 
 /// Adds to a failed attempt that its node is blamed. `is_final`: the job is not queued again.

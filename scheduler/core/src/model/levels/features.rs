@@ -241,4 +241,8 @@ impl Feature {
     pub const FAILURE_RATES: Self = Self(18);
     /// The error of a job that forbids a requeue does not announce one when it blames a node.
     pub const BLAME_WITHOUT_REQUEUE: Self = Self(18);
+
+    /// The failures of multi-node jobs count against the node that they have in common, whichever
+    /// node exits first.
+    pub const COMMON_NODES: Self = Self(19);
 }

@@ -15,6 +15,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptOutcome, AttemptPhase, Job, NodeQuarantine, WaitingForStorage,
 };
 use trainyard_shared::health::outage;
+use trainyard_shared::job::accessors::held_nodes;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::{NodeTally, NodeVerdict, SimilarJobs, Verdict};
 
@@ -54,6 +55,8 @@ const LONGEST_WAIT_S: i64 = 600;
 /// Seconds of the first pause after storage did not answer. Further pauses double, up to
 /// [`RETRY_S`].
 const STORAGE_PAUSE_S: i64 = 4;
+/// Most failed attempts of a job whose nodes are compared.
+const COMPARED: usize = 4;
 /// Most running jobs of an experiment that are examined.
 const EXAMINED: usize = 256;
 /// Most finished jobs that are examined. Each has to be decoded.
@@ -361,7 +364,7 @@ impl<'a> Suspects<'a> {
     /// The nodes on which a job starts only if no others have room.
     pub(crate) fn last_choices(&self, job: &'a Job, shape: &Shape) -> Vec<&'a str> {
         let previous = job.attempts.last().and_then(failure);
-        let mut nodes: Vec<&str> = previous.map(|(.., node)| node).into_iter().collect();
+        let mut nodes = likely_causes(job);
         if let Some(trial) = self.trial_of(job) {
             let last = trial
                 .findings()
@@ -379,6 +382,35 @@ impl<'a> Suspects<'a> {
         }
         nodes
     }
+}
+
+/// The node on which the job has just failed. If that node was not in all of the job's last failed
+/// attempts, it may only have timed out, so these are the nodes that were.
+fn likely_causes(job: &Job) -> Vec<&str> {
+    let Some((.., first)) = job.attempts.last().and_then(failure) else {
+        return Vec::new();
+    };
+    let has_failed = |attempt: &&Attempt| {
+        matches!(
+            failure(attempt),
+            Some((Failure::Job | Failure::QuickExit, ..))
+        )
+    };
+    let failed = job
+        .attempts
+        .iter()
+        .rev()
+        .take(COMPARED)
+        .take_while(has_failed);
+    let common = failed
+        .map(|attempt| {
+            held_nodes(attempt)
+                .map(|part| &*part.node)
+                .collect::<BTreeSet<_>>()
+        })
+        .reduce(|common, nodes| &common & &nodes);
+    let common = common.filter(|nodes| !nodes.is_empty() && !nodes.contains(first));
+    common.map_or_else(|| vec![first], Vec::from_iter)
 }
 
 /// Why a job pauses after storage did not answer. Other jobs can use its nodes meanwhile.

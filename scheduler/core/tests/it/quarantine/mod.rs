@@ -2,6 +2,7 @@
 
 mod chance;
 mod failed_starts;
+mod gangs;
 mod retries;
 mod series;
 
@@ -40,6 +41,7 @@ struct Site {
     most_unusable: usize,
     /// Whether new jobs forbid a requeue.
     no_requeue: bool,
+    nodes_per_job: u32,
 }
 
 impl Site {
@@ -54,6 +56,7 @@ impl Site {
             named: None,
             most_unusable: 0,
             no_requeue: false,
+            nodes_per_job: 1,
         }
     }
 
@@ -82,7 +85,7 @@ impl Site {
                     ..Default::default()
                 })),
                 custom_toolkit_settings: Some(custom_toolkit(format!("{program} --seed {index}"))),
-                ..spec(1)
+                ..spec(self.nodes_per_job)
             };
             self.apply(Kind::CreateJob(store::CreateJob {
                 job: Some(Job {
@@ -111,6 +114,10 @@ impl Site {
     /// One second. A job that ends at once makes room for the next within that second. `end`: by
     /// job and node.
     fn tick(&mut self, end: &impl Fn(&str, &str) -> End) {
+        self.tick_with(|site, id| site.advance(id, end));
+    }
+
+    fn tick_with(&mut self, advance: impl Fn(&mut Self, &str)) {
         for round in 0.. {
             assert!(
                 round < 500,
@@ -122,7 +129,7 @@ impl Site {
                 self.apply(Kind::ApplyPlan(plan));
             }
             for id in self.open.clone() {
-                self.advance(&id, end);
+                advance(self, &id);
             }
             if self.w.state.index() == index {
                 break;

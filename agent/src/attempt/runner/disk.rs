@@ -5,7 +5,9 @@
 //! |---|---|
 //! | the job filled it and failed | fails as it did; its error says so |
 //! | the job did not fill it and failed | ends with `NodeError`, so the job is queued again |
-//! | the job did not fail | keeps its result, with the warning `DiskFull` |
+//! | the job did not fail | keeps its result |
+//!
+//! In each case, it gets the warning `DiskFull`, because output may be missing.
 
 use trainyard_proto::v1::{AttemptNodeStatus, BatchAiError};
 use trainyard_shared::job::accessors::detail;
@@ -88,19 +90,19 @@ impl Runner {
         true
     }
 
-    /// Warns a job that ran on a full disk, unless its error says so. To be called before its
-    /// directories are removed.
+    /// Warns a job that ran on a full disk. To be called before its directories are removed.
     pub(super) async fn say_disk_full(&mut self) {
         disk::check_space(&self.host);
-        let is_told = || is_expendable(&self.progress.status.to_proto());
-        let Some(space) = self
-            .refusing_disk(0)
-            .filter(|_| self.progress.launched && !is_told())
-        else {
+        let Some(space) = self.refusing_disk(0).filter(|_| self.progress.launched) else {
             return;
         };
         let mut details = vec![detail("node", node_name(&self.assignment))];
-        let cause = match self.filled(&space, 0).await {
+        // Otherwise the attempt's error already says who filled the disk.
+        let filled = match is_expendable(&self.progress.status.to_proto()) {
+            false => self.filled(&space, 0).await,
+            true => None,
+        };
+        let cause = match filled {
             Some(sentence) => {
                 details.push(detail("cause", DISK_FULL));
                 sentence

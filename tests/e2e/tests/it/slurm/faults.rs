@@ -270,6 +270,8 @@ fn nightly_data_of_steps_and_commands_waits_for_a_full_disk() {
     site.write("again", "");
     assert_eq!(site.first_failure(&job), "node NodeError nodes/node-2");
     assert!(site.read("job.out").contains("its output is incomplete"));
+    let log = site.run(&format!("trainyard job logs -n {job} --attempt 1 2>&1"));
+    assert!(log.contains("trainyard: DiskFull: "), "{log}");
 }
 
 #[test]

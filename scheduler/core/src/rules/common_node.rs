@@ -6,6 +6,9 @@
 
 use trainyard_store::v1::{FailedRun, SimilarJobs};
 
+/// Failed attempts after which one of several nodes that were in all of them is chosen.
+const FOR_A_CHOICE: usize = 3;
+
 /// The failed multi-node attempts of a set of similar jobs. They are compared when one was added,
 /// before the set's tallies count it.
 #[derive(Debug, Clone, Copy)]
@@ -21,14 +24,15 @@ impl<'a> FailedRuns<'a> {
         self.0.failed_runs.iter().filter(move |run| has(run, node))
     }
 
-    /// The node of the last attempt that explains its failure better than any other, unless that is
-    /// the node that exited `first`.
+    /// The node of the last attempt that explains its failure best, unless that is the node that
+    /// exited `first`. Of equally likely nodes it is the first, so that a retry separates them.
     pub(crate) fn common_node(self, first: &str) -> Option<&'a str> {
-        let nodes = &self.0.failed_runs.last()?.nodes;
-        let count = |node: &&String| self.with(node).count();
-        let common = nodes.iter().max_by_key(count)?;
-        let ties = nodes.iter().filter(|node| count(node) == count(&common));
-        (ties.count() == 1 && self.explains(common, first)).then_some(common)
+        let nodes = self.0.failed_runs.last()?.nodes.iter().rev();
+        let common = nodes.max_by_key(|node| self.with(node).count())?;
+        // A choice among equals is a guess, so it takes a first node without any earlier failure.
+        let is_likely = self.constant_peers(common).next().is_none()
+            || self.with(common).count() >= FOR_A_CHOICE && self.with(first).count() == 1;
+        (is_likely && self.explains(common, first)).then_some(common)
     }
 
     /// The nodes whose counted failures this node explains.
@@ -80,6 +84,8 @@ mod tests {
             ("ac ab", 1, None),
             ("cd ab", 0, None),
             ("dbc abc", 0, None),
+            ("dbc ebc abc", 0, Some("b")),
+            ("dbc dec abc", 0, Some("c")),
             ("dbc ebc abd", 0, Some("b")),
             // It has also failed with another node, or alone.
             ("ae cb db ab", 1, None),

@@ -40,11 +40,15 @@ impl State {
             return;
         };
         let count = runs.with(common).count();
+        let suspects: Vec<&str> = std::iter::once(common)
+            .chain(runs.constant_peers(common))
+            .collect();
+        let suspects = suspects.join(" or ");
         self.edit_attempt(name, |attempt| {
             if let Some(error) = attempt.errors.first_mut() {
                 error.details.push(detail(COMMON_NODE, common));
                 error.message = format!(
-                    "The cause may be {common}, which was in {count} failed attempts in a row with different other nodes. {}",
+                    "The cause may be {suspects}, which was in {count} failed attempts in a row with different other nodes. {}",
                     error.message
                 );
             }

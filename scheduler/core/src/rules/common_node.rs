@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn only_a_node_that_explains_more_than_its_peers_is_common() {
-        // Each letter is a node. The node a exits first in the last attempt, and has these failures.
+        // Each letter is a node. Node a exits first in the last attempt, and has these failures.
         for (attempts, failures, common) in [
             ("ab", 0, None),
             ("ab ab ab", 2, None),

@@ -105,19 +105,16 @@ fn shell(directory: &Path, command: &str) {
 #[ignore = "needs permission to mount"]
 async fn a_job_that_fills_the_disk_is_told_so_and_the_node_recovers() {
     let mut node = Node::start();
-    for (command, code) in [
-        (FILLERS[0], "JobFailed"),
-        (FILLERS[1], "JobFailed"),
-        ("cat /dev/zero >fill; true", "DiskFull"),
+    for (command, codes) in [
+        (FILLERS[0], &["JobFailed", "DiskFull"][..]),
+        (FILLERS[1], &["JobFailed", "DiskFull"]),
+        ("cat /dev/zero >fill; true", &["DiskFull"]),
     ] {
         let job = node.submit(command).await;
         node.agent.until(&job, Phase::Exited).await;
         let errors = node.agent.finish(&job).await.errors;
-        assert_eq!(
-            (errors.len(), errors[0].code.as_str()),
-            (1, code),
-            "{errors:?}"
-        );
+        let found: Vec<&str> = errors.iter().map(|error| error.code.as_str()).collect();
+        assert_eq!(found, codes, "{errors:?}");
         assert!(
             errors[0].message.contains("The job filled the disk"),
             "{errors:?}"

@@ -16,7 +16,7 @@ use super::error::LaunchError;
 use super::preflight::Preflight;
 use super::shell;
 use super::task_plan::{LaunchPlan, Purpose, TaskPlan};
-use crate::layout::environment::Environment;
+use crate::layout::environment::{Environment, quote};
 use crate::layout::{Layout, Mpi};
 
 /// Variable by which a user says which MPI it is.
@@ -41,26 +41,13 @@ impl Mpi {
         }
     }
 
-    /// Hosts with their numbers of processes, as this MPI reads them.
-    fn hosts(self, hosts: &[(String, usize)]) -> String {
-        match self {
-            // Before 2.0 it takes `HOST:COUNT` for a name; all versions count a repeated host.
-            Mpi::OpenMpi => {
-                let repeated = |(host, count): &(String, usize)| vec![host.clone(); *count];
-                let words: Vec<String> = hosts.iter().flat_map(repeated).collect();
-                words.join(",")
-            }
-            Mpi::Mpich | Mpi::Intel => counted(hosts),
-        }
-    }
-
-    /// The words before the program, for so many processes on these hosts.
+    /// The words before the program. `hosts` is a file for Open MPI, and a list for the others.
     fn arguments(self, count: &str, hosts: &str) -> Vec<String> {
         let words: &[&str] = match self {
             // Ranks have threads of their own: binding each to a core, the default, would starve
             // them.
             Mpi::OpenMpi => &[
-                "--host",
+                "--hostfile",
                 hosts,
                 "-np",
                 count,
@@ -122,7 +109,14 @@ pub(super) fn plan(context: &Context<'_>, ranks: Ranks) -> Result<LaunchPlan, La
             .map(|name| format!("export {name}=\"${{{SAVED}{name}-${name}}}\"; "))
             .collect();
         let rank = format!("{prelude}{restore}{command}");
-        let arguments = mpi.arguments(&count.to_string(), &mpi.hosts(&hosts));
+        let (preparation, hosts) = match mpi {
+            Mpi::OpenMpi => {
+                let file = context.layout.rank_hostfile().display().to_string();
+                (format!("{} && exec ", write_hostfile(&hosts, &file)), file)
+            }
+            Mpi::Mpich | Mpi::Intel => (String::new(), counted(&hosts)),
+        };
+        let arguments = mpi.arguments(&count.to_string(), &hosts);
         let mut words: Vec<&str> = arguments.iter().map(String::as_str).collect();
         words.extend([shell::BASH, "-c", &rank]);
         let chosen = mpi.program().filter(|_| env.contains_key(OVERRIDE));
@@ -130,13 +124,31 @@ pub(super) fn plan(context: &Context<'_>, ranks: Ranks) -> Result<LaunchPlan, La
             Some(name) => format!("\"$(command -v {name} || echo mpirun)\""),
             None => "mpirun".to_owned(),
         };
-        format!("{program} {}", shell::command(&words, ""))
+        format!("{preparation}{program} {}", shell::command(&words, ""))
     } else {
         command
     };
     plan.tasks
         .push(context.task("main".to_owned(), command, "", env));
     Ok(plan)
+}
+
+/// The command that writes a host file for Open MPI. `--host` is no alternative: with it, Open MPI
+/// 5.0.7 finds no slots on the local node if an address names that node.
+fn write_hostfile(hosts: &[(String, usize)], file: &str) -> String {
+    // Agents can share a host, and Open MPI refuses two lines for one.
+    let mut slots: Vec<(&str, usize)> = Vec::new();
+    for (host, count) in hosts {
+        match slots.iter_mut().find(|(known, _)| known == host) {
+            Some((_, sum)) => *sum += count,
+            None => slots.push((host, *count)),
+        }
+    }
+    let lines: String = slots
+        .iter()
+        .map(|(host, count)| format!(" {}", quote(&format!("{host} slots={count}"))))
+        .collect();
+    format!("printf '%s\\n'{lines} >{}", quote(file))
 }
 
 /// The words that bring a rank to its directory, where the job names one.

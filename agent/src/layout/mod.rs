@@ -451,6 +451,11 @@ impl Layout {
             .map(|output| &output.path)
     }
 
+    /// The host file of the `mpirun` that the agent starts, with one slot for each rank.
+    pub(crate) fn rank_hostfile(&self) -> PathBuf {
+        self.job_root.join(".mpi-hosts")
+    }
+
     /// Names in the scratch directory that are the agent's.
     #[must_use]
     pub fn own_names(&self) -> Vec<String> {
@@ -460,6 +465,7 @@ impl Layout {
             &self.shared_temp,
             &temp,
             &self.hostfile,
+            &self.rank_hostfile(),
             &self.programs,
             &self.run_socket,
             &self.script_path(),

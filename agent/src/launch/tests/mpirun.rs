@@ -24,21 +24,36 @@ fn rank(command: &str) -> String {
     format!("-wdir / /bin/bash -c {}", quote(&script))
 }
 
+/// The start of Open MPI's command, with these lines in its host file.
+fn open_mpi(lines: &str, count: usize) -> String {
+    let file = "/d/jobs/0d1e2f304152-1/.mpi-hosts";
+    format!(
+        "printf '%s\\n' {lines} >{file} && exec mpirun --hostfile {file} -np {count} --map-by slot --bind-to none"
+    )
+}
+
+#[test]
+fn nodes_with_one_address_share_a_line_of_the_host_file() {
+    let nodes = [TWO[0], (TWO[1].0, TWO[0].1, TWO[1].2)];
+    let command = under(Mpi::OpenMpi, &nodes, mpi("hostname", 3));
+    let start = open_mpi("'10.0.0.4 slots=3'", 3);
+    assert!(command.starts_with(&start), "{command}");
+}
+
 #[test]
 fn each_mpirun_gets_its_own_arguments() {
     let command = "python x.py --rank $OMPI_COMM_WORLD_RANK && echo 'done'";
+    let open_mpi = open_mpi("'10.0.0.4 slots=3' '10.0.0.5 slots=2'", 5);
+    let hydra = "mpirun -genvnone -hosts 10.0.0.4:3,10.0.0.5:2 -n 5";
     let cases = [
-        (
-            Mpi::OpenMpi,
-            "--host 10.0.0.4,10.0.0.4,10.0.0.4,10.0.0.5,10.0.0.5 -np 5 --map-by slot --bind-to none",
-        ),
-        (Mpi::Mpich, "-genvnone -hosts 10.0.0.4:3,10.0.0.5:2 -n 5"),
-        (Mpi::Intel, "-genvnone -hosts 10.0.0.4:3,10.0.0.5:2 -n 5"),
+        (Mpi::OpenMpi, &*open_mpi),
+        (Mpi::Mpich, hydra),
+        (Mpi::Intel, hydra),
     ];
-    for (flavour, arguments) in cases {
+    for (flavour, start) in cases {
         assert_eq!(
             under(flavour, TWO, mpi(command, 5)),
-            format!("mpirun {arguments} {}", rank(command))
+            format!("{start} {}", rank(command))
         );
     }
     let second = assignment(TWO, 1, mpi(command, 0));
@@ -76,7 +91,7 @@ fn python_toolkits_run_their_script_in_every_rank() {
         ..spec()
     };
     let path = "\"${AZ_BATCHAI_JOB_MOUNT_ROOT}/my scripts/train.py\"";
-    let start = "mpirun --host 10.0.0.4,10.0.0.5 -np 2 --map-by slot --bind-to none";
+    let start = open_mpi("'10.0.0.4 slots=1' '10.0.0.5 slots=1'", 2);
     assert_eq!(
         under(Mpi::OpenMpi, TWO, horovod.clone()),
         format!(
@@ -89,7 +104,8 @@ fn python_toolkits_run_their_script_in_every_rank() {
     assert_eq!(
         under(Mpi::OpenMpi, ONE, chainer),
         format!(
-            "mpirun --host 10.0.0.4,10.0.0.4,10.0.0.4,10.0.0.4 -np 4 --map-by slot --bind-to none {}",
+            "{} {}",
+            open_mpi("'10.0.0.4 slots=4'", 4),
             rank(&format!("\"/opt/py\" {path}"))
         )
     );

@@ -144,6 +144,37 @@ fn ranks_of_open_mpi_and_mpich_meet_on_three_hosts() {
 }
 
 #[test]
+#[ignore = "needs micromamba"]
+fn nightly_ranks_of_open_mpi_5_meet_on_one_host_and_on_three() {
+    let (cluster, folder) = open(3);
+    let bin = Path::new(&interpreter("open-mpi-5")).with_file_name("");
+    let program = folder.join("allreduce");
+    let mut compile = Command::new(bin.join("mpicc"));
+    compile.env("OMPI_CC", "cc").arg(data("allreduce.c"));
+    trainyard_e2e::output(compile.arg("-o").arg(&program)).unwrap();
+    let path = format!("{}:$PATH", bin.display());
+    let command = format!(
+        "ompi_info --version | grep -q v5.0.7 && {}",
+        program.display()
+    );
+    for (nodes, ranks_on_first) in [(1, 5), (3, 2)] {
+        let name = format!("on-{nodes}");
+        let settings = json!({"commandLine": command, "processCount": 5});
+        let job = JobFile::of("customMpiSettings", settings)
+            .nodes(nodes)
+            .set("environmentVariables", variables(&[("PATH", &path)]));
+        let (status, lines) = run(&cluster, &name, &job, "stdout.txt");
+        let count = |text| lines.iter().filter(|line| line.contains(text)).count();
+        assert_eq!(
+            (status, count("sum 15"), count("on node-1")),
+            (0, 5, ranks_on_first),
+            "{}",
+            story(&cluster, &name)
+        );
+    }
+}
+
+#[test]
 fn a_job_runs_commands_on_its_nodes_without_ssh() {
     let (cluster, _) = open(2);
     let command = "trainyard-run --all 'echo $TRAINYARD_NODE is $(hostname) as $(id -un)'; \

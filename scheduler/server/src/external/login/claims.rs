@@ -1,122 +1,55 @@
 //! Verifies an ID token, and reads a user's name and groups from the provider's claims. Nothing
 //! here uses the network.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use openidconnect::core::{
-    CoreIdToken, CoreIdTokenVerifier, CoreJsonWebKeySet, CoreJwsSigningAlgorithm as Algorithm,
-};
-use openidconnect::{
-    ClaimsVerificationError as Invalid, ClientId, IssuerUrl, JsonWebKey as _, Nonce,
-    SignatureVerificationError,
-};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use trainyard_shared::names::check_user_id;
 
+use super::signature::signed_claims;
 use crate::config::login::OidcConfig;
 
-/// Only signatures with the provider's public keys are accepted.
-pub(super) const ALGORITHMS: [Algorithm; 9] = [
-    Algorithm::RsaSsaPkcs1V15Sha256,
-    Algorithm::RsaSsaPkcs1V15Sha384,
-    Algorithm::RsaSsaPkcs1V15Sha512,
-    Algorithm::RsaSsaPssSha256,
-    Algorithm::RsaSsaPssSha384,
-    Algorithm::RsaSsaPssSha512,
-    Algorithm::EcdsaP256Sha256,
-    Algorithm::EcdsaP384Sha384,
-    Algorithm::EdDsa,
-];
-
-/// The claims that decide whether a token is valid.
-const DECISIVE: [&str; 7] = ["iss", "sub", "aud", "azp", "exp", "iat", "nonce"];
-
-/// An ID token that is not verified yet.
-struct Token<'a> {
-    claims: Value,
-    /// A copy with only the [`DECISIVE`] claims. The library refuses a token in which any standard
-    /// claim has an unexpected type, as Auth0's `updated_at` has.
-    reduced: CoreIdToken,
-    /// The original header and claims.
-    signed: &'a str,
-    signature: Vec<u8>,
-}
-
-impl<'a> Token<'a> {
-    fn parse(text: &'a str) -> Result<Self, Box<dyn std::error::Error>> {
-        let (signed, signature) = text.rsplit_once('.').ok_or("it is not a JWT")?;
-        let (header, payload) = signed.split_once('.').ok_or("it is not a JWT")?;
-        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part.trim_end_matches('='));
-        let claims: Map<String, Value> = serde_json::from_slice(&decode(payload)?)?;
-        let mut decisive = claims.clone();
-        decisive.retain(|name, _| DECISIVE.contains(&name.as_str()));
-        let payload = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&decisive)?);
-        Ok(Self {
-            claims: Value::Object(claims),
-            reduced: format!("{header}.{payload}.{signature}").parse()?,
-            signed,
-            signature: decode(signature)?,
-        })
-    }
-
-    fn check_signature(
-        &self,
-        verifier: &CoreIdTokenVerifier<'_>,
-    ) -> Result<(), SignatureVerificationError> {
-        let algorithm = self.reduced.signing_alg()?;
-        if !ALGORITHMS.contains(algorithm) {
-            return Err(SignatureVerificationError::DisallowedAlg(format!(
-                "{algorithm:?}"
-            )));
-        }
-        let key = self.reduced.signing_key(verifier)?;
-        key.verify_signature(algorithm, self.signed.as_bytes(), &self.signature)
-    }
-}
-
-/// The claims of a valid ID token. `nonce` is empty in the device flow, which has none.
+/// The claims of a valid ID token. `nonce` is empty in the device flow, which has none. `now_s` is
+/// the Unix time.
 ///
 /// # Errors
 /// What is wrong with the token, to follow the words "the ID token".
 pub(super) fn verify(
     (issuer, client_id): (&str, &str),
-    keys: CoreJsonWebKeySet,
+    keys: &[Value],
     token: &str,
     nonce: &str,
+    now_s: f64,
 ) -> Result<Value, String> {
-    let token = Token::parse(token);
-    let token = token.map_err(|error| format!("is malformed ({error})"))?;
-    let issuer = IssuerUrl::new(issuer.to_owned()).map_err(|error| error.to_string())?;
-    let client = ClientId::new(client_id.to_owned());
-    let verifier = CoreIdTokenVerifier::new_public_client(client.clone(), issuer, keys)
-        .set_other_audience_verifier_fn(|_| true);
-    let signed = token.check_signature(&verifier);
-    signed.map_err(|why| format!("has an invalid signature ({why})"))?;
-    // The signature covers the original, which was just checked, and not the reduced copy.
-    let verifier = verifier.insecure_disable_signature_check();
-    let check_nonce = |found: Option<&Nonce>| {
-        let matches = nonce.is_empty() || found.is_some_and(|it| it.secret() == nonce);
-        matches.then_some(()).ok_or_else(String::new)
-    };
-    let claims = token.reduced.claims(&verifier, check_nonce);
-    let claims = claims.map_err(|error| match error {
-        Invalid::InvalidIssuer(why) => format!("has the wrong issuer: {why}"),
-        Invalid::InvalidAudience(why) => format!("has the wrong audience: {why}"),
-        Invalid::InvalidNonce(_) => "has the nonce of another sign-in".to_owned(),
-        Invalid::Expired(_) => "has expired by the scheduler's clock".to_owned(),
-        other => format!("is invalid ({other})"),
-    })?;
-    let is_ours = match claims.authorized_party() {
-        Some(party) => *party == client,
-        None => claims.audiences().len() == 1,
-    };
-    if !is_ours {
-        return Err("has the wrong audience: it was issued to another client".to_owned());
+    let claims = signed_claims(token, keys)?;
+    if claims["iss"] != issuer {
+        return Err(format!(
+            "has the wrong issuer: {} instead of {issuer}",
+            claims["iss"]
+        ));
     }
-    if !is_subject(claims.subject()) {
-        return Err("has no valid subject".to_owned());
+    let audiences = match &claims["aud"] {
+        Value::Array(all) => all.as_slice(),
+        one => std::slice::from_ref(one),
+    };
+    if !audiences.iter().any(|audience| audience == client_id) {
+        return Err(format!(
+            "has the wrong audience: {} instead of {client_id}",
+            claims["aud"]
+        ));
     }
-    Ok(token.claims)
+    let is_ours = claims["azp"] == client_id || claims["azp"].is_null() && audiences.len() == 1;
+    let expiry_s = claims["exp"].as_f64().filter(|_| claims["iat"].is_number());
+    let problem = if !is_ours {
+        "has the wrong audience: it was issued to another client"
+    } else if expiry_s.ok_or("is malformed (`exp` and `iat` must be numbers)")? <= now_s {
+        "has expired by the scheduler's clock"
+    } else if !nonce.is_empty() && claims["nonce"] != nonce {
+        "has the nonce of another sign-in"
+    } else if !claims["sub"].as_str().is_some_and(is_subject) {
+        "has no valid subject"
+    } else {
+        return Ok(claims);
+    };
+    Err(problem.to_owned())
 }
 
 /// Whether this is a subject as the standard defines it: 1 to 255 printable ASCII characters.
@@ -168,6 +101,8 @@ pub(super) fn has_overage(config: &OidcConfig, claims: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use ring::signature::{Ed25519KeyPair, KeyPair as _};
     use serde_json::json;
 
@@ -196,13 +131,13 @@ mod tests {
         let signed = signed.join(".");
         let signature = URL_SAFE_NO_PAD.encode(key(seed).sign(signed.as_bytes()));
         let x = URL_SAFE_NO_PAD.encode(key(1).public_key());
-        let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": x }] });
-        let keys = serde_json::from_value(keys).unwrap();
+        let keys = [json!({ "kty": "OKP", "crv": "Ed25519", "x": x })];
         verify(
             ("https://id.example", "ty"),
-            keys,
+            &keys,
             &format!("{signed}.{signature}"),
             "n",
+            2.0,
         )
     }
 

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::claims::ALGORITHMS;
+use super::signature::Algorithm;
 use crate::config::login::{OidcConfig, secure_url};
 
 /// What is needed of the discovery document.
@@ -34,10 +34,7 @@ fn lacks(list: &Value, is_usable: impl Fn(&Value) -> bool) -> bool {
 impl Endpoints {
     /// Why sign-ins cannot work, with the remedy, to follow the provider's name.
     pub(super) fn problem(&self, config: &OidcConfig) -> Option<&'static str> {
-        let is_accepted = |name: &Value| {
-            serde_json::from_value(name.clone())
-                .is_ok_and(|algorithm| ALGORITHMS.contains(&algorithm))
-        };
+        let is_accepted = |name: &Value| Algorithm::named(name).is_some();
         let methods = Value::from(self.token_endpoint_auth_methods_supported.clone());
         let urls = [
             &self.authorization_endpoint,

@@ -11,6 +11,7 @@ mod discovery;
 mod gaps;
 mod provider;
 mod rate_limit;
+mod signature;
 
 pub use claims::is_subject;
 pub use gaps::Gaps;

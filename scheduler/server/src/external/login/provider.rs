@@ -6,12 +6,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::header::{ACCEPT, AUTHORIZATION, USER_AGENT};
 use http::request::Builder;
 use http::{Request, StatusCode};
-use openidconnect::{CsrfToken, Nonce, PkceCodeChallenge};
+use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;
@@ -109,6 +112,16 @@ fn text<'a>(json: &'a Value, key: &str) -> &'a str {
     json[key].as_str().unwrap_or_default()
 }
 
+/// An unguessable value for a URL.
+fn random_text<const BYTES: usize>() -> Result<String, Status> {
+    let mut bytes = [0; BYTES];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map_err(|_| {
+        Status::internal("the system's random number generator failed; sign in again")
+    })?;
+    Ok(URL_SAFE_NO_PAD.encode(bytes))
+}
+
 impl Provider {
     pub(super) fn new(config: &OidcConfig) -> Result<Self, String> {
         let roots = config.ca.as_deref().map(read_ca).transpose();
@@ -197,7 +210,8 @@ impl Provider {
         now_s: i64,
     ) -> Result<(LoginFlow, StartSingleSignOnResponse), Status> {
         let endpoints = self.endpoints().await?;
-        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+        let verifier = random_text::<32>()?;
+        let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
         let others = self.config.scopes.iter().filter(|it| *it != "openid");
         let scope = others.fold("openid".to_owned(), |all, one| format!("{all} {one}"));
         let common = [
@@ -206,9 +220,9 @@ impl Provider {
             ("code_challenge_method", "S256"),
         ];
         let mut flow = LoginFlow {
-            id: CsrfToken::new_random().into_secret(),
+            id: random_text::<16>()?,
             issuer: self.config.issuer.clone(),
-            verifier: verifier.into_secret(),
+            verifier,
             redirect_uri: redirect_uri.to_owned(),
             ..LoginFlow::default()
         };
@@ -243,7 +257,7 @@ impl Provider {
             response.lifetime_seconds = number("expires_in").unwrap_or(FLOW_S).min(FLOW_S);
             text(&device, "device_code").clone_into(&mut flow.device_code);
         } else {
-            flow.nonce.clone_from(Nonce::new_random().secret());
+            flow.nonce = random_text::<16>()?;
             let mut url = self.url(&endpoints.authorization_endpoint)?;
             url.query_pairs_mut().extend_pairs(common).extend_pairs([
                 ("response_type", "code"),
@@ -302,10 +316,12 @@ impl Provider {
         tokens: &Value,
     ) -> Result<Progress, Status> {
         let config = &self.config;
-        let keys = serde_json::from_value(self.get(&endpoints.jwks_uri, None).await?);
-        let keys = keys.map_err(|_| self.unavailable("its key set is malformed"))?;
+        let key_set = self.get(&endpoints.jwks_uri, None).await?;
+        let keys = key_set["keys"].as_array();
+        let keys = keys.ok_or_else(|| self.unavailable("its key set is malformed"))?;
+        let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
         let parties = (config.issuer.as_str(), self.client(flow).id.as_str());
-        let id = claims::verify(parties, keys, text(tokens, "id_token"), &flow.nonce);
+        let id = claims::verify(parties, keys, text(tokens, "id_token"), &flow.nonce, now_s);
         let id = id.map_err(|why| {
             refused(&format!(
                 "the identity provider's ID token {why}; ask an administrator to check [oidc] in scheduler.toml"

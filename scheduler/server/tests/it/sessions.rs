@@ -151,32 +151,13 @@ async fn a_silent_node_is_lost_and_its_job_runs_elsewhere() {
     let admin = group.admin(0);
     furnish(&admin, 2).await;
     let mut silent = agent(&group, 0).await;
-    let job = create_job(&admin, "j").await;
-    silent.desired(|d| !d.assignments.is_empty()).await;
+    let assigned = silent.desired(|d| !d.assignments.is_empty());
+    let (job, _) = tokio::join!(create_job(&admin, "j"), assigned);
     // node-2 comes, beats, and gets the job when the lease and the fence of node-1 have passed.
     let channel = group.channel(0, "nodes/node-2");
     let hello = FakeAgent::hello("node-2", "127.0.0.1:1");
     let mut other = FakeAgent::open(channel, hello).await.unwrap();
-    let desired = within("the second attempt", async {
-        let mut beat = tokio::time::interval(Duration::from_millis(200));
-        let mut sequence = 0;
-        loop {
-            tokio::select! {
-                _ = beat.tick() => {
-                    sequence += 1;
-                    other.send(agent_message::Kind::Heartbeat(Heartbeat { sequence, ..Default::default() })).await;
-                }
-                message = other.next() => {
-                    if let scheduler_message::Kind::Desired(desired) = message.unwrap()
-                        && !desired.assignments.is_empty()
-                    {
-                        break desired;
-                    }
-                }
-            }
-        }
-    })
-    .await;
+    let desired = other.desired(|d| !d.assignments.is_empty()).await;
     assert_eq!(desired.assignments[0].attempt, 2);
     let lost = NodeServiceClient::new(admin.clone())
         .get_node(GetNodeRequest {

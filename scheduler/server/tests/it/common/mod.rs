@@ -27,6 +27,8 @@ use trainyard_scheduler::daemon::run::{Daemon, RunError};
 
 /// How long anything may take before a test gives up.
 pub const LIMIT: Duration = Duration::from_secs(20);
+/// The sequence number of the heartbeats whose acknowledgements tests do not see.
+const KEEP_ALIVE: u64 = u64::MAX;
 
 /// Awaits with a limit.
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -107,7 +109,7 @@ impl Group {
         config.raft.election_ticks = 20;
         config.lease.lease_ms = 3_000;
         config.lease.fence_ms = 500;
-        // These agents send heartbeats only when a test asks for one: none of them may seem silent
+        // These agents send heartbeats only on request or in `desired`: none of them may seem silent
         // before its lease is over.
         config.lease.heartbeat_ms = 1_000;
         (self.adjust)(&mut config);
@@ -327,9 +329,16 @@ impl FakeAgent {
         if let Some(first) = self.first.take() {
             return Ok(first);
         }
-        match within("a message", self.inbound.message()).await? {
-            Some(message) => Ok(message.kind.unwrap()),
-            None => Err(Status::ok("the end of the session")),
+        loop {
+            let message = within("a message", self.inbound.message()).await?;
+            match message
+                .ok_or(Status::ok("the end of the session"))?
+                .kind
+                .unwrap()
+            {
+                scheduler_message::Kind::HeartbeatAck(ack) if ack.sequence == KEEP_ALIVE => {}
+                kind => return Ok(kind),
+            }
         }
     }
 
@@ -348,15 +357,29 @@ impl FakeAgent {
         }
     }
 
-    /// Waits for a desired view that satisfies `accept`.
+    /// Waits for a desired view that satisfies `accept`. Sends heartbeats meanwhile, so that a slow
+    /// disk does not cost the node its lease.
     pub async fn desired(&mut self, accept: impl Fn(&Desired) -> bool) -> Desired {
-        loop {
-            if let scheduler_message::Kind::Desired(desired) = self.next().await.unwrap()
-                && accept(&desired)
-            {
-                return desired;
+        within("the desired view", async {
+            loop {
+                let Ok(message) =
+                    tokio::time::timeout(Duration::from_millis(200), self.next()).await
+                else {
+                    let heartbeat = Heartbeat {
+                        sequence: KEEP_ALIVE,
+                        ..Default::default()
+                    };
+                    self.send(agent_message::Kind::Heartbeat(heartbeat)).await;
+                    continue;
+                };
+                if let scheduler_message::Kind::Desired(desired) = message.unwrap()
+                    && accept(&desired)
+                {
+                    return desired;
+                }
             }
-        }
+        })
+        .await
     }
 
     /// Reports one attempt as the whole view.

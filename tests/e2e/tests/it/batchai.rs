@@ -283,11 +283,9 @@ fn programs_that_name_azure_send_their_files_by_the_shim() {
     assert_eq!(said, expected);
 }
 
-/// Drives every operation of the SDK, where a copy of that program lies beside the checkout.
 #[test]
-#[ignore = "needs TRAINYARD_BATCHAI_CHECK"]
 fn every_operation_of_the_sdk_works() {
-    let check = original("TRAINYARD_BATCHAI_CHECK");
+    let check = repository().join("tests/data/batchai/sdk-check.py");
     let script = format!(
         "{} {} http://127.0.0.1:8444 --token $(cat {DATA}/clients/admin/token) --share data 1>&2\n",
         installed("batchai", "python").display(),
@@ -296,12 +294,12 @@ fn every_operation_of_the_sdk_works() {
     beside_a_group(folder().path(), "", &script);
 }
 
-/// Runs public programs of 2018, where a copy of them lies beside the checkout: each has a
+/// Runs public programs of 2018, from `TRAINYARD_BATCHAI_PROGRAMS`: each has a
 /// directory with a script `run`, and in `dev` the flags that say what its names mean here.
 #[test]
 #[ignore = "needs tests/setup-frameworks and TRAINYARD_BATCHAI_PROGRAMS"]
 fn public_programs_run_as_they_are() {
-    let programs = original("TRAINYARD_BATCHAI_PROGRAMS");
+    let programs = PathBuf::from(std::env::var_os("TRAINYARD_BATCHAI_PROGRAMS").unwrap());
     let mut count = 0;
     for program in fs::read_dir(&programs).unwrap() {
         let program = program.unwrap().path();
@@ -324,11 +322,4 @@ fn public_programs_run_as_they_are() {
         count += 1;
     }
     assert!(count > 0, "no program in {}", programs.display());
-}
-
-/// The path in an environment variable that `tests/run` sets if it finds a copy next to the
-/// checkout.
-fn original(variable: &str) -> PathBuf {
-    let path = std::env::var_os(variable);
-    PathBuf::from(path.unwrap_or_else(|| panic!("needs {variable}")))
 }

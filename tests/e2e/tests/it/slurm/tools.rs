@@ -55,13 +55,11 @@ fn assert_completed(site: &Site, job: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs TRAINYARD_SLURM_CHECK"]
 fn nightly_every_case_of_the_check_passes() {
     let site = site(Some("slurm-tools"));
-    let check = std::env::var("TRAINYARD_SLURM_CHECK").unwrap();
     let host = site.cluster.net().address();
     let script =
-        format!("python '{check}' --gpus --nodes --parallel 2 --patience 200 --host {host}");
+        format!("python check.py --gpus --nodes --parallel 2 --patience 200 --host {host}");
     let report = run_long(&site, &script);
     assert!(report.ends_with(" passed, 0 failed\n"), "{report}");
     assert!(!report.contains("skip "), "{report}");

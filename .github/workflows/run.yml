@@ -5,7 +5,7 @@ on:
   workflow_call:
     inputs:
       steps:
-        description: Steps of tests/run, separated by spaces. Empty for the default steps.
+        description: Steps of tests/run, separated by spaces. Empty for `all`.
         type: string
         default: ""
 

@@ -68,6 +68,7 @@ fn named(file: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs prometheus"]
 async fn prometheus_knows_every_metric_that_we_name_and_tells_of_a_lost_node() {
     let group = Group::start_with(3, |config| {
         config.http = Some(HttpConfig {
@@ -145,6 +146,7 @@ async fn prometheus_knows_every_metric_that_we_name_and_tells_of_a_lost_node() {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus"]
 async fn rules_and_metrics_pass_promtool() {
     let check = async |arguments: &[&str], input: Option<&Path>| {
         let input = input.map_or_else(Stdio::null, |path| fs::File::open(path).unwrap().into());

@@ -1,8 +1,8 @@
 //! Batch AI's own job files and schemas, which are not part of this repository: what they hold is
 //! read as it is.
 //!
-//! `tests/run` sets the environment variables, and runs these tests, if it finds a copy next to the
-//! checkout.
+//! `docs/dev/development.md` names their source. `tests/run` runs these tests if the environment
+//! variables are set.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Names the directory with the copy; `tests/run` sets it.
+/// Names the directory with the copy. `docs/dev/development.md` names its source.
 const RECIPES: &str = "TRAINYARD_BATCHAI_RECIPES";
 
 /// All of them, each with a name that a job may have.

@@ -38,7 +38,7 @@ fn checkout() -> TempDir {
     let command = binary(Binary::Command).unwrap();
     std::os::unix::fs::symlink(
         command.parent().unwrap(),
-        directory.path().join("target/quickstart"),
+        directory.path().join("target/debug"),
     )
     .unwrap();
     directory
@@ -178,7 +178,7 @@ fn the_readme_getting_started_and_the_tutorial_run_in_sequence_as_printed() {
 #[test]
 fn neighbours_have_their_own_dashboards_and_a_restart_revokes_the_link() {
     let script = r#"
-        PATH=$PWD/target/quickstart:$PATH
+        PATH=$PWD/target/debug:$PATH
         dev() { start $1.log trainyard dev --schedulers 1 --nodes 0 --data $1 --port $2; }
         dev a 7401; dev b 7400
         a=$(link a.log) old=$(link b.log)
@@ -198,7 +198,7 @@ fn neighbours_have_their_own_dashboards_and_a_restart_revokes_the_link() {
 #[test]
 fn wrong_defaults_are_named_and_only_a_terminal_gets_local_times() {
     let script = r#"
-        export PATH=$PWD/target/quickstart:$PATH TRAINYARD_CONFIG=a/clients/admin/config.toml TZ=JST-9
+        export PATH=$PWD/target/debug:$PATH TRAINYARD_CONFIG=a/clients/admin/config.toml TZ=JST-9
         start a.log trainyard dev --schedulers 1 --nodes 0 --data a --no-http
         trainyard 2>&1 | grep -qx 'Daily use:'
         trainyard workspace create demo >/dev/null

@@ -74,6 +74,16 @@ fn a_job_goes_on_through_restarts_and_while_others_lack_memory(
     on_machine(cluster, &stop_and_start);
     cluster.machine(MACHINE).wait_ready(3).unwrap();
 
+    // Without these, a shutdown would stop the scope while the agent is still stopping its tasks.
+    let scope = on_machine(
+        cluster,
+        "systemctl show --property=Before,Delegate trainyard-jobs.scope",
+    );
+    assert!(
+        scope.contains(UNIT) && scope.contains("Delegate=yes"),
+        "{scope}"
+    );
+
     // systemd changes the slice, and leaves the limits in the delegated scope alone.
     let limits = format!(
         "systemctl set-property --runtime trainyard.slice CPUWeight=90 && cd {SCOPE} && cat cgroup.subtree_control && ls */pids.max | wc -l"

@@ -9,6 +9,7 @@ use trainyard_runtime::copy::Flaw;
 
 use super::source::{Source, join};
 use super::warnings::Warnings;
+use crate::api::errors::is_no_file;
 use crate::error::Error;
 
 /// How long a changing file is tried. It is tried at least twice.
@@ -20,6 +21,23 @@ pub(super) const GROWING: &str = "is still being written; the copy has what was 
 /// The warning for a change to one part of a multi-file copy.
 pub(super) const MIXED: &str =
     "changed during the copy, so the copied files may not belong together; copy them again";
+
+/// The warning for an entry that was listed, and was gone when its turn came.
+pub(super) const DELETED: &str = "is skipped, because it was deleted or renamed during the copy";
+
+/// Whether `error` means that a listed entry has been deleted. A deleted job or storage gives the
+/// same error, so a directory above the entry must still exist.
+pub(super) async fn is_deleted(source: &impl Source, mut path: &str, error: &Error) -> bool {
+    let is_missing = |error: &Error| matches!(error, Error::Remote(status) if is_no_file(status));
+    while is_missing(error) && !path.is_empty() {
+        path = path.rsplit_once('/').unwrap_or_default().0;
+        match source.entries(path).await {
+            Err(error) if is_missing(&error) => {}
+            listed => return listed.is_ok(),
+        }
+    }
+    false
+}
 
 /// The tries of one file.
 pub(super) struct Tries {

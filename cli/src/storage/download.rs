@@ -9,7 +9,7 @@ use trainyard_proto::v1::{FileAttributes, FileCheck};
 use trainyard_runtime::copy::Flaw;
 use trainyard_shared::text::file_name;
 
-use super::changes::{self, Before, GROWING, Tries};
+use super::changes::{self, Before, DELETED, GROWING, Tries};
 use super::destination::{Destination, incomplete_name};
 use super::progress::Progress;
 use super::selection::{Item, Selection};
@@ -67,7 +67,6 @@ pub(crate) async fn download(
             .map(|(_, item)| item.info.size_bytes)
             .fold(0, u64::saturating_add),
     );
-    let count = files.len();
     let steps = files.into_iter().map(|(path, item)| {
         let (source, destination, progress) =
             (source.clone(), Arc::clone(&destination), progress.clone());
@@ -78,6 +77,10 @@ pub(crate) async fn download(
     });
     let outcomes = all("files", steps, &progress).await?;
     progress.stop();
+    let count = outcomes
+        .iter()
+        .filter(|(.., outcome)| !matches!(outcome, Outcome::Deleted))
+        .count();
     let selected: BTreeSet<&PathBuf> = outcomes.iter().map(|(path, ..)| path).collect();
     for (path, _, outcome) in &outcomes {
         if matches!(outcome, Outcome::Copied { .. }) && !selected.contains(&incomplete_name(path)) {
@@ -93,7 +96,13 @@ pub(crate) async fn download(
     for path in refused {
         warnings.add(path, "did not keep its permissions or modification time, because the local file system refused them");
     }
+    let has_deleted = warnings.0.iter().any(|warning| warning.ends_with(DELETED));
     warnings.print();
+    if count == 0 && has_deleted {
+        return Err(Error::failure(
+            "all selected files were deleted or renamed during the copy; list the files again",
+        ));
+    }
     changes::refuse(flawed, count)?;
     progress.finish(count);
     Ok(())
@@ -108,6 +117,8 @@ enum Outcome {
     },
     /// The file was not copied, for this reason.
     Flawed(String),
+    /// The file no longer exists.
+    Deleted,
 }
 
 /// Warns about what changed during the download. Returns the paths whose attributes were refused,
@@ -127,6 +138,7 @@ async fn review(
     let has_several = outcomes.len() > 1;
     for (path, item, outcome) in outcomes {
         match outcome {
+            Outcome::Deleted => changed.add(&path, DELETED),
             Outcome::Flawed(text) => flawed.add(&path, &text),
             Outcome::Copied {
                 has_attributes,
@@ -172,6 +184,11 @@ async fn copy(
     let check = loop {
         let check = match source.fetch(&item.remote, &part, progress).await {
             Ok(check) => check,
+            Err(error) if changes::is_deleted(source, &item.remote, &error).await => {
+                part.clear()?;
+                part.abandon();
+                return Ok(Outcome::Deleted);
+            }
             Err(error) => {
                 part.abandon();
                 return Err(error);
@@ -205,4 +222,77 @@ async fn copy(
             }
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::FileInfo;
+
+    use super::*;
+    use crate::storage::destination::PartialFile;
+    use crate::storage::source::Listing;
+
+    /// Lists a file that exists, and a file and a directory that do not.
+    #[derive(Clone)]
+    struct Rotating {
+        is_job_deleted: bool,
+    }
+
+    fn missing() -> Error {
+        tonic::Status::not_found("missing").into()
+    }
+
+    impl Source for Rotating {
+        async fn entries(&self, directory: &str) -> Result<Listing, Error> {
+            if self.is_job_deleted || !directory.is_empty() {
+                return Err(missing());
+            }
+            let files = ["kept", "old-file", "old-directory"].map(|name| FileInfo {
+                name: name.into(),
+                is_directory: name.ends_with("directory"),
+                ..FileInfo::default()
+            });
+            Ok(Listing {
+                files: files.into(),
+                ..Listing::default()
+            })
+        }
+
+        async fn fetch(
+            &self,
+            path: &str,
+            _: &PartialFile,
+            _: &Progress,
+        ) -> Result<FileCheck, Error> {
+            (path == "kept")
+                .then(FileCheck::default)
+                .ok_or_else(missing)
+        }
+    }
+
+    #[tokio::test]
+    async fn deleted_files_are_skipped_unless_nothing_is_left_or_the_job_is_gone() {
+        for (pattern, is_job_deleted, succeeds) in [
+            ("*", false, true),
+            ("old-*", false, false),
+            ("*", true, false),
+        ] {
+            let (mut selection, to) = (Selection::default(), tempfile::tempdir().unwrap());
+            let before = Rotating {
+                is_job_deleted: false,
+            };
+            selection
+                .add_matches(&before, "", pattern, Path::new(""))
+                .await
+                .unwrap();
+            assert_eq!(selection.warnings.0, [format!("old-directory {DELETED}")]);
+            let result = download(&Rotating { is_job_deleted }, selection, to.path()).await;
+            assert_eq!(result.is_ok(), succeeds, "{pattern}: {result:?}");
+            if succeeds {
+                let copied = std::fs::read_dir(&to).unwrap();
+                let names: Vec<_> = copied.map(|entry| entry.unwrap().file_name()).collect();
+                assert_eq!(names, ["kept"]);
+            }
+        }
+    }
 }

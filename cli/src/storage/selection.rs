@@ -11,6 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use trainyard_proto::v1::FileInfo;
 use trainyard_shared::text::file_name::decode;
 
+use super::changes::{DELETED, is_deleted};
 use super::destination::outside;
 use super::pattern;
 use super::source::{Source, join};
@@ -74,7 +75,14 @@ impl Selection {
         let mut matched = false;
         let mut waiting = vec![String::new()];
         while let Some(directory) = waiting.pop() {
-            let found = children(source, &join(base, &directory)).await?;
+            let found = if directory.is_empty() {
+                children(source, &join(base, "")).await?
+            } else {
+                let found = self
+                    .children_unless_deleted(source, &join(base, &directory))
+                    .await?;
+                found.unwrap_or_default()
+            };
             if pattern == "*" {
                 self.directories
                     .insert(join(base, &directory), names(&found));
@@ -106,7 +114,9 @@ impl Selection {
                 continue;
             }
             if item.info.is_directory && !is_link {
-                let found = children(source, &item.remote).await?;
+                let Some(found) = self.children_unless_deleted(source, &item.remote).await? else {
+                    continue;
+                };
                 self.directories.insert(item.remote.clone(), names(&found));
                 waiting.extend(
                     found
@@ -121,6 +131,21 @@ impl Selection {
             }
         }
         Ok(())
+    }
+
+    /// The entries of a directory that an earlier listing has shown.
+    async fn children_unless_deleted(
+        &mut self,
+        source: &impl Source,
+        directory: &str,
+    ) -> Result<Option<Vec<Item>>, Error> {
+        match children(source, directory).await {
+            Err(error) if is_deleted(source, directory, &error).await => {
+                self.warnings.add(decode(directory), DELETED);
+                Ok(None)
+            }
+            found => found.map(Some),
+        }
     }
 
     /// Replaces the links that would dangle in the copy with their content, where the node can read

@@ -51,7 +51,7 @@ impl Listing {
 /// Remote files. Paths are relative, and encoded by [`file_name::encode`].
 pub(crate) trait Source: Clone + Send + Sync + 'static {
     /// Lists a directory.
-    async fn entries(&self, directory: &str) -> Result<Listing, Error>;
+    fn entries(&self, directory: &str) -> impl Future<Output = Result<Listing, Error>> + Send;
 
     /// Describes a file or directory. `None`: it does not exist.
     async fn describe(&self, path: &str) -> Result<Option<FileInfo>, Error> {

@@ -6,6 +6,7 @@ import sys
 import unittest
 import warnings
 from pathlib import Path
+from unittest import mock
 
 from contexts import Project, command, write
 
@@ -54,6 +55,17 @@ class Copies(Project):
             self.assertWarnsRegex(UserWarning, f"{name} (changed|is still being written)", list, job.read(name, directory="output"))
         self.assertEqual(command("job", "file", "get", job.name, "train.log").returncode, 0)
         self.assertEqual(job.download("train.log"), [Path("train.log")])
+
+    def test_a_file_that_is_deleted_after_the_listing_is_skipped(self) -> None:
+        job = self.client.run("cd $TRAINYARD_OUTPUT; touch a b c", gpus=0).wait()
+        results = Path(self.workspace.storage_bindings[0].host_path, job.message.job_output_directory_path_segment, "outputs/results")
+
+        def delete_first(name):
+            (results / "b").unlink(missing_ok=True)
+            return name
+
+        with mock.patch("trainyard._download.local_name", delete_first), self.assertWarnsRegex(UserWarning, "b is skipped"):
+            self.assertEqual(job.download(), [Path("a"), Path("c")])
 
     def test_uploads(self) -> None:
         write(GOOD)

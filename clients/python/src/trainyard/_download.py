@@ -21,6 +21,7 @@ from .v1 import services_pb2
 MAX_DEPTH = 32
 PATIENCE_S, PAUSE_S = 5.0, 0.5
 """How long a changing file is tried. It is tried at least twice."""
+DELETED = "is skipped, because it was deleted or renamed during the copy"
 Found = list[tuple[list[str], services_pb2.FileInfo]]
 
 
@@ -36,11 +37,19 @@ def fits(pattern: list[str], path: list[str], *, is_directory: bool) -> bool:
 
 def find(job: JobStatus, directory: str, pattern: list[str], attempt: int, *, is_quiet: bool = False) -> Steps[Found]:
     """Returns the files and directories that match, with their paths."""
-    found = []
+    found: Found = []
     waiting: list[list[str]] = [[]]
     while waiting:
         above = waiting.pop()
-        answer = yield from listing(job, directory, "/".join(above), attempt)
+        try:
+            answer = yield from listing(job, directory, "/".join(above), attempt)
+        except NotFoundError:
+            if not above:
+                raise
+            if not is_quiet:
+                warn(f"{job.name}: {'/'.join(above)} {DELETED}")
+            found = [entry for entry in found if entry[0] != above]
+            continue
         for file in [] if is_quiet else answer.unreadable:
             if fits(pattern, path := [*above, file.name], is_directory=False):
                 warn(f"{job.name}: {'/'.join(path)} is skipped, because it is a special file or a link that cannot be followed")
@@ -82,11 +91,20 @@ def download(
                 request = services_pb2.StreamLogsRequest(
                     name=job.name, output_directory_id=candidate, directory="/".join(parts[:-1]), file=file.name, attempt=attempt
                 )
-                checks["/".join(parts)], flaw = yield from copy(request, file, target)
+                try:
+                    checks["/".join(parts)], flaw = yield from copy(request, file, target)
+                except TrainyardError as error:
+                    if error.code != "NOT_FOUND" and error.reason != "NO_FILE":
+                        raise
+                    # If the whole job is gone, the second listing fails.
+                    warn(f"{job.name}: {'/'.join(parts)} {DELETED}")
+                    continue
                 copies.append(target)
                 flaws += [f"{'/'.join(parts)} {flaw}"] if flaw else []
         if flaws:
             raise TrainyardError(f"{job.name}: {'; '.join(flaws)}; download again when the writing has finished", code="DATA_LOSS")
+        if not copies and any(not file.is_directory for _, file in found):
+            raise NotFoundError(f"{job.name}: all selected files were deleted or renamed during the copy", code="NOT_FOUND")
         if found:
             compare(job, found, (yield from find(job, candidate, pattern, attempt, is_quiet=True)), checks)
             return copies

@@ -2,7 +2,7 @@
 //!
 //! A stopping agent normally leaves its tasks running. During a shutdown they would be signalled
 //! only after the network and all mounts are gone, which is too late to save anything and delays
-//! the shutdown. The agent therefore stops them first.
+//! the shutdown. The agent therefore stops them first, and waits for their uploads.
 //!
 //! The schedulers requeue the jobs as soon as they are notified, so they are notified only if every
 //! task is known to be dead. Otherwise the lease or the next boot ID proves it. The supervisor has
@@ -11,9 +11,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
 use trainyard_runtime::daemon::spawn;
 
@@ -21,6 +22,7 @@ use crate::layout::Dirs;
 use crate::node::host::Host;
 use crate::observed::condition::error;
 use crate::process::shim::{self, Adopted, ExitRecord, Handle, Leftover};
+use crate::storage::volumes::remote::uploads::Uploads;
 use crate::supervisor::Event;
 
 /// Longest waits for tasks to stop, for them to be killed, and for the schedulers. The unit's
@@ -28,6 +30,8 @@ use crate::supervisor::Event;
 pub(super) const STOP_MAX: Duration = Duration::from_secs(40);
 const KILL_MAX: Duration = Duration::from_secs(5);
 const TELL_MAX: Duration = Duration::from_secs(4);
+/// How long after the longest wait for tasks their uploads may continue. Includes `KILL_MAX`.
+const UPLOAD_MAX: Duration = Duration::from_secs(10);
 /// The longest grace time of a job. Slurm enforces its own limit.
 const GRACE_MAX: Duration = Duration::from_secs(3_600);
 
@@ -53,8 +57,11 @@ pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>, stop_m
         let condition = error("ShuttingDown", "the host is shutting down".to_owned());
         host.observed.set_conditions("shutdown", vec![condition]);
     }
+    let deadline = Instant::now() + stop_max + UPLOAD_MAX;
     let _ = timeout(stop_max, end_tasks(&host.dirs, Handle::stop)).await;
-    if timeout(KILL_MAX, end_tasks(&host.dirs, Handle::kill)).await != Ok(true) {
+    let killed = timeout(KILL_MAX, end_tasks(&host.dirs, Handle::kill)).await;
+    finish_uploads(host, deadline).await;
+    if killed != Ok(true) {
         warn!(
             "some tasks may still be running; their jobs will be queued again when the lease expires or the host has rebooted"
         );
@@ -66,6 +73,28 @@ pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>, stop_m
         true => info!("the schedulers were notified that the host is shutting down"),
         false => info!("no scheduler confirmed the shutdown"),
     }
+}
+
+/// Waits until the object stores have what the tasks saved. Uploads that miss the deadline are
+/// cancelled, because they could replace the files of the next attempt.
+async fn finish_uploads(host: &Host, deadline: Instant) {
+    let mut waits = JoinSet::new();
+    for target in host.mounted.targets() {
+        let daemon = host.mounted.daemon(&target);
+        if !daemon.has_cache() {
+            continue;
+        }
+        waits.spawn(async move {
+            // As for a shared mount: the agent's own logs may still be open.
+            let mut uploads = Uploads::new(daemon.clone(), &target, true);
+            let finished = timeout_at(deadline, uploads.finish(STOP_MAX)).await;
+            if let Err(why) = finished.unwrap_or_else(|_| Err("there is no time left".to_owned())) {
+                daemon.signal(Signal::SIGKILL);
+                warn!(target = %target.display(), "{} did not reach the object store before the shutdown: {why}", uploads.describe());
+            }
+        });
+    }
+    while waits.join_next().await.is_some() {}
 }
 
 /// Signals the tasks of all attempts and waits for them. Returns whether all are dead.

@@ -438,3 +438,24 @@ fn nightly_a_job_runs_again_if_its_lease_expires_before_its_upload() {
     site.succeeds("save");
     assert_eq!(site.read("result"), "2\n");
 }
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_a_checkpoint_that_is_saved_at_a_shutdown_reaches_the_next_attempt() {
+    let mut site = Site::start("s3", 2);
+    let save = "test $TRAINYARD_ATTEMPT = 1 || exec cp saved resumed; \
+                trap 'echo state >saved; exit 143' TERM; echo started; sleep 600 & wait";
+    site.cluster.submit("save", &job(save)).unwrap();
+    site.wait_log("save", "stdout.txt", "started");
+    let shown = site.cluster.show("save").unwrap();
+    let first = text(&shown, "/attempts/0/nodes/0/node").trim_start_matches("nodes/");
+    let node = site.cluster.node(first);
+    let stopping = "mount -t tmpfs none /run && mkdir -p /run/systemd/system && \
+                    printf '#!/bin/sh\\necho stopping\\n' >/run/stopping && chmod +x /run/stopping && \
+                    mount --bind /run/stopping /usr/bin/systemctl";
+    output(node.host.command("sh").args(["-c", stopping])).unwrap();
+    node.daemon.terminate(TIMEOUT).unwrap();
+    node.host.cut().unwrap();
+    site.succeeds("save");
+    assert_eq!(site.read("resumed"), "state\n");
+}

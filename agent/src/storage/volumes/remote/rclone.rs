@@ -50,6 +50,11 @@ pub(super) fn environment(location: &Location, keys: &StorageCredentials) -> Env
             "S3_PROVIDER",
             options.provider.as_deref().unwrap_or(provider),
         );
+        // rclone takes an ETag for an MD5 sum, which it is not in a bucket with KMS encryption, and
+        // deletes an upload that seems to differ. The store still checks each `Content-MD5`.
+        set("IGNORE_CHECKSUM", "true");
+        set("NO_CHECKSUM", "true");
+        set("S3_USE_MULTIPART_ETAG", "false");
         set("S3_ENDPOINT", endpoint.unwrap_or_default());
         set("S3_REGION", options.region.as_deref().unwrap_or_default());
         set("S3_ACCESS_KEY_ID", &keys.access_key_id);
@@ -151,6 +156,8 @@ pub(super) fn mount(
     } else {
         let seconds = options.refresh_seconds.unwrap_or(DEFAULT_REFRESH_SECONDS);
         command.arg(format!("--dir-cache-time={seconds}s"));
+        // On S3, a file's own time costs one request for each file after each listing.
+        command.args((location.service == Service::S3).then_some("--use-server-modtime"));
         // Objects have no permissions, and scripts must run.
         command.args([
             "--vfs-cache-mode=full",
@@ -215,9 +222,16 @@ pub(super) fn last_message(log: &str) -> String {
     escape::bounded(&words.collect::<Vec<_>>().join(" "), 500)
 }
 
-/// The file whose upload the store has refused last, and the reason, if that was at least the fifth
-/// try.
-pub(super) fn refused_upload(log: &str) -> Option<(&str, String)> {
+/// One failed try to upload a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct FailedUpload {
+    pub(super) file: String,
+    pub(super) tries: u32,
+    pub(super) reason: String,
+}
+
+/// The last failed try in a log.
+pub(super) fn failed_upload(log: &str) -> Option<FailedUpload> {
     let (before, rest) = log.rsplit_once(": vfs cache: failed to upload try #")?;
     let (_, file) = before.rsplit_once("ERROR : ")?;
     let (tries, rest) = rest.split_once(',')?;
@@ -227,8 +241,11 @@ pub(super) fn refused_upload(log: &str) -> Option<(&str, String)> {
         .split(" INFO  : ")
         .next()?
         .split_once(": ")?;
-    let is_refused = tries.parse::<u32>().ok()? >= 5 && status(reason) >= 400 && !is_outage(reason);
-    is_refused.then(|| (file, last_message(reason)))
+    Some(FailedUpload {
+        file: file.to_owned(),
+        tries: tries.parse().ok()?,
+        reason: last_message(reason),
+    })
 }
 
 #[cfg(test)]
@@ -236,23 +253,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_repeated_refusals_end_an_upload() {
-        let log = |tries, reason| {
-            format!(
-                "ERROR : a/b: vfs cache: failed to upload try #{tries}, will retry in 8s: {reason}\n"
-            )
-        };
-        let denied = "PUT https://h/c?sv=1&sig=hunter2\n------\nRESPONSE 403: no";
-        let expected = ("a/b", "PUT https://h/c RESPONSE 403: no".to_owned());
-        assert_eq!(refused_upload(&log(5, denied)), Some(expected));
-        assert_eq!(refused_upload(&log(1, denied)), None);
+    fn a_failed_upload_is_read_without_its_signature() {
+        let log = "ERROR : a/b: vfs cache: failed to upload try #5, will retry in 8s: \
+                   PUT https://h/c?sv=1&sig=hunter2\n------\nRESPONSE 403: no\n";
+        let failed = failed_upload(log).unwrap();
+        assert_eq!((&*failed.file, failed.tries), ("a/b", 5));
+        assert_eq!(failed.reason, "PUT https://h/c RESPONSE 403: no");
+    }
+
+    #[test]
+    fn a_busy_or_unreachable_store_is_an_outage() {
         for reason in [
             "StatusCode: 503, busy",
             "StatusCode: 429, slow",
             "StatusCode: 0, dial tcp",
         ] {
             assert!(is_outage(reason));
-            assert_eq!(refused_upload(&log(9, reason)), None);
         }
         assert!(!is_outage("StatusCode: 0, x509: unknown authority"));
     }

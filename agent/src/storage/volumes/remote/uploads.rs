@@ -16,14 +16,17 @@ use serde::Deserialize;
 use trainyard_shared::text::{escape, plural, size};
 
 use super::daemon::Daemon;
-use super::rclone;
+use super::rclone::{self, FailedUpload};
 use super::renames::Renames;
+use super::{Fault, check};
 use crate::os::file::replace;
 use crate::os::user::Credentials;
 use crate::os::{mountinfo, processes};
 
 /// Fewer bytes may be only repeated requests.
 const PROGRESS_BYTES: u64 = 256 << 10;
+/// Failed tries after which a responding store has refused an upload.
+const TRIES: u32 = 5;
 /// Lists the files that an earlier job has reported as not uploaded.
 const REPORTED: &str = "reported.json";
 
@@ -74,6 +77,8 @@ pub(crate) struct Uploads {
     /// repeats itself.
     sent: u64,
     sent_max: u64,
+    /// The last failed try, and whether the store responded afterwards.
+    failure: Option<(FailedUpload, bool)>,
 }
 
 impl Uploads {
@@ -87,6 +92,7 @@ impl Uploads {
             progressed: Instant::now(),
             sent: 0,
             sent_max: 0,
+            failure: None,
         }
     }
 
@@ -111,9 +117,7 @@ impl Uploads {
             ));
         }
         let sent = processes::written_bytes_of(self.daemon.pid().ok_or("rclone has exited")?);
-        if let Some((file, reason)) = rclone::refused_upload(&self.daemon.log())
-            && self.files.iter().any(|it| it.path.ends_with(file))
-        {
+        if let Some(reason) = self.refusal().await {
             return Err(format!("the store refused the upload ({reason})"));
         }
         if before != self.files.len() {
@@ -130,6 +134,24 @@ impl Uploads {
             ));
         }
         Ok(false)
+    }
+
+    /// The store's message, if an upload keeps failing although the store responded before and after
+    /// the last try. A failure in the log alone may date from an outage.
+    async fn refusal(&mut self) -> Option<String> {
+        let failed = rclone::failed_upload(&self.daemon.log())?;
+        let is_pending = self.files.iter().any(|it| it.path.ends_with(&failed.file));
+        let is_known = matches!(&self.failure, Some((known, _)) if *known == failed);
+        if !is_pending || is_known || failed.tries < TRIES - 1 {
+            return None;
+        }
+        let daemon = self.daemon.clone();
+        let checked = tokio::task::spawn_blocking(move || check(&daemon))
+            .await
+            .ok()?;
+        let responds = !matches!(checked, Err(Fault::Outage(_)));
+        let (_, responded) = self.failure.replace((failed.clone(), responds))?;
+        (responded && responds && failed.tries >= TRIES).then_some(failed.reason)
     }
 
     /// Polls until the store has everything.

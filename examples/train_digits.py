@@ -28,6 +28,9 @@ from torch.utils.data.distributed import DistributedSampler
 
 TEST_SHARE = 0.2
 
+# Debian 13 builds PyTorch without libuv, which PyTorch still uses by default.
+os.environ.setdefault("USE_LIBUV", "0")
+
 
 def parse_args():
     parser = argparse.ArgumentParser(description="Distributed training on handwritten digits")

@@ -82,6 +82,7 @@ fn runs(place: &Place) -> usize {
 const COUNT: &str = "echo run >>$AZ_BATCHAI_MOUNT_ROOT/share/runs";
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_node_is_set_up_keeps_its_volumes_for_its_jobs_and_gives_everything_back() {
     let place = Place::new();
     let mut agent = Agent::start(&place);
@@ -149,6 +150,7 @@ async fn volumes_outlast_the_set_up_while_a_job_uses_them() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_task_that_fails_says_why_and_is_run_again_for_a_new_order_only() {
     let place = Place::new();
     let mut agent = Agent::start(&place);
@@ -182,6 +184,7 @@ async fn a_task_that_fails_says_why_and_is_run_again_for_a_new_order_only() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_restarted_agent_takes_the_running_task_over() {
     let place = Place::new();
     let mut agent = Agent::start(&place);
@@ -201,6 +204,7 @@ async fn a_restarted_agent_takes_the_running_task_over() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_task_ends_when_its_order_goes_but_not_with_the_lease() {
     let place = Place::new();
     let mut agent = Agent::start(&place);
@@ -222,6 +226,7 @@ async fn a_task_ends_when_its_order_goes_but_not_with_the_lease() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn each_boot_needs_the_set_up_again() {
     let place = Place::new();
     let mut agent = Agent::start(&place);
@@ -247,6 +252,7 @@ async fn each_boot_needs_the_set_up_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_volume_that_is_missing_fails_the_set_up_until_it_is_there() {
     let place = Place::new();
     let mut agent = Agent::start(&place);
@@ -286,6 +292,7 @@ async fn an_agent_that_is_not_root_says_that_a_setup_task_needs_root() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_node_moves_from_one_cluster_to_another() {
     let place = Place::new();
     let mut agent = Agent::start(&place);

@@ -79,7 +79,7 @@ async fn a_trainer_with_data_loaders_saves_behind_tee() {
 }
 
 #[tokio::test]
-#[ignore = "needs python3-torch"]
+#[ignore = "needs python3-torch with a working torchrun"]
 async fn the_workers_of_torchrun_save() {
     assert!(has_torch(), "needs python3-torch");
     let torchrun = "-m torch.distributed.run --standalone --nproc_per_node 2";

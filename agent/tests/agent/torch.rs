@@ -20,6 +20,7 @@ const PYTHON: &str = "/usr/bin/python3";
 
 const SCRIPT: &str = r#"
 import os, sys, torch, torch.distributed as dist
+os.environ["USE_LIBUV"] = "0"  # Debian 13 builds PyTorch without it.
 url = sys.argv[1] if len(sys.argv) > 1 else "env://"
 dist.init_process_group("gloo", init_method=url, rank=int(os.environ["RANK"]), world_size=int(os.environ["WORLD_SIZE"]))
 total = torch.tensor([dist.get_rank() + 1])
@@ -119,7 +120,7 @@ async fn run(make: impl Fn(&Path) -> JobSpec) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs python3-torch"]
+#[ignore = "needs python3-torch with a working torchrun"]
 async fn torchrun_joins_the_processes_of_two_nodes() {
     assert!(has_torch(), "needs python3-torch");
     let lines = run(|script| JobSpec {

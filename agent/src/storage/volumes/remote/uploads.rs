@@ -136,8 +136,8 @@ impl Uploads {
         Ok(false)
     }
 
-    /// The store's message, if an upload keeps failing although the store responded before and after
-    /// the last try. A failure in the log alone may date from an outage.
+    /// The store's message, if an upload keeps failing although the store responded before and
+    /// after the last try. A failure in the log alone may date from an outage.
     async fn refusal(&mut self) -> Option<String> {
         let failed = rclone::failed_upload(&self.daemon.log())?;
         let is_pending = self.files.iter().any(|it| it.path.ends_with(&failed.file));

@@ -109,8 +109,8 @@ impl Group {
         config.raft.election_ticks = 20;
         config.lease.lease_ms = 3_000;
         config.lease.fence_ms = 500;
-        // These agents send heartbeats only on request or in `desired`: none of them may seem silent
-        // before its lease is over.
+        // These agents send heartbeats only on request or in `desired`: none of them may seem
+        // silent before its lease is over.
         config.lease.heartbeat_ms = 1_000;
         (self.adjust)(&mut config);
         config

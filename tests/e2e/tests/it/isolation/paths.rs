@@ -226,8 +226,23 @@ fn the_table_has_every_text_field_of_jobs_bindings_clusters_and_file_requests() 
 
 #[test]
 fn no_path_of_a_user_reaches_a_closed_directory() {
+    try_every_field(Trap::CLOSED);
+}
+
+#[test]
+fn no_path_of_a_user_reaches_it_through_a_link() {
+    try_every_field(Trap::LINK);
+}
+
+#[test]
+fn no_path_of_a_user_reaches_it_through_a_link_that_is_swapped_in() {
+    try_every_field(Trap::SWAPPED);
+}
+
+/// Runs about fifty jobs. All directories in one test would exceed its time limit on a busy host.
+fn try_every_field(directory: &'static str) {
     let site = Site::start("");
-    let image = Image::make("isolation", TOOLS, &[]);
+    let image = Image::make(&format!("isolation-{directory}"), TOOLS, &[]);
     let share = site.cluster.logs();
     let link = format!("ln -s {} $AZ_BATCHAI_OUTPUT_OUT/share", share.display());
     let outputs = json!([{"id": "OUT", "pathPrefix": SHARE}]);
@@ -236,45 +251,43 @@ fn no_path_of_a_user_reaches_a_closed_directory() {
     let trap = Trap::set(&share);
     let container = json!({"imageSourceRegistry": {"image": image.0}});
     let mut trial = Trial::new(&site);
+    let by_host = format!("{}/{directory}", share.display());
+    let by_volume = format!("{SHARE}/{directory}");
+    // Half of the time it is an ordinary directory.
+    let is_closed = directory != Trap::SWAPPED;
+    let keys = |text: &str, path: &str| keys(text, path, directory);
     for (field, how) in TABLE {
-        for directory in Trap::DIRECTORIES {
-            let by_host = format!("{}/{directory}", share.display());
-            let by_volume = format!("{SHARE}/{directory}");
-            // Half of the time it is an ordinary directory.
-            let is_closed = directory != Trap::SWAPPED;
-            let keys = |text: &str, path: &str| keys(text, path, directory);
-            match *how {
-                Job(text) => trial.submit(field, keys(text, &by_host), None),
-                Refused(text) => {
-                    for path in [&by_host, &by_volume] {
-                        trial.submit(field, keys(text, path), is_closed.then_some(directory));
-                    }
+        match *how {
+            Job(text) => trial.submit(field, keys(text, &by_host), None),
+            Refused(text) => {
+                for path in [&by_host, &by_volume] {
+                    trial.submit(field, keys(text, path), is_closed.then_some(directory));
                 }
-                InContainer(text) => {
-                    let mut keys = keys(text, &by_host);
-                    keys.insert("containerSettings".to_owned(), container.clone());
-                    trial.submit(field, keys, is_closed.then_some(directory));
-                }
-                ScriptContainer(text) => {
-                    let mut wanted = keys(&text.replace('^', &share.to_string_lossy()), &by_host);
-                    wanted.entry("image").or_insert(json!(image.0));
-                    let settings = json!({"script": CONTAINER_SCRIPT, "directory": share, "output": "/dev/null", "container": wanted});
-                    let keys = Map::from_iter([("slurmSettings".to_owned(), settings)]);
-                    trial.submit_failing(field, keys);
-                }
-                Toolkit(toolkit, key) => {
-                    let mut settings = json!({key: format!("{by_host}/marker")});
-                    if key == INTERPRETER {
-                        settings[SCRIPT] = json!("/etc/passwd");
-                    }
-                    let keys = Map::from_iter([(toolkit.to_owned(), settings)]);
-                    trial.submit(field, keys, is_closed.then_some(directory));
-                }
-                Command(text) => {
-                    trial.command(field, &text.replace('@', &by_host).replace('%', directory))
-                }
-                NfsJob(_) | Bound(_) | Not(_) => {}
             }
+            InContainer(text) => {
+                let mut keys = keys(text, &by_host);
+                keys.insert("containerSettings".to_owned(), container.clone());
+                trial.submit(field, keys, is_closed.then_some(directory));
+            }
+            ScriptContainer(text) => {
+                let mut wanted = keys(&text.replace('^', &share.to_string_lossy()), &by_host);
+                wanted.entry("image").or_insert(json!(image.0));
+                let settings = json!({"script": CONTAINER_SCRIPT, "directory": share, "output": "/dev/null", "container": wanted});
+                let keys = Map::from_iter([("slurmSettings".to_owned(), settings)]);
+                trial.submit_failing(field, keys);
+            }
+            Toolkit(toolkit, key) => {
+                let mut settings = json!({key: format!("{by_host}/marker")});
+                if key == INTERPRETER {
+                    settings[SCRIPT] = json!("/etc/passwd");
+                }
+                let keys = Map::from_iter([(toolkit.to_owned(), settings)]);
+                trial.submit(field, keys, is_closed.then_some(directory));
+            }
+            Command(text) => {
+                trial.command(field, &text.replace('@', &by_host).replace('%', directory))
+            }
+            NfsJob(_) | Bound(_) | Not(_) => {}
         }
     }
     trial.finish();
@@ -415,8 +428,10 @@ struct Trap {
 }
 
 impl Trap {
+    const CLOSED: &str = "closed/data";
+    const LINK: &str = "link";
     const SWAPPED: &str = "swapped";
-    const DIRECTORIES: [&str; 3] = ["closed/data", "link", Self::SWAPPED];
+    const DIRECTORIES: [&str; 3] = [Self::CLOSED, Self::LINK, Self::SWAPPED];
 
     fn set(share: &Path) -> Trap {
         let closed = share.join("closed");

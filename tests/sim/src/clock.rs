@@ -74,6 +74,10 @@ impl Clock {
         self.wall_offset = ahead_ms * 1_000_000;
     }
 
+    pub(crate) fn is_wrong(&self) -> bool {
+        self.wall_offset != 0
+    }
+
     /// What the wall clock shows.
     pub(crate) fn wall(&self, now: Nanos) -> Timestamp {
         let nanos = i128::from(now) + i128::from(self.wall_offset);

@@ -20,6 +20,7 @@
 
 pub mod conditions;
 pub mod seeds;
+pub mod situations;
 pub mod world;
 
 mod call;

@@ -81,6 +81,14 @@ fn print(args: &Args, from: u64, summary: &Summary, wall_s: f64) -> std::io::Res
         });
         writeln!(out, "{object}")
     } else {
+        for (situation, seeds) in &summary.situations {
+            let first: Vec<_> = seeds.iter().take(3).collect();
+            writeln!(
+                out,
+                "{situation:?}: {} seeds, such as {first:?}",
+                seeds.len()
+            )?;
+        }
         writeln!(
             out,
             "{} seeds from {from}: {} failed; {hours:.1} simulated hours, {} log entries, {} tasks in {wall_s:.1} s",

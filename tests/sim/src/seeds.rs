@@ -1,5 +1,6 @@
 //! Many histories, on all cores. Each runs in one thread from its beginning to its end.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::PoisonError;
@@ -7,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::available_parallelism;
 
 use crate::clock::Nanos;
+use crate::situations::Situation;
 use crate::world::{self, Outcome};
 
 /// A seed whose history had what must never be.
@@ -31,6 +33,8 @@ pub struct Summary {
     pub entries: u64,
     /// Tasks that ran.
     pub tasks: u64,
+    /// The seeds in which each rare situation occurred.
+    pub situations: BTreeMap<Situation, BTreeSet<u64>>,
     /// What was wrong, in order of the seeds.
     pub failures: Vec<Failure>,
 }
@@ -48,6 +52,7 @@ pub fn run_one(seed: u64, traced: bool) -> Outcome {
             digest: 0,
             index: 0,
             tasks: 0,
+            situations: BTreeSet::new(),
             trace: Vec::new(),
         }
     })
@@ -99,6 +104,13 @@ fn run_all(first: u64, count: u64, failures_max: usize, prepare: impl Fn() + Syn
                     summary.simulated += outcome.simulated;
                     summary.entries += outcome.index;
                     summary.tasks += outcome.tasks;
+                    for situation in outcome.situations {
+                        summary
+                            .situations
+                            .entry(situation)
+                            .or_default()
+                            .insert(seed);
+                    }
                     summary.failures.extend(failure);
                     if summary.failures.len() >= failures_max {
                         enough.store(true, Ordering::Relaxed);

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use trainyard_agent::layout::AttemptKey;
 use trainyard_agent::session::search::{Outcome, Search};
 use trainyard_proto::v1::{
     AgentMessage, Gpu, Heartbeat, Hello, Inventory, SchedulerMessage, WitnessReport, agent_message,
@@ -15,6 +16,7 @@ use crate::env::Env;
 use crate::event::{AgentStep, Frame};
 use crate::host::Host;
 use crate::place::Place;
+use crate::situations::Situation;
 
 const CONNECT_MAX: Nanos = 3 * SECOND;
 const WELCOME_MAX: Nanos = 10 * SECOND;
@@ -275,6 +277,12 @@ impl Host {
                     connection_welcomed(self, link, welcome.heartbeat_ms);
                     let sent_ns = self.connection(link).map_or(0, |known| known.hello_sent_ns);
                     if let Some(agent) = &mut self.agent {
+                        let mut assigned = agent.desired.iter().flat_map(|old| &old.assignments);
+                        if agent.lease.deadline_ns() < now_ns
+                            && assigned.any(|old| !agent.slots.contains_key(&AttemptKey::of(old)))
+                        {
+                            env.witness.saw(Situation::OutdatedAssignment);
+                        }
                         self.disk.lease_ns = agent.lease.welcomed(sent_ns, welcome.lease_ms);
                         agent.witness.renewed(now_ns, welcome.heartbeat_ms);
                         agent.revision = 0;

@@ -18,6 +18,7 @@ use crate::event::{AgentStep, TaskStep};
 use crate::host::{At, Host, Slot};
 use crate::jobs::{HANDLES, script};
 use crate::place::Place;
+use crate::situations::Situation;
 use crate::step_checks::Exit;
 use crate::tasks::End;
 
@@ -80,6 +81,9 @@ impl Host {
             Some(_) if comment(assignment) == HANDLES => Some(0),
             Some(exit) => {
                 env.witness.steps.causes.insert(key.clone(), exit.clone());
+                if self.clock.is_wrong() && !exit.is_lost {
+                    env.witness.saw(Situation::StepFailsUnderWrongClock);
+                }
                 Some(exit.status)
             }
             None if exits.len() + 1 == assignment.nodes.len() => Some(0),

@@ -35,6 +35,7 @@ use trainyard_store::v1::{Command, command::Kind};
 
 use crate::clock::Nanos;
 use crate::job_checks::{Numbers, Timing, wrongly_requeued, wrongly_resized, wrongly_started};
+use crate::situations::{self, Situation};
 
 /// States are compared at each index that this divides: encoding one is dear.
 const COMPARE_EVERY: u64 = 16;
@@ -89,6 +90,7 @@ struct Ledger {
     requests: BTreeMap<String, String>,
     /// UUIDs of jobs that have their result.
     ended: BTreeSet<String>,
+    situations: BTreeSet<Situation>,
     violation: Option<String>,
 }
 
@@ -108,6 +110,15 @@ impl Witness {
         if self.violation.is_none() {
             self.violation = Some(what());
         }
+    }
+
+    /// Records that a rare situation has occurred.
+    pub(crate) fn saw(&self, situation: Situation) {
+        lock(&self.ledger).situations.insert(situation);
+    }
+
+    pub(crate) fn situations(&self) -> BTreeSet<Situation> {
+        lock(&self.ledger).situations.clone()
     }
 
     /// What was wrong, if anything.
@@ -418,6 +429,12 @@ impl Ledger {
             return;
         };
         let outcome = self.state.apply(entry.index, &command);
+        for change in &outcome.changes {
+            if matches!(change, Change::Node(node) if situations::is_quarantined_again(&self.state, node))
+            {
+                self.situations.insert(Situation::RepeatedQuarantine);
+            }
+        }
         let changed = outcome
             .changes
             .into_iter()
@@ -433,6 +450,8 @@ impl Ledger {
             if let Some(what) = started_on_drained(&self.state, &job) {
                 self.violation.get_or_insert(what);
             }
+            self.situations
+                .extend(situations::of_job(&self.state, &command, &job));
             if has_ended(&job) {
                 self.ended.insert(job.uid.clone());
             } else if self.ended.contains(&job.uid) {

@@ -3,7 +3,7 @@
 
 mod faults;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::{ExecutionState, Job, NodeState};
 use trainyard_replication::member_of;
@@ -20,6 +20,7 @@ use crate::membership::Administrator;
 use crate::place::Place;
 use crate::repairs::{self, Repairers};
 use crate::setup;
+use crate::situations::Situation;
 use crate::stalls;
 use crate::streams::Arrival;
 
@@ -47,6 +48,8 @@ pub struct Outcome {
     pub index: u64,
     /// Tasks that ran.
     pub tasks: u64,
+    /// The rare situations that occurred.
+    pub situations: BTreeSet<Situation>,
     /// The last events, if they were asked for.
     pub trace: Vec<String>,
 }
@@ -184,6 +187,7 @@ impl World {
             digest: self.env.digest() ^ self.env.witness.digest(),
             index: self.env.witness.with_state(trainyard_core::State::index),
             tasks: self.env.witness.tasks_started,
+            situations: self.env.witness.situations(),
             trace: self.env.trace(),
         }
     }

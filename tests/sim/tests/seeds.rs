@@ -3,14 +3,15 @@
 #![allow(clippy::panic)]
 
 use trainyard_sim::conditions::Conditions;
-use trainyard_sim::seeds::{run_many, run_one};
+use trainyard_sim::seeds::{Summary, run_many, run_one};
+use trainyard_sim::situations::Situation;
 
 /// Seeds that each run repeats.
 const FIXED: u64 = 12;
 /// Seeds that are new each time.
 const FRESH: u64 = 4;
 
-fn check(first: u64, count: u64) {
+fn check(first: u64, count: u64) -> Summary {
     let summary = run_many(first, count, 1);
     if let Some(failure) = summary.failures.first() {
         panic!(
@@ -23,6 +24,7 @@ fn check(first: u64, count: u64) {
     }
     assert_eq!(summary.seeds, count);
     assert!(summary.tasks > 0 && summary.entries > 0);
+    summary
 }
 
 #[test]
@@ -30,12 +32,20 @@ fn known_histories_hold() {
     check(1, FIXED);
 }
 
-/// A node that goes back and forth, a failure that becomes a loss, a step on a host with a wrong
-/// clock, quarantines in a row, a start by an old view, and a snapshot under the index of another.
 #[test]
 fn rare_histories_hold() {
-    for seed in [279, 458, 509, 620, 2226, 6878, 8541] {
-        check(seed, 1);
+    for (seed, situation) in [
+        (458, Situation::SmallGangNeedsLentNodes),
+        (2226, Situation::CleanupNotReported),
+        (114_246_085_711_623, Situation::StepFailsUnderWrongClock),
+        (114_246_085_711_579, Situation::RepeatedQuarantine),
+        (114_246_085_711_616, Situation::RepeatedQuarantine),
+        (114_246_085_711_619, Situation::OutdatedAssignment),
+    ] {
+        assert!(
+            check(seed, 1).situations.contains_key(&situation),
+            "seed {seed} no longer has {situation:?}; `tests/run seeds` prints seeds that do"
+        );
     }
 }
 

@@ -396,6 +396,59 @@ fn a_member_catches_up_by_one_snapshot_however_much_is_written_meanwhile() {
     assert!(cluster.engine(leader).node().log_bytes() < 2 * policy.after_log_bytes);
 }
 
+/// The simulator needs thousands of seeds to reach this order.
+#[test]
+fn a_snapshot_is_not_sent_under_the_announcement_of_an_older_one() {
+    for is_replaced in [false, true] {
+        let policy = SnapshotPolicy {
+            after_log_bytes: 2_000,
+            retain_log_bytes: 0,
+            after_applying: Duration::MAX,
+        };
+        let mut cluster = Cluster::with_policy(12, policy);
+        let leader = cluster.elect();
+        let behind = MEMBERS.into_iter().find(|id| *id != leader).unwrap();
+        cluster.set_cut(behind, true);
+        for (index, command) in numbered(0..300).iter().enumerate() {
+            cluster.hold_encoding = index >= 200;
+            cluster.propose(leader, command);
+            cluster.deliver();
+        }
+        let held = std::mem::take(&mut cluster.held);
+        let (_, newer) = held.into_iter().find(|(id, _)| *id == leader).unwrap();
+        let mut engine = cluster.engines.remove(&leader).unwrap();
+        let follower = cluster.engines.get_mut(&behind).unwrap();
+
+        // The response to a heartbeat makes the leader announce its snapshot.
+        let [mut heartbeats, mut responses, mut sent]: [Sent; 3] = Default::default();
+        engine.tick();
+        engine.tick();
+        engine.turn(&mut heartbeats).unwrap();
+        for (_, message) in heartbeats.messages.iter().filter(|(to, _)| *to == behind) {
+            follower.step(leader, message).unwrap();
+        }
+        follower.turn(&mut responses).unwrap();
+        for (_, message) in &responses.messages {
+            engine.step(behind, message).unwrap();
+        }
+        if is_replaced {
+            let index = newer.position().index;
+            engine.encoded(newer.run());
+            let write = engine.take_disk_job(&mut sent).unwrap();
+            engine.finish(write.run(), &mut sent).unwrap();
+            assert_eq!(engine.node().snapshot_index(), index);
+        }
+        engine.look(&mut sent).unwrap();
+        assert_eq!(sent.snapshots.len(), usize::from(!is_replaced));
+
+        if is_replaced {
+            cluster.engines.insert(leader, engine);
+            cluster.set_cut(behind, false);
+            cluster.assert_all(&numbered(0..300));
+        }
+    }
+}
+
 #[test]
 fn entries_are_applied_while_a_snapshot_is_encoded() {
     let policy = SnapshotPolicy {

@@ -59,14 +59,25 @@ free_ports() {
   echo "$base"
 }
 
-# start_site DIRECTORY BASE-PORT: starts three schedulers and two agents on loopback, and sets `dev` to the PID of their parent. When
-# the script exits, they stop and the directory is removed.
+# Jobs would outlive their agents, so their workspace is deleted first.
+stop_site() {
+  [ -z "${TRAINYARD_CONFIG:-}" ] || timeout 30 trainyard workspace delete -y -n "$workspace" >/dev/null 2>&1 || true
+  kill "$dev" 2>/dev/null && wait "$dev" || true
+  rm -rf "$site"
+}
+
+# start_site DIRECTORY BASE-PORT WORKSPACE: starts three schedulers and two agents on loopback, and sets `dev` to the PID of their
+# parent. When the script exits, they and the workspace's jobs stop, and the directory is removed.
 start_site() {
-  site=$1
-  trap 'kill "$dev" 2>/dev/null && wait "$dev" || true; rm -rf "$site"' EXIT
+  # The caller's variables could name a real site.
+  unset "${!TRAINYARD_@}"
+  site=$1 workspace=$3
+  trap stop_site EXIT
   trap 'exit 130' HUP INT TERM
   : >"$site/dev.log"
-  trainyard dev --schedulers 3 --nodes 2 --gpus 4 --data "$site/group" --port "$2" >>"$site/dev.log" 2>&1 &
+  # In its own session, so that Ctrl-C does not stop it before the jobs.
+  TRAINYARD_AGENT_PATH=$site/bin:/usr/local/bin:/usr/bin:/bin \
+    setsid trainyard dev --schedulers 3 --nodes 2 --gpus 4 --data "$site/group" --port "$2" >>"$site/dev.log" 2>&1 &
   dev=$!
   until grep -q '^ready' "$site/dev.log"; do
     kill -0 "$dev" 2>/dev/null || fail "the installation did not start: $(<"$site/dev.log")"

@@ -10,6 +10,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use trainyard_agent::config::{Config, ConfigError, ContainerSettings, Settings};
 use trainyard_agent::daemon::{self, join};
 use trainyard_agent::process::program::{Role, fork_server};
+use trainyard_agent::storage::volumes::remote::bucket;
 use trainyard_runtime::daemon::logging;
 use trainyard_runtime::daemon::man_pages::{DAEMONS, ManualArgs};
 
@@ -150,6 +151,7 @@ fn main() -> ExitCode {
         Some("share") => return perform(Role::Share),
         Some(fork_server::SUBCOMMAND) => return fork_server::main(perform),
         Some("store") => return perform(Role::Store),
+        Some(bucket::SUBCOMMAND) => return bucket::main(),
         Some("mpi") => return trainyard_agent::process::mpi::main(),
         Some("hold") => return trainyard_agent::container::hold(),
         Some("call") => {

@@ -59,7 +59,6 @@ use crate::node::host::Host;
 use crate::observed::AttemptFiles;
 use crate::storage::removed::Removed;
 
-pub(crate) use runner::uploads::stop_uploads;
 use runner::{account, idle_gpus, register_mounts, task_user, timing};
 
 /// A runner at work. Dropping it leaves the tasks running.

@@ -80,7 +80,7 @@ impl Runtime {
         let inside = |path: &str| root.join(path.trim_start_matches('/'));
         let mut places = as_user(&wanted.user, "");
         places.args(["mkdir", "-p"]).arg(root.join(PROGRAMS));
-        places.args(seen(wanted).map(|(directory, _)| inside(&directory)));
+        places.args(seen(wanted).map(|(_, target, _)| inside(&target)));
         let mut commands = vec![build, places];
         for mount in &wanted.extras.mounts {
             let mut place = as_user(&wanted.user, "");
@@ -142,12 +142,19 @@ fn uri(image: &str) -> String {
     }
 }
 
-/// Directories of the host that the container sees, and how. apptainer resolves them as the job's
-/// user.
-fn seen(wanted: &ContainerSpec) -> impl Iterator<Item = (String, &'static str)> {
+/// The source and the target of each of the job's mounts, and whether it is read-only. apptainer
+/// and enroot resolve them as the job's user.
+pub(super) fn seen(wanted: &ContainerSpec) -> impl Iterator<Item = (String, String, bool)> {
     let directories = wanted.directories.iter();
-    let directories = directories.map(|directory| (directory.to_string(), ""));
-    directories.chain([(text(&wanted.tools.dir), ",ro")])
+    let directories = directories.map(|path| (path.to_string(), path.to_string(), false));
+    let views = wanted
+        .views
+        .iter()
+        .map(|view| (text(&view.source), text(&view.target), false));
+    let tools = text(&wanted.tools.dir);
+    directories
+        .chain(views)
+        .chain([(tools.clone(), tools, true)])
 }
 
 /// The arguments that start a container.
@@ -164,12 +171,13 @@ fn exec_arguments(wanted: &ContainerSpec, root: &Path) -> Vec<String> {
     ]
     .map(str::to_owned)
     .to_vec();
-    let of_site = wanted.extras.mounts.iter().map(|mount| {
-        let how = if mount.read_only { ",ro" } else { "" };
-        (mount.source.clone(), mount.target.clone(), how)
-    });
-    let of_job = seen(wanted).map(|(directory, how)| (directory.clone(), directory, how));
-    for (source, target, how) in of_site.chain(of_job) {
+    let of_site = wanted
+        .extras
+        .mounts
+        .iter()
+        .map(|mount| (mount.source.clone(), mount.target.clone(), mount.read_only));
+    for (source, target, read_only) in of_site.chain(seen(wanted)) {
+        let how = if read_only { ",ro" } else { "" };
         // As a line of CSV, in which quotes keep a comma.
         let [source, target] = [source, target].map(|path| path.replace('"', "\"\""));
         let mount = format!("type=bind,\"source={source}\",\"destination={target}\"{how}");
@@ -206,6 +214,7 @@ pub(super) mod tests {
             shm_size: "16gb".into(),
             directories: vec!["/d/a, b".into()],
             replaceable: None,
+            views: Vec::new(),
             tools: Tools {
                 dir: "/d/tools".into(),
                 loader: None,

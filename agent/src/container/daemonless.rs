@@ -132,7 +132,9 @@ impl Runtime {
         };
         if let Some(own) = &wanted.own_gpus {
             // The first process runs code of the image, and sees all of the host's `/dev`.
-            own.bound.enter_before_exec(&mut command).map_err(cannot)?;
+            own.bound
+                .enter_before_exec(command.as_std_mut())
+                .map_err(cannot)?;
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut work = self.begin(&dir, command)?;

@@ -157,14 +157,10 @@ fn start_arguments(wanted: &ContainerSpec, script: &Path) -> Vec<String> {
         let how = if site.read_only { "ro" } else { "rw" };
         mount(format!("{source}:{target}:none:x-create=auto,rbind,{how}"));
     }
-    // enroot resolves them as the job's user.
-    let directories = wanted
-        .directories
-        .iter()
-        .map(|directory| (directory.to_string(), "rw"));
-    for (directory, how) in directories.chain([(text(&wanted.tools.dir), "ro")]) {
-        let path = escaped(&directory);
-        mount(format!("{path}:{path}:none:x-create=dir,rbind,{how}"));
+    for (source, target, read_only) in super::apptainer::seen(wanted) {
+        let (source, target) = (escaped(&source), escaped(&target));
+        let how = if read_only { "ro" } else { "rw" };
+        mount(format!("{source}:{target}:none:x-create=dir,rbind,{how}"));
     }
     words.push(ROOT.to_owned());
     words.extend(first_process(&wanted.tools));

@@ -16,6 +16,7 @@ use super::login::Login;
 use super::registries::ImageAccess;
 use crate::isolation::container::{Container, preload};
 use crate::isolation::paths::UserPath;
+use crate::isolation::sandbox::View;
 use crate::os::controllers::LimitGroup;
 use crate::os::device_filter;
 use crate::os::machine::memory_bytes;
@@ -69,6 +70,8 @@ pub struct ContainerSpec {
     /// The working directory, if it is among `directories` only in case the image has no files
     /// there.
     pub replaceable: Option<UserPath>,
+    /// Mounted after `directories`.
+    pub views: Vec<View>,
     /// This program, for its first process.
     pub tools: Tools,
     /// Whether it gets the host's GPUs and their driver.

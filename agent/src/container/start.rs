@@ -162,6 +162,7 @@ fn attach_request(
         container,
         user: wanted.user.clone(),
         directories: wanted.directories.clone(),
+        views: wanted.views.clone(),
         replaceable: wanted.replaceable.clone(),
         hides_processes,
     }

@@ -66,7 +66,9 @@ impl Runtime {
             if let Some(own) = &wanted.own_gpus {
                 // apptainer runs the scripts of a definition file, which a user may name as an
                 // image.
-                own.bound.enter_before_exec(&mut command).map_err(cannot)?;
+                own.bound
+                    .enter_before_exec(command.as_std_mut())
+                    .map_err(cannot)?;
             }
             self.perform(directory, command, &mut said).await?;
         }

@@ -114,7 +114,7 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
         let mut mounts = volumes.map(|(_, mounts)| mounts).unwrap_or_default();
         in_use.extend(mounts.iter().map(|mount| mount.target.clone()));
         if let Ok(layout) = Layout::new(&host.dirs, assignment, &host.facts) {
-            mounts.extend(layout.job_mounts(assignment));
+            mounts.extend(layout.volumes);
         }
         take_over(host, &mounts);
     }

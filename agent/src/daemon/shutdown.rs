@@ -11,7 +11,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -22,7 +21,7 @@ use crate::layout::Dirs;
 use crate::node::host::Host;
 use crate::observed::condition::error;
 use crate::process::shim::{self, Adopted, ExitRecord, Handle, Leftover};
-use crate::storage::volumes::remote::uploads::Uploads;
+use crate::storage::volumes::remote::uploads;
 use crate::supervisor::Event;
 
 /// Longest waits for tasks to stop, for them to be killed, and for the schedulers. The unit's
@@ -78,23 +77,14 @@ pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>, stop_m
 /// Waits until the object stores have what the tasks saved. Uploads that miss the deadline are
 /// cancelled, because they could replace the files of the next attempt.
 async fn finish_uploads(host: &Host, deadline: Instant) {
-    let mut waits = JoinSet::new();
     for target in host.mounted.targets() {
         let daemon = host.mounted.daemon(&target);
-        if !daemon.has_cache() {
-            continue;
+        let _ = timeout_at(deadline, uploads::finish(&daemon, || STOP_MAX)).await;
+        if let Some(files) = uploads::describe(&daemon) {
+            daemon.kill();
+            warn!(target = %target.display(), "{files} did not reach the object store before the shutdown");
         }
-        waits.spawn(async move {
-            // As for a shared mount: the agent's own logs may still be open.
-            let mut uploads = Uploads::new(daemon.clone(), &target, true);
-            let finished = timeout_at(deadline, uploads.finish(STOP_MAX)).await;
-            if let Err(why) = finished.unwrap_or_else(|_| Err("there is no time left".to_owned())) {
-                daemon.signal(Signal::SIGKILL);
-                warn!(target = %target.display(), "{} did not reach the object store before the shutdown: {why}", uploads.describe());
-            }
-        });
     }
-    while waits.join_next().await.is_some() {}
 }
 
 /// Signals the tasks of all attempts and waits for them. Returns whether all are dead.

@@ -41,6 +41,9 @@ pub struct PrivateDirs {
     /// `$HOME`, where that is not the user's own directory on the host.
     #[serde(default)]
     pub home: bool,
+    /// `$AZ_BATCHAI_JOB_MOUNT_ROOT`, and the mount points of the cluster's object stores.
+    #[serde(default)]
+    pub mounts: bool,
 }
 
 /// What the host can do.
@@ -70,6 +73,7 @@ pub(crate) fn decide(config: &Config, host: &HostSupport) -> (Isolation, Vec<Iso
         shm: config.private_shm && abilities.is_some(),
         tmp: config.private_tmp && abilities.is_some(),
         home: config.private_home,
+        mounts: abilities.is_some_and(|can| can.has_mount_root),
     };
     let has_namespaces = private.shm || private.tmp;
     let shares_mounts = abilities.is_some_and(|can| can.shares_mounts);
@@ -158,6 +162,7 @@ mod tests {
             sandbox: Ok(SandboxSupport {
                 shares_mounts: true,
                 hides_processes: true,
+                has_mount_root: true,
             }),
             has_acls: true,
         };
@@ -170,7 +175,11 @@ mod tests {
     #[test]
     fn an_existing_node_keeps_its_settings_and_the_named_lines_close_all_gaps() {
         let (isolation, fixes) = decided("", |_| ());
-        assert_eq!(isolation.private, PrivateDirs::default());
+        let only_mounts = PrivateDirs {
+            mounts: true,
+            ..PrivateDirs::default()
+        };
+        assert_eq!(isolation.private, only_mounts);
         assert_eq!(isolation.sharing, Sharing::default());
         assert_eq!(fixes.lines().count(), 4);
         let lines = |fixes: &str| fixes.replace("set this in agent.toml: ", "");

@@ -1,5 +1,5 @@
-//! The private mounts of a job on the host: `/dev/shm`, `/tmp`, and a `/proc` that hides the
-//! processes of other users.
+//! The private mounts of a job on the host: its volumes, `/dev/shm`, `/tmp`, and a `/proc` that
+//! hides the processes of other users.
 //!
 //! Each task gets a copy of the host's mount namespace with these mounts changed. The tasks of an
 //! attempt share the file systems behind them, which are in the attempt's state directory, so a
@@ -32,6 +32,8 @@ pub(crate) const TMP: &str = "/tmp";
 pub(crate) const SHM_NAME: &str = "shm";
 /// The attempt's `/tmp`, in its state directory.
 pub(crate) const TMP_NAME: &str = "tmp";
+/// Where each job sees its own volumes. On the host, the directory is empty.
+pub(crate) const JOB_MOUNT_ROOT: &str = "/run/trainyard-mounts";
 const NONE: Option<&str> = None;
 
 /// The private parts of a task's view of the host. The default has none.
@@ -54,10 +56,20 @@ pub struct Sandbox {
     /// the caller.
     #[serde(default)]
     pub mount_paths: Vec<MountPath>,
+    /// The job's volumes.
+    #[serde(default)]
+    pub views: Vec<View>,
     /// What a task in a container sees of this sandbox; see
     /// [`crate::isolation::container::task_mounts`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container_mounts: Option<Box<ContainerMounts>>,
+}
+
+/// A directory of the agent, and the path at which the job sees it. No user can change either path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct View {
+    pub(crate) source: PathBuf,
+    pub(crate) target: PathBuf,
 }
 
 /// The mounts of one task in a container.
@@ -89,6 +101,7 @@ impl Sandbox {
             && self.shm_bytes.is_none()
             && !self.private_tmp
             && self.hosts.is_none()
+            && self.views.is_empty()
         {
             return Ok(());
         }
@@ -109,6 +122,17 @@ impl Sandbox {
         {
             keep_private(&real)?;
             mount(Some(hosts), &real, NONE, MsFlags::MS_BIND, NONE)?;
+        }
+        for View { source, target } in &self.views {
+            fs::create_dir_all(target)?;
+            keep_private(target)?;
+            mount(
+                Some(source),
+                target,
+                NONE,
+                MsFlags::MS_BIND | MsFlags::MS_REC,
+                NONE,
+            )?;
         }
         let visible = match self.visible.is_empty() {
             true => None,
@@ -203,6 +227,8 @@ pub(crate) struct SandboxSupport {
     pub(crate) shares_mounts: bool,
     /// Whether `hidepid` is an option of one mount of `/proc`, as from Linux 5.8 on.
     pub(crate) hides_processes: bool,
+    /// Whether [`JOB_MOUNT_ROOT`] exists.
+    pub(crate) has_mount_root: bool,
 }
 
 impl ProbeRequest {
@@ -217,6 +243,7 @@ impl ProbeRequest {
         let before = device()?;
         Ok(SandboxSupport {
             shares_mounts,
+            has_mount_root: fs::create_dir_all(JOB_MOUNT_ROOT).is_ok(),
             hides_processes: hide_processes().is_ok() && device()? != before,
         })
     }

@@ -24,7 +24,7 @@
 //! DATA/jobs/UID12-N/bin/               trainyard-run, if there are several nodes
 //! DATA/jobs/UID12-N/run.sock           socket from trainyard-run to the agent
 //! DATA/jobs/UID12-N/slurm_script       copy of a Slurm job's script
-//! DATA/jobs/UID12-N/mounts/...         volumes of the job              $AZ_BATCHAI_JOB_MOUNT_ROOT
+//! DATA/jobs/UID12-N/mounts/...         volumes of the job, see job_volumes
 //! DATA/jobs/UID12-N/shared             directory or link to the next   $AZ_BATCHAI_SHARED_JOB_TEMP
 //! PREFIX/SEGMENT/shared[-N]/           the same, common to all nodes; N from the second attempt on
 //! DATA/attempts/UID-N/tasks/NAME/      PID file and exit record of a task
@@ -51,6 +51,7 @@ mod dirs;
 pub mod environment;
 mod error;
 mod facts;
+mod job_volumes;
 mod key;
 mod mounts;
 mod mpi;
@@ -68,6 +69,7 @@ use trainyard_proto::v1::{Assignment, volume};
 use crate::isolation::mount_paths::MountPath;
 use crate::isolation::paths::UserPath;
 use crate::isolation::paths::job_dirs::{JobDirectory, Sharing};
+use crate::isolation::sandbox::View;
 use crate::layout::environment::{Environment, PackedEnvironment, expand, quote, verbatim};
 use crate::os::user::TaskUser;
 use crate::process::tools::Tools;
@@ -100,7 +102,7 @@ pub struct NamedPath {
 }
 
 /// All paths of an attempt on its node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Layout {
     /// Id of this node, for file names.
     pub node: String,
@@ -116,10 +118,16 @@ pub struct Layout {
     pub mount_root: PathBuf,
     /// Scratch directory.
     pub job_root: PathBuf,
-    /// The working directory of tasks: the scratch directory, unless the job names another.
+    /// The working directory as tasks see it: the scratch directory, unless the job names another.
     pub work_dir: UserPath,
-    /// Root of the job's volumes.
+    /// Root of the job's volumes on the host.
     pub job_mounts: PathBuf,
+    /// What is mounted there, in order.
+    pub volumes: Vec<MountPoint>,
+    /// Where tasks see these volumes.
+    pub views: Vec<View>,
+    /// The further names of storage that the job names more than once.
+    volume_links: Vec<View>,
     /// Directory that all nodes of the job share where they can: see `shared_target`.
     pub shared_temp: PathBuf,
     /// The target of `shared_temp` if there are several nodes and stdouterr is on a volume: a
@@ -171,8 +179,6 @@ pub struct Layout {
     user_variables: Vec<(String, String)>,
     /// Mount points of both levels, for [`Self::volume_of`].
     mount_targets: Vec<PathBuf>,
-    /// Those of the job's volumes whose top directory a user chose.
-    chosen_mounts: Vec<PathBuf>,
     /// Whether the user may choose among the node's GPUs.
     whole_host: bool,
     /// Whether apptainer has put the directory of the driver's libraries on `LD_LIBRARY_PATH`.
@@ -215,6 +221,9 @@ impl Layout {
             mount_root,
             work_dir: UserPath::from(&job_root),
             job_mounts: job_root.join("mounts"),
+            volumes: Vec::new(),
+            views: Vec::new(),
+            volume_links: Vec::new(),
             shared_temp: job_root.join("shared"),
             shared_target: None,
             home: if facts.isolation.private.home {
@@ -256,7 +265,6 @@ impl Layout {
                 )
                 .collect(),
             mount_targets: Vec::new(),
-            chosen_mounts: Vec::new(),
             // A private site shares its hosts with other Slurm jobs.
             whole_host: node.whole_node && facts.site.inherited.is_none(),
             has_apptainer_libraries: facts.image.as_ref().is_some_and(apptainer::has_libraries),
@@ -264,12 +272,8 @@ impl Layout {
             uid,
             job_root,
         };
+        layout.plan_volumes(assignment, facts.isolation.private.mounts);
         layout.mount_targets = layout.targets(assignment)?;
-        let chosen = layout
-            .job_mounts(assignment)
-            .into_iter()
-            .filter(MountPoint::is_chosen);
-        layout.chosen_mounts = chosen.map(|mount| mount.target).collect();
         let mut environment = layout.base_environment(assignment, facts);
         layout.resolve_paths(assignment, facts.isolation.sharing, &mut environment)?;
         layout.environment = PackedEnvironment::new(&environment);
@@ -292,9 +296,11 @@ impl Layout {
         self.add_user_variables(&mut visible)
             .map_err(|error| LayoutError::new("environmentVariables", error.to_string()))?;
 
+        let mut seen_logs = self.stdouterr_dir.clone();
         if self.has_stdouterr {
             let field = "stdOutErrPathPrefix";
             let prefix = absolute(field, &spec.std_out_err_path_prefix, &visible)?;
+            seen_logs = prefix.join(&segment).join("stdouterr");
             let logs = self.directory(field, prefix, &segment, sharing);
             self.stdouterr_dir = self.add_directory(logs.clone(), "stdouterr".into());
             if self.several_nodes && logs.volume.is_some() {
@@ -318,10 +324,7 @@ impl Layout {
             self.work_dir = absolute("workingDirectory", &spec.working_directory, &visible)?;
         }
         let mut found = vec![
-            (
-                "AZ_BATCHAI_STDOUTERR_DIR".to_owned(),
-                self.stdouterr_dir.clone(),
-            ),
+            ("AZ_BATCHAI_STDOUTERR_DIR".to_owned(), seen_logs),
             ("AZ_BATCHAI_JOB_WORK_DIR".to_owned(), self.work_dir.clone()),
         ];
 
@@ -333,15 +336,17 @@ impl Layout {
                 &format!("outputDirectories[{index}].pathSuffix"),
                 suffix.trim_start_matches('/'),
             )?;
+            let rest = UserPath::from("outputs").join(suffix);
+            let seen = prefix.join(&segment).join(rest.clone());
             let directory = self.directory(&field, prefix, &segment, sharing);
-            let path = self.add_directory(directory, UserPath::from("outputs").join(suffix));
-            found.push((format!("AZ_BATCHAI_OUTPUT_{}", output.id), path.clone()));
+            let path = self.add_directory(directory, rest);
+            found.push((format!("AZ_BATCHAI_OUTPUT_{}", output.id), seen));
             self.outputs.push(NamedPath {
                 id: output.id.clone(),
                 path,
             });
         }
-        found.extend(self.stable_output(assignment));
+        found.extend(self.stable_output());
         for input in &spec.input_directories {
             let path = UserPath::from(expand(&input.path, &visible));
             found.push((format!("AZ_BATCHAI_INPUT_{}", input.id), path.clone()));
@@ -379,14 +384,18 @@ impl Layout {
         segment: &Path,
         sharing: Sharing,
     ) -> JobDirectory {
+        let prefix = self.on_host(&prefix);
         let volume = self.volume_of(&prefix).cloned();
         let is_in_scratch = volume.is_none() && prefix.starts_with(&self.job_root);
         JobDirectory {
             field: field.to_owned(),
             prefix,
-            is_top_trusted: volume
-                .as_ref()
-                .is_some_and(|top| !self.chosen_mounts.contains(top)),
+            is_top_trusted: volume.as_ref().is_some_and(|top| {
+                !self
+                    .volumes
+                    .iter()
+                    .any(|own| own.target == *top && own.is_chosen())
+            }),
             volume,
             segment: segment.to_owned(),
             rest: UserPath::default(),
@@ -412,20 +421,15 @@ impl Layout {
         mount_points(&self.mount_root, &assignment.cluster_volumes)
     }
 
-    /// Volumes of the job, in order.
-    #[must_use]
-    pub fn job_mounts(&self, assignment: &Assignment) -> Vec<MountPoint> {
-        mount_points(&self.job_mounts, &assignment.job_volumes)
-    }
-
     fn targets(&self, assignment: &Assignment) -> Result<Vec<PathBuf>, LayoutError> {
         check_relative(&assignment.cluster_volumes)?;
         check_relative(&assignment.job_volumes)?;
         let mounts = self
             .cluster_mounts(assignment)
             .into_iter()
-            .chain(self.job_mounts(assignment));
-        let targets: Vec<PathBuf> = mounts.map(|mount| mount.target).collect();
+            .chain(self.volumes.clone());
+        let links = self.volume_links.iter().map(|link| link.target.clone());
+        let targets: Vec<PathBuf> = mounts.map(|mount| mount.target).chain(links).collect();
         check_separate(&targets, &[&self.mount_root, &self.job_mounts])?;
         Ok(targets)
     }
@@ -499,7 +503,7 @@ impl Layout {
             _ => None,
         }));
         let named = self.directories.iter().map(JobDirectory::path);
-        for path in named.chain(work_dir.cloned()) {
+        for path in named.chain(work_dir.map(|path| self.on_host(path))) {
             if !found.iter().any(|known| path.starts_with(known.clone())) {
                 found.push(path);
             }

@@ -50,14 +50,13 @@ fn network(assignment: &Assignment, facts: &NodeFacts) -> Vec<(&'static str, Str
 }
 
 impl Layout {
-    /// `TRAINYARD_OUTPUT`, if the job sets it to an output directory on a host path. Programs store
-    /// that path in checkpoints and send it to other nodes, so it must not contain the mount point,
-    /// which differs between attempts.
-    pub(super) fn stable_output(&self, assignment: &Assignment) -> Option<(String, UserPath)> {
+    /// `TRAINYARD_OUTPUT`, if the job sets it to an output directory on a host path. The host's own
+    /// path also works outside the job.
+    pub(super) fn stable_output(&self) -> Option<(String, UserPath)> {
         let mut variables = self.user_variables.iter().rev();
         let (name, value) = variables.find(|(name, _)| name == "TRAINYARD_OUTPUT")?;
         let path = self.output_dir(value.strip_prefix("$AZ_BATCHAI_OUTPUT_")?)?;
-        self.job_mounts(assignment).iter().find_map(|mount| {
+        self.volumes.iter().find_map(|mount| {
             let Some(volume::Source::HostPath(host)) = &mount.volume.source else {
                 return None;
             };
@@ -110,7 +109,7 @@ impl Layout {
             // Else what a script prints waits in a buffer, and is lost with a script that is ended.
             ("PYTHONUNBUFFERED", "1".to_owned()),
             ("AZ_BATCHAI_MOUNT_ROOT", text(&self.mount_root)),
-            ("AZ_BATCHAI_JOB_MOUNT_ROOT", text(&self.job_mounts)),
+            ("AZ_BATCHAI_JOB_MOUNT_ROOT", text(self.job_mount_root())),
             ("AZ_BATCHAI_JOB_TEMP", text(&self.job_root)),
             // In Batch AI the directory above, shared by all jobs of the node; recipes use it as
             // scratch of their own.

@@ -141,6 +141,11 @@ impl StorageHelper {
                 "{root}: no response within {seconds} s; the storage is hung"
             ))
         };
+        let is_slow = async || match &access {
+            Some(access) => access.is_transferring().await,
+            None => false,
+        };
+        let broken = || access.as_ref().filter(|_| writes)?.check().err();
         let (mut spoken, mut given) = (false, 0);
         let answers = async {
             loop {
@@ -150,6 +155,7 @@ impl StorageHelper {
                     match tokio::time::timeout(deadline, &mut answer).await {
                         Ok(answer) => break answer,
                         Err(_) if spoken && turn.goes_on(&mut given) => {}
+                        Err(_) if is_slow().await => {}
                         Err(_) => return Some(hung()),
                     }
                 };
@@ -161,26 +167,23 @@ impl StorageHelper {
                 spoken = true;
                 let last = match &answer.kind {
                     Some(Kind::Failure(failure)) => {
-                        return Some(Status::new(
-                            Code::from(failure.code),
-                            failure.message.clone(),
-                        ));
+                        let status = Status::new(Code::from(failure.code), failure.message.clone());
+                        return Some(broken().unwrap_or(status));
                     }
                     Some(Kind::End(_)) => true,
                     _ => false,
                 };
-                if last
-                    && writes
-                    && let Some(access) = &access
-                {
-                    // The upload starts when the helper has closed its files.
-                    if tokio::time::timeout(deadline, process.exited())
+                if last && writes && access.is_some() {
+                    // The helper closes its last file after this message.
+                    while tokio::time::timeout(deadline, process.exited())
                         .await
                         .is_err()
                     {
-                        return Some(hung());
+                        if !is_slow().await {
+                            return Some(hung());
+                        }
                     }
-                    if let Err(status) = access.flush().await {
+                    if let Some(status) = broken() {
                         return Some(status);
                     }
                 }

@@ -10,6 +10,7 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -218,10 +219,7 @@ impl LimitGroup {
     /// Makes the process of a command enter the group, which must exist, before it executes its
     /// program.
     #[allow(unsafe_code)]
-    pub(crate) fn enter_before_exec(
-        &self,
-        command: &mut tokio::process::Command,
-    ) -> io::Result<()> {
+    pub(crate) fn enter_before_exec(&self, command: &mut std::process::Command) -> io::Result<()> {
         let name = if self.joined { "tasks" } else { "cgroup.procs" };
         let members = fs::File::options()
             .write(true)

@@ -17,8 +17,7 @@ use tonic::Status;
 use tracing::warn;
 use trainyard_proto::v1::{RemoteVolume, SharedDirectory, Volume, volume};
 
-use super::volumes::remote::uploads::{self, Uploads};
-use super::volumes::remote::{self, Daemon};
+use super::volumes::remote::{Daemon, MountUser, uploads};
 use super::volumes::{self, MountRecord};
 use crate::layout::MountPoint;
 use crate::os::user::Credentials;
@@ -27,8 +26,6 @@ use crate::process::helper::Helper;
 const IDLE: Duration = Duration::from_secs(60);
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 const MAX_MOUNTS: usize = 64;
-/// How long a request waits for an upload that makes no progress.
-const UPLOAD_WAIT: Duration = Duration::from_secs(20);
 
 /// A node as the services for files need it.
 #[tonic::async_trait]
@@ -50,7 +47,7 @@ pub(crate) struct Access {
     target: PathBuf,
     daemon: Daemon,
     mounted: OnceCell<()>,
-    /// An upload has failed, so the mount shows a file that the store does not have.
+    /// An unmount has failed.
     is_retired: AtomicBool,
 }
 
@@ -62,23 +59,49 @@ impl Access {
     fn is_broken(&self) -> bool {
         let has_exited =
             self.mounted.initialized() && self.daemon.exists() && self.daemon.pid().is_none();
-        has_exited || self.is_retired.load(Ordering::Relaxed)
+        has_exited || self.failure().is_some() || self.is_retired.load(Ordering::Relaxed)
     }
 
-    /// Returns when the store has the files that were written and closed.
-    pub(crate) async fn flush(&self) -> Result<(), Status> {
-        let mut uploads = Uploads::new(self.daemon.clone(), &self.target, true);
-        uploads.finish(UPLOAD_WAIT).await.map_err(|why| {
-            self.is_retired.store(true, Ordering::Relaxed);
-            Status::failed_precondition(format!(
-                "{why}; check the store and the binding's credentials, and try again"
-            ))
-        })?;
-        let (daemon, target) = (self.daemon.clone(), self.target.clone());
-        let _ = tokio::task::spawn_blocking(move || remote::forget_created_files(&daemon, &target))
-            .await;
-        Ok(())
+    /// The error of an upload that the store has refused.
+    fn failure(&self) -> Option<Status> {
+        let why = self.daemon.files().failure()?;
+        Some(Status::failed_precondition(format!(
+            "{why}; check the store and the binding's credentials, and try again"
+        )))
     }
+
+    /// Whether a call that takes long is only transferring a large file to or from an object store.
+    /// During an outage the mount is ended, so that a failed request has no effect later.
+    pub(crate) async fn is_transferring(&self) -> bool {
+        if !self.daemon.is_bucket() || self.is_broken() {
+            return false;
+        }
+        let responds = uploads::responds(&self.daemon).await;
+        if !responds {
+            self.daemon.kill();
+        }
+        responds
+    }
+
+    /// An error if the daemon may not have completed an upload.
+    pub(crate) fn check(&self) -> Result<(), Status> {
+        if !self.is_broken() {
+            return Ok(());
+        }
+        let exited = || Status::unavailable("the storage's mount has failed; try again");
+        Err(self.failure().unwrap_or_else(exited))
+    }
+}
+
+/// Whether any process has a file of the mount open.
+fn has_open_files(target: &Path) -> bool {
+    let list = |path: PathBuf| std::fs::read_dir(path).into_iter().flatten().flatten();
+    let mut descriptors = list("/proc".into()).flat_map(|process| list(process.path().join("fd")));
+    descriptors.any(|file| {
+        file.path()
+            .read_link()
+            .is_ok_and(|path| path.starts_with(target))
+    })
 }
 
 impl OnDemand {
@@ -112,7 +135,11 @@ impl OnDemand {
                 },
                 target: access.target.clone(),
             };
-            let mounted = volumes::mount_for_requests(helper, record, &point, user).await;
+            let user = MountUser {
+                is_for_requests: true,
+                ..MountUser::new(user)
+            };
+            let mounted = volumes::mount_for(helper, record, &point, &user, None).await;
             mounted.map_err(|error| Status::failed_precondition(error.to_string()))
         };
         access.mounted.get_or_try_init(mount).await?;
@@ -158,8 +185,8 @@ impl OnDemand {
             tokio::time::sleep(SWEEP_EVERY).await;
             for access in self.take_idle() {
                 let target = access.target.clone();
-                let open = tokio::task::spawn_blocking(move || uploads::open_files(&target)).await;
-                if access.is_broken() || open.is_ok_and(|open| open.is_empty()) {
+                let open = tokio::task::spawn_blocking(move || has_open_files(&target)).await;
+                if access.is_broken() || open.is_ok_and(|is_open| !is_open) {
                     match volumes::unmount(helper, record, &access.target, None).await {
                         Ok(_) => continue,
                         Err(error) => warn!(%error, "cannot unmount idle storage"),
@@ -175,7 +202,7 @@ impl OnDemand {
     pub(crate) async fn close(&self, helper: &Helper, record: &MountRecord) {
         let mounts = std::mem::take(&mut *self.mounts());
         for (access, _) in mounts {
-            access.daemon.signal(nix::sys::signal::Signal::SIGKILL);
+            access.daemon.kill();
             let _ = volumes::unmount(helper, record, &access.target, None).await;
         }
     }

@@ -369,7 +369,6 @@ impl Supervisor {
         {
             warn!(%job, attempt = key.attempt, "the lease has expired: killing the tasks");
             attempt.fence();
-            attempt::stop_uploads(&self.host, key);
             *fenced = true;
         }
     }

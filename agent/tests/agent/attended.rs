@@ -77,6 +77,7 @@ impl Host {
     fn wanted(&self, image: &str) -> ContainerSpec {
         ContainerSpec {
             replaceable: None,
+            views: Vec::new(),
             name: "c-1".into(),
             image: image.into(),
             login: None,

@@ -155,7 +155,7 @@ impl Location {
         Ok(())
     }
 
-    /// Whether rclone mounts it.
+    /// Whether it is S3 or Azure Blob Storage, whose files have no owners.
     #[must_use]
     pub fn is_object_store(&self) -> bool {
         matches!(self.service, Service::S3 | Service::Azure)
@@ -218,6 +218,27 @@ pub fn values(keys: &StorageCredentials) -> [&str; 4] {
 pub fn of(binding: &StorageBinding) -> Option<&RemoteStorage> {
     match &binding.target {
         Some(storage_binding::Target::Remote(remote)) => Some(remote),
+        _ => None,
+    }
+}
+
+/// The object store at a URL. `None`: the URL is that of other storage.
+#[must_use]
+pub fn bucket(url: &str) -> Option<Location> {
+    Location::parse(url).ok().filter(Location::is_object_store)
+}
+
+/// The object store behind a binding.
+#[must_use]
+pub fn bound_bucket(binding: &StorageBinding) -> Option<Location> {
+    bucket(&of(binding)?.url)
+}
+
+/// The object store behind a volume.
+#[must_use]
+pub fn bucket_of(volume: &Volume) -> Option<Location> {
+    match &volume.source {
+        Some(volume::Source::Remote(remote)) => bucket(&remote.url),
         _ => None,
     }
 }

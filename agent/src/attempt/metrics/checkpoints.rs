@@ -88,7 +88,8 @@ impl Checkpoints {
             root.starts_with(&layout.job_root) && layout.volume_of(root).is_none()
         };
         let outputs = layout.outputs.iter().map(|output| &output.path);
-        let roots = outputs.chain([&layout.work_dir]);
+        let work_dir = layout.on_host(&layout.work_dir);
+        let roots = outputs.chain([&work_dir]);
         let (own, shared) = roots
             .filter(|root| !is_scratch(root))
             .cloned()

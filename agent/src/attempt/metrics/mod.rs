@@ -182,7 +182,7 @@ fn search(layout: &Layout, since: SystemTime) -> Search {
     let mut roots = vec![UserPath::from(&layout.job_root)];
     if layout.node_index == 0 {
         let outputs = layout.outputs.iter().map(|output| &output.path);
-        for root in outputs.chain([&layout.work_dir]) {
+        for root in outputs.chain([&layout.on_host(&layout.work_dir)]) {
             if !roots.contains(root) {
                 roots.push(root.clone());
             }

@@ -82,7 +82,8 @@ impl Monitors {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The progress of the attempts that the leader asks about. An outage excuses a pause.
+    /// The progress of the attempts that the leader asks about. An outage excuses a pause, and
+    /// so does an upload to an object store.
     pub(crate) async fn report(
         &self,
         host: &Arc<Host>,
@@ -90,10 +91,16 @@ impl Monitors {
         request: &GetProgressHereRequest,
     ) -> Vec<AttemptProgress> {
         let checks = &host.hung_storage.checks;
-        let has_outage = host.observed.has_outage();
+        let (has_outage, mounts) = (host.observed.has_outage(), host.mounted.targets());
         let watched = request.attempts.iter().map(|target| {
             let uid = target.uid.clone();
-            let is_excused = has_outage || request.suspended.contains(&uid);
+            let scratch = host.dirs.scratch_dir(&uid, target.attempt);
+            let is_saving = |mount: &PathBuf| {
+                mount.starts_with(&scratch)
+                    && host.mounted.daemon(mount).files().keeps_program_waiting()
+            };
+            let is_excused =
+                has_outage || request.suspended.contains(&uid) || mounts.iter().any(is_saving);
             let watch = request
                 .watches
                 .iter()

@@ -103,9 +103,13 @@ impl Runner {
             problem.blame_gpu(&fault);
             return;
         }
+        if let Some(upload) = self.failed_upload() {
+            problem.error = upload.error;
+            return;
+        }
         if let Some(layout) = &self.layout {
             let mut mounts = layout.cluster_mounts(&self.assignment);
-            mounts.extend(layout.job_mounts(&self.assignment));
+            mounts.extend(layout.volumes.clone());
             if let Some(error) = health::broken_volume(&self.host, mounts).await {
                 problem.blame_volume(&self.assignment, &error);
                 return;
@@ -121,6 +125,7 @@ impl Runner {
             let script = self.bad_script(layout, stderr, exit_code).await;
             problem.error.message.push_str(&script);
         }
+        self.add_refusal(problem);
     }
 
     /// Adds sentences with the task's exception and with a hint, as far as its output has them.

@@ -81,10 +81,6 @@ impl Runner {
         }
         stuck::reported(&host, &key, &job, self.finish_uploads()).await;
         stuck::reported(&host, &key, &job, self.remove_all()).await;
-        if self.goal.borrow().fence {
-            // The volumes whose daemons the agent killed may have a condition.
-            host.cluster_mounts.mark_suspect();
-        }
         self.log
             .line(&format!("cleaned in {} ms", started.elapsed().as_millis()));
         let left = self.progress.left.clone();
@@ -159,6 +155,10 @@ impl Runner {
     }
 
     async fn end_tasks(&mut self) {
+        if self.goal.borrow().fence {
+            // The job may be running elsewhere.
+            self.buckets().iter().for_each(|(_, daemon)| daemon.kill());
+        }
         self.take_over_the_rest().await;
         if self.goal.borrow().fence || self.is_slurm_job_finished() {
             self.tasks.kill();
@@ -323,7 +323,7 @@ impl Runner {
             return ("the job's processes are still stuck".to_owned(), false);
         };
         let (host, mut shared, mut done) = (&self.host, Vec::new(), Vec::new());
-        let own = layout.job_mounts(&self.assignment);
+        let own = layout.volumes.clone();
         let cluster = layout.cluster_mounts(&self.assignment);
         for mount in own.iter().chain(&cluster) {
             let what = volumes::describe(mount);
@@ -367,8 +367,16 @@ impl Runner {
             // First of all: it holds the mounts.
             step(self.discard_container(&layout).await)?;
             let user = &layout.user.credentials;
-            for mount in layout.job_mounts(&self.assignment).iter().rev() {
-                step(self.unmount(&mount.target, user).await)?;
+            let mut targets = self.host.mounted.targets();
+            targets.retain(|target| target.starts_with(&layout.job_mounts));
+            let has_daemons = targets
+                .iter()
+                .any(|target| self.host.mounted.daemon(target).exists());
+            for target in targets.iter().rev() {
+                step(self.unmount(target, user).await)?;
+            }
+            if has_daemons {
+                self.remove_daemon_groups(&layout).await;
             }
             self.end_mount_commands(&layout).await;
             for mount in layout.cluster_mounts(&self.assignment).iter().rev() {

@@ -154,7 +154,8 @@ impl Runner {
                 .map(|s| s.shm_size.trim().to_owned())
                 .unwrap_or_default(),
             directories,
-            replaceable: working_directory::replaceable(&layout.work_dir, &needed),
+            replaceable: working_directory::replaceable(&layout.on_host(&layout.work_dir), &needed),
+            views: layout.views.clone(),
             tools,
             gpus: Path::new(NVIDIA).exists()
                 && !self.progress.gpu_access.is_amd()

@@ -34,7 +34,7 @@ mod storage;
 mod stuck;
 mod task_options;
 pub(super) mod timing;
-pub(super) mod uploads;
+mod uploads;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -339,9 +339,7 @@ impl Runner {
         let layout = self.contain(layout).await?;
         self.open_to_preparation(&layout, Stage::Preparing);
         self.prepare(&layout).await?;
-        self.upload_preparation(&layout).await?;
         self.barrier().await?;
-        self.refresh_listings(&layout);
         self.begin_step(traces::Step::Run);
         Ok(Some(layout))
     }
@@ -388,7 +386,8 @@ impl Runner {
         self.progress.status.files = std::iter::once(log).chain(launch::files(tasks)).collect();
     }
 
-    pub(super) fn fail(&mut self, problem: Problem) {
+    pub(super) fn fail(&mut self, mut problem: Problem) {
+        self.add_refusal(&mut problem);
         self.log.line(&format!(
             "failed: {}: {}",
             problem.error.code, problem.error.message

@@ -2,7 +2,7 @@
 //! processes that it leaves running are stopped after the unmount.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use trainyard_proto::v1::volume;
 
@@ -15,40 +15,78 @@ use crate::layout::{Layout, MountPoint};
 use crate::node::health::storage::{self, Storage};
 use crate::process::shim::{self, Adopted, TaskSpec};
 use crate::storage::volumes;
+use crate::storage::volumes::remote::{MountUser, daemon_group};
 
+const DAEMON_EXIT_MAX: Duration = Duration::from_secs(2);
 /// How the names of the tasks of mount commands start.
 pub(super) const TASK_PREFIX: &str = "mount-";
 
 impl Runner {
     pub(super) async fn mount(&mut self, layout: &Layout) -> Step<()> {
         let of_cluster = layout.cluster_mounts(&self.assignment);
-        let of_job = layout.job_mounts(&self.assignment);
+        let of_job = layout.volumes.clone();
         if !of_cluster.is_empty() || !of_job.is_empty() {
             self.check_host_directories(layout).await?;
         }
+        let user = MountUser {
+            lease_file: Some(self.host.lease_file.clone()),
+            ..MountUser::new(&layout.user.credentials)
+        };
         for mount in of_cluster {
             let (host, point) = (Arc::clone(&self.host), mount.clone());
+            if layout.views.iter().any(|view| view.target == point.target) {
+                let _turn =
+                    interruptible(&mut self.goal, host.cluster_mounts.turn(&point.target)).await?;
+                if !volumes::is_mounted(&point.target) {
+                    std::fs::create_dir_all(&point.target).map_err(|error| {
+                        Problem::node(&self.assignment, "a mount point", &error)
+                    })?;
+                }
+                continue;
+            }
+            // As in the node's set-up: the volume is an operator's, and outlives this job.
+            let root = MountUser {
+                credentials: host.facts.root_user.credentials.clone(),
+                ..user.clone()
+            };
             let mounting = async move {
                 let _turn = host.cluster_mounts.turn(&point.target).await;
-                // As in the node's set-up: the volume is an operator's, and outlives this job.
-                let root = &host.facts.root_user.credentials;
-                volumes::mount(&host.helper, &host.mounted, &point, root).await
+                volumes::mount_for(&host.helper, &host.mounted, &point, &root, None).await
             };
             self.mount_one(&mount, mounting).await?;
         }
         for (index, mount) in of_job.into_iter().enumerate() {
             let (host, point) = (Arc::clone(&self.host), mount.clone());
-            let (user, task) = (
-                layout.user.credentials.clone(),
-                self.task_of(layout, index, &mount),
-            );
+            let user = MountUser {
+                bounds: self.bounds(layout),
+                ..user.clone()
+            };
+            let task = self.task_of(layout, index, &mount);
             let mounting = async move {
-                volumes::mount_for_job(&host.helper, &host.mounted, &point, &user, task).await
+                volumes::mount_for(&host.helper, &host.mounted, &point, &user, task).await
             };
             self.mount_one(&mount, mounting).await?;
         }
-        self.progress.status.has_write_cache = !self.cached_mounts(layout).is_empty();
+        layout
+            .create_volume_links()
+            .map_err(|error| Problem::node(&self.assignment, "a mount point", &error))?;
+        self.progress.status.has_write_cache = !self.buckets().is_empty();
         Ok(())
+    }
+
+    /// Removes the cgroups of the job's FUSE daemons, which have just been killed.
+    pub(super) async fn remove_daemon_groups(&self, layout: &Layout) {
+        let started = Instant::now();
+        for bound in self.bounds(layout) {
+            let group = daemon_group(&bound);
+            while std::fs::remove_dir(&group).is_err()
+                && group.exists()
+                && started.elapsed() < DAEMON_EXIT_MAX
+            {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            let _ = std::fs::remove_dir(bound.group);
+        }
     }
 
     async fn mount_one(
@@ -104,6 +142,7 @@ impl Runner {
                 private_tmp: false,
                 hosts: None,
                 mount_paths: Vec::new(),
+                views: Vec::new(),
                 ..options.sandbox
             },
             false => Sandbox::default(),

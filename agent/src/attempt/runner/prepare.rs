@@ -83,7 +83,7 @@ impl Runner {
     /// Fails the attempt if its user may not enter its working directory. A missing one may still
     /// be created by the job preparation.
     async fn check_working_directory(&mut self, layout: &Layout, on_volume: bool) -> Step<()> {
-        let path = layout.work_dir.clone();
+        let path = layout.on_host(&layout.work_dir);
         if path == layout.job_root || layout.volume_of(&path).is_some() != on_volume {
             return Ok(());
         }
@@ -193,7 +193,7 @@ impl Runner {
         let programs = preflight.programs.iter().map(|(_, program)| program);
         let programs = programs.map(|program| preflight.cwd.join(program.as_str()));
         let paths = files.chain(programs).chain(preflight.directory.clone());
-        let paths: Vec<UserPath> = paths.collect();
+        let paths: Vec<UserPath> = paths.map(|path| layout.on_host(&path)).collect();
         let (program, usual) = (
             self.host.helper.program().clone(),
             self.host.helper.deadline(),
@@ -294,13 +294,14 @@ fn directories(assignment: &Assignment, layout: &Layout) -> Vec<Directory> {
     let mounts: Vec<_> = layout
         .cluster_mounts(assignment)
         .into_iter()
-        .chain(layout.job_mounts(assignment))
+        .chain(layout.volumes.clone())
         .collect();
     let stdouterr = std::iter::once(("stdouterr", &layout.stdouterr_dir));
     let outputs = layout.outputs.iter().map(|o| (o.id.as_str(), &o.path));
     let scratch = UserPath::from(&layout.job_root);
     let work = (workdir::ID, &scratch);
-    let named = (layout.work_dir != scratch).then_some((NAMED_WORKDIR, &layout.work_dir));
+    let work_dir = layout.on_host(&layout.work_dir);
+    let named = (work_dir != scratch).then_some((NAMED_WORKDIR, &work_dir));
     stdouterr
         .chain(outputs)
         // An output directory of that id stands before it and is found first.

@@ -241,6 +241,7 @@ impl Runner {
             match interruptible(&mut self.goal, event).await? {
                 Event::GoalChanged | Event::MemoryCheck => {
                     self.check_running_gpus()?;
+                    self.check_uploads()?;
                     if self.note_oom_kills() {
                         self.report();
                     }

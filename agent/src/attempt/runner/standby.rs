@@ -50,6 +50,11 @@ impl Runner {
                         (uses_gpus, self.check_running_gpus())
                     {
                         self.fail_afterwards(*problem);
+                    } else if let Some(problem) = self
+                        .failed_upload()
+                        .filter(|_| self.is_done_without_error())
+                    {
+                        self.fail_afterwards(problem);
                     } else if self.note_oom_kills() {
                         self.report();
                     }

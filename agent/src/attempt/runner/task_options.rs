@@ -58,6 +58,7 @@ impl Runner {
             visible,
             hosts: Some(layout.hosts_path()).filter(|path| path.exists()),
             mount_paths: layout.mount_paths.clone(),
+            views: layout.views.clone(),
             container_mounts: None,
         }
     }

@@ -61,6 +61,7 @@ fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
         shm_size: "16gb".into(),
         directories: vec!["/d/jobs/u-1".into(), "/d/mounts/w/c".into()],
         replaceable: None,
+        views: Vec::new(),
         tools: Tools {
             dir: "/d/tools".into(),
             loader: Some("ld.so".into()),

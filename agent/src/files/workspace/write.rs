@@ -15,7 +15,7 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 use ring::digest::{SHA256, digest};
 use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
-use trainyard_proto::v1::{StorageBegin, StorageEnd, StorageWrite};
+use trainyard_proto::v1::{FileAttributes, StorageBegin, StorageEnd, StorageWrite};
 use trainyard_shared::text::hex;
 
 use super::attributes;
@@ -128,6 +128,16 @@ pub(super) fn write(
         return Err(Failure::new(Code::DataLoss, text).into());
     }
     fchmod(&*file, mode).map_err(|error| failed(error.into()))?;
+    if let Some(wanted) = asked.attributes {
+        // An object store would need a second upload for a later change of the time.
+        attributes::apply(
+            &*file,
+            &FileAttributes {
+                mode: mode.bits(),
+                ..wanted
+            },
+        );
+    }
     file.sync_all().map_err(failed)?;
     renameat(&directory, &part, &directory, &name).map_err(|error| failed(error.into()))?;
     channel.send(finish(&file))

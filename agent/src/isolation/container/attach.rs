@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::isolation::container::Container;
 use crate::isolation::paths::attach::{Binds, Detached};
 use crate::isolation::paths::{AsUser, UserPath, beneath};
+use crate::isolation::sandbox::{Sandbox, View};
 use crate::os::mountinfo::{self, MountEntry, parse_table};
 use crate::os::user::Credentials;
 
@@ -35,6 +36,7 @@ pub(crate) struct AttachRequest {
     pub(crate) user: Credentials,
     pub(crate) directories: Vec<UserPath>,
     pub(crate) replaceable: Option<UserPath>,
+    pub(crate) views: Vec<View>,
     pub(crate) hides_processes: bool,
     /// Source and target of the site's writable mounts, which the runtime has mounted read-only.
     pub(crate) writable: Vec<(PathBuf, UserPath)>,
@@ -45,7 +47,14 @@ pub(crate) struct AttachRequest {
 impl AttachRequest {
     pub(crate) fn attach(&self) -> io::Result<()> {
         let none = None::<&str>;
-        let mut binds = Binds::open(&self.user, &self.directories)?;
+        let sandbox = Sandbox {
+            views: self.views.clone(),
+            ..Sandbox::default()
+        };
+        sandbox.enter(&self.user)?;
+        let mut directories = self.directories.clone();
+        directories.extend(self.views.iter().map(|view| UserPath::from(&view.target)));
+        let mut binds = Binds::open(&self.user, &directories)?;
         let mut writable = Vec::new();
         for (source, target) in self.writable.iter().filter(|(source, _)| source.is_dir()) {
             let tree = Detached::of(&File::open(source)?.into())?;

@@ -23,7 +23,6 @@ use trainyard_runtime::tls::Live;
 use crate::config::Check;
 use crate::node::disk;
 use crate::node::host::Host;
-use crate::storage::volumes::daemon_logs;
 
 pub(crate) use volumes::{VolumeRequest, broken as broken_volume};
 
@@ -36,8 +35,6 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     }
     let observed = || host.observed.clone();
     spawn::spawn(volumes::watch(Arc::clone(host)));
-    let followed = Arc::clone(host);
-    spawn::spawn(async move { daemon_logs::follow(&followed.mounted).await });
     let swept = Arc::clone(host);
     spawn::spawn(async move { swept.on_demand.sweep(&swept.helper, &swept.mounted).await });
     spawn::spawn(outages::watch(Arc::clone(host)));

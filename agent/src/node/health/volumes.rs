@@ -72,6 +72,7 @@ impl Request for VolumeRequest {
     }
 
     fn perform(self) -> Result<Volume, Failure> {
+        self.daemon.iter().for_each(Daemon::trim_log);
         match self.daemon.as_ref().map(remote::check) {
             Some(Err(Fault::Outage(why))) => return Ok(Volume::Fails(why)),
             Some(Err(Fault::Lasting(why))) => return Ok(Volume::Dead(why)),

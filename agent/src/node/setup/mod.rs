@@ -30,7 +30,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::warn;
-use trainyard_proto::v1::NodeSetupOrder;
+use trainyard_proto::v1::{NodeSetupOrder, NodeSetupPhase};
 
 use crate::layout::MountPoint;
 use crate::node::host::Host;
@@ -138,7 +138,9 @@ fn runs(dir: &Path) -> Vec<PathBuf> {
 #[must_use]
 pub fn mounts(host: &Host, record: &Record) -> Vec<MountPoint> {
     let order = &record.order;
-    crate::layout::cluster_volumes(&host.dirs, &order.cluster, &order.volumes)
-        .map(|(_, mounts)| mounts)
-        .unwrap_or_default()
+    let volumes = crate::layout::cluster_volumes(&host.dirs, &order.cluster, &order.volumes);
+    let mut mounts = volumes.map(|(_, mounts)| mounts).unwrap_or_default();
+    let has_task = order.setup_task.is_some() && record.progress.phase() != NodeSetupPhase::Ready;
+    mounts.retain(|mount| plan::is_mounted(mount, has_task));
+    mounts
 }

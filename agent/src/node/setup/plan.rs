@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use trainyard_proto::v1::NodeSetupOrder;
+use trainyard_shared::job::remote_storage::bucket_of;
 
 use crate::isolation::paths::UserPath;
 use crate::isolation::paths::job_dirs::{JobDirectory, Sharing};
@@ -28,7 +29,11 @@ pub(super) struct Plan {
 #[derive(Debug, Clone)]
 pub(super) struct Task {
     /// Where its logs go.
-    pub(super) directory: JobDirectory,
+    pub(super) logs: UserPath,
+    /// That directory, unless it is the agent's own.
+    pub(super) directory: Option<JobDirectory>,
+    /// The cluster's object stores that it does not get.
+    pub(super) withheld: Vec<MountPoint>,
     /// What its shim gets.
     pub(super) spec: TaskSpec,
     /// Name of the file of its stderr.
@@ -65,6 +70,12 @@ impl Run {
     }
 }
 
+/// Whether the setup mounts a volume. Jobs mount object stores themselves. The task runs as root,
+/// and so gets none that a job can write to.
+pub(super) fn is_mounted(mount: &MountPoint, has_task: bool) -> bool {
+    bucket_of(&mount.volume).is_none_or(|bucket| has_task && bucket.options.read_only)
+}
+
 impl Plan {
     /// Lays an order out.
     ///
@@ -75,7 +86,10 @@ impl Plan {
         order: &NodeSetupOrder,
         run_number: u32,
     ) -> Result<Plan, LayoutError> {
-        let (root, mounts) = layout::cluster_volumes(&host.dirs, &order.cluster, &order.volumes)?;
+        let (root, all) = layout::cluster_volumes(&host.dirs, &order.cluster, &order.volumes)?;
+        let (mounts, withheld): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .partition(|mount| is_mounted(mount, order.setup_task.is_some()));
         let Some(wanted) = &order.setup_task else {
             return Ok(Plan { mounts, task: None });
         };
@@ -101,6 +115,10 @@ impl Plan {
         add_user_variables(&mut visible, variables.clone()).map_err(too_large)?;
         let field = "nodeSetup.setupTask.stdOutErrPathPrefix";
         let prefix = layout::absolute(field, &wanted.std_out_err_path_prefix, &visible)?;
+        // The logs then stay on the node.
+        let is_withheld = withheld
+            .iter()
+            .any(|mount| prefix.starts_with(&mount.target));
         let mut targets = mounts.iter().map(|mount| &mount.target);
         let directory = JobDirectory {
             field: field.to_owned(),
@@ -116,7 +134,10 @@ impl Plan {
                 ..host.facts.isolation.sharing
             },
         };
-        let path = directory.path();
+        let directory = (!is_withheld).then_some(directory);
+        let path = directory
+            .as_ref()
+            .map_or_else(|| run.spool().into(), JobDirectory::path);
         env.insert("AZ_BATCHAI_STDOUTERR_DIR".to_owned(), path.to_string());
         add_user_variables(&mut env, variables).map_err(too_large)?;
         let secrets = secrets.iter().map(|(name, value)| (*name, value.as_str()));
@@ -124,7 +145,7 @@ impl Plan {
         let (stdout, stderr) = (format!("stdout-{node}.txt"), format!("stderr-{node}.txt"));
         let stream = |name: &str| Stream {
             spool: run.spool().join(name),
-            share: Some(path.join(name)),
+            share: (!is_withheld).then(|| path.join(name)),
         };
         let spec = TaskSpec {
             name: "setup".to_owned(),
@@ -169,7 +190,9 @@ impl Plan {
         Ok(Plan {
             mounts,
             task: Some(Task {
+                logs: path,
                 directory,
+                withheld,
                 spec,
                 stderr,
             }),

@@ -14,7 +14,7 @@ use trainyard_proto::v1::{NodeSetupOrder, NodeSetupPhase, volume};
 use trainyard_shared::job::error_code::ErrorCode;
 
 use super::decide::{Decision, decide};
-use super::plan::{Plan, Run};
+use super::plan::{Plan, Run, is_mounted};
 use super::record::{Progress, Record, problem};
 use super::{Goal, mounts};
 use crate::files::execution_log::ExecutionLog;
@@ -209,16 +209,22 @@ impl Reconciler {
         if !resumed {
             self.create_directories(&task).await?;
         }
-        let (share, path) = (Arc::clone(&self.share), task.directory.path());
+        let (share, path) = (Arc::clone(&self.share), &task.logs);
         let begun = self
             .record
             .as_ref()
             .is_some_and(|r| r.progress.log_on_share);
-        if let Some(log) = &mut self.log {
-            log.publish(&share, &path, run, begun);
+        if let (Some(log), Some(_)) = (&mut self.log, &task.directory) {
+            log.publish(&share, path, run, begun);
         }
         let end = self.run_task(&task, resumed).await?;
-        self.judge(&task, end).await
+        self.judge(&task, end).await?;
+        for mount in plan.mounts.iter().filter(|mount| !is_mounted(mount, false)) {
+            if let Err(error) = self.release(mount, &order).await {
+                warn!(target = %mount.target.display(), error, "cannot unmount the setup task's object store");
+            }
+        }
+        Ok(())
     }
 
     async fn mount(&mut self, mounts: &[MountPoint]) -> Step<()> {

@@ -36,7 +36,10 @@ impl Reconciler {
                 problem(ErrorCode::NodeError, message, [("node", self.node_name())])
             })?;
         }
-        let (share, wanted) = (Arc::clone(&self.share), vec![task.directory.clone()]);
+        let (share, wanted) = (
+            Arc::clone(&self.share),
+            Vec::from_iter(task.directory.clone()),
+        );
         let making = async move { share.create_directories(wanted).await };
         self.interruptible(making).await?.map_err(|error| {
             let message = self.on_node(&format!(
@@ -134,12 +137,18 @@ impl Reconciler {
         } else {
             format!(": {last}")
         };
-        let message = format!(
+        let mut message = format!(
             "the setup task exited with status {code}{}{said}; see {} in {}",
             signal_words(code),
             task.stderr,
-            task.directory.path()
+            task.logs
         );
+        for mount in &task.withheld {
+            let name = &mount.volume.relative_mount_path;
+            message.push_str(&format!(
+                ". The task does not get the object store at {name}, because jobs can write to it; if it needs that, bind it only with `readOnly`"
+            ));
+        }
         Err(self.task_failed(&message, Some(code), quoted).into())
     }
 

@@ -25,7 +25,7 @@ const READ_MIN_NS: u64 = 100_000_000;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(crate) struct Lease {
     file: File,
     /// Wakes the shim.
     alarm: TimerFd,
@@ -34,7 +34,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let named =
             |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let kill = SigEvent::new(SigevNotify::SigevSignal {
@@ -57,7 +57,7 @@ impl Lease {
     }
 
     /// Whether the lease has expired.
-    pub(super) fn has_passed(&self) -> bool {
+    pub(crate) fn has_passed(&self) -> bool {
         self.deadline_ns() <= clock::boottime_ns()
     }
 

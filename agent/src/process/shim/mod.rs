@@ -31,7 +31,7 @@ mod guard_shell;
 mod handle;
 mod handlers;
 mod job_groups;
-mod lease;
+pub(crate) mod lease;
 mod limits;
 mod log_limit;
 mod log_pipes;

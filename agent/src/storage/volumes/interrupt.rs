@@ -16,6 +16,7 @@ use nix::mount::{MntFlags, umount2};
 use serde::{Deserialize, Serialize};
 
 use super::record::{MountOrigin, MountRecord};
+use crate::isolation::sandbox::JOB_MOUNT_ROOT;
 use crate::os::mountinfo::{self, MountEntry};
 use crate::os::processes;
 use crate::process::helper::{Failure, Helper, HelperError, Request};
@@ -72,6 +73,10 @@ pub async fn interrupt(
     let (Some(made), Ok(Some(mounted))) = (record.get(target), mountinfo::find(target)) else {
         return Ok(Interrupted::Absent);
     };
+    if record.daemon(target).is_bucket() {
+        record.daemon(target).kill();
+        return Ok(Interrupted::Done);
+    }
     // A mount that starts now could share the file system.
     let Ok(_alone) = record.mounting.try_write() else {
         return Ok(Interrupted::Shared);
@@ -126,8 +131,10 @@ fn perform(request: &InterruptRequest) -> Result<Interrupted, Failure> {
 fn elsewhere(mounted: &MountEntry) -> io::Result<bool> {
     let namespace = |process: &Path| std::fs::read_link(process.join("ns/mnt")).ok();
     let copied = mounted.target.strip_prefix("/").unwrap_or(&mounted.target);
-    let shares =
-        |other: &MountEntry| other.number == mounted.number && !other.target.ends_with(copied);
+    let is_copy = |other: &MountEntry| {
+        other.target.ends_with(copied) || other.target.starts_with(JOB_MOUNT_ROOT)
+    };
+    let shares = |other: &MountEntry| other.number == mounted.number && !is_copy(other);
     let mut seen: BTreeSet<PathBuf> = namespace(Path::new("/proc/self")).into_iter().collect();
     for entry in std::fs::read_dir("/proc")?.flatten() {
         // What is no process has none, and neither has one that just ended.

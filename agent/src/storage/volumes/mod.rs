@@ -12,16 +12,14 @@
 
 mod cluster_mounts;
 mod command;
-pub(crate) mod daemon_logs;
 mod interrupt;
 mod mounting;
 mod record;
-pub(crate) mod remote;
+pub mod remote;
 mod requests;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use tracing::{debug, warn};
 use trainyard_proto::v1::{NameValuePair, NfsVolume, volume};
@@ -43,14 +41,10 @@ pub(crate) use interrupt::InterruptRequest;
 pub use interrupt::{Interrupted, interrupt};
 pub(crate) use mounting::{missing_nfs_helper, unmount_of_user};
 pub use record::{MountOrigin, MountRecord};
-use remote::Audience;
-use remote::uploads::Uploads;
+use remote::MountUser;
 use requests::Source;
 pub use requests::Unmounted;
 pub(crate) use requests::{MountRequest, UnmountRequest, command_line};
-
-/// How long an unmount waits for uploads that make no progress.
-const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(5);
 
 /// Where a volume comes from, for the log: `SERVER:/EXPORT`, a directory of the node, or the
 /// program of the mount command. Its arguments are left out: they may hold a password.
@@ -112,35 +106,15 @@ pub async fn mount(
     point: &MountPoint,
     user: &Credentials,
 ) -> Result<(), MountError> {
-    mount_for(helper, record, point, (Audience::Cluster, user), None).await
-}
-
-/// As [`mount`], for the file requests of `user`.
-pub(crate) async fn mount_for_requests(
-    helper: &Helper,
-    record: &MountRecord,
-    point: &MountPoint,
-    user: &Credentials,
-) -> Result<(), MountError> {
-    mount_for(helper, record, point, (Audience::Requests, user), None).await
+    mount_for(helper, record, point, &MountUser::new(user), None).await
 }
 
 /// As [`mount`]. A mount command runs as `task`, if there is one.
-pub(crate) async fn mount_for_job(
+pub(crate) async fn mount_for(
     helper: &Helper,
     record: &MountRecord,
     point: &MountPoint,
-    user: &Credentials,
-    task: Option<TaskSpec>,
-) -> Result<(), MountError> {
-    mount_for(helper, record, point, (Audience::Job, user), task).await
-}
-
-async fn mount_for(
-    helper: &Helper,
-    record: &MountRecord,
-    point: &MountPoint,
-    (audience, user): (Audience, &Credentials),
+    user: &MountUser,
     task: Option<TaskSpec>,
 ) -> Result<(), MountError> {
     let refuse = |message| MountError::of(point, message, String::new());
@@ -150,19 +124,14 @@ async fn mount_for(
     let known = record.get(target);
     let mut request = match &point.volume.source {
         Some(volume::Source::Remote(volume)) => {
-            let mount = remote::Mount::new(
-                volume,
-                (audience, user),
-                record.daemon(target),
-                helper.deadline(),
-            );
+            let mount = remote::Mount::new(volume, user, record.daemon(target), helper.deadline());
             MountRequest {
                 target: target.clone(),
                 source: Source::Remote(mount.map_err(refuse)?),
                 replaces: known.is_some(),
             }
         }
-        _ => request(point, user, known.is_some()).map_err(refuse)?,
+        _ => request(point, &user.credentials, known.is_some()).map_err(refuse)?,
     };
     if let (Source::Command { command, .. }, Some(_)) = (&mut request.source, &task) {
         *command = None;
@@ -224,13 +193,6 @@ pub async fn unmount(
         return Ok(Unmounted::Absent);
     };
     let daemon = record.daemon(target);
-    if daemon.has_cache() {
-        // Attempts and requests have waited for their own files, but a setup task has not.
-        let mut uploads = Uploads::new(daemon.clone(), target, false);
-        if let Err(why) = uploads.finish(LAST_UPLOAD_WAIT).await {
-            warn!(target = %target.display(), "discarding {}: {why}", uploads.describe());
-        }
-    }
     let mounted = mountinfo::find(target).ok().flatten();
     let request = |lazy| UnmountRequest {
         target: target.to_owned(),

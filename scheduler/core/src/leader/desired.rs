@@ -5,6 +5,7 @@ use trainyard_proto::v1::{
     Assignment, Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Desired, Endpoint, Job,
     MountVolumes, Node, NodeSetupOrder, Volume, volume,
 };
+use trainyard_shared::job::remote_storage::bucket_of;
 use trainyard_shared::names::JobName;
 
 use super::earlier_logs;
@@ -64,7 +65,8 @@ impl State {
     pub fn path_elsewhere(&self, job: &Job, path: &str) -> Option<String> {
         let root = ["$AZ_BATCHAI_JOB_MOUNT_ROOT", "${AZ_BATCHAI_JOB_MOUNT_ROOT}"];
         let Some(below) = root.iter().find_map(|root| path.strip_prefix(root)) else {
-            return (!path.contains("AZ_BATCHAI_JOB")).then(|| path.to_owned());
+            let is_own = path.contains("AZ_BATCHAI_JOB") || self.own_volume_of(job, path).is_some();
+            return (!is_own).then(|| path.to_owned());
         };
         let below = below.trim_start_matches('/');
         let workspace = self.workspaces.get(workspace_of(&job.name))?;
@@ -94,12 +96,17 @@ impl State {
         let cluster = self.clusters.get(&node.cluster)?;
         let setup = cluster.node_setup.as_ref()?;
         let (parent, _) = cluster.name.split_once("/clusters/")?;
-        let volumes = setup
+        let mut volumes = setup
             .mount_volumes
             .as_ref()
             .zip(self.workspaces.get(parent))
             .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, resolve::CLUSTER_MOUNTS))
             .unwrap_or_default();
+        // The agent gives the setup task only read-only stores, but knows no other binding.
+        volumes.retain(|volume| {
+            !(bucket_of(volume).is_some_and(|bucket| bucket.options.read_only)
+                && self.is_writable_bucket(volume))
+        });
         Some(NodeSetupOrder {
             cluster: cluster.name.clone(),
             cluster_uid: cluster.uid.clone(),
@@ -130,10 +137,11 @@ impl State {
             let (parent, _) = c.name.split_once("/clusters/")?;
             self.workspaces.get(parent)
         });
-        let cluster_volumes = cluster_mounts
+        let mut cluster_volumes = cluster_mounts
             .zip(cluster_workspace)
             .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, resolve::CLUSTER_MOUNTS))
             .unwrap_or_default();
+        cluster_volumes.retain(|volume| self.job_gets(job, workspace_of(cluster_name), volume));
         let job_volumes = spec
             .mount_volumes
             .as_ref()

@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    Cluster, FileServer, Job, NfsVolume, Node, NodeSetupPhase, RemoteVolume, SharedDirectory,
-    StorageBinding, Workspace, storage_binding, volume,
+    Cluster, FileServer, Job, MountVolumes, NfsVolume, Node, NodeSetupPhase, RemoteVolume,
+    SharedDirectory, StorageBinding, Workspace, storage_binding, volume,
 };
+use trainyard_shared::job::remote_storage::bucket_of;
 use trainyard_shared::job::variables::reference;
 
 use crate::model::file_server::managed;
-use crate::model::job::workspace_of;
+use crate::model::job::{cluster_of, workspace_of};
 use crate::model::outcome::Refusal;
 use crate::rules::{node_class, node_reservations, resolve, teams};
 use crate::state::nodes::is_live;
@@ -95,18 +96,10 @@ impl State {
     /// longer has it mounted.
     pub fn job_volume_places(&self, job: &Job, path: &str, now: &Timestamp) -> Vec<StoragePlace> {
         let workspace = workspace_of(&job.name);
-        let mounts = job.spec.as_ref().and_then(|it| it.mount_volumes.as_ref());
-        let (Some(("AZ_BATCHAI_JOB_MOUNT_ROOT", path)), Some(owner), Some(mounts)) =
-            (reference(path), self.workspaces.get(workspace), mounts)
-        else {
-            return Vec::new();
-        };
-        let volumes = resolve::volumes(self, owner, mounts, "mountVolumes").unwrap_or_default();
-        let found = volumes.into_iter().find_map(|volume| {
-            let mount = volume.relative_mount_path.trim_matches('/');
-            Some((below(path.trim_start_matches('/'), mount)?, volume.source?))
-        });
-        let Some((rest, source)) = found.filter(|(rest, _)| !rest.contains('$')) else {
+        let (Some(owner), Some((source, rest))) = (
+            self.workspaces.get(workspace),
+            self.own_volume_of(job, path),
+        ) else {
             return Vec::new();
         };
         let clusters = self.clusters.values();
@@ -128,6 +121,41 @@ impl State {
             place.directory.path.push_str(rest);
         }
         places
+    }
+
+    /// The storage that holds `path`, if it is mounted only for this job, and the rest of the path.
+    pub(crate) fn own_volume_of<'a>(
+        &self,
+        job: &Job,
+        path: &'a str,
+    ) -> Option<(volume::Source, &'a str)> {
+        let resolve = |name: &str, mounts: Option<&MountVolumes>| {
+            resolve::volumes(self, self.workspaces.get(workspace_of(name))?, mounts?, "").ok()
+        };
+        let (root, path) = reference(path)?;
+        let volumes = match root {
+            "AZ_BATCHAI_JOB_MOUNT_ROOT" => {
+                resolve(&job.name, job.spec.as_ref()?.mount_volumes.as_ref())?
+            }
+            "AZ_BATCHAI_MOUNT_ROOT" => {
+                let cluster = self.clusters.get(cluster_of(job))?;
+                let mut volumes = resolve(
+                    &cluster.name,
+                    cluster.node_setup.as_ref()?.mount_volumes.as_ref(),
+                )?;
+                let owner = workspace_of(&cluster.name);
+                volumes.retain(|volume| {
+                    bucket_of(volume).is_some() && self.job_gets(job, owner, volume)
+                });
+                volumes
+            }
+            _ => return None,
+        };
+        let found = volumes.into_iter().find_map(|volume| {
+            let mount = volume.relative_mount_path.trim_matches('/');
+            Some((volume.source?, below(path.trim_start_matches('/'), mount)?))
+        });
+        found.filter(|(_, rest)| !rest.contains('$'))
     }
 
     /// What a name stands for.
@@ -285,8 +313,7 @@ fn place(owner: &Workspace, node: &Node, cluster: Option<&Cluster>, path: String
             task_user: cluster.map_or_else(String::new, |cluster| {
                 node_class::user_of(cluster).to_owned()
             }),
-            user: String::new(),
-            remote: None,
+            ..SharedDirectory::default()
         },
     }
 }

@@ -86,6 +86,12 @@ impl ClusterService for Clusters {
         let mut cluster = required("cluster", request.cluster)?;
         check(&name, &validate::cluster(&cluster))?;
         cluster.name = name.to_string();
+        if let Some(why) = self.0.state().withheld_from_setup(&cluster) {
+            return Err(status::invalid_field(
+                "nodeSetup.setupTask.commandLine",
+                &why,
+            ));
+        }
         cluster.uid = new_uid();
         let secrets = match &mut cluster.node_setup {
             Some(setup) => self.0.secrets.take(setup)?,

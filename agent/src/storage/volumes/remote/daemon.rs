@@ -16,6 +16,7 @@ use nix::unistd::Pid;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
+use trainyard_shared::job::remote_storage;
 use trainyard_shared::text::hex;
 
 use crate::layout::environment::Environment;
@@ -23,6 +24,8 @@ use crate::os::file::replace;
 use crate::os::removal::remove_tree;
 use crate::os::{clock, processes};
 
+/// The file that a daemon creates when it exits for that reason.
+pub(super) const LEASE_EXPIRED: &str = "lease-expired";
 const LOG_KEPT_BYTES: u64 = 1 << 20;
 const LOG_TAIL_BYTES: u64 = 16 << 10;
 
@@ -65,18 +68,24 @@ impl Daemon {
         processes::is_alive(record.pid, record.start).then_some(record.pid)
     }
 
-    pub(super) fn cache(&self) -> PathBuf {
-        self.directory.join("cache")
+    pub(crate) fn is_bucket(&self) -> bool {
+        self.url()
+            .is_some_and(|url| remote_storage::bucket(&url).is_some())
     }
 
-    /// Whether writes reach the storage only after they have returned.
-    pub(crate) fn has_cache(&self) -> bool {
-        self.cache().exists()
+    /// What the daemon of an object store keeps on the disk.
+    pub(crate) fn files(&self) -> trainyard_bucket::record::Record {
+        trainyard_bucket::record::Record(self.directory.clone())
     }
 
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub(crate) fn has_lost_lease(&self) -> bool {
+        self.directory.join(LEASE_EXPIRED).exists()
+    }
+
+    /// All calls that wait for the daemon then fail.
+    pub(crate) fn kill(&self) {
         if let Some(pid) = self.pid() {
-            let _ = kill(Pid::from_raw(pid), signal);
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
 
@@ -88,12 +97,8 @@ impl Daemon {
         (!text.is_empty()).then(|| pairs.collect())
     }
 
-    /// Starts it. It resumes the uploads of its predecessor, unless they are for other storage or
-    /// from before a reboot.
     pub(super) fn start(&self, url: &str, mut command: Command) -> io::Result<Child> {
-        if self.url().as_deref() != Some(url) || !self.has_cache() {
-            self.remove()?;
-        }
+        self.remove()?;
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -123,7 +128,7 @@ impl Daemon {
 
     /// Kills it and deletes its cache.
     pub(crate) fn remove(&self) -> io::Result<()> {
-        self.signal(Signal::SIGKILL);
+        self.kill();
         remove_tree(&self.directory).map(drop)
     }
 
@@ -131,7 +136,7 @@ impl Daemon {
         self.directory.exists()
     }
 
-    pub(super) fn open_log(&self) -> io::Result<File> {
+    fn open_log(&self) -> io::Result<File> {
         File::options()
             .read(true)
             .append(true)
@@ -150,14 +155,13 @@ impl Daemon {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    pub(crate) fn log_length(&self) -> Option<u64> {
-        Some(fs::metadata(self.directory.join("log")).ok()?.len())
-    }
-
-    /// Frees the disk space of the log well before `offset`. Unlike truncation, this loses no line
-    /// that is being written.
-    pub(super) fn free_log(&self, offset: u64) {
-        if let (Some(length), Ok(log)) = (offset.checked_sub(LOG_KEPT_BYTES), self.open_log()) {
+    /// Frees the disk space of the log's start. Unlike truncation, this loses no line that is being
+    /// written.
+    pub(crate) fn trim_log(&self) {
+        if let Ok(log) = self.open_log()
+            && let Ok(status) = log.metadata()
+            && let Some(length) = status.len().checked_sub(LOG_KEPT_BYTES)
+        {
             let _ = fallocate(
                 &log,
                 FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,

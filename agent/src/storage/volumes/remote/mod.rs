@@ -5,11 +5,11 @@
 //! Only an operator can bind such storage, and no part of a binding becomes shell text. The mounts
 //! never honour set-user-ID files or devices.
 
+pub mod bucket;
 mod daemon;
-pub(crate) mod fence;
 mod rclone;
-pub(crate) mod renames;
 pub(crate) mod uploads;
+mod user;
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -18,11 +18,10 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use nix::mount::{MsFlags, mount};
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use nix::sys::signal::Signal;
 use nix::sys::statfs::statfs;
 use serde::{Deserialize, Serialize};
+use trainyard_bucket::messages::{is_outage, last_message};
 use trainyard_proto::v1::RemoteVolume;
 use trainyard_shared::job::remote_storage::{Location, Service, without_options};
 
@@ -32,7 +31,7 @@ use crate::os::user::Credentials;
 use crate::process::program;
 
 pub(crate) use daemon::Daemon;
-pub(crate) use rclone::Audience;
+pub(crate) use user::{MountUser, daemon_group};
 
 /// How the message of an outage starts.
 pub(super) const UNREACHABLE: &str = "cannot reach ";
@@ -68,8 +67,7 @@ impl From<io::Error> for Fault {
 pub(super) struct Mount {
     url: String,
     environment: Environment,
-    audience: Audience,
-    user: Credentials,
+    user: MountUser,
     daemon: Daemon,
     /// How long to retry during an outage.
     patience: Duration,
@@ -79,7 +77,7 @@ impl Mount {
     /// `deadline`: that of the helper.
     pub(super) fn new(
         volume: &RemoteVolume,
-        (audience, user): (Audience, &Credentials),
+        user: &MountUser,
         daemon: Daemon,
         deadline: Duration,
     ) -> Result<Self, String> {
@@ -115,10 +113,9 @@ impl Mount {
         Ok(Self {
             url: volume.url.clone(),
             environment,
-            audience,
             user: user.clone(),
             daemon,
-            patience: if audience == Audience::Requests {
+            patience: if user.is_for_requests {
                 Duration::ZERO
             } else {
                 deadline / 3
@@ -155,33 +152,22 @@ impl Mount {
         clear: &impl Fn() -> Result<(), String>,
     ) -> Result<(), Fault> {
         if mountinfo::find(target)?.is_some() && self.is_usable(location)? {
-            if self.audience == Audience::Cluster {
-                forget_created_files(&self.daemon, target);
-            }
             return Ok(());
         }
         self.check_host(location.service)?;
         if location.is_object_store() {
             probe(location, &self.environment)?;
         }
-        self.daemon.signal(Signal::SIGKILL);
+        self.daemon.kill();
         clear().map_err(Fault::Lasting)?;
-        fence::clear_cache(&self.daemon)?;
         let mut command = match location.service {
             Service::Lustre => return mount_lustre(location, target),
             Service::Gluster => gluster(location, target),
             Service::S3 | Service::Azure => {
-                let owner = (self.audience, &self.user);
-                rclone::mount(
-                    location,
-                    &self.environment,
-                    owner,
-                    &self.daemon.cache(),
-                    target,
-                )
+                bucket::command(location, &self.user, &self.daemon, target)?
             }
         };
-        command.envs(&self.environment);
+        self.user.confine(command.envs(&self.environment))?;
         let mut child = self.daemon.start(&self.url, command)?;
         while child.try_wait()?.is_none() && mountinfo::find(target)?.is_none() {
             sleep(POLL);
@@ -198,7 +184,7 @@ impl Mount {
         clear().map_err(Fault::Lasting)?;
         Err(match location.service {
             Service::Gluster => gluster_fault(&self.daemon.log()),
-            _ => Fault::Lasting(rclone::last_message(&self.daemon.log())),
+            _ => Fault::Lasting(last_message(&self.daemon.log())),
         })
     }
 
@@ -211,14 +197,7 @@ impl Mount {
                 "the node still has the storage of an earlier binding mounted; resize the cluster to 0 nodes and back".to_owned(),
             )),
             Err(outage) => Err(outage),
-            Ok(()) => {
-                if location.is_object_store() {
-                    // rclone forgets its listings, so that a new job sees the results of earlier
-                    // jobs on other nodes.
-                    self.daemon.signal(Signal::SIGHUP);
-                }
-                Ok(true)
-            }
+            Ok(()) => Ok(self.daemon.files().failure().is_none()),
         }
     }
 
@@ -258,18 +237,7 @@ impl Mount {
     }
 }
 
-/// The kernel keeps the entry of a file that was created through rclone for a minute, whatever the
-/// options, and meanwhile shows this node's version of it. A remount drops the entries that are not
-/// in use. It needs root, and no user may control the path.
-pub(crate) fn forget_created_files(daemon: &Daemon, target: &Path) {
-    let location = daemon.url().and_then(|url| Location::parse(&url).ok());
-    if location.is_some_and(|location| location.is_object_store() && !location.options.read_only) {
-        let flags = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        let _ = mount(None::<&str>, target, None::<&str>, flags, None::<&str>);
-    }
-}
-
-/// Checks a daemon, if there is one, and its object store. rclone's mount itself reveals no outage.
+/// Checks a daemon, if there is one, and its object store. The mount itself reveals no outage.
 pub(crate) fn check(daemon: &Daemon) -> Result<(), Fault> {
     let Some(Ok(location)) = daemon.url().map(|url| Location::parse(&url)) else {
         return Ok(());
@@ -287,7 +255,7 @@ fn probe(location: &Location, environment: &Environment) -> Result<(), Fault> {
     // A node that cannot start a process proves nothing about a working mount.
     let ran = run(&mut rclone::probe(location, environment), PROBE_MAX);
     let (code, output) = ran.map_err(|error| Fault::Outage(error.to_string()))?;
-    let message = rclone::last_message(&output);
+    let message = last_message(&output);
     match code {
         Some(0) => Ok(()),
         Some(3) => Err(Fault::Lasting(format!(
@@ -295,7 +263,7 @@ fn probe(location: &Location, environment: &Environment) -> Result<(), Fault> {
             location.name
         ))),
         None => Err(Fault::Outage("no response".to_owned())),
-        _ if rclone::is_outage(&output) => Err(Fault::Outage(message)),
+        _ if is_outage(&output) => Err(Fault::Outage(message)),
         _ => Err(Fault::Lasting(format!(
             "access failed ({message}); check the credentials and the URL, and bind the storage again"
         ))),
@@ -419,8 +387,7 @@ mod tests {
             let mount = Mount {
                 url: url.to_owned(),
                 environment: [("PATH".to_owned(), empty.path().display().to_string())].into(),
-                audience: Audience::Job,
-                user: Credentials::own(),
+                user: MountUser::new(&Credentials::own()),
                 daemon: Daemon::new(empty.path(), empty.path()),
                 patience: Duration::ZERO,
             };

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod bindings;
+mod buckets;
 pub(crate) mod certificates;
 pub(crate) mod credentials;
 pub(crate) mod groups;

@@ -1,0 +1,160 @@
+//! The state of a mount, and how its threads send requests.
+//!
+//! Locks are taken in this order: a file's `changing`, one path claim, the tree. The tree is never
+//! locked during a request.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::locks::{Claim, Guard, Locks};
+use crate::messages::{PROBE, is_outage, last_message};
+use crate::record::Record;
+use crate::store::{self, Error, Retries, Store};
+use crate::tree::{Inode, Node, Tree, errno};
+
+/// How many requests one call sends at a time.
+pub(crate) const PARALLEL_REQUESTS: usize = 8;
+const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 2_000 });
+
+/// How a store is mounted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The mount point.
+    pub target: PathBuf,
+    /// See [`Record`].
+    pub directory: PathBuf,
+    /// The user and the group of all files. No other user has access.
+    pub owner: (u32, u32),
+    /// Whether the owner may differ from the user of this process, which must then be root.
+    pub allow_other: bool,
+    /// The permissions of all files.
+    pub file_mode: u16,
+    /// Whether changes are refused.
+    pub read_only: bool,
+    /// Whether a new modification time is stored at once, which uploads the file again.
+    pub stores_times: bool,
+    /// The disk space for the copies of closed files.
+    pub cache_bytes: u64,
+    /// How long directories, and files that are older than the mount, count as unchanged.
+    pub refresh_old: Duration,
+    /// The same for all other files, for missing names, and for the names that a program lists.
+    pub refresh_recent: Duration,
+}
+
+pub(crate) struct Bucket {
+    pub(crate) settings: Settings,
+    pub(crate) record: Record,
+    pub(crate) tree: Mutex<Tree>,
+    pub(crate) locks: Locks,
+    store: Box<dyn Store>,
+    has_failed: AtomicBool,
+}
+
+impl Bucket {
+    pub(crate) fn new(settings: Settings, store: Box<dyn Store>) -> io::Result<Self> {
+        let record = Record(settings.directory.clone());
+        record.create()?;
+        Ok(Self {
+            settings,
+            record,
+            tree: Mutex::new(Tree::new(SystemTime::now(), Instant::now())),
+            locks: Locks::default(),
+            store,
+            has_failed: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn node(&self, inode: Inode) -> io::Result<Node> {
+        self.tree.lock().node(inode).cloned()
+    }
+
+    /// Returns a node whose path stays the same while the guard exists.
+    pub(crate) fn hold(&self, inode: Inode) -> io::Result<(Node, Guard<'_>)> {
+        loop {
+            let path = self.node(inode)?.path;
+            let guard = self.locks.take(Claim::Use(path.clone()));
+            let node = self.node(inode)?;
+            if node.path == path {
+                return Ok((node, guard));
+            }
+        }
+    }
+
+    /// Sends a request until the store accepts or refuses it. `None`: there is no such object.
+    pub(crate) fn request<T>(
+        &self,
+        send: impl Fn(&dyn Store) -> store::Result<T>,
+    ) -> io::Result<Option<T>> {
+        let (mut retries, mut pause) = (Retries::default(), Duration::ZERO);
+        loop {
+            let message = match send(&*self.store) {
+                Ok(response) => return Ok(Some(response)),
+                Err(Error::NotFound) => return Ok(None),
+                Err(Error::Local(error)) => return Err(error),
+                Err(Error::Failed(message)) => message,
+            };
+            let is_down =
+                matches!(self.store.list(PROBE), Err(Error::Failed(why)) if is_outage(&why));
+            if retries.is_refusal(&message, !is_down, Instant::now()) {
+                let message = last_message(&message);
+                self.record.set_refusal(&message);
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+            }
+            std::thread::sleep(std::mem::replace(&mut pause, RETRY_PAUSE));
+        }
+    }
+
+    /// Refuses all further changes. Many programs ignore an error of `close`, and would go on to
+    /// delete their previous checkpoint.
+    pub(crate) fn fail(&self, message: &str) -> io::Error {
+        if !self.has_failed.swap(true, Ordering::SeqCst)
+            && self.record.set_failure(message).is_err()
+        {
+            // The agent would otherwise wait for this upload.
+            std::process::exit(1);
+        }
+        errno(libc::EIO)
+    }
+
+    pub(crate) fn check_writable(&self) -> io::Result<()> {
+        if self.has_failed.load(Ordering::SeqCst) {
+            return Err(errno(libc::EIO));
+        }
+        Ok(())
+    }
+
+    /// Repeats work that has found the node's disk full, after emptying the cache.
+    pub(crate) fn with_space<T>(&self, work: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        match work() {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                self.tree.lock().evict(0);
+                work()
+            }
+            result => result,
+        }
+    }
+}
+
+/// Calls `work` for each item on several threads, and returns an error if any call does.
+pub(crate) fn in_parallel<T: Sync>(
+    items: &[T],
+    work: impl Fn(&T) -> io::Result<()> + Sync,
+) -> io::Result<()> {
+    let queue = Mutex::new(items.iter());
+    let drain = || std::iter::from_fn(|| queue.lock().next()).try_for_each(&work);
+    std::thread::scope(|scope| {
+        // A job at its process limit gets fewer threads.
+        let start = |_| std::thread::Builder::new().spawn_scoped(scope, drain).ok();
+        let threads: Vec<_> = (1..items.len().min(PARALLEL_REQUESTS))
+            .filter_map(start)
+            .collect();
+        drain()?;
+        let mut threads = threads.into_iter();
+        threads.try_for_each(|thread| thread.join().unwrap_or(Err(errno(libc::EIO))))
+    })
+}

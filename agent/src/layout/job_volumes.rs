@@ -1,0 +1,102 @@
+//! Which volumes are mounted for one attempt, and where its tasks see them.
+//!
+//! The agent mounts them in the attempt's scratch directory. Programs store absolute paths, so
+//! tasks see that directory at a path that is the same for every attempt and node.
+//!
+//! An object store has no owners, so jobs cannot share its mount. Each job gets its own mount of
+//! the cluster's stores, and sees it at the cluster's mount point.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use trainyard_proto::v1::{Assignment, volume};
+use trainyard_shared::job::remote_storage::bucket_of;
+
+use super::Layout;
+use super::mounts::{MountPoint, mount_points};
+use crate::isolation::paths::UserPath;
+use crate::isolation::sandbox::{JOB_MOUNT_ROOT, View};
+
+impl Layout {
+    /// `is_private`: tasks can have their own mount namespace.
+    pub(super) fn plan_volumes(&mut self, assignment: &Assignment, is_private: bool) {
+        for point in mount_points(&self.job_mounts, &assignment.job_volumes) {
+            let (target, source) = (point.target.clone(), self.add_volume(point));
+            if source != target {
+                self.volume_links.push(View { source, target });
+            }
+        }
+        if !is_private {
+            return;
+        }
+        if !assignment.job_volumes.is_empty() {
+            let (source, target) = (self.job_mounts.clone(), JOB_MOUNT_ROOT.into());
+            self.views.push(View { source, target });
+        }
+        for (index, MountPoint { volume, target }) in
+            self.cluster_mounts(assignment).into_iter().enumerate()
+        {
+            if bucket_of(&volume).is_some() {
+                let own = self.job_mounts.join(format!(".cluster-{index}"));
+                let source = self.add_volume(MountPoint {
+                    volume,
+                    target: own,
+                });
+                self.views.push(View { source, target });
+            }
+        }
+    }
+
+    /// Returns the volume's mount point. Remote storage is mounted once, however often it is named.
+    fn add_volume(&mut self, point: MountPoint) -> PathBuf {
+        let source = &point.volume.source;
+        if matches!(source, Some(volume::Source::Remote(_)))
+            && let Some(first) = self
+                .volumes
+                .iter()
+                .find(|known| known.volume.source == *source)
+        {
+            return first.target.clone();
+        }
+        self.volumes.push(point.clone());
+        point.target
+    }
+
+    /// `$AZ_BATCHAI_JOB_MOUNT_ROOT`.
+    pub(super) fn job_mount_root(&self) -> &Path {
+        let view = self
+            .views
+            .iter()
+            .find(|view| view.source == self.job_mounts);
+        view.map_or(&self.job_mounts, |view| &view.target)
+    }
+
+    /// Where the agent finds what tasks see at `path`.
+    #[must_use]
+    pub fn on_host(&self, path: &UserPath) -> UserPath {
+        let views = self.views.iter().chain(&self.volume_links);
+        views.fold(path.clone(), |path, view| {
+            match path.strip_prefix(&view.target) {
+                Some(rest) => UserPath::from(&view.source).join(rest),
+                None => path,
+            }
+        })
+    }
+
+    /// Links the further names of a storage to its mount. Only the agent can write there.
+    pub(crate) fn create_volume_links(&self) -> io::Result<()> {
+        for View { source, target } in &self.volume_links {
+            let parent = target.parent().unwrap_or(target);
+            std::fs::create_dir_all(parent)?;
+            // Relative, so that it stays below the path that tasks see.
+            let depth = self.job_mounts.iter().count();
+            let mut link: PathBuf = parent.iter().skip(depth).map(|_| "..").collect();
+            link.extend(source.iter().skip(depth));
+            match std::os::unix::fs::symlink(link, target) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                created => created?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -20,6 +20,7 @@ use crate::node::inventory::filter::GpuFilter;
 use crate::observed::ObservedState;
 use crate::os::confinement::Confinement;
 use crate::os::controllers::Controllers;
+use crate::os::user::Credentials;
 use crate::process::helper::Helper;
 use crate::process::shim::NodeGuardService;
 use crate::storage::on_demand::{Access, Mounter, OnDemand};
@@ -89,18 +90,32 @@ impl Mounter for Host {
         let Some(volume) = &place.remote else {
             return Ok(None);
         };
-        let user = self
-            .facts
-            .user(place.run_as_root, &place.task_user, &place.user);
-        let user = user.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let user = self.account_for(place)?;
         let opened = self
             .on_demand
-            .open(&self.helper, &self.mounted, volume, &user.credentials);
+            .open(&self.helper, &self.mounted, volume, &user);
         opened.await.map(Some)
     }
 }
 
 impl Host {
+    /// The account with which a request reads or writes a storage.
+    pub(crate) fn account_for(&self, place: &SharedDirectory) -> Result<Credentials, Status> {
+        const NOBODY: u32 = 65_534;
+        if place.as_nobody && Credentials::own().is_root() {
+            return Ok(Credentials {
+                uid: NOBODY,
+                gid: NOBODY,
+                groups: Vec::new(),
+            });
+        }
+        let user = self
+            .facts
+            .user(place.run_as_root, &place.task_user, &place.user);
+        let user = user.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Ok(user.credentials)
+    }
+
     /// Removes the short link to an attempt's `TMPDIR`. A leftover link is harmless.
     pub(crate) fn unlink_temp(&self, uid: &str, attempt: u32) {
         let scratch = self.dirs.scratch_dir(uid, attempt);

@@ -106,14 +106,11 @@ fn find(
         let text = "the storage is no longer mounted on this node; try again in a moment";
         return Err(Status::failed_precondition(text));
     }
-    let user = host
-        .facts
-        .user(place.run_as_root, &place.task_user, &place.user);
     Ok(StorageLocation {
         root,
         top,
         client: place.user.clone(),
-        user: user.map_err(refuse)?.credentials,
+        user: host.account_for(place)?,
         sharing: host.facts.isolation.sharing,
     })
 }

@@ -125,6 +125,11 @@ pub fn require(context: &Context, need: Need, resource: &str) -> Result<(), Stat
     }
 }
 
+/// Whether the current caller may read files with their Unix account.
+pub fn acts_as_account(context: &Context) -> bool {
+    caller().is_none_or(|caller| context.state().acts_as_account(&caller))
+}
+
 /// The user whose rights filter a list or a watch.
 #[derive(Debug, Clone)]
 pub struct Reader(Option<Arc<Caller>>);

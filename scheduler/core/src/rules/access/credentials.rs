@@ -119,6 +119,13 @@ impl State {
         }
     }
 
+    /// Whether a request may use its user's Unix account. A credential for reading may not: it
+    /// could read the user's other credentials.
+    pub fn acts_as_account(&self, caller: &Caller) -> bool {
+        let limit = self.limit_of(caller);
+        limit.is_ok_and(|limit| limit.is_none_or(|limit| limit.highest > Role::Reader))
+    }
+
     fn limit_of(&self, caller: &Caller) -> Result<Option<Limit<'_>>, Lapsed> {
         if !caller.job.is_empty() {
             let job = self.jobs.model(&caller.job);

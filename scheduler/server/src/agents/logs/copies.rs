@@ -26,6 +26,7 @@ pub(super) fn shared(
         run_as_root,
         task_user: task_user.clone(),
         user: job.user.clone(),
+        as_nobody: false,
     };
     let own_cluster = job.spec.as_ref()?.cluster.as_ref()?.id.clone();
     let path = state.path_elsewhere(job, &written);

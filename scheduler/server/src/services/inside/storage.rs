@@ -78,7 +78,11 @@ impl Storages {
         open_streams::require(&self.0, Need::Role(needs), &start.workspace)?;
         let (place, directory) = self.find(start)?;
         let first = NodeStorageRequest {
-            place: Some(SharedDirectory { user, ..directory }),
+            place: Some(SharedDirectory {
+                user,
+                as_nobody: !auth::acts_as_account(&self.0),
+                ..directory
+            }),
             request: Some(first),
         };
         let wrap = |request| NodeStorageRequest {

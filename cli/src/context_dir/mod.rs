@@ -25,7 +25,7 @@ use crate::error::Error;
 use crate::output::console::{note, warn};
 use crate::output::text::bytes;
 use crate::results::spec::{StoredArchive, add_context, lasting_prefix};
-use crate::results::storage::{self, WorkspaceStorage};
+use crate::results::storage::{self, Storages, WorkspaceStorage};
 use crate::results::{OutputArgs, OutputNeeds};
 use crate::storage::client::Storage;
 use crate::storage::progress::Progress;
@@ -44,7 +44,7 @@ pub(crate) struct ContextArgs {
     /// that git ignores or that .trainyardignore excludes
     #[arg(long, value_name = "DIR")]
     pub(crate) context: Option<PathBuf>,
-    /// Storage of the workspace to upload the context to [default: the workspace's first storage]
+    /// Storage of the workspace to upload the context to [default: its default storage]
     #[arg(
         long,
         value_name = "STORAGE",
@@ -54,8 +54,8 @@ pub(crate) struct ContextArgs {
     )]
     pub(crate) context_storage: Option<String>,
     /// Where to unpack the context: on the storage, where all nodes and attempts share it, or as a
-    /// new copy on each node [default: storage, except for an array whose copies would exceed about
-    /// 10 GB]
+    /// new copy on each node [default: storage, except on an object store, and for an array whose
+    /// copies would exceed about 10 GB]
     #[arg(long, value_enum, value_name = "PLACE", requires = "context")]
     unpack_on: Option<UnpackOn>,
     #[command(flatten)]
@@ -83,7 +83,10 @@ impl ContextArgs {
         let Some(directory) = &self.context else {
             warn(&needs::script_formats(spec));
             let output = &self.output;
-            return output.add_to(spec, api, workspace, needs, None).await;
+            return output
+                .add_to(spec, api, workspace, needs, None)
+                .await
+                .map(drop);
         };
         if !spec.working_directory.is_empty() {
             return Err(Error::usage(
@@ -96,7 +99,7 @@ impl ContextArgs {
         let archive = &snapshot.archive;
         let storage = self.storage(api, workspace).await?;
         let output = &self.output;
-        output
+        let output = output
             .add_to(spec, api, workspace, needs, Some(&storage))
             .await?;
         let path = format!(
@@ -105,6 +108,11 @@ impl ContextArgs {
             archive.digest
         );
         if !needs.is_dry_run {
+            if let WorkspaceStorage::Bucket(name) = &storage {
+                warn(&[format!(
+                    "{name} is an object store, so all users of the workspace can read the context; pass credentials as secrets"
+                )]);
+            }
             let there = Storage::new(api.clone(), workspace.to_string(), storage.name(), "");
             let progress = Progress::begin("sent");
             progress.expect(archive.size);
@@ -124,6 +132,13 @@ impl ContextArgs {
         };
         let jobs = needs.jobs;
         let mut prefix = lasting_prefix(spec);
+        if let (Some(WorkspaceStorage::Bucket(name)), None) = (&output, self.unpack_on) {
+            prefix = None;
+            warn(&[format!(
+                "other users could change the code on {name}, so each attempt gets a new copy on its node; write checkpoints to \
+                 $TRAINYARD_OUTPUT, or pass --unpack-on storage"
+            )]);
+        }
         if self.unpack_place(archive.size, jobs) == UnpackOn::Node
             && prefix.take().is_some()
             && self.unpack_on.is_none()
@@ -155,7 +170,7 @@ impl ContextArgs {
 
     /// The storage for the archive.
     async fn storage(&self, api: &Api, name: &WorkspaceName) -> Result<WorkspaceStorage, Error> {
-        let all = storage::list(api, name).await?;
+        let Storages { all, default, .. } = storage::list(api, name).await?;
         let id = name.id();
         match (&self.context_storage, all.first()) {
             (_, None) => Err(Error::failure(format!(
@@ -164,7 +179,13 @@ impl ContextArgs {
                  file-server create -w {id} -n files --managed`)"
             ))),
             (Some(wanted), _) => storage::named(&all, "--context-storage", id, wanted),
-            (None, Some(first)) => Ok(first.clone()),
+            (None, Some(first)) => default.ok_or_else(|| {
+                Error::failure(format!(
+                    "--context: workspace {id} has no default storage; pass --context-storage {0}, or set one with `trainyard workspace \
+                     update -n {id} --default-storage {0}`",
+                    first.name()
+                ))
+            }),
         }
     }
 }

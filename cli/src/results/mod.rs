@@ -10,13 +10,13 @@ use trainyard_shared::names::WorkspaceName;
 use crate::api::Api;
 use crate::error::Error;
 use crate::output::console::{note, warn};
-use storage::WorkspaceStorage;
+use storage::{Storages, WorkspaceStorage};
 
 /// The flags that choose where results go.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct OutputArgs {
     /// Storage of the workspace for the job's output directory, $TRAINYARD_OUTPUT [default for
-    /// `run` and with --context: the context's storage, or the workspace's first storage]
+    /// `run` and with --context: the context's storage, or the workspace's default storage]
     #[arg(
         long,
         value_name = "STORAGE",
@@ -45,7 +45,7 @@ pub(crate) struct OutputNeeds {
 
 impl OutputArgs {
     /// Gives the job its output directory, if it is to have one. `of_context`: the storage that its
-    /// context is uploaded to.
+    /// context is uploaded to. Returns the storage that it has chosen.
     pub(crate) async fn add_to(
         &self,
         spec: &mut JobSpec,
@@ -53,18 +53,18 @@ impl OutputArgs {
         workspace: &WorkspaceName,
         needs: OutputNeeds,
         of_context: Option<&WorkspaceStorage>,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<WorkspaceStorage>, Error> {
         let has_flag = self.output_storage.is_some() || self.no_output_storage;
         if !(needs.is_default || has_flag || of_context.is_some()) {
-            return Ok(());
+            return Ok(None);
         }
         let storage = match self.no_output_storage || spec::directory(spec, spec::OUTPUT).is_some()
         {
             true => None,
-            false => self.choose(api, workspace, needs, of_context).await?,
+            false => self.choose(spec, api, workspace, needs, of_context).await?,
         };
         spec::add_output(spec, storage.as_ref(), !needs.keeps_logs);
-        Ok(())
+        Ok(storage)
     }
 
     /// Whether the user chose a storage.
@@ -85,6 +85,7 @@ impl OutputArgs {
     /// Chooses a working storage. If there is none, explains the consequence for the job.
     async fn choose(
         &self,
+        spec: &JobSpec,
         api: &Api,
         workspace: &WorkspaceName,
         needs: OutputNeeds,
@@ -92,7 +93,7 @@ impl OutputArgs {
     ) -> Result<Option<WorkspaceStorage>, Error> {
         let chosen = match (&self.output_storage, of_context) {
             (Some(wanted), _) => {
-                let all = storage::list(api, workspace).await?;
+                let all = storage::list(api, workspace).await?.all;
                 Some(storage::named(
                     &all,
                     "--output-storage",
@@ -101,16 +102,9 @@ impl OutputArgs {
                 )?)
             }
             (None, Some(storage)) => Some(storage.clone()),
-            (None, None) => storage::list(api, workspace).await?.into_iter().next(),
+            (None, None) => default(storage::list(api, workspace).await?, spec, workspace, needs),
         };
         let Some(chosen) = chosen else {
-            if !needs.is_dry_run {
-                note(&format!(
-                    "trainyard: workspace {} has no storage, so the job's files and logs are kept only on the node and are \
-                     deleted when the node needs the space; a retry of the job cannot read them",
-                    workspace.id()
-                ));
-            }
             return Ok(None);
         };
         // The upload of the context tests its storage.
@@ -132,4 +126,42 @@ impl OutputArgs {
         )]);
         Ok(None)
     }
+}
+
+/// The workspace's default storage, or its only storage if the job mounts that.
+fn default(
+    storages: Storages,
+    spec: &JobSpec,
+    workspace: &WorkspaceName,
+    needs: OutputNeeds,
+) -> Option<WorkspaceStorage> {
+    const ON_NODE: &str = "the job's files and logs are kept only on the node and are deleted when the node needs the space; a retry of the job cannot read them";
+    if storages.default.is_some() {
+        return storages.default;
+    }
+    let has_mount = spec
+        .input_directories
+        .iter()
+        .any(|input| !input.mount_path.is_empty());
+    let (chosen, why) = match &storages.all[..] {
+        [] => (None, format!("no storage, so {ON_NODE}")),
+        [only] if has_mount && storages.is_undecided => (
+            Some(only.clone()),
+            format!(
+                "no default storage, so results and logs go to {}, which the job mounts; to avoid that, pass --no-output-storage",
+                only.name()
+            ),
+        ),
+        _ => (
+            None,
+            format!("no default storage, so {ON_NODE}; choose a storage with --output-storage"),
+        ),
+    };
+    if !needs.is_dry_run {
+        note(&format!(
+            "trainyard: workspace {} has {why}",
+            workspace.id()
+        ));
+    }
+    chosen
 }

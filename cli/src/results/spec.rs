@@ -186,7 +186,7 @@ fi
 fn mount(spec: &mut JobSpec, storage: &WorkspaceStorage, name: &str) -> String {
     let volumes = spec.mount_volumes.get_or_insert_default();
     let is_output = match storage {
-        WorkspaceStorage::Share(share) => {
+        WorkspaceStorage::Share(share) | WorkspaceStorage::Bucket(share) => {
             let (account, share) = share.split_once('/').unwrap_or(("storage", share));
             let at = |name: &str| AzureFileShareReference {
                 azure_file_url: format!("https://{account}.file.core.windows.net/{share}"),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tonic::Code;
 use trainyard_proto::v1::{GetWorkspaceRequest, ListFileServersRequest, WhoAmIRequest};
 use trainyard_runtime::client::new_request_id;
+use trainyard_shared::job::remote_storage::bound_bucket;
 use trainyard_shared::names::{WorkspaceName, check_user_id};
 
 use crate::api::Api;
@@ -24,6 +25,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum WorkspaceStorage {
     /// A share that the workspace binds.
     Share(String),
+    /// A share that is bound to an object store, whose files have no owners.
+    Bucket(String),
     /// A file server of the workspace.
     FileServer(String),
 }
@@ -31,13 +34,21 @@ pub(crate) enum WorkspaceStorage {
 impl WorkspaceStorage {
     pub(crate) fn name(&self) -> &str {
         match self {
-            Self::Share(name) | Self::FileServer(name) => name,
+            Self::Share(name) | Self::Bucket(name) | Self::FileServer(name) => name,
         }
     }
 }
 
-/// The workspace's storages: its bindings, then its file servers.
-pub(crate) async fn list(api: &Api, name: &WorkspaceName) -> Result<Vec<WorkspaceStorage>, Error> {
+/// The storages of a workspace.
+pub(crate) struct Storages {
+    /// Its bindings, then its file servers.
+    pub(crate) all: Vec<WorkspaceStorage>,
+    pub(crate) default: Option<WorkspaceStorage>,
+    /// It has no default yet, as opposed to the default `none`.
+    pub(crate) is_undecided: bool,
+}
+
+pub(crate) async fn list(api: &Api, name: &WorkspaceName) -> Result<Storages, Error> {
     let name = name.to_string();
     let workspace = api
         .get_workspace(GetWorkspaceRequest { name: name.clone() })
@@ -48,11 +59,24 @@ pub(crate) async fn list(api: &Api, name: &WorkspaceName) -> Result<Vec<Workspac
     };
     let servers = api.list_file_servers(request).await?.file_servers;
     let shares = workspace.storage_bindings.into_iter();
-    let shares = shares.map(|binding| WorkspaceStorage::Share(binding.share));
+    let shares = shares.map(|binding| match bound_bucket(&binding) {
+        Some(_) => WorkspaceStorage::Bucket(binding.share),
+        None => WorkspaceStorage::Share(binding.share),
+    });
     let servers = servers
         .iter()
         .map(|it| WorkspaceStorage::FileServer(last_segment(&it.name).to_owned()));
-    Ok(shares.chain(servers).collect())
+    let all: Vec<WorkspaceStorage> = shares.chain(servers).collect();
+    let named = workspace.default_storage.as_deref();
+    let default = all
+        .iter()
+        .find(|storage| named.is_none_or(|name| name == storage.name()))
+        .cloned();
+    Ok(Storages {
+        all,
+        default,
+        is_undecided: named == Some(""),
+    })
 }
 
 /// The storage that `flag` names.

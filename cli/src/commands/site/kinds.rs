@@ -186,8 +186,8 @@ impl Kind for NodeClass {
 
 impl Kind for Workspace {
     const LIST: &'static str = "workspaces";
-    // Its default is a setting of the schedulers.
-    const KEPT: &'static [&'static str] = &["retention"];
+    // The schedulers choose their defaults.
+    const KEPT: &'static [&'static str] = &["retention", "defaultStorage"];
 
     fn is_mutable(key: &str) -> bool {
         key != "location"
@@ -212,6 +212,7 @@ impl Kind for Workspace {
             location: self.location.clone(),
             storage_bindings: self.storage_bindings.clone(),
             image_bindings: self.image_bindings.clone(),
+            default_storage: self.default_storage.clone().filter(|name| !name.is_empty()),
             allow_root: self.allow_root,
             retention: self.retention,
             weight: self.weight,

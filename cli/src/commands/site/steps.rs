@@ -229,6 +229,9 @@ fn without_file_servers(workspace: &Workspace) -> Workspace {
     let bindings = &mut workspace.storage_bindings;
     bindings.retain(|it| !matches!(it.target, Some(storage_binding::Target::FileServer(_))));
     workspace
+        .default_storage
+        .take_if(|name| bindings.iter().all(|binding| binding.share != *name));
+    workspace
 }
 
 impl Steps {

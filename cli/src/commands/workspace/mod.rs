@@ -59,6 +59,10 @@ pub(crate) struct SettingsArgs {
     /// AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN). Can be repeated
     #[arg(long, value_name = "SHARE=hostPath:/DIR|SHARE=FILESERVER:/DIR|SHARE=URL", value_parser = bindings::storage)]
     bind_storage: Vec<StorageBinding>,
+    /// Bound share or file server that receives the contexts and results of jobs [default: the
+    /// first storage that is not an object store]
+    #[arg(long, value_name = "STORAGE|none")]
+    default_storage: Option<String>,
     /// Map an image in job files to another image, or to `host` to run without a container. Can be
     /// repeated
     #[arg(long, value_name = "IMAGE=host", value_parser = bindings::image)]
@@ -286,6 +290,7 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
         location: args.location,
         tags: args.settings.tags.into_iter().collect(),
         storage_bindings: update::with_credentials(args.settings.bind_storage)?,
+        default_storage: args.settings.default_storage,
         image_bindings: args.settings.bind_image,
         allow_root: args.settings.allow_root.unwrap_or(false),
         weight: args.settings.weight,
@@ -385,6 +390,7 @@ fn details(workspace: &Workspace) -> String {
             "Storage",
             workspace.storage_bindings.iter().map(storage_text),
         )
+        .add("Default storage", workspace.default_storage())
         .add_all("Images", workspace.image_bindings.iter().map(image_text));
     details.render()
 }

@@ -31,12 +31,22 @@ pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<(), E
             .await?;
         let mut wanted = present.clone();
         change(&mut wanted, args)?;
-        let paths = changed_paths(&present, &wanted);
+        let mut paths = changed_paths(&present, &wanted);
+        // Also if the name is the same: it may now be that of an object store.
+        wanted
+            .default_storage
+            .clone_from(&args.settings.default_storage);
+        paths.extend(
+            wanted
+                .default_storage
+                .iter()
+                .map(|_| "default_storage".to_owned()),
+        );
         if paths.is_empty() {
             return if tries == 1 && is_empty(args) {
                 Err(Error::usage(
                     "nothing to change: pass --bind-storage, --bind-image, --allow-root, --keep-jobs-for, --keep-jobs, --weight, \
-                     --guaranteed-nodes, --tag, --unbind-storage, --unbind-image or --untag",
+                     --default-storage, --guaranteed-nodes, --tag, --unbind-storage, --unbind-image or --untag",
                 ))
             } else {
                 context.output().done("updated", &present)
@@ -50,6 +60,13 @@ pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<(), E
         match api.update_workspace(request).await {
             Ok(updated) => {
                 shares::warn(&updated);
+                if updated.default_storage != present.default_storage {
+                    let name = Some(updated.default_storage()).filter(|name| !name.is_empty());
+                    note(&format!(
+                        "the default storage is now {}",
+                        name.unwrap_or("none")
+                    ));
+                }
                 if updated.allow_root && !present.allow_root {
                     name_exposed_teams(&api, &name).await;
                 }

@@ -37,6 +37,7 @@ class Storage(NamedTuple):
 
     name: str
     is_file_server: bool
+    is_bucket: bool = False
 
     def mount(self, spec: job_pb2.JobSpec, at: str, *, reuse: str = "") -> str:
         """Mounts the storage, unless it is already mounted at `reuse`. Returns its path in the job."""
@@ -60,6 +61,7 @@ class Storages:
         self._workspace, self._spec, self._options, self._dry_run = workspace, spec, options, dry_run
         self._id = workspace.rpartition("/")[2]
         self._all: list[Storage] = []
+        self._default: Storage | None = None
 
     def apply(self, sweep: job_pb2.ParameterSweep | None, *, needs_output: bool) -> Steps[None]:
         """`needs_output`: the job gets an output directory even without an argument that asks for one."""
@@ -73,19 +75,23 @@ class Storages:
             return
         workspace = yield services_pb2.GetWorkspaceRequest(name=self._workspace)
         page = yield services_pb2.ListFileServersRequest(parent=self._workspace)
-        self._all = [Storage(it.share, False) for it in workspace.storage_bindings]
+        self._all = [Storage(it.share, False, it.remote.url.startswith(("s3:", "azure:"))) for it in workspace.storage_bindings]
         self._all += [Storage(it.name.rpartition("/")[2], True) for it in page.file_servers]
+        named = workspace.default_storage if workspace.HasField("default_storage") else None
+        self._default = next((it for it in self._all if named in (None, it.name)), None)
         self._add_mounts()
         if "context" in options:
             yield from self._add_context(sweep)
         elif needs_output:
-            yield from self._add_output(None)
+            yield from self._add_output(None, is_undecided=named == "")
 
     def _named(self, name: str | None, option: str) -> Storage:
-        """Returns the storage of that name, or the first."""
+        """Returns the storage of that name, or the default."""
         for storage in self._all:
-            if name in (None, storage.name):
+            if name == storage.name or (name is None and storage == self._default):
                 return storage
+        if name is None and self._all:
+            raise invalid(option, f"workspace {self._id} has no default storage; pass context_storage={self._all[0].name!r}")
         bind = f"bind one with `trainyard workspace update -n {self._id} --bind-storage {name or 'files'}=hostPath:/DIRECTORY`"
         remedy = f"available: {', '.join(it.name for it in self._all)}" if self._all else bind
         raise invalid(option, f"workspace {self._id} has no storage{f' {name}' if name else ''}; {remedy}")
@@ -105,16 +111,21 @@ class Storages:
             mounted = self._named(name, "mounts").mount(self._spec, path.strip("/"))
             self._spec.input_directories.add(id=f"MOUNT_{number}", path=mounted, mount_path=f"/{path.strip('/')}")
 
-    def _output_storage(self, of_context: Storage | None) -> Steps[Storage | None]:
+    def _output_storage(self, of_context: Storage | None, *, is_undecided: bool) -> Steps[Storage | None]:
         """Returns a storage that jobs can write to. Without one, warns about what that means for the job."""
         wanted = self._options.get("output_storage", os.environ.get("TRAINYARD_OUTPUT_STORAGE") or True)
         if wanted is False:
             return None
-        if wanted is True and not self._all:
+        storage = (of_context or self._default) if wanted is True else self._named(wanted, "output_storage")
+        if storage is None:
+            result = "a job's files and logs stay on its node until the node needs the space"
+            if is_undecided and len(self._all) == 1 and any(it.mount_path for it in self._spec.input_directories):
+                storage = self._all[0]
+                result = f"results and logs go to {storage.name}, which the job mounts; to avoid that, pass output_storage=False"
             if not self._dry_run:
-                warn(f"workspace {self._id} has no storage, so a job's files and logs stay on its node until the node needs the space")
-            return None
-        storage = of_context if wanted is True and of_context else self._named(None if wanted is True else wanted, "output_storage")
+                warn(f"workspace {self._id} has no {'default ' if self._all else ''}storage, so {result}")
+            if storage is None:
+                return None
         # The upload of the context tests its storage.
         if self._dry_run or storage == of_context:
             return storage
@@ -127,12 +138,12 @@ class Storages:
         warn(f"cannot write to the storage {storage.name} ({problem}), so the job's files and logs stay on its node; pass output_storage")
         return None
 
-    def _add_output(self, of_context: Storage | None) -> Steps[None]:
-        """Gives the job `$TRAINYARD_OUTPUT`. Logs that would stay on the node go to the same storage."""
-        spec = self._spec
+    def _add_output(self, of_context: Storage | None, *, is_undecided: bool = False) -> Steps[Storage | None]:
+        """Gives the job `$TRAINYARD_OUTPUT`. Logs that would stay on the node go to the same storage, which is returned."""
+        spec, storage = self._spec, None
         output = directory(spec, OUTPUT)
         if output is None:
-            storage = yield from self._output_storage(of_context)
+            storage = yield from self._output_storage(of_context, is_undecided=is_undecided)
             prefix = storage.mount(spec, OUTPUT_MOUNT, reuse=OUTPUT_MOUNT) if storage else SCRATCH
             if spec.std_out_err_path_prefix == SCRATCH and "logs" not in self._options:
                 spec.std_out_err_path_prefix = prefix
@@ -141,6 +152,7 @@ class Storages:
             # First, so that the job's other variables can refer to it.
             first = job_pb2.JobSpec(environment_variables=[{"name": "TRAINYARD_OUTPUT", "value": f"$AZ_BATCHAI_OUTPUT_{output.id}"}])
             spec.environment_variables.insert(0, first.environment_variables[0])
+        return storage
 
     def _add_context(self, sweep: job_pb2.ParameterSweep | None) -> Steps[None]:
         spec, options = self._spec, self._options
@@ -153,14 +165,22 @@ class Storages:
         archive: Archive = yield Blocking(lambda _: pack(directory, secret_files(options), needs_hook=needs_hook(spec)))
         with archive.file:
             yield Blocking(lambda _: self._adapt(archive, sweep))
-            yield from self._add_output(storage)
+            output = yield from self._add_output(storage)
             path = f"{(yield from self._user_directory())}/{archive.digest.hex()}.tar"
             start = inside_pb2.StorageStart(workspace=self._workspace, storage=storage.name, path=path)
             start.write.size, start.write.sha256 = archive.size, archive.digest
             if not self._dry_run:
+                if storage.is_bucket:
+                    warn(f"{storage.name} is an object store, so all users of the workspace can read the context")
                 yield Blocking(lambda schedulers: upload(schedulers, start, archive.file))
         unpack = unpack_command(storage.mount(spec, CONTEXT_MOUNT, reuse=OUTPUT_MOUNT), path, archive)
         prefix, own = self._lasting_prefix(archive.size * size_of(sweep)), spec.job_preparation.command_line.rstrip()
+        if output and output.is_bucket and options.get("unpack_on") is None:
+            prefix = None
+            warn(
+                f"other users could change the code on {output.name}, so each attempt gets a new copy on its node; "
+                "write checkpoints to $TRAINYARD_OUTPUT, or pass unpack_on='storage'"
+            )
         if prefix:
             spec.output_directories.add(id=WORKDIR, path_prefix=prefix, path_suffix="context")
             spec.job_preparation.command_line = shared_preparation(unpack, own)

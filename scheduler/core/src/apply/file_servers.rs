@@ -74,6 +74,7 @@ impl State {
             .remember(&command.request_id, &name, &file_server.uid);
         self.file_servers.insert(name.clone(), file_server.clone());
         self.index_export(&name, true);
+        self.settle_default_storage(context, workspace_of(&name));
         if let Some(managed) = managed(&file_server) {
             context.changed(Change::Desired(managed.node.clone()));
         }
@@ -106,6 +107,7 @@ impl State {
         }
         self.index_export(name, false);
         self.file_servers.remove(name);
+        self.settle_default_storage(context, workspace_of(name));
         if let Some(node) = node {
             context.changed(Change::Desired(node));
         }

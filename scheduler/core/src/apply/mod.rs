@@ -11,6 +11,7 @@
 pub(crate) mod access;
 mod clusters;
 mod context;
+mod default_storage;
 mod deletion;
 mod dry_run;
 pub(crate) mod events;
@@ -198,6 +199,13 @@ impl State {
                 self.reclassify_checks(context, before);
                 if !before.has(Feature::SLURM) && self.level.has(Feature::SLURM) {
                     self.number_unfinished_jobs(context);
+                }
+                let workspaces = self
+                    .workspaces
+                    .values()
+                    .map(|workspace| workspace.name.clone());
+                for name in workspaces.collect::<Vec<_>>() {
+                    self.settle_default_storage(context, &name);
                 }
                 Ok(Reply::None)
             }

@@ -36,6 +36,7 @@ impl State {
         }
         let mut workspace = wanted.clone();
         self.check_bindings(&workspace)?;
+        self.set_default_storage(&mut workspace, wanted.default_storage.as_deref())?;
         check_retention(&name, workspace.retention.as_ref())?;
         check_weight(&name, workspace.weight)?;
         workspace.shares.clear();
@@ -92,8 +93,10 @@ impl State {
                 "contains no field; specify the fields to change",
             ));
         }
+        let mut default_storage = None;
         for path in paths {
             match path.as_str() {
+                "default_storage" => default_storage = wanted.default_storage.as_deref(),
                 "tags" => updated.tags = wanted.tags.clone(),
                 "storage_bindings" | "storageBindings" => {
                     updated.storage_bindings = wanted.storage_bindings.clone();
@@ -117,6 +120,7 @@ impl State {
             }
         }
         self.check_bindings(&updated)?;
+        self.set_default_storage(&mut updated, default_storage)?;
         check_retention(name, updated.retention.as_ref())?;
         check_weight(name, updated.weight)?;
         updated.etag = context.etag();

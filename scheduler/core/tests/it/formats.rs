@@ -47,6 +47,7 @@ fn commands_of_earlier_releases_give_the_same_state() {
     same_state("level-16", Feature::ELASTIC_HISTORY.level(), 69);
     same_state("level-17", Feature::STEP_TIMEOUTS.level(), 69);
     same_state("level-18", Feature::FAILURE_RATES.level(), 69);
+    same_state("level-19", Feature::COMMON_NODES.level(), 69);
 }
 
 /// Applies what a release wrote that knew commands of so many kinds, up to this level.

@@ -188,8 +188,12 @@ impl WorkspaceService for Workspaces {
         let given = required("workspace", request.workspace)?;
         let name: WorkspaceName = name("workspace.name", &given.name)?;
         check_etag(&given.etag)?;
-        let (paths, mask) =
-            update_mask::named(request.update_mask.as_ref(), "Workspace", &MUTABLE)?;
+        let (mask, names_default) = (
+            request.update_mask.as_ref(),
+            given.default_storage.is_some(),
+        );
+        let mutable = update_mask::with_newer(mask, &MUTABLE, &["default_storage"], names_default);
+        let (paths, mask) = update_mask::named(mask, "Workspace", &mutable)?;
         if OF_SITE.iter().any(|path| paths.contains(path)) {
             auth::require(&self.0, Need::Role(Role::Operator), "")?;
         }
@@ -208,6 +212,9 @@ impl WorkspaceService for Workspaces {
         if paths.contains("image_bindings") {
             workspace.image_bindings = given.image_bindings;
         }
+        if paths.contains("default_storage") {
+            workspace.default_storage = given.default_storage;
+        }
         if paths.contains("allow_root") {
             workspace.allow_root = given.allow_root;
         }
@@ -225,7 +232,7 @@ impl WorkspaceService for Workspaces {
             paths.contains("storage_bindings"),
             paths.contains("image_bindings"),
         );
-        if changes != (false, false) {
+        if changes != (false, false) || workspace.default_storage.is_some() {
             self.check_bindings(&mut workspace, changes).await?;
         }
         self.seal_credentials(&mut workspace)?;

@@ -245,4 +245,9 @@ impl Feature {
     /// The failures of multi-node jobs count against the node that they have in common, whichever
     /// node exits first.
     pub const COMMON_NODES: Self = Self(19);
+
+    /// A workspace names its default storage.
+    pub const DEFAULT_STORAGE: Self = Self(20);
+    /// The refusal of a managed file server names both packages.
+    pub const EXPORT_REMEDY: Self = Self(20);
 }

@@ -139,6 +139,7 @@ const RULES: &[Rule] = &[
     (Feature::JOB_ACCOUNTS, |kind| {
         usage::reports(kind, |status| !status.account.is_empty())
     }),
+    (Feature::DEFAULT_STORAGE, storage::names_default),
     (Feature::REMOTE_STORAGE, storage::binds_remote),
     (Feature::STEP_USAGE, steps::has_usage),
     (Feature::STEP_TIMEOUTS, |kind| {

@@ -1,5 +1,5 @@
-//! Finds the commands that need the feature level of remote storage. Nodes report write caches only
-//! after such a command.
+//! Finds the commands that need the feature levels of storage. Nodes report write caches only
+//! after a command has bound remote storage.
 
 use trainyard_shared::job::remote_storage;
 use trainyard_store::v1::command::Kind;
@@ -12,4 +12,16 @@ pub(super) fn binds_remote(kind: &Kind) -> bool {
     };
     let mut bindings = workspace.iter().flat_map(|it| &it.storage_bindings);
     bindings.any(|binding| remote_storage::of(binding).is_some())
+}
+
+pub(super) fn names_default(kind: &Kind) -> bool {
+    let workspace = match kind {
+        Kind::CreateWorkspace(create) => &create.workspace,
+        Kind::UpdateWorkspace(update) => {
+            let mut paths = update.update_mask.iter().flat_map(|mask| &mask.paths);
+            return paths.any(|path| path == "default_storage");
+        }
+        _ => return false,
+    };
+    workspace.iter().any(|new| new.default_storage.is_some())
 }

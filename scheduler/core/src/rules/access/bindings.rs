@@ -47,6 +47,11 @@ impl State {
         current: &Workspace,
         wanted: &Workspace,
     ) -> Option<String> {
+        if wanted.default_storage.is_some() && wanted.default_storage != current.default_storage {
+            return Some(
+                "the default storage receives other users' code, so only an operator can change it; ask an operator".to_owned(),
+            );
+        }
         let mut images = current.image_bindings.iter().chain(&wanted.image_bindings);
         let image = images.find(|binding| {
             bind_image(current, &binding.image) != bind_image(wanted, &binding.image)

@@ -41,9 +41,6 @@ use values::{check_node, directory_mode, listen_address};
 /// PATH of tasks where none is set.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// TCP port of NFS where none is set.
-const NFS_PORT: u16 = 2049;
-
 /// Everything the daemon needs to know, checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
@@ -140,7 +137,7 @@ pub struct FileServer {
     /// Whether this node may export directories.
     pub enabled: bool,
     /// TCP port of NFS.
-    pub port: u16,
+    pub port: Option<u16>,
     /// Directories below which others may be exported, absolute; none: `file-servers` in the data
     /// directory.
     pub roots: Vec<PathBuf>,
@@ -150,7 +147,7 @@ impl Default for FileServer {
     fn default() -> Self {
         Self {
             enabled: true,
-            port: NFS_PORT,
+            port: None,
             roots: Vec::new(),
         }
     }
@@ -162,7 +159,7 @@ impl Default for FileServer {
 pub struct FileServerSettings {
     /// See [`FileServer::enabled`]. Default: true.
     pub enabled: Option<bool>,
-    /// See [`FileServer::port`]. Default: 2049.
+    /// See [`FileServer::port`]. Default: the port of the node's existing exports, or 7424.
     pub port: Option<u16>,
     /// See [`FileServer::roots`]. Default: `file-servers` in the data directory alone.
     #[serde(default)]
@@ -496,7 +493,7 @@ impl Settings {
             },
             file_server: FileServer {
                 enabled: self.file_server.enabled.unwrap_or(true),
-                port: self.file_server.port.unwrap_or(NFS_PORT),
+                port: self.file_server.port,
                 roots: self.file_server.roots,
             },
             container: self.container,

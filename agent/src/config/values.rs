@@ -103,7 +103,7 @@ impl Settings {
         if self.file_server.port == Some(0) {
             wrong.push(value(
                 "file_server.port",
-                "clients cannot mount from port 0; the default is 2049",
+                "clients cannot mount from port 0; the default is 7424",
             ));
         }
         for root in &self.file_server.roots {

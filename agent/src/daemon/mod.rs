@@ -162,7 +162,7 @@ async fn recover(config: &Config, node: &Prepared) -> Result<Recovered, DaemonEr
     let exports = Exports::start(
         host,
         nfs_server::Settings {
-            program: node.export_program.clone(),
+            enabled: config.file_server.enabled,
             bind: ip_of(&node.address),
             port: config.file_server.port,
             roots: config.file_server.roots.clone(),
@@ -232,6 +232,7 @@ async fn serve(
             ..Hello::default()
         },
         class: config.node_class.clone(),
+        may_export: config.file_server.enabled,
     };
     let mut stop = Stop::listen()?;
     let lease_left = recovered

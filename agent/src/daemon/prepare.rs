@@ -77,8 +77,6 @@ pub(super) struct Prepared {
     pub(super) lease_file: Arc<LeaseFile>,
     pub(super) known_hosts: KnownHosts,
     pub(super) watcher: Watcher,
-    /// Program of the NFS server; `None`: this node exports nothing.
-    pub(super) export_program: Option<PathBuf>,
     /// Keeps other agents from the data directory.
     _lock: Flock<File>,
 }
@@ -178,7 +176,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         },
         ..NodeFacts::new(users.default, users.root)
     };
-    let export_program = nfs_server::find_program().filter(|_| config.file_server.enabled);
+
     let mut inventory = inventory::collect(&inventory::Options {
         address: address.clone(),
         confinement: confinement.name(),
@@ -190,7 +188,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         topology: config.topology.as_deref().unwrap_or_default(),
         task_users: facts.user_names(),
         labels: config.labels.clone(),
-        can_export: export_program.is_some(),
+        can_export: config.file_server.enabled && nfs_server::find_program().is_some(),
     });
     inventory.isolation_gaps = isolation_gaps;
     inventory.image_keep_days = config.image_keep_days;
@@ -257,7 +255,6 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         lease_file,
         known_hosts,
         watcher,
-        export_program,
         _lock: lock,
     })
 }

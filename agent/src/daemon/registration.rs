@@ -1,4 +1,5 @@
-//! Describes the node to the schedulers, and does so again when the GPU driver reports a change.
+//! Describes the node to the schedulers, and does so again when the GPU driver reports a change or
+//! the NFS server gets installed.
 
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use trainyard_runtime::daemon::spawn;
 use crate::node::inventory::filter::GpuFilter;
 use crate::node::inventory::gpus::{self, Offer};
 use crate::node::inventory::{self, Gpus, withheld};
+use crate::node::nfs_server;
 
 /// What the node offers of its GPUs; `None` until something is known.
 type Offered = watch::Receiver<Option<Offer>>;
@@ -26,6 +28,8 @@ pub(super) struct Registration {
     pub(super) gpu_filter: GpuFilter,
     /// How many times each card is offered.
     pub(super) gpu_replicas: u32,
+    /// Whether the settings allow managed file servers.
+    pub(super) may_export: bool,
 }
 
 impl Registration {
@@ -39,7 +43,7 @@ impl Registration {
     ) -> watch::Receiver<Hello> {
         let Some(mut offered) = offered else {
             let gpus = Gpus::Declared(declared.unwrap_or_default());
-            return watch::channel(self.hello(gpus)).1;
+            return self.publish(self.hello(gpus)).subscribe();
         };
         let patience = gpus::patience(offered.borrow().as_ref(), lease_left);
         if tokio::time::timeout(patience, offered.wait_for(Option::is_some))
@@ -49,11 +53,14 @@ impl Registration {
             warn!("the GPU driver has not responded yet; the node accepts no jobs until it does");
         }
         let now = |offered: &mut Offered| offered.borrow_and_update().clone().unwrap_or_default();
-        let (hello, receiver) = watch::channel(self.hello_with(&now(&mut offered)));
+        let hello = self.publish(self.hello_with(&now(&mut offered)));
+        let receiver = hello.subscribe();
         spawn::spawn(async move {
             while offered.changed().await.is_ok() {
-                let new = self.hello_with(&now(&mut offered));
+                let mut new = self.hello_with(&now(&mut offered));
                 hello.send_if_modified(|old| {
+                    new.inventory.get_or_insert_default().can_export =
+                        old.inventory.iter().any(|known| known.can_export);
                     let differs = *old != new;
                     *old = new;
                     differs
@@ -61,6 +68,21 @@ impl Registration {
             }
         });
         receiver
+    }
+
+    fn publish(&self, first: Hello) -> watch::Sender<Hello> {
+        let sender = watch::Sender::new(first);
+        if self.may_export && !self.inventory.can_export {
+            let sender = sender.clone();
+            spawn::spawn(async move {
+                while nfs_server::find_program().is_none() {
+                    tokio::time::sleep(Duration::from_secs(5)).await;
+                }
+                sender
+                    .send_modify(|hello| hello.inventory.get_or_insert_default().can_export = true);
+            });
+        }
+        sender
     }
 
     /// The node keeps the class that it has with all the GPUs that it expects.

@@ -23,7 +23,7 @@ use tracing::warn;
 use super::controllers::{self, Controllers, SLICE};
 use super::systemd;
 
-const SCOPE: &str = "trainyard-jobs.scope";
+pub(crate) const SCOPE: &str = "trainyard-jobs.scope";
 /// The leaf with the process that keeps the scope active. The names of jobs' groups contain a dot.
 const KEEPER: &str = "keeper";
 /// Longest wait for systemd.

@@ -53,13 +53,13 @@ pub(super) async fn is_active(unit: &str) -> bool {
 }
 
 /// The system service that this process runs in, or else [`OUR_UNIT`].
-pub(super) fn own_unit() -> String {
+pub(crate) fn own_unit() -> String {
     let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let unit = unit_of(&own).filter(|unit| !unit.of_user);
     unit.map_or_else(|| OUR_UNIT.to_owned(), |unit| unit.name)
 }
 
-pub(super) fn runs_systemd() -> bool {
+pub(crate) fn runs_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 

@@ -27,9 +27,9 @@ impl Server {
 
     fn settings(&self) -> Settings {
         Settings {
-            program: find_program(),
+            enabled: true,
             bind: Some([127, 0, 0, 1].into()),
-            port: self.port,
+            port: Some(self.port),
             roots: vec![self.place.path().join("srv")],
         }
     }

@@ -207,9 +207,9 @@ impl Agent {
     /// Starts an agent on this host, with a limit for kept logs.
     pub(crate) fn start_as(host: Host, spool_keep_bytes: u64) -> Agent {
         let nothing = nfs_server::Settings {
-            program: None,
+            enabled: false,
             bind: None,
-            port: 2049,
+            port: None,
             roots: Vec::new(),
         };
         Agent::start_with(host, spool_keep_bytes, nothing)

@@ -1,6 +1,7 @@
 //! `trainyard file-server`: create, show, list, delete.
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
@@ -21,6 +22,9 @@ use crate::input::job_file::Source;
 use crate::output::console::confirm_delete;
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, bytes, last_segment, now, short, time};
+
+/// How long `create` waits for a managed file server.
+const START_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -172,8 +176,32 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
         (Err(status), Some(parsed)) => return Err(parsed.explain(status)),
         (Err(status), None) => return Err(status.into()),
     };
-    let what = if dry_run { "would create" } else { "created" };
-    context.output().done(what, &created)
+    if dry_run {
+        return context.output().done("would create", &created);
+    }
+    context
+        .output()
+        .done("created", &started(context, created).await?)
+}
+
+/// Waits until the node of a managed file server has reported the result.
+async fn started(context: &Context, mut server: FileServer) -> Result<FileServer, Error> {
+    let (api, name, begun) = (context.api()?, server.name.clone(), Instant::now());
+    while server.provisioning_state() != ProvisioningState::Succeeded {
+        let error = server.errors.first().map(|error| error.message.as_str());
+        if let Some(why) =
+            error.or((begun.elapsed() > START_MAX).then_some("its node does not respond"))
+        {
+            return Err(Error::failure(format!(
+                "{name} was created, but does not work: {why}. The node keeps trying; check with `trainyard file-server show`, or delete the file server"
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        server = api
+            .get_file_server(GetFileServerRequest { name: name.clone() })
+            .await?;
+    }
+    Ok(server)
 }
 
 fn by_flags(args: CreateArgs) -> FileServer {

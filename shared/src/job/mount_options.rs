@@ -9,6 +9,9 @@ use std::net::IpAddr;
 
 use crate::text::shorten;
 
+/// The default port of managed file servers. The host's own NFS server may have port 2049.
+pub const MANAGED_PORT: u16 = 7424;
+
 /// NFS versions that can be requested.
 pub const NFS_VERSIONS: [&str; 5] = ["3", "4", "4.0", "4.1", "4.2"];
 

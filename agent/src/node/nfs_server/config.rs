@@ -49,6 +49,16 @@ pub(super) fn head(bind: Option<IpAddr>, port: u16, recovery: &Path) -> String {
     )
 }
 
+/// The port in a configuration that this module has generated.
+pub(super) fn port(text: &str) -> Option<u16> {
+    text.split_once("NFS_Port = ")?
+        .1
+        .split_once(';')?
+        .0
+        .parse()
+        .ok()
+}
+
 pub(super) fn exports(served: &[ServedDirectory]) -> String {
     let mut text = String::new();
     for export in served {

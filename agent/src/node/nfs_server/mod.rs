@@ -43,12 +43,12 @@ const PROGRAMS: [&str; 3] = [
 /// What the node allows.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The server's program; `None`: this node exports nothing.
-    pub program: Option<PathBuf>,
+    /// Whether this node may export directories.
+    pub enabled: bool,
     /// Address to listen on; `None`: all.
     pub bind: Option<IpAddr>,
-    /// TCP port.
-    pub port: u16,
+    /// TCP port; `None`: that of the existing exports, or the default.
+    pub port: Option<u16>,
     /// Directories below which others may be exported, besides the agent's own.
     pub roots: Vec<PathBuf>,
 }

@@ -14,12 +14,13 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 use trainyard_proto::v1::{BatchAiError, Desired, Export, ExportStatus, NameValuePair};
 use trainyard_shared::job::error_code::ErrorCode;
+use trainyard_shared::job::mount_options::MANAGED_PORT;
 use trainyard_shared::text::size;
 
-use super::Settings;
 use super::config::{self, Ids, ServedDirectory};
 use super::directory::{DirectoryAnswer, DirectoryRequest};
 use super::server::{Files, Server};
+use super::{Settings, find_program};
 use crate::layout::can_name_a_directory;
 use crate::node::host::Host;
 use crate::os::file::replace;
@@ -39,6 +40,7 @@ pub(super) struct Reconciler {
     settings: Settings,
     wanted: watch::Receiver<Vec<Export>>,
     files: Files,
+    port: u16,
     ids: Ids,
     server: Option<Server>,
     /// When the server was started, or found.
@@ -68,7 +70,16 @@ impl Reconciler {
         if server.is_some() {
             info!("reattached to the running NFS server");
         }
+        // Clients may have the existing exports mounted.
+        let earlier = std::fs::read_to_string(files.config())
+            .ok()
+            .filter(|_| !wanted.borrow().is_empty());
+        let port = settings
+            .port
+            .or_else(|| config::port(&earlier?))
+            .unwrap_or(MANAGED_PORT);
         let mut reconciler = Reconciler {
+            port,
             host,
             settings,
             wanted,
@@ -183,7 +194,7 @@ impl Reconciler {
             status.errors.push(error);
             (status, None)
         };
-        if self.settings.program.is_none() {
+        if !self.settings.enabled || find_program().is_none() {
             let message = "this node cannot export directories: nfs-ganesha (nfs-ganesha, nfs-ganesha-vfs) is missing, the agent is not root, or \
                 [file_server] enabled is false in its agent.toml";
             return refuse(
@@ -277,10 +288,10 @@ impl Reconciler {
 
     /// Writes the configuration and has the server follow it.
     async fn serve(&mut self, served: &[ServedDirectory]) {
-        let Some(program) = self.settings.program.clone() else {
+        let Some(program) = find_program() else {
             return;
         };
-        let (bind, port) = (self.settings.bind, self.settings.port);
+        let (bind, port) = (self.settings.bind, self.port);
         let head = config::head(bind, port, &self.files.recovery());
         let text = head.clone() + &config::exports(served);
         let path = self.files.config();
@@ -355,7 +366,7 @@ impl Reconciler {
             file_server: export.file_server.clone(),
             uid: export.uid.clone(),
             export: config::pseudo(&export.uid),
-            port: u32::from(self.settings.port),
+            port: u32::from(self.port),
             directory: export.directory.clone(),
             ..ExportStatus::default()
         }

@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
+use crate::os::delegation::SCOPE;
 use crate::os::file::replace;
-use crate::os::{processes, sys};
+use crate::os::{processes, sys, systemd};
 
 /// Deadline for the server to listen, or to reload its exports.
 const READY_MAX: Duration = Duration::from_secs(20);
@@ -129,6 +130,30 @@ fn reason(log: &str) -> String {
         .unwrap_or_default()
 }
 
+/// Under systemd, the server gets a unit of its own. At a shutdown that unit stops after the jobs
+/// and after this host's NFS mounts, and before the network.
+fn command(program: &Path) -> Command {
+    let mut command = Command::new("env");
+    if systemd::runs_systemd() && std::env::var_os("INVOCATION_ID").is_some() {
+        command
+            .args(["systemd-run", "--scope", "--quiet", "--collect"])
+            .arg(format!("--unit=trainyard-nfs-{:08x}", fastrand::u32(..)))
+            .arg("--description=Trainyard managed file servers")
+            .arg(format!(
+                "--property=Before={} {SCOPE} remote-fs-pre.target",
+                systemd::own_unit()
+            ))
+            .arg("--property=Wants=remote-fs-pre.target")
+            .arg("--property=After=network-online.target local-fs.target")
+            .arg("env");
+    }
+    // With D-Bus, it would exit when that stops, and could take the name of the host's own server.
+    command
+        .arg("DBUS_SYSTEM_BUS_ADDRESS=unix:path=/dev/null")
+        .arg(program);
+    command
+}
+
 impl Server {
     /// Finds the server that an earlier agent started.
     pub(super) fn adopt(files: &Files, boot_id: &str) -> Option<Server> {
@@ -161,7 +186,8 @@ impl Server {
         std::fs::create_dir_all(files.recovery())
             .map_err(|error| format!("{}: {error}", files.recovery().display()))?;
         files.trim_log();
-        let mut child = Command::new(program)
+        let logged = files.log().metadata().map_or(0, |log| log.len());
+        let mut child = command(program)
             .arg("-F")
             .arg("-L")
             .arg(files.log())
@@ -201,7 +227,14 @@ impl Server {
                 return Err(format!("cannot watch the NFS server: {error}"));
             }
         };
-        match server.until_listening(listen).await {
+        let mut started = server.until_listening(listen).await;
+        if files.tail(Some(logged)).contains("Failed to load FSAL") {
+            started = Err(
+                "the NFS server lacks its module for directories; install nfs-ganesha-vfs"
+                    .to_owned(),
+            );
+        }
+        match started {
             Ok(()) => Ok(server),
             Err(error) => {
                 server.stop().await;

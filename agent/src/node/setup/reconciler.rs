@@ -232,9 +232,12 @@ impl Reconciler {
             let started = Instant::now();
             let what = format!("{} at {}", volumes::describe(mount), mount.target.display());
             let (host, mut point) = (Arc::clone(&self.host), mount.clone());
-            // The record has no credentials, or outdated ones.
+            // The record has no credentials, and a file server may have moved to another port.
             if let Goal::Order(order) = &*self.goal.borrow()
-                && matches!(point.volume.source, Some(volume::Source::Remote(_)))
+                && matches!(
+                    point.volume.source,
+                    Some(volume::Source::Remote(_) | volume::Source::Nfs(_))
+                )
                 && let Some(newest) = order
                     .volumes
                     .iter()

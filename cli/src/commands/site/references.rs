@@ -377,11 +377,11 @@ pub(super) fn check_nodes(merged: &mut Merged, nodes: &[Node]) {
         let message = match (managed.node.as_str(), named) {
             _ if find(&before.file_servers, &server.name).is_some() => continue,
             ("", _) if nodes.iter().any(fits) => continue,
-            ("", _) => "no suitable node can export directories; install nfs-ganesha on one and enable [file_server] in its agent.toml".to_owned(),
+            ("", _) => "no suitable node can export directories; install nfs-ganesha and nfs-ganesha-vfs on one that has [file_server] enabled".to_owned(),
             (node, None) => format!("there is no node {node}; check the name with `trainyard node list`, or join the host first"),
             (_, Some(node)) if fits(node) => continue,
             (node, Some(it)) if can_export(it) => format!("{node} is not of class {class}; remove vmSize"),
-            (node, Some(_)) => format!("{node} cannot export directories; install nfs-ganesha there and enable [file_server] in its agent.toml"),
+            (node, Some(_)) => format!("{node} cannot export directories; install nfs-ganesha and nfs-ganesha-vfs there, and keep [file_server] enabled"),
         };
         report.error(&server.resource(), "managed.node", message);
     }

@@ -16,6 +16,7 @@ use trainyard_shared::names::NodeName;
 
 use crate::model::file_server::managed;
 use crate::model::job::workspace_of;
+use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal};
 use crate::rules::resolve::NFS_PORT;
 use crate::rules::teams;
@@ -93,8 +94,8 @@ impl State {
         })?;
         if !can_export(node) {
             return Err(wrong(format!(
-                "{full} cannot export directories: install nfs-ganesha there and enable [file_server] in the \
-                 configuration of its agent"
+                "{full} cannot export directories: {}",
+                self.export_remedy("there")
             )));
         }
         if !self.is_exporter_class(node, &managed.vm_size) {
@@ -104,6 +105,17 @@ impl State {
             )));
         }
         Ok(full.to_string())
+    }
+
+    fn export_remedy(&self, place: &str) -> String {
+        if self.has_feature(Feature::EXPORT_REMEDY) {
+            return format!(
+                "install nfs-ganesha and nfs-ganesha-vfs {place}, and try again in a few seconds; the agent must run as root and have [file_server] enabled"
+            );
+        }
+        format!(
+            "install nfs-ganesha {place} and enable [file_server] in the configuration of its agent"
+        )
     }
 
     fn best_exporter(&self, name: &str, class: &str) -> Result<String, Refusal> {
@@ -124,6 +136,7 @@ impl State {
             .min_by_key(|node| (exports(node), &node.name))
             .map(|node| node.name.clone())
             .ok_or_else(|| {
+let remedy = self.export_remedy("on one");
                 let of_class = if class.is_empty() {
                     String::new()
                 } else {
@@ -133,7 +146,7 @@ impl State {
                     name,
                     format!(
                         "no node can export a directory now: of {} nodes{of_class} {} are ready, and none of these can \
-                         export; install nfs-ganesha on one and enable [file_server] in the configuration of its agent",
+                         export; {remedy}",
                         fitting().count(),
                         ready().count(),
                     ),

@@ -9,7 +9,7 @@ use trainyard_proto::v1::{
     file_server, image_binding, storage_binding, volume,
 };
 use trainyard_shared::job::bindings;
-use trainyard_shared::job::mount_options::MountOptions;
+use trainyard_shared::job::mount_options::{MANAGED_PORT, MountOptions};
 use trainyard_shared::names::{
     ClusterName, FileServerName, NameError, WorkspaceName, last_segment,
 };
@@ -252,12 +252,15 @@ fn exported(
             format!("port={}", mount.port),
         ),
         None => {
-            let inventory = state.nodes.get(node).and_then(|n| n.inventory.as_ref());
+            let node = state.nodes.get(node);
+            let inventory = node.and_then(|node| node.inventory.as_ref());
+            let export = node.and_then(|node| node.exports.first());
+            let port = export.map_or(MANAGED_PORT.into(), |export| export.port);
             (
                 inventory.map(|i| i.address.clone()).unwrap_or_default(),
                 format!("/{}", server.uid),
                 "",
-                format!("port={NFS_PORT}"),
+                format!("port={port}"),
             )
         }
     }

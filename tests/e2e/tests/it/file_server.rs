@@ -120,7 +120,7 @@ fn jobs_mount_a_directory_that_another_node_exports() {
     let mount = server.mount_settings.as_ref().unwrap();
     assert_eq!(
         (mount.mount_point.clone(), mount.port),
-        (format!("/{}", server.uid), 2049)
+        (format!("/{}", server.uid), 7424)
     );
     assert!(server.capacity_bytes > 0);
     let directory = scene.directory(&server);

@@ -108,15 +108,18 @@ pub(crate) fn tag(file: &FileInfo) -> String {
     )
 }
 
+/// Whether a list of entity tags, as in `If-Match`, includes the file's.
+pub(crate) fn has_tag(file: &FileInfo, tags: &str) -> bool {
+    let own = tag(file);
+    tags.split(',')
+        .any(|other| [own.trim_matches('"'), "*"].contains(&other.trim().trim_matches('"')))
+}
+
 /// Whether a range may be sent to a client that has other parts of the file. If not, it gets the
 /// whole file or, with `If-Match`, an error.
 pub(crate) fn may_continue(headers: &HeaderMap, file: &FileInfo) -> Result<bool, ApiError> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let own = tag(file);
-    let matches = |tags: &str| {
-        tags.split(',')
-            .any(|other| [own.trim_matches('"'), "*"].contains(&other.trim().trim_matches('"')))
-    };
+    let matches = |tags: &str| has_tag(file, tags);
     // Clients read a large file in parts, between which a log grows.
     if !has_log_name(&file.name) && !header("if-match").is_none_or(matches) {
         let text = format!("{} {}; download it again", file.name, Flaw::Changed);

@@ -15,7 +15,7 @@ use super::client::Storage;
 use super::request::{FileRequest, Service, unsupported};
 use super::responses;
 use crate::body;
-use crate::download::may_continue;
+use crate::download::{has_tag, may_continue};
 use crate::error::ApiError;
 use crate::handlers::job_files::Range;
 
@@ -132,6 +132,18 @@ pub(super) async fn directory(req: &FileRequest, storage: &Storage) -> Result<Re
 }
 
 pub(super) async fn delete(req: &FileRequest, storage: &Storage) -> Result<Response, ApiError> {
+    let tags = req.header("if-match");
+    if !tags.is_empty() && !has_tag(&storage.entry(&req.path).await?, tags) {
+        let text = format!(
+            "{} has changed, and was not deleted; read it again",
+            req.path
+        );
+        return Err(ApiError::new(
+            StatusCode::PRECONDITION_FAILED,
+            "ConditionNotMet",
+            text,
+        ));
+    }
     let operation = Operation::Delete(StorageDelete { recursive: false });
     storage.change(&req.path, operation).await?;
     Ok(responses::made(StatusCode::ACCEPTED, None))

@@ -248,7 +248,11 @@ try:
 except Exception as error:
     print(error.status_code)
 for name in ('small.txt', 'large'):
-    blobs.delete_blob('data', 'set/' + name)
+    try:
+        blobs.delete_blob('data', 'set/' + name, if_match='"0x1"')
+    except Exception as error:
+        assert error.status_code == 412
+    blobs.delete_blob('data', 'set/' + name, if_match=blobs.get_blob_properties('data', 'set/' + name).properties.etag)
 files.delete_file('data', 'scripts', 'large')
 for name in ('set', 'scripts'):
     files.delete_directory('data', name)

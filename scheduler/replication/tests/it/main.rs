@@ -13,6 +13,7 @@ mod membership;
 mod order;
 mod owner;
 mod rig;
+mod snapshots;
 mod store;
 mod threads;
 mod transfer;

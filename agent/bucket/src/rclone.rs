@@ -19,7 +19,7 @@ use crate::store::{Error, Listing, Result, Store, Version};
 /// In the working directory, because the path of a socket has at most 107 bytes.
 const SOCKET: &str = "rclone.sock";
 /// Starts the server. It accepts any request, so no other account may enter its working directory.
-pub const SERVER_ARGUMENTS: [&str; 19] = [
+pub const SERVER_ARGUMENTS: &[&str] = &[
     "rcd",
     "--rc-addr=unix://rclone.sock",
     "--rc-no-auth",
@@ -37,6 +37,12 @@ pub const SERVER_ARGUMENTS: [&str; 19] = [
     "--ignore-size",
     "--ignore-checksum",
     "--s3-use-multipart-etag=false",
+    "--s3-no-head",
+    // Large files are sent in parallel parts, straight from the disk and without a first pass.
+    "--multi-thread-cutoff=200M",
+    "--s3-chunk-size=16M",
+    "--s3-upload-concurrency=8",
+    "--s3-disable-checksum",
     // Otherwise two spellings of `é` name the same file.
     "--no-unicode-normalization",
     "--s3-directory-markers",

@@ -27,6 +27,7 @@ use crate::process::program::{HelperProcess, Role, write_line};
 use crate::storage::on_demand::{Access, Mounter};
 use crate::storage::volumes;
 use trainyard_runtime::rpc::frame;
+use trainyard_shared::job::remote_storage::bucket;
 
 type ResponseSender = mpsc::Sender<Result<StorageResponse, Status>>;
 
@@ -109,6 +110,10 @@ fn find(
     Ok(StorageLocation {
         root,
         top,
+        has_owners: place
+            .remote
+            .as_ref()
+            .is_none_or(|remote| bucket(&remote.url).is_none()),
         client: place.user.clone(),
         user: host.account_for(place)?,
         sharing: host.facts.isolation.sharing,

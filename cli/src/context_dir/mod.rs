@@ -108,15 +108,15 @@ impl ContextArgs {
             archive.digest
         );
         if !needs.is_dry_run {
+            let there = Storage::new(api.clone(), workspace.to_string(), storage.name(), "");
+            let progress = Progress::begin("sent");
+            progress.expect(archive.size);
+            let is_private = there.put_open(&archive.file, &path, &progress).await?;
             if let WorkspaceStorage::Bucket(name) = &storage {
                 warn(&[format!(
                     "{name} is an object store, so all users of the workspace can read the context; pass credentials as secrets"
                 )]);
-            }
-            let there = Storage::new(api.clone(), workspace.to_string(), storage.name(), "");
-            let progress = Progress::begin("sent");
-            progress.expect(archive.size);
-            if !there.put_open(&archive.file, &path, &progress).await? {
+            } else if !is_private {
                 warn(&[format!(
                     "other users may be able to read {path}, because the storage refused its permissions or the node runs an older release"
                 )]);

@@ -48,6 +48,8 @@ pub(crate) struct StorageLocation {
     /// above may be closed to users. The rest of the path comes from a binding, and must not lead
     /// out of it.
     pub(crate) top: Option<PathBuf>,
+    /// False for an object store.
+    pub(crate) has_owners: bool,
     pub(crate) client: String,
     pub(crate) user: Credentials,
     /// Who owns the directories of contexts.
@@ -143,6 +145,8 @@ fn perform(
         Some(Operation::Write(mut write)) => {
             if path.starts_with(CONTEXTS) {
                 expire::renew(&storage, &path, &mut write);
+                // The command of any release then warns that the archive is not private.
+                write.attributes.take_if(|_| !place.has_owners);
             }
             write::write(&storage, &path, &write, channel)
         }

@@ -183,6 +183,9 @@ impl OnDemand {
     pub(crate) async fn sweep(&self, helper: &Helper, record: &MountRecord) {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
+            self.mounts()
+                .iter()
+                .for_each(|(access, _)| access.daemon.trim_log());
             for access in self.take_idle() {
                 let target = access.target.clone();
                 let open = tokio::task::spawn_blocking(move || has_open_files(&target)).await;

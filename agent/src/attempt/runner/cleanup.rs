@@ -28,6 +28,7 @@ use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
 use crate::process::log_gaps;
 use crate::process::shim::{self, Leftover};
+use crate::storage::volumes::remote::uploads;
 use crate::storage::volumes::{self, Interrupted, Unmounted};
 use crate::storage::workdir;
 
@@ -432,6 +433,8 @@ impl Runner {
         let host = Arc::clone(&self.host);
         let turn = host.cluster_mounts.turn(target).await;
         let result = if host.cluster_mounts.release(target, &self.key) {
+            // A shared mount of an object store may still have files of the jobs before this one.
+            let _ = uploads::finish(&host.mounted.daemon(target), || RETRY_MAX).await;
             self.unmount(target, user).await
         } else {
             Ok(())

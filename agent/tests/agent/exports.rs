@@ -223,3 +223,26 @@ async fn a_node_that_may_not_export_says_so() {
     );
     agent.die().await;
 }
+
+#[tokio::test]
+#[ignore = "needs root and nfs-ganesha"]
+async fn an_existing_server_keeps_its_port() {
+    let server = Server::new();
+    let mut agent = server.agent();
+    want(&mut agent, &[export("one")]).await;
+    until(&agent, "one", |status| status.ready).await;
+    drop(agent);
+    let settings = Settings {
+        port: None,
+        ..server.settings()
+    };
+    let mut agent = Agent::start_with(host(&server.place), 1 << 30, settings);
+    assert_eq!(
+        until(&agent, "one", |status| status.ready).await.port,
+        u32::from(server.port)
+    );
+    want(&mut agent, &[]).await;
+    while server.listens() {
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+}

@@ -1,6 +1,9 @@
 //! Jobs on GlusterFS, S3 (SeaweedFS) and Azure Blob Storage (Azurite). Each server runs on its own
 //! host of the test's network.
 
+mod checkpoints;
+mod views;
+
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -27,9 +30,7 @@ impl Site {
     }
 
     fn with_timing(kind: &'static str, nodes: usize, timing: Timing) -> Site {
-        let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let programs = here.join("../../target/frameworks/storage/bin");
-        let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+        let path = path();
         let mut cluster = Cluster::builder()
             .nodes(nodes)
             .timing(timing)
@@ -43,6 +44,12 @@ impl Site {
         }
         cluster.wait_ready().unwrap();
         cluster.open_workspace(nodes).unwrap();
+        Site::serve(kind, cluster)
+    }
+
+    /// Starts the server on the host `store`, and binds it as `data`.
+    fn serve(kind: &'static str, cluster: Cluster) -> Site {
+        let (here, path) = (Path::new(env!("CARGO_MANIFEST_DIR")), path());
         let (host, directory) = (cluster.host("store"), cluster.folder().join("served"));
         let (entrance, address) = (host.entrance(), host.address());
         let server = Daemon::new(kind, cluster.folder().join("server.log"), move || {
@@ -145,11 +152,11 @@ impl Site {
         });
     }
 
-    /// Starts a job that has written to an open file, and exits after the gate.
+    /// Starts a job that has written to an open file, and closes it after the gate.
     fn start_writer(&self, name: &str) -> Gate {
         let gate = Gate::new(self.cluster.folder(), name).unwrap();
         let command = format!(
-            "exec 3>{name}; echo result >&3; echo written; {}",
+            r#"perl -e '$| = 1; open F, ">{name}"; syswrite F, "result\n"; print "written\n"; <STDIN>; print "closing\n"' < <({})"#,
             gate.wait_command()
         );
         self.cluster.submit(name, &job(&command)).unwrap();
@@ -197,6 +204,15 @@ impl Site {
         let list = in_experiment(&["job", "file", "list"], &["-n", "both", "-d", "model"]);
         assert!(self.cluster.command(list).unwrap().contains("weights"));
     }
+}
+
+/// With rclone and the servers.
+fn path() -> String {
+    let programs = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../target/frameworks/storage/bin"
+    );
+    format!("{programs}:{}", std::env::var("PATH").unwrap())
 }
 
 fn job(command: &str) -> JobFile {
@@ -247,7 +263,7 @@ fn a_job_succeeds_only_after_its_upload(kind: &'static str) {
     let gate = site.start_writer("late");
     site.cluster.host("store").cut().unwrap();
     gate.open().unwrap();
-    site.wait_log("late", "execution.log", "waiting for the upload of 1 file");
+    site.wait_log("late", "stdout.txt", "closing");
     site.restart_agents();
     assert_eq!(
         text(&site.cluster.show("late").unwrap(), "/executionState"),
@@ -296,9 +312,9 @@ fn nightly_keys_stay_secret_and_files_that_miss_the_store_are_kept() {
     let record: serde_json::Value = serde_json::from_str(&record).unwrap();
     site.on_node(&format!("kill -9 {}", record["pid"]));
     gate.open().unwrap();
-    site.fails("crash", "rclone has exited");
+    site.fails("crash", "daemon has exited");
     let kept = site.on_node(&format!(
-        "find {folder} -path '*/not-uploaded-0/lab/crash' -exec cat {{}} +"
+        "find {folder} -path '*/not-uploaded-0/crash' -exec cat {{}} +"
     ));
     assert_eq!(kept.trim(), "result");
 
@@ -308,7 +324,7 @@ fn nightly_keys_stay_secret_and_files_that_miss_the_store_are_kept() {
 
     site.bind("reader");
     site.cluster
-        .submit("reader", &job("echo result >refused"))
+        .submit("reader", &job("echo result >refused; sleep 600"))
         .unwrap();
     site.fails("reader", "the store refused the upload");
 
@@ -316,22 +332,21 @@ fn nightly_keys_stay_secret_and_files_that_miss_the_store_are_kept() {
     let gate = site.start_writer("cancelled");
     site.server.kill().unwrap();
     gate.open().unwrap();
-    site.wait_log("cancelled", "execution.log", "waiting for the upload");
+    site.wait_log("cancelled", "stdout.txt", "closing");
     site.cluster
         .command(in_experiment(&["job", "terminate"], &["-n", "cancelled"]))
         .unwrap();
-    site.fails("cancelled", "made no progress");
+    site.fails("cancelled", "did not reach");
     until("rclone has exited", || {
-        !site.on_node("ps -e -o args").contains("rclone mount")
+        !site.on_node("ps -e -o args").contains("rclone rcd")
     });
 }
 
 #[test]
 #[ignore = "needs micromamba"]
-fn nightly_checkpoints_that_are_renamed_during_their_upload_are_complete() {
+fn nightly_checkpoints_that_are_renamed_are_complete() {
     let site = Site::start("s3", 1);
-    // The first shards are being uploaded when the last ones are written.
-    let save = "for step in 1 2 3 4; do mkdir tmp-$step; for shard in $(seq 80); do echo $step/$shard >tmp-$step/$shard; sleep 0.05; done; \
+    let save = "for step in 1 2 3 4; do mkdir tmp-$step; for shard in $(seq 80); do echo $step/$shard >tmp-$step/$shard; done; \
                 mv tmp-$step $step || exit; done";
     site.cluster.submit("save", &job(save)).unwrap();
     site.succeeds("save");
@@ -351,8 +366,8 @@ fn nightly_a_node_that_returns_does_not_replace_newer_checkpoints() {
     site.mount_in_cluster();
     let gate = Gate::new(site.cluster.folder(), "save").unwrap();
     let save = format!(
-        "exec 3>own 4>$AZ_BATCHAI_MOUNT_ROOT/data/shared; echo $TRAINYARD_ATTEMPT >&3; echo $TRAINYARD_ATTEMPT >&4; echo written; \
-         test $TRAINYARD_ATTEMPT = 2 || {}",
+        "exec 3>own 4>$AZ_BATCHAI_MOUNT_ROOT/data/shared; echo written; test $TRAINYARD_ATTEMPT = 2 || {}; \
+         echo $TRAINYARD_ATTEMPT >&3 & echo $TRAINYARD_ATTEMPT >&4; wait",
         gate.wait_command()
     );
     site.cluster.submit("save", &job(&save)).unwrap();
@@ -360,10 +375,12 @@ fn nightly_a_node_that_returns_does_not_replace_newer_checkpoints() {
     let shown = site.cluster.show("save").unwrap();
     let first = text(&shown, "/attempts/0/nodes/0/node").trim_start_matches("nodes/");
     site.cluster.node(first).host.cut().unwrap();
+    site.cluster.node(first).daemon.kill().unwrap();
     gate.open().unwrap();
     site.succeeds("save");
 
     site.cluster.node(first).host.heal().unwrap();
+    site.cluster.node(first).daemon.start().unwrap();
     // It ends only when the mounts of both nodes have nothing left to upload.
     let load = job("true")
         .nodes(2)
@@ -373,7 +390,7 @@ fn nightly_a_node_that_returns_does_not_replace_newer_checkpoints() {
     assert_eq!([site.read("own"), site.read("shared")], ["2\n", "2\n"]);
     let folder = site.cluster.folder().display().to_string();
     let kept = site.on_node(&format!(
-        "find {folder} -name mounts -prune -o -path '*/not-uploaded/lab/shared' -exec cat {{}} +"
+        "find {folder} -name mounts -prune -o -path '*/not-uploaded-0/shared' -exec cat {{}} +"
     ));
     assert_eq!(kept.trim(), "1");
 }
@@ -419,7 +436,7 @@ fn nightly_a_job_runs_again_if_its_lease_expires_before_its_upload() {
     site.mount_in_cluster();
     let gate = Gate::new(site.cluster.folder(), "save").unwrap();
     let save = format!(
-        "exec 3>$AZ_BATCHAI_MOUNT_ROOT/data/result; echo $TRAINYARD_ATTEMPT >&3; echo written; test $TRAINYARD_ATTEMPT != 1 || {}",
+        "exec 3>$AZ_BATCHAI_MOUNT_ROOT/data/result; echo written; test $TRAINYARD_ATTEMPT != 1 || {}; echo closing; echo $TRAINYARD_ATTEMPT >&3",
         gate.wait_command()
     );
     site.cluster
@@ -428,7 +445,7 @@ fn nightly_a_job_runs_again_if_its_lease_expires_before_its_upload() {
     site.wait_log("save", "stdout.txt", "written");
     site.cluster.host("store").cut().unwrap();
     gate.open().unwrap();
-    site.wait_log("save", "execution.log", "waiting for the upload");
+    site.wait_log("save", "stdout.txt", "closing");
     site.cluster.scheduler(1).daemon.kill().unwrap();
     until("the lease has expired", || {
         site.cluster.log_tails().contains("the lease has expired")
@@ -456,6 +473,13 @@ fn nightly_a_checkpoint_that_is_saved_at_a_shutdown_reaches_the_next_attempt() {
     output(node.host.command("sh").args(["-c", stopping])).unwrap();
     node.daemon.terminate(TIMEOUT).unwrap();
     node.host.cut().unwrap();
+    let shown = site.cluster.show_node(first).unwrap();
+    assert_eq!(
+        shown["stateReason"],
+        "the host shut down",
+        "{}",
+        site.cluster.log_tails()
+    );
     site.succeeds("save");
     assert_eq!(site.read("resumed"), "state\n");
 }

@@ -212,6 +212,7 @@ impl Chaos {
                     allow_root: b.is_multiple_of(2),
                     weight: Some(u32::from(c % 4)),
                     guaranteed_nodes: u32::from(b % 3),
+                    default_storage: Some(["", "s", "f0", "none"][usize::from(b % 4)].to_owned()),
                     retention: Some(RetentionPolicy {
                         max_age: Some(Duration {
                             seconds: b.into(),
@@ -234,6 +235,7 @@ impl Chaos {
                     3 => &["weight", "guaranteed_nodes"],
                     0 => &["retention", "allow_root"],
                     1 => &["storage_bindings"],
+                    _ if c.is_multiple_of(2) => &["default_storage"],
                     _ => &["tags"],
                 }),
             }),

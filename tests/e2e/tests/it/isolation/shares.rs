@@ -219,3 +219,45 @@ fn each_user_has_contexts_of_their_own() {
         assert_eq!(owner_and_mode(&own), (owner, 0o700));
     }
 }
+
+#[test]
+fn a_read_only_token_does_not_read_with_its_users_account() {
+    let site = Site::start("");
+    for (name, mode) in [("private", 0o600), ("public", 0o644)] {
+        let path = site.cluster.logs().join(name);
+        fs::write(&path, name).unwrap();
+        std::os::unix::fs::chown(&path, Some(ANN), None).unwrap();
+        set_mode(&path, mode);
+    }
+    let reads = |name: &str, token: &[&str]| {
+        let created = site
+            .run("ann", &[&["token", "create"], token].concat())
+            .success()
+            .unwrap();
+        let token = created
+            .split_whitespace()
+            .find(|word| word.starts_with("ty_"))
+            .unwrap();
+        let (mut get, to) = (
+            site.cluster.raw_command().unwrap(),
+            tempfile::tempdir().unwrap(),
+        );
+        get.env(
+            "TRAINYARD_CONFIG",
+            site.cluster.folder().join("ann/config.toml"),
+        )
+        .env("TRAINYARD_TOKEN", token);
+        get.args([
+            "file",
+            "get",
+            "-w",
+            WORKSPACE,
+            &format!("logs:{name}"),
+            "--to",
+        ])
+        .arg(to.path().join(name));
+        trainyard_e2e::cluster::run(get).unwrap().success().is_ok()
+    };
+    assert!(reads("private", &[]) && reads("public", &["--read-only"]));
+    assert!(!reads("private", &["--read-only"]));
+}

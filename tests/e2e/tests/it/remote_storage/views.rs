@@ -1,0 +1,63 @@
+//! What jobs, their nodes and other accounts see of an object store.
+
+use serde_json::json;
+use trainyard_e2e::cluster::{CLUSTER, Gate, in_experiment};
+
+use super::{Site, job};
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_a_store_of_the_cluster_is_mounted_once_for_each_job_and_within_its_limits() {
+    let mut site = Site::start("s3", 2);
+    site.mount_in_cluster();
+    let gate = Gate::new(site.cluster.folder(), "look").unwrap();
+    let command = format!(
+        "test . -ef $AZ_BATCHAI_MOUNT_ROOT/data && df --output=fstype . | grep -q rclone && echo seen at $(pwd -P); \
+         echo >$AZ_BATCHAI_OUTPUT_model/weights; {}",
+        gate.wait_command()
+    );
+    let outputs = json!([{"id": "model", "pathPrefix": "$AZ_BATCHAI_MOUNT_ROOT/data"}]);
+    site.cluster
+        .submit(
+            "look",
+            &job(&command).nodes(2).set("outputDirectories", outputs),
+        )
+        .unwrap();
+    site.wait_log("look", "stdout.txt", "seen at /run/trainyard-mounts/data");
+    let mounts = site.on_node("findmnt --noheadings --types fuse.rclone --output TARGET");
+    assert!(
+        mounts.lines().count() == 1 && mounts.contains("/jobs/"),
+        "{mounts}"
+    );
+    let groups = site.on_node("cat /proc/$(pgrep -x rclone --oldest)/cgroup");
+    let uid = site.cluster.show("look").unwrap()["uid"].clone();
+    assert!(groups.contains(uid.as_str().unwrap()), "{groups}");
+    gate.open().unwrap();
+    site.succeeds("look");
+    let list = in_experiment(&["job", "file", "list"], &["-n", "look", "-d", "model"]);
+    assert!(site.cluster.command(list).unwrap().contains("weights"));
+}
+
+#[test]
+#[ignore = "needs tests/setup-frameworks and micromamba"]
+fn two_nodes_save_and_load_with_the_usual_libraries() {
+    let site = Site::start("s3", 2);
+    let program = site
+        .cluster
+        .write("libraries.py", include_str!("libraries.py"))
+        .unwrap();
+    let python = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../target/frameworks/torch/bin/python"
+    );
+    let command = format!(
+        "cd /data && HF_HUB_OFFLINE=1 {python} -m torch.distributed.run --nnodes 2 --node-rank $NODE_RANK \
+         --master-addr $MASTER_ADDR --master-port $MASTER_PORT {program}"
+    );
+    let flags = format!("-c {CLUSTER} -n save -d --nodes 2 --each-node --mount data:/data --");
+    let flags: Vec<&str> = flags.split(' ').chain([command.as_str()]).collect();
+    site.cluster
+        .command(in_experiment(&["run"], &flags))
+        .unwrap();
+    site.succeeds("save");
+}

@@ -42,7 +42,9 @@ pub struct Settings {
     pub cache_bytes: u64,
     /// How long directories, and files that are older than the mount, count as unchanged.
     pub refresh_old: Duration,
-    /// The same for all other files, for missing names, and for the names that a program lists.
+    /// The name of the directory whose files never count as old, because the job rewrites them.
+    pub own_directory: Option<String>,
+    /// As `refresh_old`, for all other files, for missing names, and for a program's listings.
     pub refresh_recent: Duration,
 }
 
@@ -60,9 +62,13 @@ impl Bucket {
         let record = Record(settings.directory.clone());
         record.create()?;
         Ok(Self {
+            tree: Mutex::new(Tree::new(
+                SystemTime::now(),
+                Instant::now(),
+                settings.own_directory.clone(),
+            )),
             settings,
             record,
-            tree: Mutex::new(Tree::new(SystemTime::now(), Instant::now())),
             locks: Locks::default(),
             store,
             has_failed: AtomicBool::new(false),

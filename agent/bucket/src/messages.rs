@@ -47,7 +47,10 @@ pub fn last_message(log: &str) -> String {
         .filter_map(|mark| Some(log.rfind(mark)? + mark.len()));
     let words = log[ends.max().unwrap_or(0)..].split_whitespace();
     let words = words.filter(|word| !word.starts_with("---"));
-    let words = words.filter_map(|word| word.split('?').next()?.split("sig=").next());
+    let words = words.filter_map(|word| {
+        let end = word.find('?').filter(|_| word.contains("://"));
+        word[..end.unwrap_or(word.len())].split("sig=").next()
+    });
     let line = words.collect::<Vec<_>>().join(" ");
     let printable = line.chars().filter(|character| !character.is_control());
     printable.take(MAX_CHARACTERS).collect()

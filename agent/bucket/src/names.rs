@@ -1,6 +1,6 @@
 //! Looks up, lists, creates, deletes and renames.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::bucket::{Bucket, in_parallel};
 use crate::content::Content;
 use crate::locks::Claim;
-use crate::store::Version;
+use crate::store::{Version, seconds};
 use crate::tree::{Inode, Kind, LINK_SUFFIX, Node, Tree, errno, is_within, join, split};
 
 /// A store renames a directory object by object. Meanwhile an empty object with the new name and
@@ -85,6 +85,16 @@ impl Bucket {
                 self.search(&path)?;
             }
             _ => {}
+        }
+        // Programs sort their checkpoints by the times of directories, which take a listing.
+        if self
+            .known(&path)
+            .is_some_and(|node| node.kind == Kind::Directory)
+            && !self.settings.stores_times
+            && !self.is_listed(&path, Duration::MAX)
+        {
+            // The keys may allow only the names below it.
+            let _ = self.refresh(&path);
         }
         let mut tree = self.tree.lock();
         let inode = tree.find(&path).ok_or(errno(libc::ENOENT))?.inode;
@@ -165,6 +175,17 @@ impl Bucket {
             }
         }
         let mut tree = self.tree.lock();
+        let newest = found
+            .values()
+            .flatten()
+            .filter_map(|(_, version)| version.modified)
+            .max();
+        let undated = tree
+            .find(directory)
+            .filter(|node| node.modified == tree.began);
+        if let Some((inode, newest)) = undated.map(|node| node.inode).zip(newest) {
+            tree.node(inode)?.modified = newest;
+        }
         for name in tree.directory(directory).entries.keys() {
             found.entry(name.clone()).or_default();
         }
@@ -343,12 +364,7 @@ impl Bucket {
                 .extend(other_kind.map(|node| node.kind.key(&to)));
             keys.objects.push(kind.key(&from));
         }
-        in_parallel(&keys.objects, |key| {
-            self.request(|store| store.delete(key)).map(drop)
-        })?;
-        for directory in keys.directories.iter().rev() {
-            self.request(|store| store.delete_directory(directory))?;
-        }
+        self.delete_all(&keys)?;
         let mut tree = self.tree.lock();
         self.remove_name(&mut tree, &to);
         tree.rename(&from, &to, Instant::now());
@@ -359,6 +375,16 @@ impl Bucket {
             self.adopt_version(node);
             Ok(())
         })
+    }
+
+    fn delete_all(&self, keys: &Keys) -> io::Result<()> {
+        in_parallel(&keys.objects, |key| {
+            self.request(|store| store.delete(key)).map(drop)
+        })?;
+        for directory in keys.directories.iter().rev() {
+            self.request(|store| store.delete_directory(directory))?;
+        }
+        Ok(())
     }
 
     fn copy(&self, from: &str, to: &str) -> io::Result<()> {
@@ -383,6 +409,21 @@ impl Bucket {
     fn copy_directory(&self, keys: &Keys, from: &str, to: &str) -> io::Result<()> {
         let renamed = |key: &str| format!("{to}{}", &key[from.len()..]);
         let (marker, number) = (format!("{to}{INCOMPLETE}"), self.tree.lock().next_number());
+        // A newer marker may be that of another node, which is doing the same rename.
+        let earlier = self
+            .request(|store| store.stat(&marker))?
+            .and_then(|version| version.modified);
+        let mut left = Keys::default();
+        if earlier.is_some_and(|time| seconds(time) < seconds(self.tree.lock().began))
+            && self.collect(to, &mut left).is_ok()
+        {
+            let wanted: BTreeSet<String> = keys.objects.iter().map(|key| renamed(key)).collect();
+            left.objects.retain(|key| !wanted.contains(key));
+            // Some stores delete a directory with its files.
+            left.directories
+                .retain(|directory| !wanted.iter().any(|key| is_within(key, directory)));
+            self.delete_all(&left)?;
+        }
         let empty = Content::create(self.record.copy(number), 0)?;
         self.request(|store| store.put(&marker, &empty.path))?;
         in_parallel(&keys.directories, |directory| {

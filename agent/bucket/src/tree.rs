@@ -44,7 +44,7 @@ pub(crate) struct Node {
     pub(crate) stored: Option<Version>,
     /// When the store was last known to agree.
     pub(crate) checked: Instant,
-    /// Whether the file has changed since the mount began, and so may well change again.
+    /// Whether the file is newer than the mount or is the job's own, and so may well change.
     pub(crate) is_recent: bool,
     pub(crate) content: Option<Arc<Content>>,
     /// The kernel's references, its open files, and those that are open for writing.
@@ -72,7 +72,8 @@ pub(crate) struct Tree {
     closed: BTreeMap<u64, (Inode, u64)>,
     closed_bytes: u64,
     counter: u64,
-    began: SystemTime,
+    pub(crate) began: SystemTime,
+    own_directory: Option<String>,
 }
 
 pub(crate) fn join(directory: &str, name: &str) -> String {
@@ -97,7 +98,7 @@ pub(crate) fn errno(code: i32) -> io::Error {
 }
 
 impl Tree {
-    pub(crate) fn new(began: SystemTime, now: Instant) -> Self {
+    pub(crate) fn new(began: SystemTime, now: Instant, own_directory: Option<String>) -> Self {
         let mut tree = Self {
             nodes: HashMap::new(),
             directories: BTreeMap::new(),
@@ -106,6 +107,7 @@ impl Tree {
             closed_bytes: 0,
             counter: ROOT - 1,
             began,
+            own_directory,
         };
         tree.insert("", Kind::Directory, None, now).lookups = u64::MAX;
         tree.directories.clear();
@@ -169,6 +171,9 @@ impl Tree {
             .insert(name.to_owned(), inode);
         let modified = stored.as_ref().and_then(|version| version.modified);
         let modified = modified.unwrap_or(self.began);
+        let is_own = parent
+            .split('/')
+            .any(|name| Some(name) == self.own_directory.as_deref());
         self.nodes.entry(inode).or_insert(Node {
             inode,
             path: path.to_owned(),
@@ -177,7 +182,8 @@ impl Tree {
             modified,
             stored,
             checked: now,
-            is_recent: kind != Kind::Directory && seconds(modified) >= seconds(self.began),
+            is_recent: kind != Kind::Directory
+                && (is_own || seconds(modified) >= seconds(self.began)),
             content: None,
             lookups: 0,
             opens: 0,

@@ -62,9 +62,10 @@ impl Access {
         has_exited || self.failure().is_some() || self.is_retired.load(Ordering::Relaxed)
     }
 
-    /// The error of an upload that the store has refused.
+    /// The error of a request that the store has refused.
     fn failure(&self) -> Option<Status> {
-        let why = self.daemon.files().failure()?;
+        let files = self.daemon.files();
+        let why = files.failure().or_else(|| files.refusal())?;
         Some(Status::failed_precondition(format!(
             "{why}; check the store and the binding's credentials, and try again"
         )))

@@ -27,6 +27,7 @@ impl Mount {
         let settings = Settings {
             directory: directory.path().to_owned(),
             cache_bytes,
+            own_directory: Some("own".to_owned()),
             refresh_old: Duration::from_secs(3600),
             ..Settings::default()
         };
@@ -171,6 +172,47 @@ fn a_renamed_directory_appears_with_the_shards_of_all_nodes_or_not_at_all() {
     first.mkdir("other");
     let refused = first.rename("other", "final").unwrap_err();
     assert_eq!(refused.raw_os_error(), Some(libc::ENOTEMPTY));
+}
+
+#[test]
+fn a_rename_drops_what_an_interrupted_one_has_left() {
+    let store = Memory::default();
+    store.0.lock().is_in_the_past = true;
+    let mount = Mount::new(&store);
+    mount.mkdir("partial");
+    mount.save("partial/old", "shard");
+    let mut interrupted = after_power_cuts(&store, || mount.rename("partial", "final").unwrap());
+    interrupted.retain(|next| next.find("final").is_err());
+    assert!(interrupted.len() > 2);
+    for next in interrupted {
+        next.mkdir("other");
+        next.save("other/new", "shard");
+        next.rename("other", "final").unwrap();
+        assert_eq!(Vec::from_iter(next.files("final").keys()), ["final/new"]);
+    }
+}
+
+#[test]
+fn a_later_attempt_sees_the_order_of_its_checkpoints_and_their_changes() {
+    let store = Memory::default();
+    store.0.lock().is_in_the_past = true;
+    let [writer, resumed] = [Mount::new(&store), Mount::new(&store)];
+    let steps = ["own", "own/500", "own/1000"];
+    for step in steps {
+        writer.mkdir(step);
+        writer.save(&join(step, "model"), "old");
+    }
+    let times = steps.map(|step| {
+        resumed
+            .bucket
+            .node(resumed.find(step).unwrap())
+            .unwrap()
+            .modified
+    });
+    assert!(times.is_sorted_by(|earlier, later| earlier < later));
+    assert_eq!(resumed.load("own/model").unwrap(), "old");
+    writer.save("own/model", "new");
+    assert_eq!(resumed.load("own/model").unwrap(), "new");
 }
 
 #[test]

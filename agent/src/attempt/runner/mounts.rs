@@ -59,6 +59,7 @@ impl Runner {
             let (host, point) = (Arc::clone(&self.host), mount.clone());
             let user = MountUser {
                 bounds: self.bounds(layout),
+                job_uid: Some(layout.uid.clone()),
                 ..user.clone()
             };
             let task = self.task_of(layout, index, &mount);

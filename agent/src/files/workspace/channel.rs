@@ -49,7 +49,7 @@ impl Failure {
             io::ErrorKind::PermissionDenied => (
                 Code::PermissionDenied,
                 format!(
-                    "{path}: permission denied for user {own}, which runs your jobs on that node"
+                    "{path}: permission denied for user {own}, which acts for your credential on that node"
                 ),
             ),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => (

@@ -58,6 +58,7 @@ pub(super) fn command(
         stores_times: false,
         cache_bytes: options.cache_bytes.unwrap_or(DEFAULT_CACHE_BYTES),
         refresh_old: refresh,
+        own_directory: user.job_uid.clone(),
         refresh_recent: if options.read_only {
             refresh
         } else {

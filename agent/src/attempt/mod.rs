@@ -153,6 +153,7 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
     let cleaned = found.is_some_and(|p| p.status.phase == cleaned_phase());
     let started_as = found.and_then(|p| p.user.clone());
     let files = AttemptFiles {
+        views: Vec::new(),
         spool: host.dirs.spool_dir(&assignment.uid, assignment.attempt),
         directories: found.map(|p| p.directories.clone()).unwrap_or_default(),
         credentials: Some(

@@ -41,7 +41,7 @@ pub struct PrivateDirs {
     /// `$HOME`, where that is not the user's own directory on the host.
     #[serde(default)]
     pub home: bool,
-    /// `$AZ_BATCHAI_JOB_MOUNT_ROOT`, and the mount points of the cluster's object stores.
+    /// The paths at which it sees its own volumes and its cluster's.
     #[serde(default)]
     pub mounts: bool,
 }

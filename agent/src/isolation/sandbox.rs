@@ -34,6 +34,8 @@ pub(crate) const SHM_NAME: &str = "shm";
 pub(crate) const TMP_NAME: &str = "tmp";
 /// Where each job sees its own volumes. On the host, the directory is empty.
 pub(crate) const JOB_MOUNT_ROOT: &str = "/run/trainyard-mounts";
+/// Where jobs see the volumes of their cluster, below its name. The host has links there.
+pub(crate) const CLUSTER_MOUNTS: &str = "/run/trainyard-clusters";
 const NONE: Option<&str> = None;
 
 /// The private parts of a task's view of the host. The default has none.
@@ -70,6 +72,18 @@ pub struct Sandbox {
 pub struct View {
     pub(crate) source: PathBuf,
     pub(crate) target: PathBuf,
+}
+
+impl View {
+    /// Where the agent finds what the job sees at `path`.
+    pub(crate) fn on_host(views: &[View], path: UserPath) -> UserPath {
+        views
+            .iter()
+            .fold(path, |path, view| match path.strip_prefix(&view.target) {
+                Some(rest) => UserPath::from(&view.source).join(rest),
+                None => path,
+            })
+    }
 }
 
 /// The mounts of one task in a container.

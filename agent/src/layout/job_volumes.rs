@@ -1,7 +1,8 @@
 //! Which volumes are mounted for one attempt, and where its tasks see them.
 //!
 //! The agent mounts them in the attempt's scratch directory. Programs store absolute paths, so
-//! tasks see that directory at a path that is the same for every attempt and node.
+//! tasks see that directory, and the cluster's, at paths that are the same for every attempt and
+//! node.
 //!
 //! An object store has no owners, so jobs cannot share its mount. Each job gets its own mount of
 //! the cluster's stores, and sees it at the cluster's mount point.
@@ -13,9 +14,10 @@ use trainyard_proto::v1::{Assignment, volume};
 use trainyard_shared::job::remote_storage::bucket_of;
 
 use super::Layout;
+use super::dirs::make_directory;
 use super::mounts::{MountPoint, mount_points};
 use crate::isolation::paths::UserPath;
-use crate::isolation::sandbox::{JOB_MOUNT_ROOT, View};
+use crate::isolation::sandbox::{CLUSTER_MOUNTS, JOB_MOUNT_ROOT, View};
 
 impl Layout {
     /// `is_private`: tasks can have their own mount namespace.
@@ -33,6 +35,14 @@ impl Layout {
             let (source, target) = (self.job_mounts.clone(), JOB_MOUNT_ROOT.into());
             self.views.push(View { source, target });
         }
+        if let Some(parent) = self
+            .mount_root
+            .parent()
+            .filter(|_| !assignment.cluster_volumes.is_empty())
+        {
+            let (source, target) = (parent.to_owned(), CLUSTER_MOUNTS.into());
+            self.views.push(View { source, target });
+        }
         for (index, MountPoint { volume, target }) in
             self.cluster_mounts(assignment).into_iter().enumerate()
         {
@@ -42,7 +52,12 @@ impl Layout {
                     volume,
                     target: own,
                 });
-                self.views.push(View { source, target });
+                // Scripts may name the host's path.
+                let targets = [self.in_job(&target), target];
+                self.views.extend(targets.map(|target| View {
+                    source: source.clone(),
+                    target,
+                }));
             }
         }
     }
@@ -62,29 +77,44 @@ impl Layout {
         point.target
     }
 
-    /// `$AZ_BATCHAI_JOB_MOUNT_ROOT`.
-    pub(super) fn job_mount_root(&self) -> &Path {
-        let view = self
-            .views
+    /// Where tasks see a directory of the agent.
+    pub(super) fn in_job(&self, path: &Path) -> PathBuf {
+        let seen = |view: &View| {
+            Some(
+                view.target
+                    .iter()
+                    .chain(path.strip_prefix(&view.source).ok()?)
+                    .collect(),
+            )
+        };
+        self.views
             .iter()
-            .find(|view| view.source == self.job_mounts);
-        view.map_or(&self.job_mounts, |view| &view.target)
+            .find_map(seen)
+            .unwrap_or_else(|| path.to_owned())
     }
 
     /// Where the agent finds what tasks see at `path`.
     #[must_use]
     pub fn on_host(&self, path: &UserPath) -> UserPath {
-        let views = self.views.iter().chain(&self.volume_links);
-        views.fold(path.clone(), |path, view| {
-            match path.strip_prefix(&view.target) {
-                Some(rest) => UserPath::from(&view.source).join(rest),
-                None => path,
-            }
-        })
+        View::on_host(&self.volume_links, View::on_host(&self.views, path.clone()))
+    }
+
+    /// The path by which the job's variables name one of its directories.
+    pub(crate) fn seen_as(&self, directory: &UserPath) -> Option<UserPath> {
+        let mut values = self.environment().into_values().map(UserPath::from);
+        values.find(|value| value != directory && self.on_host(value) == *directory)
     }
 
     /// Links the further names of a storage to its mount. Only the agent can write there.
     pub(crate) fn create_volume_links(&self) -> io::Result<()> {
+        // Jobs pass `$AZ_BATCHAI_MOUNT_ROOT` to services of the host.
+        let seen = self.in_job(&self.mount_root);
+        if seen != self.mount_root && seen.read_link().ok().as_ref() != Some(&self.mount_root) {
+            make_directory(CLUSTER_MOUNTS.as_ref(), 0o755)?;
+            let new = seen.with_file_name(format!(".{}", self.group_name()));
+            std::os::unix::fs::symlink(&self.mount_root, &new)?;
+            std::fs::rename(new, seen)?;
+        }
         for View { source, target } in &self.volume_links {
             let parent = target.parent().unwrap_or(target);
             std::fs::create_dir_all(parent)?;

@@ -108,8 +108,14 @@ impl Layout {
             ("LANG", "C.UTF-8".to_owned()),
             // Else what a script prints waits in a buffer, and is lost with a script that is ended.
             ("PYTHONUNBUFFERED", "1".to_owned()),
-            ("AZ_BATCHAI_MOUNT_ROOT", text(&self.mount_root)),
-            ("AZ_BATCHAI_JOB_MOUNT_ROOT", text(self.job_mount_root())),
+            (
+                "AZ_BATCHAI_MOUNT_ROOT",
+                text(&self.in_job(&self.mount_root)),
+            ),
+            (
+                "AZ_BATCHAI_JOB_MOUNT_ROOT",
+                text(&self.in_job(&self.job_mounts)),
+            ),
             ("AZ_BATCHAI_JOB_TEMP", text(&self.job_root)),
             // In Batch AI the directory above, shared by all jobs of the node; recipes use it as
             // scratch of their own.

@@ -19,6 +19,7 @@ use trainyard_proto::v1::{
 };
 
 use crate::isolation::paths::UserPath;
+use crate::isolation::sandbox::View;
 use crate::layout::AttemptKey;
 use crate::os::user::Credentials;
 use crate::storage::removed::Removed;
@@ -30,6 +31,9 @@ pub struct Directory {
     pub id: String,
     /// The path while the attempt runs.
     pub path: UserPath,
+    /// The path at which tasks see it, which their symbolic links may name.
+    #[serde(default)]
+    pub seen_as: Option<UserPath>,
     /// Its path without the mounts of the attempt, where there is one.
     pub lasting: Option<UserPath>,
     /// The cluster volume that contains it. While that is mounted, `path` stays valid after the
@@ -45,6 +49,8 @@ pub struct AttemptFiles {
     pub spool: PathBuf,
     /// Output directories, once they are made.
     pub directories: Vec<Directory>,
+    /// Where tasks see the attempt's volumes.
+    pub views: Vec<View>,
     /// The job's user, once it is known.
     pub credentials: Option<Credentials>,
     /// Files of the stdouterr directory to which nothing more will be written.

@@ -48,6 +48,7 @@ impl Node {
         let directory = |id: &str, name: &str| Directory {
             id: id.to_owned(),
             path: dir.path().join(name).into(),
+            seen_as: None,
             lasting: Some(dir.path().join(name).into()),
             mount: None,
         };

@@ -41,6 +41,7 @@ use crate::attempt::ranks::{self, job_processes, sampler};
 use crate::attempt::registry::Registry;
 use crate::attempt::usage::sampler::loads_of;
 use crate::files::job::tails::Version;
+use crate::isolation::sandbox::View;
 use crate::layout::AttemptKey;
 use crate::node::host::Host;
 use crate::observed::AttemptFiles;
@@ -262,7 +263,9 @@ impl Watcher {
             .files(key)
             .map(|files| files.borrow().clone())
             .unwrap_or_default();
-        seen.has_signalled |= this.has_touched(host, &files, &watch.progress_file).await;
+        seen.has_signalled |= this
+            .has_touched(host, key, &files, &watch.progress_file)
+            .await;
         if is_first {
             if seen.has_signalled {
                 this.monitor.note_early_signal();
@@ -368,7 +371,13 @@ impl Watcher {
 
     /// Whether the job has touched its progress file. Once it has, a file that cannot be examined
     /// counts as touched.
-    async fn has_touched(&mut self, host: &Host, files: &AttemptFiles, path: &str) -> bool {
+    async fn has_touched(
+        &mut self,
+        host: &Host,
+        key: &AttemptKey,
+        files: &AttemptFiles,
+        path: &str,
+    ) -> bool {
         let start = files
             .directory(NAMED_WORKDIR)
             .or(files.directory(workdir::ID));
@@ -380,7 +389,16 @@ impl Watcher {
         else {
             return false;
         };
-        match host.share.modified(user, start.join(path)).await {
+        // With a context, the working directory is a link to a path that only the job sees.
+        let scratch = host.dirs.scratch_dir(&key.uid, key.attempt);
+        let name = start.split().filter(|(parent, _)| *parent == scratch);
+        let linked = name.and_then(|(_, name)| scratch.join(name).read_link().ok());
+        let start = linked.map_or_else(|| start.clone(), |target| scratch.join(target).into());
+        match host
+            .share
+            .modified(user, View::on_host(&files.views, start.join(path)))
+            .await
+        {
             Ok(version) => {
                 match self.signal_file.replace(version) {
                     Some(last) => version.is_some() && version != last,

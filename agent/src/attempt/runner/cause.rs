@@ -214,7 +214,7 @@ impl Runner {
         }
         let said = tail(&layout.spool(stderr), TAIL).unwrap_or_default();
         for path in files_in(&said, &layout.job_root) {
-            if self.has_windows_line_ends(&path).await {
+            if self.has_windows_line_ends(&layout.on_host(&path)).await {
                 return format!(
                     " {0} has Windows line endings, so its interpreter cannot be found. Remove them with `sed -i 's/\\r$//' {0}`.",
                     path

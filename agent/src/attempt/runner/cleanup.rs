@@ -487,6 +487,7 @@ fn keep_directories(directories: &mut Vec<Directory>, job_root: &Path, kept: boo
         directories.push(Directory {
             id: workdir::ID.to_owned(),
             path: job_root.into(),
+            seen_as: None,
             lasting: Some(job_root.into()),
             mount: None,
         });

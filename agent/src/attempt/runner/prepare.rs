@@ -35,6 +35,9 @@ impl Runner {
         layout.create_local_dirs().map_err(|error| {
             Problem::node(&self.assignment, "the directories of the job", &error)
         })?;
+        self.host
+            .observed
+            .set_files(&self.key, |files| files.views.clone_from(&layout.views));
         if !self.progress.prepared {
             self.check_working_directory(layout, false).await?;
             self.mount(layout).await?;
@@ -325,6 +328,7 @@ fn directories(assignment: &Assignment, layout: &Layout) -> Vec<Directory> {
             Directory {
                 id: id.to_owned(),
                 path: path.clone(),
+                seen_as: layout.seen_as(path),
                 lasting,
                 // Volumes of the cluster stay mounted while the node is in it.
                 mount: mount

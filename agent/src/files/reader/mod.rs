@@ -468,7 +468,8 @@ fn reachable<'a>(files: &'a AttemptFiles, id: &str) -> Option<(&'a UserPath, &'a
         let mount = directory.mount.as_ref()?;
         volumes::is_mounted(mount).then_some(&directory.path)
     };
-    Some((files.directory(id).or_else(mounted)?, &directory.path))
+    let known_as = directory.seen_as.as_ref().unwrap_or(&directory.path);
+    Some((files.directory(id).or_else(mounted)?, known_as))
 }
 
 fn no_directory(id: &str) -> Status {

@@ -12,6 +12,7 @@ use trainyard_proto::v1::{ExportStatus, SharedDirectory};
 
 use super::no_directory;
 use crate::isolation::paths::UserPath;
+use crate::isolation::sandbox::CLUSTER_MOUNTS;
 use crate::layout::environment::Environment;
 use crate::layout::{Dirs, NodeFacts, absolute, cluster_ids};
 use crate::observed::{AttemptFiles, Directory};
@@ -36,7 +37,8 @@ impl SharedStorage {
     ) -> Result<AttemptFiles, Status> {
         let refuse = |error: crate::layout::LayoutError| Status::not_found(error.to_string());
         let [workspace, cluster] = cluster_ids(&shared.cluster).map_err(refuse)?;
-        let root = self.dirs.mounts().join(workspace).join(cluster);
+        let root = self.dirs.mounts().join(workspace).join(&cluster);
+        let seen_root = UserPath::from(CLUSTER_MOUNTS).join(cluster);
         let text = root.to_string_lossy().into_owned();
         let environment: Environment = [("AZ_BATCHAI_MOUNT_ROOT".to_owned(), text)].into();
         let access = self.mounter.mount_on_demand(shared).await?;
@@ -66,6 +68,7 @@ impl SharedStorage {
             directories: vec![Directory {
                 id: id.to_owned(),
                 path: path.clone(),
+                seen_as: path.strip_prefix(&root).map(|rest| seen_root.join(rest)),
                 lasting: Some(path),
                 mount: None,
             }],

@@ -16,7 +16,7 @@ use nix::mount::{MntFlags, umount2};
 use serde::{Deserialize, Serialize};
 
 use super::record::{MountOrigin, MountRecord};
-use crate::isolation::sandbox::JOB_MOUNT_ROOT;
+use crate::isolation::sandbox::{CLUSTER_MOUNTS, JOB_MOUNT_ROOT};
 use crate::os::mountinfo::{self, MountEntry};
 use crate::os::processes;
 use crate::process::helper::{Failure, Helper, HelperError, Request};
@@ -132,7 +132,10 @@ fn elsewhere(mounted: &MountEntry) -> io::Result<bool> {
     let namespace = |process: &Path| std::fs::read_link(process.join("ns/mnt")).ok();
     let copied = mounted.target.strip_prefix("/").unwrap_or(&mounted.target);
     let is_copy = |other: &MountEntry| {
-        other.target.ends_with(copied) || other.target.starts_with(JOB_MOUNT_ROOT)
+        other.target.ends_with(copied)
+            || [JOB_MOUNT_ROOT, CLUSTER_MOUNTS]
+                .iter()
+                .any(|root| other.target.starts_with(root))
     };
     let shares = |other: &MountEntry| other.number == mounted.number && !is_copy(other);
     let mut seen: BTreeSet<PathBuf> = namespace(Path::new("/proc/self")).into_iter().collect();

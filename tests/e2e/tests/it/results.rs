@@ -152,3 +152,17 @@ fn each_job_of_an_array_has_its_own_output_and_all_are_downloaded_by_its_name() 
         .unwrap();
     assert!(listed.stderr.contains("is an array"), "{listed:?}");
 }
+
+#[test]
+fn a_path_that_one_attempt_has_stored_works_in_the_next_and_in_a_download() {
+    let cluster = Cluster::builder().start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let save = "cd $AZ_BATCHAI_OUTPUT_output; cat latest && exit; echo saved >first; ln -s $PWD/first latest; exit 1";
+    let run = in_experiment(&["run"], &["-n", "j", "--max-retries", "1", "--", save]);
+    assert_eq!(cluster.command(run).unwrap(), "saved\n");
+    let read = in_experiment(
+        &["job", "file", "stream"],
+        &["-n", "j", "-d", "output", "-f", "latest"],
+    );
+    assert_eq!(cluster.command(read).unwrap(), "saved\n");
+}

@@ -219,7 +219,16 @@ fn nightly_a_signal_before_the_first_poll_counts() {
             .submit(name, &shell_job(command, constraints))
             .unwrap();
     }
-    for name in ["ready", "alive"] {
+    let context = cluster.open_folder("code").unwrap();
+    fs::write(context.join("train.sh"), command).unwrap();
+    let flags = format!(
+        "-d -n context --gpus 1 --context {} --stall-timeout 8s --progress-file alive -- sh train.sh",
+        context.display()
+    );
+    cluster
+        .command(in_experiment(&["run"], &Vec::from_iter(flags.split(' '))))
+        .unwrap();
+    for name in ["ready", "alive", "context"] {
         assert_eq!(cluster.wait(name).unwrap(), 1, "{name}");
         let ended = cluster.show(name).unwrap();
         assert_eq!(text(&ended, "/executionInfo/errors/0/code"), "JobStalled");

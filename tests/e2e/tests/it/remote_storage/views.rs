@@ -12,7 +12,8 @@ fn nightly_a_store_of_the_cluster_is_mounted_once_for_each_job_and_within_its_li
     site.mount_in_cluster();
     let gate = Gate::new(site.cluster.folder(), "look").unwrap();
     let command = format!(
-        "test . -ef $AZ_BATCHAI_MOUNT_ROOT/data && df --output=fstype . | grep -q rclone && echo seen at $(pwd -P); \
+        "test . -ef $AZ_BATCHAI_MOUNT_ROOT/data && df --output=fstype . | grep -q rclone && echo seen at $(pwd -P) && \
+         trainyard-run node-2 touch $AZ_BATCHAI_MOUNT_ROOT/data/second && test -e second || exit; \
          echo >$AZ_BATCHAI_OUTPUT_model/weights; {}",
         gate.wait_command()
     );

@@ -84,7 +84,7 @@ impl Monitors {
     }
 
     /// The progress of the attempts that the leader asks about. An outage excuses a pause, and
-    /// so does an upload to an object store.
+    /// an upload to an object store stops its count.
     pub(crate) async fn report(
         &self,
         host: &Arc<Host>,
@@ -95,13 +95,7 @@ impl Monitors {
         let (has_outage, mounts) = (host.observed.has_outage(), host.mounted.targets());
         let watched = request.attempts.iter().map(|target| {
             let uid = target.uid.clone();
-            let scratch = host.dirs.scratch_dir(&uid, target.attempt);
-            let is_saving = |mount: &PathBuf| {
-                mount.starts_with(&scratch)
-                    && host.mounted.daemon(mount).files().keeps_program_waiting()
-            };
-            let is_excused =
-                has_outage || request.suspended.contains(&uid) || mounts.iter().any(is_saving);
+            let is_excused = has_outage || request.suspended.contains(&uid);
             let watch = request
                 .watches
                 .iter()
@@ -123,7 +117,18 @@ impl Monitors {
             checks.request();
         }
         for attempt in &mut attempts {
-            attempt.has_outage = has_outage || checks.is_slow();
+            let target = request
+                .attempts
+                .iter()
+                .find(|target| target.uid == attempt.uid);
+            let scratch = host
+                .dirs
+                .scratch_dir(&attempt.uid, target.map_or(0, |target| target.attempt));
+            let is_saving = |mount: &PathBuf| {
+                mount.starts_with(&scratch)
+                    && host.mounted.daemon(mount).files().keeps_program_waiting()
+            };
+            attempt.has_outage = has_outage || checks.is_slow() || mounts.iter().any(is_saving);
         }
         attempts
     }

@@ -4,6 +4,7 @@ use serde_json::json;
 use trainyard_e2e::cluster::{CLUSTER, Gate, in_experiment};
 
 use super::{Site, job};
+use crate::containers::{Image, TOOLS, in_image};
 
 #[test]
 #[ignore = "needs micromamba"]
@@ -37,6 +38,25 @@ fn nightly_a_store_of_the_cluster_is_mounted_once_for_each_job_and_within_its_li
     site.succeeds("look");
     let list = in_experiment(&["job", "file", "list"], &["-n", "look", "-d", "model"]);
     assert!(site.cluster.command(list).unwrap().contains("weights"));
+
+    let image = Image::make("bucket", TOOLS, &[]);
+    let copy = job("echo inside >$AZ_BATCHAI_MOUNT_ROOT/data/one && cat one >two");
+    site.cluster
+        .submit("inside", &in_image(copy, &image.0))
+        .unwrap();
+    site.succeeds("inside");
+    assert_eq!(site.read("two"), "inside\n");
+}
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_a_slow_upload_is_no_stall() {
+    let mut site = Site::start("s3", 1);
+    site.on_node("tc qdisc add dev eth0 root tbf rate 8mbit burst 128k latency 50ms");
+    let constraints = json!({"stallTimeout": "8s", "progressPattern": "^step"});
+    let save = job("echo step 1; head -c 30M /dev/zero >weights").set("constraints", constraints);
+    site.cluster.submit("save", &save).unwrap();
+    site.succeeds("save");
 }
 
 #[test]

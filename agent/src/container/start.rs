@@ -9,6 +9,7 @@ use super::command::{ROOT, as_user};
 use super::runtime::{ContainerError, ContainerSpec, Runtime};
 use crate::isolation::container::Container;
 use crate::isolation::container::attach::AttachRequest;
+use crate::isolation::container::ownership::OwnershipRequest;
 use crate::isolation::paths::UserPath;
 use crate::process::helper::Helper;
 
@@ -75,7 +76,7 @@ impl Starter {
     async fn start_and_attach(
         &self,
         wanted: &ContainerSpec,
-        said: impl FnMut(&str),
+        mut said: impl FnMut(&str),
     ) -> Result<Container, ContainerError> {
         if let Some(own) = &wanted.own_gpus {
             let made = own.bound.make();
@@ -83,8 +84,17 @@ impl Starter {
                 ContainerError(format!("cannot create the job's cgroup: {error}"))
             })?;
         }
-        let container = self.runtime.start(wanted, said).await?;
+        let container = self.runtime.start(wanted, &mut said).await?;
         if self.runtime.runs_as_root() {
+            let uid = wanted.user.uid;
+            // Most images work without it.
+            if uid != 0
+                && let Err(error) = self.helper.ask(OwnershipRequest { container, uid }).await
+            {
+                said(&format!(
+                    "some files of the image still belong to root: {error}"
+                ));
+            }
             let request = attach_request(container, wanted, self.hides_processes);
             let attached = self.helper.ask(request).await;
             if !container.is_running() {

@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::accounts::job_users::lookup::UserRequest;
 use crate::accounts::task_users::TaskUsersRequest;
 use crate::isolation::container::attach::AttachRequest;
+use crate::isolation::container::ownership::OwnershipRequest;
 use crate::isolation::sandbox::ProbeRequest;
 use crate::launch::PreflightRequest;
 use crate::node::health::VolumeRequest;
@@ -56,6 +57,7 @@ fn dispatch(Envelope { kind, request }: Envelope<Value>) -> Result<Value, Failur
         PortsRequest::KIND => perform::<PortsRequest>(request),
         ProbeRequest::KIND => perform::<ProbeRequest>(request),
         AttachRequest::KIND => perform::<AttachRequest>(request),
+        OwnershipRequest::KIND => perform::<OwnershipRequest>(request),
         TaskUsersRequest::KIND => perform::<TaskUsersRequest>(request),
         UserRequest::KIND => perform::<UserRequest>(request),
         AccountsRequest::KIND => perform::<AccountsRequest>(request),

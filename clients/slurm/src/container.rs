@@ -22,7 +22,7 @@ pub(crate) const OPTIONS: &[Opt] = &[
     Opt::flag("no-container-remap-root").no_effect(),
     Opt::flag("no-container-entrypoint").no_effect(),
     Opt::flag("container-entrypoint-log").no_effect(),
-    Opt::flag("container-remap-root").warns("tasks run as the job's user, who is root only in a workspace with allowRoot"),
+    Opt::flag("container-remap-root").warns("tasks run as the job's user, who can read and replace all files of the image, but does not have user ID 0"),
     Opt::flag("container-readonly").warns("the container is writable, and changes to it are discarded with it"),
     Opt::flag("container-entrypoint").refused("put the image's entry point in front of the command"),
     Opt::value("container-save", "PATH").refused("build the image with podman, docker or enroot"),

@@ -2,6 +2,7 @@
 //! namespaces.
 
 pub(crate) mod attach;
+pub(crate) mod ownership;
 pub(crate) mod preload;
 pub(crate) mod task_mounts;
 

@@ -2,6 +2,7 @@
 
 use super::{Failure, Request};
 use crate::isolation::container::attach::AttachRequest;
+use crate::isolation::container::ownership::OwnershipRequest;
 use crate::isolation::sandbox::{ProbeRequest, SandboxSupport};
 
 impl Request for ProbeRequest {
@@ -32,5 +33,18 @@ impl Request for AttachRequest {
                 "cannot mount a job directory in the container: {error}"
             ))
         })
+    }
+}
+
+impl Request for OwnershipRequest {
+    type Answer = ();
+    const KIND: &'static str = "ownership";
+
+    fn what(&self) -> String {
+        "changing the owner of the image's files".to_owned()
+    }
+
+    fn perform(self) -> Result<(), Failure> {
+        Ok(self.change_owner()?)
     }
 }

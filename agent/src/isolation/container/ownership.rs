@@ -1,0 +1,64 @@
+//! Gives the job's user the files of a podman or docker container, as apptainer and enroot do.
+//!
+//! Images are built as root, and often keep programs in `/root`. Changing the owner of a file
+//! copies it out of the image, so only directories and unreadable files change. The user can then
+//! read and replace everything. That is no new right: an image can give its files to any user.
+
+use std::ffi::CStr;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+
+use nix::dir::Dir;
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::sys::stat::{Mode, SFlag, fstat};
+use nix::unistd::{Uid, fchownat};
+use serde::{Deserialize, Serialize};
+
+use crate::isolation::container::Container;
+use crate::isolation::paths::beneath;
+
+/// Each level keeps two descriptors open.
+const MAX_DEPTH: usize = 128;
+
+/// For a helper process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct OwnershipRequest {
+    pub(crate) container: Container,
+    pub(crate) uid: u32,
+}
+
+impl OwnershipRequest {
+    pub(crate) fn change_owner(&self) -> io::Result<()> {
+        self.container.namespaces()?.enter()?;
+        let root = beneath::open_root("/".as_ref())?;
+        Ok(give(root.as_fd(), c".", self.uid.into(), MAX_DEPTH)?)
+    }
+}
+
+/// Code of the image may be moving files, so this works only on descriptors. It follows no link,
+/// and enters no mount: those are the host's files.
+fn give(parent: BorrowedFd<'_>, name: &CStr, user: Uid, depth: usize) -> nix::Result<()> {
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV);
+    let file = match openat2(parent, name, how) {
+        Err(Errno::EXDEV | Errno::ELOOP | Errno::ENOENT) => return Ok(()),
+        opened => opened?,
+    };
+    let status = fstat(&file)?;
+    let kind = beneath::kind(&status);
+    let is_only_for_owner = (status.st_mode >> 6) & !status.st_mode & 0o5 != 0;
+    if kind == SFlag::S_IFDIR || kind == SFlag::S_IFREG && is_only_for_owner {
+        fchownat(&file, "", Some(user), None, AtFlags::AT_EMPTY_PATH)?;
+    }
+    if kind == SFlag::S_IFDIR && depth > 0 {
+        for entry in Dir::openat(&file, ".", OFlag::O_CLOEXEC, Mode::empty())? {
+            let entry = entry?;
+            if ![c".", c".."].contains(&entry.file_name()) {
+                give(file.as_fd(), entry.file_name(), user, depth - 1)?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -28,3 +28,5 @@ pub const MAX_LISTED_STEPS: usize = 64;
 pub const UNLIMITED_TIME_S: i64 = 3650 * 86_400;
 /// Most jobs of one array.
 pub const MAX_ARRAY_JOBS: u32 = 10_000;
+/// Most errors, and most warnings, that are reported for one file or resource.
+pub const MAX_ISSUES: usize = 50;

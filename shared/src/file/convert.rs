@@ -14,10 +14,9 @@ use super::values::{
 };
 use super::{FileErrors, Issue, MANAGED, Parsed, SWEEP, issue, notes, shorthands, shown};
 use crate::job::sweep::{MAX_PARAMETERS, keep_points};
+use crate::limits::MAX_ISSUES;
 use crate::text::{lookalikes, reflect, time};
 
-/// Most errors, and most warnings, that are reported.
-const MAX_ISSUES: usize = 50;
 /// Holds the fields in Batch AI's envelope.
 const ENVELOPE: &str = "properties";
 /// Holds the fields in a job as `job show` prints it.
@@ -42,10 +41,9 @@ const REQUIRED: &[(&str, &str, &str)] = &[
 ];
 /// Defaults to 1 if a job file omits it.
 const NODE_COUNT: &str = "nodeCount";
-/// String fields that also accept numbers and booleans, because their values are substituted into
-/// text anyway.
-const PLAIN_TEXTS: &[&str] = &["trainyard.v1.SweepParameter.values"];
 
+const NO_OFFSET: &str =
+    "read as UTC; add Z to confirm, or your offset, as in 2031-05-17T22:00:00+02:00";
 /// Keys that a site file has, and that the file of a single resource does not.
 const SITE_KEYS: &[&str] = &["name", "sharedWith"];
 /// Start of the error about a repeated key.
@@ -370,20 +368,10 @@ impl Reader<'_> {
         for (index, item) in items.iter().enumerate() {
             let path = format!("{path}[{index}]");
             self.positions.insert(path.clone(), item.position);
-            if let Value::Number(text) = &item.value
-                && PLAIN_TEXTS.contains(&field.full_name())
-            {
-                values.push(Field::String(text.clone()));
-            } else if let Value::Bool(value) = &item.value
-                && PLAIN_TEXTS.contains(&field.full_name())
-            {
-                values.push(Field::String(value.to_string()));
-            } else {
-                // In a site file, the entries after an unreadable one keep their indexes, by which
-                // errors find their lines.
-                let placeholder = self.is_site().then(|| Field::default_value(&field.kind()));
-                values.extend(self.item(item, field, &path).or(placeholder));
-            }
+            // In a site file, the entries after an unreadable one keep their indexes, by which
+            // errors find their lines.
+            let placeholder = self.is_site().then(|| Field::default_value(&field.kind()));
+            values.extend(self.item(item, field, &path).or(placeholder));
         }
         Some(Field::List(values))
     }
@@ -433,29 +421,28 @@ impl Reader<'_> {
             (Kind::Message(message), value) => match (message.full_name(), value) {
                 ("google.protobuf.Duration", value) => read_duration(message, value),
                 ("google.protobuf.Timestamp", value) => read_time(message, value).inspect(|_| {
-if matches!(value, Value::Text(text) if !time::has_offset(text)) {
-self.warning(node.position, path, "read as UTC; add Z to confirm, or your offset, as in 2031-05-17T22:00:00+02:00");
-}
-}),
+                    if matches!(value, Value::Text(text) if !time::has_offset(text)) {
+                        self.warning(node.position, path, NO_OFFSET);
+                    }
+                }),
                 (_, Value::Object(entries)) => {
                     let entries: Vec<&Entry> = entries.iter().collect();
                     return Some(Field::Message(self.object(&entries, message, path)));
                 }
                 (_, value) => Err(expected_object(message, value)),
             },
-            (Kind::String, Value::Text(text)) => Ok(Field::String(text.clone())),
-            (Kind::String, value @ (Value::Number(_) | Value::Bool(_))) => Err(format!(
-                "expected a string, found {}; put it in quotes",
-                value.kind()
-            )),
-            (Kind::String, value) => Err(format!("expected a string, found {}", value.kind())),
-            (Kind::Bytes, Value::Text(text)) => Ok(Field::Bytes(text.clone().into_bytes().into())),
-            (Kind::Bytes, value) => Err(format!("expected a string, found {}", value.kind())),
-            (Kind::Bool, Value::Bool(value)) => Ok(Field::Bool(*value)),
+            (Kind::String | Kind::Bytes, value) => match value.text().map(str::to_owned) {
+                Some(text) if *kind == Kind::Bytes => Ok(Field::Bytes(text.into())),
+                Some(text) => Ok(Field::String(text)),
+                None => Err(format!("expected a string, found {}", value.kind())),
+            },
+            (Kind::Bool, Value::Bool(text) | Value::Text(text)) if is_boolean(text) => {
+                Ok(Field::Bool(text.eq_ignore_ascii_case("true")))
+            }
             (Kind::Bool, value) => Err(format!("expected true or false, found {}", value.kind())),
             (Kind::Enum(kind), value) => read_enum(kind, value),
             (Kind::Double | Kind::Float, value) => {
-                if matches!(value, Value::Number(text) if text.contains('.')) {
+                if value.text().is_some_and(|text| text.contains('.')) {
                     self.with_points.insert(path.to_owned());
                 }
                 read_float(kind, value)
@@ -502,6 +489,10 @@ fn push(list: &mut Vec<Issue>, issue: Issue) {
     {
         last.message.push_str(MORE);
     }
+}
+
+fn is_boolean(text: &str) -> bool {
+    text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false")
 }
 
 fn twice(earlier: Position) -> String {

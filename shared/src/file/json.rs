@@ -5,7 +5,7 @@ use jsonc_parser::common::Ranged;
 use jsonc_parser::errors::{ParseError, ParseErrorKind};
 use jsonc_parser::{CollectOptions, CommentCollectionStrategy, ParseOptions, parse_to_ast};
 
-use super::tree::{Entry, Node, Position, SyntaxError, Value};
+use super::tree::{Budget, Entry, Node, Position, SyntaxError, Value};
 
 /// JSON as RFC 8259 has it, so that a file that passes here passes everywhere.
 const STRICT: ParseOptions = ParseOptions {
@@ -29,7 +29,11 @@ pub(super) fn parse(text: &str) -> Result<Node, SyntaxError> {
     let mut lines = Lines::new(text);
     match parse_to_ast(text, &collect, &STRICT) {
         Ok(result) => match result.value {
-            Some(value) => Ok(node(value, &mut lines)),
+            Some(value) => {
+                let root = node(value, &mut lines);
+                Budget::default().count_all(&root, 0, root.position)?;
+                Ok(root)
+            }
             None => Err(SyntaxError {
                 position: Position::START,
                 message: "the file is empty".to_owned(),
@@ -48,7 +52,7 @@ fn node(value: Ast<'_>, lines: &mut Lines<'_>) -> Node {
     let value = match value {
         Ast::StringLit(text) => Value::Text(text.value.into_owned()),
         Ast::NumberLit(number) => Value::Number(number.value.to_owned()),
-        Ast::BooleanLit(literal) => Value::Bool(literal.value),
+        Ast::BooleanLit(literal) => Value::Bool(literal.value.to_string()),
         Ast::NullKeyword(_) => Value::Null,
         Ast::Array(array) => Value::List(
             array

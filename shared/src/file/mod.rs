@@ -34,6 +34,8 @@ pub const MAX_FILE_BYTES: usize = 1 << 20;
 pub const SWEEP: &str = "parameterSweep";
 /// Maximum number of warnings about lookalike characters.
 const MAX_LOOKALIKES: usize = 10;
+/// Longest field and message of an issue, which may quote the file.
+const MAX_ISSUE_CHARS: usize = 1_000;
 /// The field of a managed file server. Its fields may also appear at the root, as in Batch AI.
 const MANAGED: &str = "managed";
 
@@ -212,8 +214,8 @@ fn issue(file: &str, position: Position, field: String, message: String) -> Issu
         file: file.to_owned(),
         line: position.line,
         column: position.column,
-        field,
-        message,
+        field: field.chars().take(MAX_ISSUE_CHARS).collect(),
+        message: message.chars().take(MAX_ISSUE_CHARS).collect(),
     }
 }
 

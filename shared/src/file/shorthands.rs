@@ -4,6 +4,7 @@
 use prost_reflect::{FieldDescriptor, Kind};
 
 use super::tree::{Entry, Node, Value};
+use super::values::number;
 use crate::text::size;
 
 /// The full form of a value.
@@ -24,7 +25,7 @@ pub(super) fn expand(field: &FieldDescriptor, node: &Node) -> Option<Result<Expa
         warning,
     };
     match (field.kind(), &node.value) {
-        (Kind::Message(message), Value::Text(_)) => {
+        (Kind::Message(message), Value::Text(_) | Value::Number(_)) => {
             let key = match message.full_name() {
                 "trainyard.v1.ResourceId" => "id",
                 "trainyard.v1.JobDependency" => "job",
@@ -39,7 +40,7 @@ pub(super) fn expand(field: &FieldDescriptor, node: &Node) -> Option<Result<Expa
         }
         (Kind::Uint32, Value::Text(text) | Value::Number(text))
             if field.json_name().contains("GB")
-                && !text.parse::<f64>().is_ok_and(|it| it.fract() == 0.0) =>
+                && number(text).is_none_or(|count| count.fract() != 0.0) =>
         {
             let count = size::parse_gigabytes(text).map_err(|error| error.to_string());
             Some(count.map(|count| {

@@ -1,5 +1,8 @@
 //! The values of a JSON or YAML file, each with its position.
 
+/// Deepest nesting; no file of Trainyard needs a tenth of it.
+pub(super) const MAX_DEPTH: usize = 64;
+
 /// A place in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
@@ -20,11 +23,11 @@ pub(super) struct Node {
     pub(super) value: Value,
 }
 
-/// A value. Numbers keep their text, so that none is rounded.
+/// A value. Scalars keep their text, because the field's type decides how it is read.
 #[derive(Debug, Clone)]
 pub(super) enum Value {
     Null,
-    Bool(bool),
+    Bool(String),
     Number(String),
     Text(String),
     List(Vec<Node>),
@@ -40,6 +43,14 @@ pub(super) struct Entry {
 }
 
 impl Value {
+    /// A scalar as it was written.
+    pub(super) fn text(&self) -> Option<&str> {
+        match self {
+            Value::Bool(text) | Value::Number(text) | Value::Text(text) => Some(text),
+            Value::Null | Value::List(_) | Value::Object(_) => None,
+        }
+    }
+
     /// What it is, for messages. The content is never shown: it may be a secret.
     pub(super) fn kind(&self) -> &'static str {
         match self {
@@ -58,4 +69,53 @@ impl Value {
 pub(super) struct SyntaxError {
     pub(super) position: Position,
     pub(super) message: String,
+}
+
+/// What reading a file has cost. Every value counts, and so does every copy of one.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    values: usize,
+    text_bytes: usize,
+}
+
+impl Budget {
+    const MAX_VALUES: usize = 200_000;
+    const MAX_TEXT_BYTES: usize = 5 << 20;
+
+    /// Counts one value.
+    pub(super) fn count(&mut self, text: &str, position: Position) -> Result<(), SyntaxError> {
+        self.values += 1;
+        self.text_bytes += text.len();
+        if self.values > Self::MAX_VALUES || self.text_bytes > Self::MAX_TEXT_BYTES {
+            let message =
+                "the file is too large at this point, counting the values that aliases refer to"
+                    .to_owned();
+            return Err(SyntaxError { position, message });
+        }
+        Ok(())
+    }
+
+    /// Counts a value and everything in it. `depth`: the lists and objects around it.
+    pub(super) fn count_all(
+        &mut self,
+        node: &Node,
+        depth: usize,
+        position: Position,
+    ) -> Result<(), SyntaxError> {
+        if depth > MAX_DEPTH {
+            let message = "nested too deeply".to_owned();
+            return Err(SyntaxError { position, message });
+        }
+        self.count(node.value.text().unwrap_or_default(), position)?;
+        match &node.value {
+            Value::List(items) => items
+                .iter()
+                .try_for_each(|item| self.count_all(item, depth + 1, position)),
+            Value::Object(entries) => entries.iter().try_for_each(|entry| {
+                self.count(&entry.key, position)?;
+                self.count_all(&entry.node, depth + 1, position)
+            }),
+            _ => Ok(()),
+        }
+    }
 }

@@ -94,11 +94,7 @@ pub(super) fn read_enum(kind: &EnumDescriptor, value: &Value) -> Result<Field, S
 }
 
 pub(super) fn read_float(kind: &Kind, value: &Value) -> Result<Field, String> {
-    let number = match value {
-        Value::Number(text) => text.parse::<f64>().ok().filter(|number| number.is_finite()),
-        _ => None,
-    };
-    match number {
+    match value.text().and_then(number) {
         Some(number) if matches!(kind, Kind::Float) => Ok(Field::F32(number as f32)),
         Some(number) => Ok(Field::F64(number)),
         None => Err(format!("expected a number, found {}", value.kind())),
@@ -114,9 +110,7 @@ pub(super) fn read_integer(kind: &Kind, value: &Value) -> Result<Field, String> 
     };
     let text = match value {
         Value::Number(text) => text,
-        Value::Text(text) if whole(text).is_some() => {
-            return Err("expected a whole number, found a string; remove the quotes".to_owned());
-        }
+        Value::Text(text) if number(text).is_some() => text,
         other => return Err(format!("expected a whole number, found {}", other.kind())),
     };
     let number = whole(text).filter(|number| (least..=most).contains(number));
@@ -130,11 +124,25 @@ pub(super) fn read_integer(kind: &Kind, value: &Value) -> Result<Field, String> 
     field.ok_or_else(|| format!("expected a whole number from {least} to {most}"))
 }
 
+fn integer(text: &str) -> Option<i128> {
+    match text.split_at_checked(2) {
+        Some(("0x", digits)) => u64::from_str_radix(digits, 16).ok().map(i128::from),
+        Some(("0o", digits)) => u64::from_str_radix(digits, 8).ok().map(i128::from),
+        _ => text.parse().ok(),
+    }
+}
+
+/// A finite number in any notation of YAML.
+pub(super) fn number(text: &str) -> Option<f64> {
+    let decimal = text.parse().ok().filter(|number: &f64| number.is_finite());
+    decimal.or_else(|| Some(integer(text)? as f64))
+}
+
 /// A whole number, also written as 2.0 or 2e0.
 fn whole(text: &str) -> Option<i128> {
     const EXACT: f64 = 9_007_199_254_740_992.0;
-    text.parse().ok().or_else(|| {
-        let number: f64 = text.parse().ok()?;
+    integer(text).or_else(|| {
+        let number = number(text)?;
         // Larger integers are not exact in an `f64`.
         (number.fract() == 0.0 && number.abs() <= EXACT).then_some(number as i128)
     })

@@ -7,16 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 
-use super::tree::{Entry, Node, Position, SyntaxError, Value};
-
-/// Deepest nesting; no file of Trainyard needs a tenth of it.
-const MAX_DEPTH: usize = 64;
-/// Maximum number of values, after expanding aliases.
-const MAX_NODES: usize = 100_000;
-/// Maximum bytes of text in values, after expanding aliases.
-const MAX_TEXT_BYTES: usize = 4 << 20;
+use super::tree::{Budget, Entry, MAX_DEPTH, Node, Position, SyntaxError, Value};
+use super::values::number;
 
 pub(super) fn parse(text: &str) -> Result<Node, SyntaxError> {
+    // The parser keeps every token of a list in brackets before it reports the first value.
+    let mut tokens = Budget::default();
+    text.matches(['[', ']', '{', '}', ',', ':', '?'])
+        .try_for_each(|token| tokens.count(token, Position::START))?;
     let mut builder = Builder::default();
     let spaced = text.contains(":\t").then(|| without_tabs_after_keys(text));
     let mut parser = Parser::new_from_str(spaced.as_deref().unwrap_or(text));
@@ -148,8 +146,7 @@ struct Builder {
     anchors: BTreeMap<usize, Node>,
     root: Option<Node>,
     documents: usize,
-    nodes: usize,
-    text_bytes: usize,
+    budget: Budget,
 }
 
 impl Builder {
@@ -173,18 +170,18 @@ impl Builder {
                 }
             }
             Event::Alias(anchor) => {
-                let Some(node) = self.anchors.get(&anchor).cloned() else {
+                let Some(node) = self.anchors.get(&anchor) else {
                     return error("the alias refers to a value that contains the alias itself");
                 };
-                self.count(&node, position)?;
-                self.add(node, position)?;
+                self.budget.count_all(node, self.open.len(), position)?;
+                self.add(node.clone(), position)?;
             }
             Event::Scalar(text, style, anchor, tag) => {
                 let value = scalar(&text, style, tag.as_deref())
                     .map_err(|message| SyntaxError { position, message })?;
                 let node = Node { position, value };
-                self.count(&node, position)?;
-                self.anchor(anchor, &node);
+                self.budget.count(&text, position)?;
+                self.anchor(anchor, &node)?;
                 if self.wants_key() {
                     self.key(text.into_owned(), style, position)?;
                 } else {
@@ -227,7 +224,7 @@ impl Builder {
                         position: open.position,
                         value,
                     };
-                    self.anchor(open.anchor, &node);
+                    self.anchor(open.anchor, &node)?;
                     self.add(node, position)?;
                 }
             }
@@ -258,6 +255,7 @@ impl Builder {
         if tag.is_some_and(|tag| !tag.is_yaml_core_schema() || tag.suffix != plain_tag) {
             return refuse("YAML tags are not supported here; remove the tag");
         }
+        self.budget.count("", position)?;
         self.open.push(Open {
             position,
             anchor,
@@ -330,34 +328,10 @@ impl Builder {
         Ok(())
     }
 
-    fn anchor(&mut self, anchor: usize, node: &Node) {
+    fn anchor(&mut self, anchor: usize, node: &Node) -> Result<(), SyntaxError> {
         if anchor != 0 {
+            self.budget.count_all(node, 0, node.position)?;
             self.anchors.insert(anchor, node.clone());
-        }
-    }
-
-    /// Counts a value and all inside it.
-    fn count(&mut self, node: &Node, position: Position) -> Result<(), SyntaxError> {
-        let mut waiting = vec![node];
-        while let Some(node) = waiting.pop() {
-            self.nodes += 1;
-            match &node.value {
-                Value::Text(text) | Value::Number(text) => self.text_bytes += text.len(),
-                Value::List(items) => waiting.extend(items),
-                Value::Object(entries) => {
-                    for entry in entries {
-                        self.text_bytes += entry.key.len();
-                        waiting.push(&entry.node);
-                    }
-                }
-                Value::Null | Value::Bool(_) => {}
-            }
-            if self.nodes > MAX_NODES || self.text_bytes > MAX_TEXT_BYTES {
-                return Err(SyntaxError {
-                    position,
-                    message: "the file is too large at this point, counting the values that aliases refer to".to_owned(),
-                });
-            }
         }
         Ok(())
     }
@@ -391,43 +365,9 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
 
 fn plain(text: &str) -> Value {
     match text {
-        "" | "~" | "null" | "Null" | "NULL" => return Value::Null,
-        "true" | "True" | "TRUE" => return Value::Bool(true),
-        "false" | "False" | "FALSE" => return Value::Bool(false),
-        _ => {}
+        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
+        "true" | "True" | "TRUE" | "false" | "False" | "FALSE" => Value::Bool(text.to_owned()),
+        _ if number(text).is_some() => Value::Number(text.to_owned()),
+        _ => Value::Text(text.to_owned()),
     }
-    for (prefix, radix) in [("0x", 16), ("0o", 8)] {
-        if let Some(digits) = text.strip_prefix(prefix)
-            && !digits.starts_with(['+', '-'])
-            && let Ok(number) = u64::from_str_radix(digits, radix)
-        {
-            return Value::Number(number.to_string());
-        }
-    }
-    if is_number(text) {
-        Value::Number(text.to_owned())
-    } else {
-        Value::Text(text.to_owned())
-    }
-}
-
-/// `[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?`, infinity and not-a-number.
-fn is_number(text: &str) -> bool {
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    if matches!(unsigned, ".inf" | ".Inf" | ".INF") || matches!(text, ".nan" | ".NaN" | ".NAN") {
-        return true;
-    }
-    let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    let (mantissa, exponent) = match unsigned.split_once(['e', 'E']) {
-        Some((mantissa, exponent)) => (mantissa, Some(exponent)),
-        None => (unsigned, None),
-    };
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let mantissa_ok =
-        digits(whole) && digits(fraction) && !(whole.is_empty() && fraction.is_empty());
-    let exponent_ok = exponent.is_none_or(|exponent| {
-        let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
-        !exponent.is_empty() && digits(exponent)
-    });
-    mantissa_ok && exponent_ok
 }

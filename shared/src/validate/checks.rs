@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::{MAX_COMMAND_BYTES, MAX_PATH_BYTES, MAX_RESOURCE_BYTES};
+use crate::limits::{MAX_COMMAND_BYTES, MAX_ISSUES, MAX_PATH_BYTES, MAX_RESOURCE_BYTES};
 use crate::text::escape;
 use crate::violation::FieldViolation;
 
@@ -35,6 +35,9 @@ impl Checker {
 
     /// Records a violation. An empty key means the current object.
     pub(super) fn wrong(&mut self, key: &str, message: impl Into<String>) {
+        if self.found.len() >= MAX_ISSUES {
+            return;
+        }
         let field = self.field(key);
         self.found.push(FieldViolation {
             field,

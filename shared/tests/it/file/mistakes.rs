@@ -61,7 +61,7 @@ pub(super) fn said(value: &Value) -> (Vec<Issue>, Vec<Issue>) {
 fn every_mistake_is_found_with_its_field() {
     let cases: Vec<(&str, Value, &str, &str)> = vec![
         // Wrong types.
-        ("/nodeCount", json!("2"), "nodeCount", "remove the quotes"),
+        ("/nodeCount", json!("two"), "nodeCount", "found a string"),
         (
             "/nodeCount",
             json!("two"),
@@ -102,21 +102,15 @@ fn every_mistake_is_found_with_its_field() {
         ),
         (
             "/stdOutErrPathPrefix",
-            json!(5),
-            "stdOutErrPathPrefix",
-            "put it in quotes",
-        ),
-        (
-            "/stdOutErrPathPrefix",
             json!({}),
             "stdOutErrPathPrefix",
             "expected a string, found an object",
         ),
         (
             "/cluster",
-            json!(7),
+            json!([]),
             "cluster",
-            "found a number; write an object with id",
+            "found a list; write an object with id",
         ),
         (
             "/mountVolumes",
@@ -135,18 +129,6 @@ fn every_mistake_is_found_with_its_field() {
             json!("logs"),
             "mountVolumes.azureFileShares[0]",
             "expected an object",
-        ),
-        (
-            "/environmentVariables/0/value",
-            json!(1),
-            "environmentVariables[0].value",
-            "put it in quotes",
-        ),
-        (
-            "/environmentVariables/0/value",
-            json!(true),
-            "environmentVariables[0].value",
-            "put it in quotes",
         ),
         (
             "/constraints/maxWallClockTime",
@@ -168,12 +150,6 @@ fn every_mistake_is_found_with_its_field() {
         ),
         // Missing.
         ("/nodeCount", json!(0), "nodeCount", "at least 1"),
-        (
-            "/stdOutErrPathPrefix",
-            json!(null),
-            "stdOutErrPathPrefix",
-            "required",
-        ),
         (
             "/pyTorchSettings",
             json!(null),
@@ -514,7 +490,7 @@ fn all_mistakes_of_a_file_are_reported_in_its_order() {
   "stdOutErrPathPrefix": "logs",
   "torchrunSettings": {
     "nprocPerNode": 5000,
-    "maxRestarts": "2"
+    "maxRestarts": "two"
   },
   "mountVolumes": "none"
 }"#;
@@ -566,7 +542,7 @@ fn a_job_runs_on_one_node_unless_its_file_tries_to_say_more() {
     set(&mut value, "/pyTorchSettings/processCount", json!(null));
     let parsed = read(&value.to_string(), Format::Json).unwrap();
     assert_eq!(parsed.message.node_count, 1);
-    for (key, count) in [("nodeCount", json!(null)), ("node_count", json!(2))] {
+    for (key, count) in [("nodeCount", json!(null)), ("nodeCuont", json!(2))] {
         let mut value = value.clone();
         value[key] = count;
         let refused = file::job_file("f", &value.to_string(), Format::Json).unwrap_err();

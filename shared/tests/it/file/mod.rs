@@ -1,6 +1,7 @@
 //! Job and cluster files: real ones, wrong ones, and the same in YAML.
 
 mod batchai;
+mod budget;
 mod generated;
 mod mistakes;
 mod originals;

@@ -238,3 +238,16 @@ fn random_files_never_panic() {
         }
     }
 }
+
+#[test]
+fn a_scalar_is_read_by_the_type_of_its_field() {
+    for value in ["1", "3.10", "false", "True", "0x1F", "007", "1e-3", "no"] {
+        let text = format!(
+            "nodeCount: '0x2'\nsingleton: 'true'\nenvironmentVariables: [{{name: A, value: {value}}}]"
+        );
+        let read = trainyard_shared::file::read::<trainyard_proto::v1::JobSpec>;
+        let spec = read("f", &text, Format::Yaml).unwrap().message;
+        assert_eq!(spec.environment_variables[0].value, value);
+        assert_eq!((spec.node_count, spec.singleton), (2, true));
+    }
+}

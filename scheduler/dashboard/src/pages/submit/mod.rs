@@ -41,21 +41,26 @@ use verdict::{Outlook, Verdict};
 const EXAMPLE: &str = "nodeCount: 1\nresourcesPerNode:\n  gpus: 1\nconstraints:\n  maxWallClockTime: 1h\n\
                        stdOutErrPathPrefix: $AZ_BATCHAI_JOB_TEMP_DIR\ncustomToolkitSettings:\n  commandLine: nvidia-smi\n";
 
-/// The empty form or file, or the file of an existing job.
-pub(crate) async fn form(
-    State(site): State<Site>,
-    visitor: Visitor,
-    Query(query): Query<BTreeMap<String, String>>,
-) -> Result<Response, Failure> {
+fn check_role(site: &Site, visitor: &Visitor) -> Result<(), Failure> {
     if !visitor.rights().submit_somewhere() {
         let name = visitor.name();
         let text = format!(
             "{name} may only read and cannot submit jobs. Ask a workspace owner or an administrator to run \
          `trainyard user update -n {name} --grant contributor:WORKSPACE`."
         );
-        denied(&site, name, "the user may not submit jobs");
+        denied(site, name, "the user may not submit jobs");
         return Err(Failure::new(StatusCode::FORBIDDEN, text));
     }
+    Ok(())
+}
+
+/// The empty form or file, or the file of an existing job.
+pub(crate) async fn form(
+    State(site): State<Site>,
+    visitor: Visitor,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> Result<Response, Failure> {
+    check_role(&site, &visitor)?;
     let choices = Choices::of(&visitor).await;
     let mut draft = Draft::default();
     if let Some(like) = query.get("like") {
@@ -80,6 +85,9 @@ pub(crate) async fn form(
 
 /// Checks the job and submits it, unless the visitor asked only for the check or for the job file.
 pub(crate) async fn submit(State(site): State<Site>, action: Action) -> Response {
+    if let Err(failure) = check_role(&site, &action.visitor) {
+        return failure.into_response();
+    }
     let mut draft = Draft::read(&action);
     let calls = action.visitor.calls();
     let fingerprint = site.request_id(&draft.content(""));

@@ -7,8 +7,8 @@ use std::path::Path;
 use prost_types::FileDescriptorSet;
 use tonic_prost_build::Config;
 
-/// Compiles all files in `directories` below `root`. Also writes the descriptors, without
-/// comments, to `descriptors.bin` in `OUT_DIR`.
+/// Compiles all files in `directories` below `root`. Also writes the descriptors, with and
+/// without comments, to `commented.bin` and `descriptors.bin` in `OUT_DIR`.
 pub(crate) fn read(root: &str, directories: &[&str]) -> Result<FileDescriptorSet, Box<dyn Error>> {
     let mut files = Vec::new();
     for directory in directories {
@@ -31,6 +31,10 @@ pub(crate) fn read(root: &str, directories: &[&str]) -> Result<FileDescriptorSet
         file.source_code_info = None;
     }
     let out = Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin");
+    std::fs::write(
+        out.with_file_name("commented.bin"),
+        prost::Message::encode_to_vec(&descriptors),
+    )?;
     std::fs::write(out, prost::Message::encode_to_vec(&bare))?;
     Ok(descriptors)
 }

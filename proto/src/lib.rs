@@ -10,6 +10,6 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/trainyard.v1.rs"));
 }
 
-/// The encoded `FileDescriptorSet` of everything above, with imports and without comments: for gRPC
-/// reflection and for reading and printing messages by field name.
+/// The encoded `FileDescriptorSet` of everything above, with imports and without comments: for
+/// reading and printing messages by field name.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

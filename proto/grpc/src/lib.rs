@@ -8,3 +8,6 @@ mod generated {
 }
 
 pub use generated::*;
+
+/// The encoded `FileDescriptorSet` of the protocol with its comments, for gRPC reflection.
+pub const COMMENTED_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/commented.bin"));

@@ -2,6 +2,7 @@
 
 pub mod backoff;
 pub mod fair_limit;
+pub mod field_mask;
 pub mod leader_term;
 pub mod reason;
 pub mod redact;

@@ -16,6 +16,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+use tonic_reflection::server::Builder;
+use tower::util::MapRequestLayer;
 use trainyard_grpc::peer_service_server::PeerServiceServer;
 use trainyard_http::Site;
 use trainyard_replication::store::data_dir;
@@ -29,7 +31,6 @@ use trainyard_runtime::daemon::stop_signals::{Reload, Stop, StopSignal};
 use trainyard_runtime::rpc::http2;
 use trainyard_runtime::rpc::status_size;
 use trainyard_runtime::tls::{Identity, Live, Role};
-use trainyard_store::FILE_DESCRIPTOR_SET;
 
 use crate::auth;
 use crate::auth::open_streams::StreamsLayer;
@@ -429,8 +430,9 @@ fn serve(
     let (reporter, health) = tonic_health::server::health_reporter();
     // Tools of all ages, which also want to show details of errors.
     let described = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+        crate::rpc::methods::public_services()
+            .fold(Builder::configure(), Builder::with_service_name)
+            .register_encoded_file_descriptor_set(trainyard_grpc::COMMENTED_DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
     };
@@ -486,6 +488,7 @@ fn serve(
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .layer(status_size::layer())
         .layer(CallsLayer(Arc::clone(&context.meters.calls)))
+        .layer(MapRequestLayer::new(crate::router::messages::decompressed))
         .layer(StreamsLayer::start(shared()))
         .layer(FrontLayer::new(shared()))
         .add_service(jobs.max_decoding_message_size(MAX_SUBMISSION_BYTES))

@@ -32,11 +32,11 @@ use trainyard_http::Site;
 use trainyard_runtime::daemon::prometheus;
 use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::daemon::web::{self, Caller, Certificate, LocalPrivilege};
-use trainyard_runtime::tls::Server;
 use trainyard_runtime::tls::TlsError;
 
 use crate::config::Config;
 use crate::context::Context;
+use crate::pki::certificates::hosts;
 use crate::router::request::MAX_CLIENT_BYTES;
 
 pub use sign_in::Tokens;
@@ -107,19 +107,6 @@ impl Ports {
     pub fn address(&self) -> Option<SocketAddr> {
         self.main.local_addr().ok()
     }
-}
-
-/// The names under which browsers and monitoring may know this member.
-fn hosts(config: &Config) -> Vec<String> {
-    let own = nix::unistd::gethostname().ok();
-    let own = own.and_then(|name| name.into_string().ok());
-    let listed = config.members.iter().filter(|m| m.id == config.member_id);
-    let addresses = listed.map(|member| member.address.as_str());
-    let listens = config.http.as_ref().map(|http| http.listen.as_str());
-    let names = addresses.chain([config.listen.as_str()]).chain(listens);
-    // Prometheus may ask for a scheduler by its role, whatever the address.
-    let role = Server::Member.domain_name();
-    web::hosts(names.chain(own.as_deref()).chain([role]))
 }
 
 async fn listen(key: &'static str, address: &str) -> Result<TcpListener, PortError> {

@@ -103,7 +103,11 @@ fn adopt(context: &Context) -> Result<(), String> {
         let trusting = match own.issuer() == issuing.id {
             true => own.trusting(bundle),
             false => own.request().and_then(|request| {
-                let signed = authority.sign(own.role(), &request)?;
+                let signed = authority.sign_for_hosts(
+                    own.role(),
+                    &request,
+                    &super::certificates::hosts(&context.config),
+                )?;
                 own.renewed(bundle, signed.certificate)
             }),
         };

@@ -14,6 +14,8 @@ use tonic::Status;
 use trainyard_core::access::Credential;
 use trainyard_proto::v1::Certificate;
 use trainyard_runtime::client::renewal::take_new;
+use trainyard_runtime::daemon::web;
+use trainyard_runtime::tls::Server;
 use trainyard_runtime::tls::{AUTHORITY_KEY_FILE, Authority, Certified, Identity, Role, TlsError};
 use trainyard_store::v1::Caller;
 
@@ -52,22 +54,40 @@ fn keep_new(context: &Context) -> Result<(), TlsError> {
     }
 }
 
-/// Signs another certificate for this member when it is time, if it has the authority's key.
+/// Signs another certificate for this scheduler when it is time or a name of its host is missing,
+/// if it has the authority's key.
 ///
 /// # Errors
 /// The files cannot be read or written.
 pub fn renew_own(config: &Config, identity: &Identity) -> Result<Option<Identity>, TlsError> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let now_s = i64::try_from(since.unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
-    if !identity.is_due(now_s) || !config.tls_dir.join(AUTHORITY_KEY_FILE).exists() {
+    let hosts = hosts(config);
+    let is_due = identity.is_due(now_s) || hosts.iter().any(|host| identity.lacks_host(host));
+    if !is_due || !config.tls_dir.join(AUTHORITY_KEY_FILE).exists() {
         return Ok(None);
     }
     let authority = Authority::load(&config.tls_dir)?;
-    let signed = authority.sign(identity.role(), &identity.request()?)?;
+    let signed = authority.sign_for_hosts(identity.role(), &identity.request()?, &hosts)?;
     let renewed = identity.renewed(identity.authority().to_owned(), signed.certificate)?;
     renewed.save(&config.tls_dir)?;
     tracing::info!(end = %renewed.expires(), "the certificate was renewed");
     Ok(Some(renewed))
+}
+
+/// The names under which clients may know this scheduler.
+pub fn hosts(config: &Config) -> Vec<String> {
+    let own = nix::unistd::gethostname().ok();
+    let own = own
+        .and_then(|name| name.into_string().ok())
+        .filter(|name| name.is_ascii());
+    let listed = config.members.iter().filter(|m| m.id == config.member_id);
+    let addresses = listed.map(|member| member.address.as_str());
+    let listens = config.http.as_ref().map(|http| http.listen.as_str());
+    let names = addresses.chain([config.listen.as_str()]).chain(listens);
+    // Prometheus may ask for a scheduler by its role, whatever the address.
+    let role = Server::Member.domain_name();
+    web::hosts(names.chain(own.as_deref()).chain([role]))
 }
 
 /// Refuses a certificate that was revoked or has expired.

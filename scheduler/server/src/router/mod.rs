@@ -8,6 +8,7 @@
 //! leader. The scheduler that handles a request passes it through [`audit`].
 
 mod credential;
+pub mod messages;
 pub mod request;
 
 use std::convert::Infallible;
@@ -452,7 +453,9 @@ impl Router {
         }
         let answer = async {
             let ready = channel.ready().await?;
-            ready.call(request).await
+            let text = format!("the connection to the leader at {address} broke; retry");
+            let response = ready.call(request).await;
+            response.map(|response| messages::or_status(response, Status::unavailable(text)))
         };
         let mut log = context.log.status();
         let deposed = async {

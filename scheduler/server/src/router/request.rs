@@ -21,7 +21,7 @@ pub const MAX_CLIENT_BYTES: usize = 1024 * 1024;
 /// Largest request that creates jobs, which may carry a script and an environment.
 pub const MAX_SUBMISSION_BYTES: usize = 5 * MAX_CLIENT_BYTES / 2;
 /// Before each message: whether it is compressed, and its length.
-const HEAD_BYTES: usize = 5;
+pub(super) const HEAD_BYTES: usize = 5;
 /// A call gives up this long before its deadline, or a tenth of its time if that is less, so that
 /// the response still arrives.
 const MARGIN: Duration = Duration::from_millis(20);
@@ -44,8 +44,14 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
         .await
         .map_err(|error| {
             if error.is::<LengthLimitError>() {
-                let text = format!("the request is larger than {limit} bytes; send less at a time");
-                Status::new(Code::ResourceExhausted, text)
+                too_large(limit)
+            } else if let Some(status) = error.downcast_ref::<Status>().filter(|status| {
+                matches!(
+                    status.code(),
+                    Code::ResourceExhausted | Code::InvalidArgument
+                )
+            }) {
+                status.clone()
             } else {
                 Status::cancelled(format!("the request was not received completely: {error}"))
             }
@@ -59,7 +65,7 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
                 .fold(0, |sum, byte| sum << 8 | usize::from(*byte));
             rest.get(..length).unwrap_or(rest)
         }
-        // No service accepts compressed messages.
+        // Gzip has been removed, and no service accepts another compression.
         _ => &[],
     };
     // The audit trail names the resource also where the role does not depend on it.
@@ -85,6 +91,12 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
     let about = about.to_owned();
     let request = Request::from_parts(parts, Body::new(Full::new(bytes)));
     Ok((request, about))
+}
+
+pub(super) fn too_large(limit: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "the request is larger than {limit} bytes; send less at a time"
+    ))
 }
 
 /// The ID by which repeats of the request are recognised, if the client sent one.

@@ -397,9 +397,9 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
     (
         "grpc.health.v1.Health",
         &[
-            ("Check", of_all(RequestClass::Read)),
-            ("List", of_all(RequestClass::List)),
-            ("Watch", of_all(RequestClass::Watch)),
+            ("Check", open(RequestClass::Read)),
+            ("List", open(RequestClass::List)),
+            ("Watch", open(RequestClass::Watch)),
         ],
     ),
 ];
@@ -422,6 +422,31 @@ const fn of_all(demand: RequestClass) -> Method {
         need: Need::Nothing,
         at: "",
     }
+}
+
+/// Load balancers and gRPC libraries ask for health without credentials.
+const fn open(demand: RequestClass) -> Method {
+    Method {
+        callers: Callers::Strangers,
+        ..of_all(demand)
+    }
+}
+
+/// The full names of the services that clients can call.
+pub fn public_services() -> impl Iterator<Item = String> {
+    let is_public = |(_, method): &(&str, Method)| {
+        matches!(method.callers, Callers::Clients | Callers::Strangers)
+    };
+    let public = SERVICES
+        .iter()
+        .filter(move |(_, methods)| methods.iter().any(is_public));
+    public.map(|(name, _)| {
+        if name.contains('.') {
+            (*name).to_owned()
+        } else {
+            format!("trainyard.v1.{name}")
+        }
+    })
 }
 
 impl Method {

@@ -89,7 +89,20 @@ impl AccessService for Accesses {
         // `*` keeps its meaning for clients that do not know the uid.
         let mask = request.update_mask.as_ref();
         let fields = update_mask::with_newer(mask, &["description"], &["unix_uid"], false);
-        let (_, mask) = update_mask::named(mask, "User", &fields)?;
+        let Some((_, mask)) = update_mask::named(mask, &fields) else {
+            let stored = || self.0.state().user(&user.name).cloned();
+            let update = |user, update_mask| {
+                self.update_user(Request::new(UpdateUserRequest { user, update_mask }))
+            };
+            return update_mask::merge(
+                (&user, &user.name, &user.etag),
+                mask,
+                &fields,
+                stored,
+                update,
+            )
+            .await;
+        };
         let command = store::UpdateUser {
             user: Some(user),
             update_mask: Some(mask),

@@ -215,7 +215,23 @@ impl ClusterService for Clusters {
         let limits = given.job_limits.unwrap_or_default();
         let has_stalls = limits.stall_timeout.or(limits.stall_warning_time).is_some();
         let mutable = update_mask::with_newer(mask, &mutable, &job_limits::STALL_PATHS, has_stalls);
-        let (paths, mask) = update_mask::named(mask, "Cluster", &mutable)?;
+        let Some((paths, mask)) = update_mask::named(mask, &mutable) else {
+            let stored = || self.0.state().cluster(&given.name);
+            let update = |cluster, update_mask| {
+                self.update_cluster(Request::new(UpdateClusterRequest {
+                    cluster,
+                    update_mask,
+                }))
+            };
+            return update_mask::merge(
+                (&given, &given.name, &given.etag),
+                mask,
+                &mutable,
+                stored,
+                update,
+            )
+            .await;
+        };
         // An owner who could change the policy could exempt their own jobs.
         if idle_gpus::PATHS.iter().any(|path| paths.contains(path)) {
             auth::require(&self.0, Need::Role(Role::Operator), "")?;

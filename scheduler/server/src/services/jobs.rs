@@ -302,7 +302,30 @@ impl JobService for Jobs {
         let given = required("job", request.job)?;
         let name: JobName = name("job.name", &given.name)?;
         check_etag(&given.etag)?;
-        let (paths, mask) = update_mask::named(request.update_mask.as_ref(), "Job", &MUTABLE)?;
+        let mask = request.update_mask.as_ref();
+        // `*` is merged too, because most fields of a running job must stay as they are.
+        let is_all = mask.is_some_and(|mask| mask.paths == ["*"]);
+        let (paths, mask) = match update_mask::named(mask, &MUTABLE) {
+            Some(named) if !is_all => named,
+            all => {
+                let mask = all.as_ref().map(|(_, mask)| mask).or(mask);
+                let stored = || {
+                    let job = self.0.state().job(&given.name)?.into_owned();
+                    Some(self.visible(job))
+                };
+                let update = |job, update_mask| {
+                    self.update_job(Request::new(UpdateJobRequest { job, update_mask }))
+                };
+                return update_mask::merge(
+                    (&given, &given.name, &given.etag),
+                    mask,
+                    &MUTABLE,
+                    stored,
+                    update,
+                )
+                .await;
+            }
+        };
         // What the mask leaves out is not looked at, so it can be anything.
         let asked = given.spec.unwrap_or_default();
         let mut spec = JobSpec::default();

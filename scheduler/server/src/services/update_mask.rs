@@ -1,41 +1,35 @@
-//! Update masks: the fields that a request changes. `*` means all mutable fields. An unknown or
-//! immutable path is refused by name, so no change is dropped silently.
+//! Update masks: the fields that a request changes. `*` means all mutable fields.
+//!
+//! Commands of the log know a fixed list of paths. Any other valid path is merged into the stored
+//! resource, and the fields that then differ are judged. No change is dropped silently.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
+use std::collections::BTreeSet;
 
-use prost::Message as _;
-use prost_types::{FieldMask, FileDescriptorSet};
-use tonic::Status;
-use trainyard_proto::FILE_DESCRIPTOR_SET;
+use prost::{Message, Name};
+use prost_types::FieldMask;
+use tonic::{Code, Response, Status};
+use trainyard_shared::rpc::field_mask::{self, is_within};
 
 use crate::rpc::status;
 
-/// Fields of the messages of the protocol, by the message's name.
-static FIELDS: LazyLock<BTreeMap<String, BTreeSet<String>>> = LazyLock::new(|| {
-    let files = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap_or_default();
-    files
-        .file
-        .iter()
-        .filter(|file| file.package() == "trainyard.v1")
-        .flat_map(|file| &file.message_type)
-        .map(|message| {
-            let fields = message.field.iter().map(|field| field.name().to_owned());
-            (message.name().to_owned(), fields.collect())
-        })
-        .collect()
-});
+/// How often a merge is repeated because the resource has changed meanwhile.
+const RETRIES: usize = 16;
+const MAX_PATHS: usize = 256;
 
-/// The paths of a mask, each one of `mutable`, and the mask that names them one by one, as commands
-/// have it. `message` is the kind of resource: `Cluster`.
+/// The paths of a mask, and the mask that names them one by one, as commands have it. `None`: a
+/// path is not one of `mutable`, so the request needs [`merge`].
 pub(super) fn named(
     mask: Option<&FieldMask>,
-    message: &str,
     mutable: &[&'static str],
-) -> Result<(BTreeSet<&'static str>, FieldMask), Status> {
-    let found = paths(mask, message, mutable)?;
+) -> Option<(BTreeSet<&'static str>, FieldMask)> {
+    let known = |path: &String| mutable.iter().copied().find(|known| known == path);
+    let found: BTreeSet<_> = match &mask?.paths[..] {
+        [] => return None,
+        [all] if all == "*" => mutable.iter().copied().collect(),
+        paths => paths.iter().map(known).collect::<Option<_>>()?,
+    };
     let paths = found.iter().map(|path| (*path).to_owned()).collect();
-    Ok((found, FieldMask { paths }))
+    Some((found, FieldMask { paths }))
 }
 
 /// `mutable` and the `newer` paths. `*` leaves out the newer ones unless the request sets one
@@ -50,81 +44,57 @@ pub(super) fn with_newer(
     [mutable, if is_all && !are_given { &[] } else { newer }].concat()
 }
 
-fn paths(
+/// Merges `given` into the `stored` resource, and calls `update` with those of the `mutable` paths
+/// that differ. The stored etag goes with it, so a concurrent change is never overwritten.
+pub(super) async fn merge<M, F>(
+    (given, name, etag): (&M, &str, &str),
     mask: Option<&FieldMask>,
-    message: &str,
-    mutable: &[&'static str],
-) -> Result<BTreeSet<&'static str>, Status> {
-    let paths = mask.map(|mask| mask.paths.as_slice()).unwrap_or_default();
-    let can = mutable.join(", ");
-    if paths.is_empty() {
-        let text = format!("lists no field; specify the fields to change: {can}");
-        return Err(status::invalid_field("update_mask", text));
-    }
-    if matches!(paths, [all] if all == "*") {
-        return Ok(mutable.iter().copied().collect());
-    }
-    let mut found = BTreeSet::new();
-    for path in paths {
-        if let Some(known) = mutable.iter().find(|known| *known == path) {
-            found.insert(*known);
-            continue;
-        }
-        let whole = path.split('.').next().unwrap_or_default();
-        let text = if mutable.contains(&whole) {
-            format!("{path:?}: {whole} can only be changed as a whole; specify {whole:?}")
-        } else if mutable
-            .iter()
-            .any(|known| known.split('.').next() == Some(whole))
-        {
-            format!(
-                "{path:?}: list the fields of {whole} individually; these fields can be changed: {can}"
-            )
-        } else if FIELDS
-            .get(message)
-            .is_some_and(|fields| fields.contains(whole))
-        {
-            format!("{path:?} cannot be changed; these fields can be changed: {can}")
-        } else {
-            format!("{path:?} is not a field of {message}; these fields can be changed: {can}")
-        };
-        return Err(status::invalid_field("update_mask", text));
-    }
-    Ok(found)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_path_is_known_and_changeable_or_refused_by_name() {
-        let mask = |paths: &[&str]| FieldMask {
-            paths: paths.iter().map(|p| (*p).to_owned()).collect(),
-        };
-        let ask = |given: &[&str]| paths(Some(&mask(given)), "Cluster", &["scale_settings"]);
-        assert_eq!(
-            ask(&["scale_settings"]).unwrap(),
-            BTreeSet::from(["scale_settings"])
+    mutable: &[&str],
+    stored: impl Fn() -> Option<M>,
+    update: impl Fn(Option<M>, Option<FieldMask>) -> F,
+) -> Result<Response<M>, Status>
+where
+    M: Message + Name + Default,
+    F: Future<Output = Result<Response<M>, Status>>,
+{
+    let refuse = |problem: String| {
+        let text = format!(
+            "{problem}; these fields can be changed: {}",
+            mutable.join(", ")
         );
-        assert_eq!(ask(&["*"]).unwrap(), BTreeSet::from(["scale_settings"]));
-        for (given, text) in [
-            (vec![], "lists no field"),
-            (vec!["vm_size"], "\"vm_size\" cannot be changed"),
-            (vec!["etag"], "\"etag\" cannot be changed"),
-            (
-                vec!["scale_settings", "colour"],
-                "\"colour\" is not a field of Cluster",
-            ),
-            (
-                vec!["*", "scale_settings"],
-                "\"*\" is not a field of Cluster",
-            ),
-            (vec!["scale_settings.manual"], "changed as a whole"),
-        ] {
-            let refused = ask(&given).unwrap_err();
-            assert!(refused.message().contains(text), "{refused}");
+        status::invalid_field("update_mask", text)
+    };
+    let mut paths = mask.cloned().unwrap_or_default().paths;
+    if !(1..=MAX_PATHS).contains(&paths.len()) {
+        return Err(refuse(format!("must list 1 to {MAX_PATHS} fields")));
+    }
+    paths.extend((!etag.is_empty()).then(|| "etag".to_owned()));
+    let overlap = |one: &str, other: &str| is_within(one, other) || is_within(other, one);
+    let mut retries = 0..RETRIES;
+    loop {
+        let current = stored().ok_or_else(|| status::not_found(name))?;
+        let (merged, changed) = field_mask::merge(&current, given, &paths).map_err(refuse)?;
+        if !etag.is_empty() && changed.iter().any(|path| path == "etag") {
+            return Err(Status::aborted(format!(
+                "{name} has changed since it was read; read it again"
+            )));
         }
-        assert!(paths(None, "Cluster", &["scale_settings"]).is_err());
+        if let Some(path) = changed
+            .iter()
+            .find(|path| !mutable.iter().any(|known| overlap(path, known)))
+        {
+            return Err(refuse(format!("{path:?} cannot be changed")));
+        }
+        if changed.is_empty() {
+            return Ok(Response::new(current));
+        }
+        let differing = mutable
+            .iter()
+            .filter(|known| changed.iter().any(|path| overlap(path, known)));
+        let paths = differing.map(|path| (*path).to_owned()).collect();
+        match update(Some(merged), Some(FieldMask { paths })).await {
+            Err(status) if status.code() == Code::Aborted && retries.next().is_some() => {}
+            result => return result,
+        }
     }
 }

@@ -70,7 +70,33 @@ impl UsageService for Usages {
         let are_given = limits.any(|limits| limits.queued_jobs.or(limits.stored_mib).is_some());
         let newest = &user_limits::SUBMISSION_LIMIT_PATHS;
         let mutable = update_mask::with_newer(mask, &mutable, newest, are_given);
-        let (_, mask) = update_mask::named(mask, "Quota", &mutable)?;
+        let Some((_, mask)) = update_mask::named(mask, &mutable) else {
+            let mut paths = mask.iter().flat_map(|mask| &mask.paths);
+            if let Some(path) =
+                paths.find(|path| path.starts_with("users.") && mutable.contains(&path.as_str()))
+            {
+                let text =
+                    format!("{path:?} applies to several users; send it in a request of its own");
+                return Err(status::invalid_field("update_mask", text));
+            }
+            // The command keeps the limits of users that it does not name.
+            let mut quota = quota;
+            for user in self.0.state().quota(&quota.name).users.into_keys() {
+                quota.users.entry(user).or_default();
+            }
+            let stored = || Some(self.0.state().quota(&quota.name));
+            let update = |quota, update_mask| {
+                self.update_quota(Request::new(UpdateQuotaRequest { quota, update_mask }))
+            };
+            return update_mask::merge(
+                (&quota, &quota.name, &quota.etag),
+                mask,
+                &mutable,
+                stored,
+                update,
+            )
+            .await;
+        };
         check(&name, &validate::quota(&quota))?;
         let command = store::UpdateQuota {
             quota: Some(quota),

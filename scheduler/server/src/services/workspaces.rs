@@ -193,7 +193,23 @@ impl WorkspaceService for Workspaces {
             given.default_storage.is_some(),
         );
         let mutable = update_mask::with_newer(mask, &MUTABLE, &["default_storage"], names_default);
-        let (paths, mask) = update_mask::named(mask, "Workspace", &mutable)?;
+        let Some((paths, mask)) = update_mask::named(mask, &mutable) else {
+            let stored = || self.0.state().workspace(&given.name).cloned();
+            let update = |workspace, update_mask| {
+                self.update_workspace(Request::new(UpdateWorkspaceRequest {
+                    workspace,
+                    update_mask,
+                }))
+            };
+            return update_mask::merge(
+                (&given, &given.name, &given.etag),
+                mask,
+                &mutable,
+                stored,
+                update,
+            )
+            .await;
+        };
         if OF_SITE.iter().any(|path| paths.contains(path)) {
             auth::require(&self.0, Need::Role(Role::Operator), "")?;
         }

@@ -255,7 +255,7 @@ impl Authority {
     pub fn issue(&self, role: &Role) -> Result<Identity, TlsError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let life = if self.is_shared { RENEWED } else { LASTING };
-        let signed = self.certify(role, &key, life)?;
+        let signed = self.certify(role, &key, life, &[])?;
         Identity::new(
             self.certificate.clone(),
             signed.certificate,
@@ -269,8 +269,18 @@ impl Authority {
     /// # Errors
     /// The request or the role is invalid.
     pub fn sign(&self, role: &Role, request: &str) -> Result<Signed, TlsError> {
+        self.sign_for_hosts(role, request, &[])
+    }
+
+    /// As [`Self::sign`], for a server that clients also know by these names and addresses.
+    pub fn sign_for_hosts(
+        &self,
+        role: &Role,
+        request: &str,
+        hosts: &[String],
+    ) -> Result<Signed, TlsError> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
-        self.certify(role, &request.public_key, RENEWED)
+        self.certify(role, &request.public_key, RENEWED, hosts)
     }
 
     fn certify(
@@ -278,6 +288,7 @@ impl Authority {
         role: &Role,
         key: &impl PublicKeyData,
         life: Duration,
+        hosts: &[String],
     ) -> Result<Signed, TlsError> {
         role.check()?;
         let mut params = self.params(&format!("Trainyard {role}"), life);
@@ -293,6 +304,7 @@ impl Authority {
             params
                 .subject_alt_names
                 .push(SanType::DnsName(name.try_into()?));
+            add_hosts(&mut params, hosts)?;
         }
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, &self.key)?;
         let certificate = params.signed_by(key, &issuer)?;
@@ -333,12 +345,7 @@ impl Authority {
         let mut params = self.params("Trainyard HTTP", RENEWED);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        for host in hosts {
-            params.subject_alt_names.push(match host.parse() {
-                Ok(address) => SanType::IpAddress(address),
-                Err(_) => SanType::DnsName(host.as_str().try_into()?),
-            });
-        }
+        add_hosts(&mut params, hosts)?;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, &self.key)?;
         let certificate = params.signed_by(&key, &issuer)?;
         Ok((certificate.pem() + &self.chain, key.serialize_pem()))
@@ -351,6 +358,16 @@ impl Authority {
         end_by(&mut params, self.end_s);
         params
     }
+}
+
+fn add_hosts(params: &mut CertificateParams, hosts: &[String]) -> Result<(), TlsError> {
+    for host in hosts {
+        params.subject_alt_names.push(match host.parse() {
+            Ok(address) => SanType::IpAddress(address),
+            Err(_) => SanType::DnsName(host.as_str().try_into()?),
+        });
+    }
+    Ok(())
 }
 
 /// The parameters of a CA certificate, whether self-signed or not.

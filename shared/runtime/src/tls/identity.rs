@@ -7,6 +7,8 @@ use std::time::Duration;
 use rcgen::{CertificateParams, KeyPair};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::server::ParsedCertificate;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity, ServerTlsConfig};
 
 use super::error::TlsError;
@@ -194,6 +196,17 @@ impl Identity {
         // corrected.
         let is_early = now_s < from_s.saturating_sub(role::BACKDATED_S);
         is_early || (end_s - now_s).saturating_mul(3) < end_s - from_s
+    }
+
+    /// Whether a client that expects this host name or address would refuse the certificate.
+    #[must_use]
+    pub fn lacks_host(&self, host: &str) -> bool {
+        let lacks = || {
+            let der = CertificateDer::from_pem_slice(self.certificate().as_bytes()).ok()?;
+            let parsed = ParsedCertificate::try_from(&der).ok()?;
+            Some(verify_server_name(&parsed, &host.try_into().ok()?).is_err())
+        };
+        lacks() == Some(true)
     }
 
     /// Creates a PKCS#10 request in PEM for renewal with the same key.

@@ -5,6 +5,7 @@
 //! client contacted, so a leader change does not interrupt a shell. Nothing is buffered: a message
 //! is read from one side only when the other side can accept it.
 
+mod half_close;
 mod locate;
 mod rank;
 mod steps;
@@ -37,6 +38,7 @@ use crate::context::Context;
 use crate::peers;
 use crate::router::client_name;
 use crate::rpc::status;
+use half_close::ClientMessage;
 use locate::Target;
 pub use storage::Storages;
 
@@ -199,7 +201,7 @@ impl Inside {
         call: impl FnOnce(Channel, Messages<N>) -> F,
     ) -> Result<Response<Relayed<A>>, Status>
     where
-        Q: Send + 'static,
+        Q: ClientMessage<Response = A>,
         N: Send + 'static,
         A: Send + 'static,
         F: Future<Output = Result<Response<Streaming<A>>, Status>> + Send,
@@ -215,7 +217,10 @@ impl Inside {
         let (to, messages) = mpsc::channel(QUEUED);
         // There is room.
         let _ = to.send(first).await;
-        spawn::spawn(pass(rest, wrap, to));
+        let (confirm, confirmation) = mpsc::channel(1);
+        spawn::spawn(async move {
+            half_close::pass(rest, wrap, to, confirmation).await;
+        });
         let messages = ReceiverStream::new(messages);
         let answers = call(channel, messages).await;
         let mut answers = answers
@@ -233,7 +238,12 @@ impl Inside {
                     () = context.stopping.cancelled() => Err(status::stopping()),
                 };
                 let (answer, last) = match answer {
-                    Ok(Some(answer)) => (Ok(answer), false),
+                    Ok(Some(answer)) => {
+                        if let Some(message) = Q::confirmation(&answer) {
+                            let _ = confirm.try_send(message);
+                        }
+                        (Ok(answer), false)
+                    }
                     Ok(None) => return,
                     Err(error) => (Err(explain(&context, &place, error)), true),
                 };
@@ -243,16 +253,6 @@ impl Inside {
             }
         });
         Ok(Response::new(ReceiverStream::new(receiver)))
-    }
-}
-
-/// Forwards a client's messages. A lost client ends the stream, and with it whatever the stream
-/// started.
-async fn pass<Q, N>(mut from: Streaming<Q>, wrap: fn(Q) -> N, to: mpsc::Sender<N>) {
-    while let Ok(Some(message)) = from.message().await {
-        if to.send(wrap(message)).await.is_err() {
-            return;
-        }
     }
 }
 

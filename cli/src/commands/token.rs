@@ -88,6 +88,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 nanos: 0,
             };
             let request = CreateTokenRequest {
+                dashboard_session: false,
                 parent: whose(&api, args.user).await?,
                 token: Some(Token {
                     description: args.description.unwrap_or_default(),

@@ -268,7 +268,7 @@ pub(crate) async fn token(client: &Client) -> Result<String> {
             parent: "users/bench".into(),
             token: Some(Token::default()),
             request_id: new_request_id(),
-            lifetime: None,
+            ..Default::default()
         };
         AccessServiceClient::new(channel)
             .create_token(request)

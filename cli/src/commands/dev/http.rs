@@ -152,7 +152,7 @@ impl Http {
                         ..Token::default()
                     }),
                     request_id: new_request_id(),
-                    lifetime: None,
+                    ..Default::default()
                 };
                 let token = api.create_token(request).await?.value;
                 keep(&file, format!("{token}\n"))?;

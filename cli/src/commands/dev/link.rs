@@ -1,5 +1,5 @@
-//! Creates the link that signs in to the dashboard. It contains an API token of its own, which the
-//! next link revokes.
+//! Creates the link that signs in to the dashboard. It contains a session, which the API does not
+//! accept and the next link revokes.
 
 use std::fs::{File, Permissions};
 use std::os::fd::AsFd as _;
@@ -43,6 +43,7 @@ pub(crate) async fn create(api: &Api, user: &str, base_url: &str) -> Result<Stri
         }),
         request_id: new_request_id(),
         lifetime: None,
+        dashboard_session: true,
     };
     let token = api.create_token(request).await?.value;
     Ok(format!("{base_url}/ui/link?token={token}"))

@@ -197,7 +197,7 @@ async fn renew(profile: &Profile) -> Result<Option<LoginResponse>, Error> {
             ..Token::default()
         }),
         request_id: new_request_id(),
-        lifetime: None,
+        ..Default::default()
     };
     let new = api.create_token(request).await?;
     Ok(Some(LoginResponse {

@@ -207,7 +207,7 @@ pub(super) async fn dashboard(site: &SiteDir) -> Result<u8, Error> {
     output::write(&format!("{link}\n"))?;
     let login = nix::unistd::gethostname().unwrap_or_default();
     note(&format!(
-        "The link is a password. From your own computer, run `ssh -N -L 8443:{address} {}` and replace {address} in the link with \
+        "The link is a password for eight hours. From your own computer, run `ssh -N -L 8443:{address} {}` and replace {address} in the link with \
          localhost:8443",
         login.to_string_lossy()
     ));

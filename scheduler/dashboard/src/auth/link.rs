@@ -1,6 +1,6 @@
-//! Sign-in with a link that contains an API token, as `trainyard dev` prints it. The token is
-//! exchanged for a session, and a redirect removes it from the address bar. No other page may send
-//! a browser here, or it could sign the user in to an account of its choice.
+//! Sign-in with a link that contains a session, as `trainyard dev` prints it, or an API token. A
+//! redirect removes it from the address bar. No other page may send a browser here, or it could
+//! sign the user in to an account of its choice.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use trainyard_http::Site;
 
 use crate::auth::form::{Offered, page};
-use crate::auth::visitor::{cookies, fits, link_cookie};
+use crate::auth::visitor::{Visitor, cookies, fits, link_cookie};
 use crate::failure::Failure;
 
 /// Starts a session and redirects to the overview.
@@ -43,6 +43,9 @@ pub(crate) async fn sign_in(
         return refuse(StatusCode::FORBIDDEN, why);
     }
     let started = match query.get("token").filter(|token| fits(token)) {
+        Some(session) if session.starts_with("tys_") => {
+            Visitor::of(&site, session).await.map(|_| session.clone())
+        }
         Some(token) => site.start_session(token).await,
         None => Err(Status::unauthenticated("the link has no API token")),
     };

@@ -250,6 +250,12 @@ impl AccessService for Accesses {
             let _: WorkspaceName = name("token.workspace", &token.workspace)?;
         }
         let new = NewToken::make(user.as_str(), &request.request_id)?;
+        let value = if request.dashboard_session {
+            let session = auth::PresentedToken::new(&new.value).start_session(&self.0);
+            session.ok_or_else(|| status::internal("this scheduler has no key for sessions"))?
+        } else {
+            new.value
+        };
         token.name = child("parent", TokenName::new(&user, &new.id))?.to_string();
         let command = Kind::CreateToken(store::CreateToken {
             token: Some(store::ApiToken {
@@ -261,7 +267,7 @@ impl AccessService for Accesses {
         match self.0.propose(command).await? {
             Reply::Token(token) => Ok(Response::new(CreateTokenResponse {
                 token: Some(token),
-                value: new.value,
+                value,
             })),
             other => Err(unexpected(&other)),
         }

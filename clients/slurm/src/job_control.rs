@@ -24,7 +24,7 @@ pub(crate) async fn run(verb: &str, words: &[&str]) -> Result<u8, Error> {
     let problems = match verb {
         "update" => update(&Update::parse(words)?).await?,
         "requeue" | "requeuehold" => requeue(words, verb == "requeuehold").await?,
-        _ => hold(words, verb != "release").await?,
+        _ => hold(words, verb != "release", verb == "uhold").await?,
     };
     Ok(changes::report(&problems))
 }
@@ -83,7 +83,7 @@ fn is_pending(job: &JobSummary) -> bool {
     State::of(job) == State::Pending
 }
 
-async fn hold(words: &[&str], held: bool) -> Result<Vec<String>, Error> {
+async fn hold(words: &[&str], held: bool, user_hold: bool) -> Result<Vec<String>, Error> {
     let name = words
         .first()
         .filter(|_| words.len() == 1)
@@ -118,11 +118,12 @@ async fn hold(words: &[&str], held: bool) -> Result<Vec<String>, Error> {
     };
     let (mut selected, mut problems) = select(&ids, &found, |job| !held || is_pending(job));
     selected.retain(|job| is_pending(job));
-    let change = action(if held {
+    let mut change = action(if held {
         JobAction::Hold
     } else {
         JobAction::Release
     });
+    change.user_hold = user_hold;
     problems.extend(changes::apply(&site, &selected, &change).await?);
     Ok(problems)
 }

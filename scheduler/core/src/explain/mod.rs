@@ -162,6 +162,9 @@ impl State {
                     "the user {0} is suspended; an administrator can run `trainyard user resume -n {0}`",
                     job.user
                 ),
+                None if job.held_by_operator => {
+                    "an operator has held it, and can run `trainyard job release`".to_owned()
+                }
                 None => "run `trainyard job release` to let it start".to_owned(),
             };
             blockers.push(blocker(Reason::Held(JobHeld {}), remedy));

@@ -10,6 +10,7 @@ pub(crate) mod chance;
 pub(crate) mod common_node;
 pub(crate) mod exports;
 pub mod idle_gpus;
+pub(crate) mod job_admission;
 pub mod job_limits;
 pub mod lease;
 pub(crate) mod node_class;

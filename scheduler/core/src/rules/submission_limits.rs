@@ -49,12 +49,18 @@ impl State {
 
     /// Refuses more queued jobs or bytes than the limits of the job's user allow. `job` is the job,
     /// or the template of an array.
-    pub(crate) fn admit_for_user(&self, job: &Job, wanted: Amount) -> Result<(), Refusal> {
+    pub(super) fn admit_for_user(&self, job: &Job, wanted: Amount) -> Result<(), Refusal> {
         for workspace in [Some(workspace_of(&job.name)), None] {
             let limits = self.submission_limits(&job.user, workspace);
             let used = self.indexes.user_totals.of(&job.user, workspace);
             let checks = [
-                (Limit::QueuedJobs, limits.queued_jobs.map(u64::from)),
+                (
+                    Limit::QueuedJobs,
+                    limits
+                        .queued_jobs
+                        .filter(|_| wanted.queued_jobs > 0)
+                        .map(u64::from),
+                ),
                 (
                     Limit::Bytes,
                     limits.stored_mib.map(|mib| u64::from(mib) * MIB),

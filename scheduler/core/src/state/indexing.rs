@@ -126,6 +126,19 @@ impl State {
         totals.subtract(&job.user, workspace, Amount::stored(job.size, is_sealed));
     }
 
+    /// Changes what an unfinished job counts against its user's limit.
+    pub(crate) fn resize_job(&mut self, name: &str, growth: i32) {
+        if growth != 0
+            && let Some(job) = self.jobs.get_mut(name)
+            && let Some(size) = &mut job.size
+        {
+            let (totals, workspace) = (&mut self.indexes.user_totals, workspace_of(name));
+            totals.subtract(&job.user, workspace, Amount::stored(Some(*size), false));
+            size.spec_bytes = size.spec_bytes.saturating_add_signed(growth);
+            totals.add(&job.user, workspace, Amount::stored(Some(*size), false));
+        }
+    }
+
     fn note_job(&mut self, name: &Arc<str>, kept: SharedJob) {
         let job = kept.model();
         let waits = job.execution_state() == ExecutionState::Queued;

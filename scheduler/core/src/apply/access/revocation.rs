@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 
-use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, Origin, Role};
+use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, Origin};
 use trainyard_shared::job::accessors::detail;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::TerminateCause;
@@ -17,6 +17,7 @@ use crate::model::levels::Feature;
 use crate::model::outcome::Refusal;
 use crate::rules::access::Lapsed;
 use crate::rules::access::credentials::issuers;
+use crate::rules::job_admission::Bar;
 use crate::state::State;
 
 impl State {
@@ -73,7 +74,7 @@ impl State {
             return;
         }
         let is_theirs = |job: &Job| users.binary_search(&job.user.as_str()).is_ok();
-        for name in self.queued_jobs(|job| is_theirs(job) && self.lacks_role(job)) {
+        for name in self.queued_jobs(|job| is_theirs(job) && self.missing_role(job).is_some()) {
             self.hold(context, &name);
         }
     }
@@ -90,7 +91,7 @@ impl State {
             clusters_of(job).any(|it| it == cluster)
                 && guests.iter().any(|it| it == workspace_of(&job.name))
         };
-        for name in self.queued_jobs(|job| is_affected(job) && self.lacks_role(job)) {
+        for name in self.queued_jobs(|job| is_affected(job) && self.missing_role(job).is_some()) {
             self.hold(context, &name);
         }
     }
@@ -103,13 +104,14 @@ impl State {
         else {
             return;
         };
-        if self.is_orphan(job) {
-            let user = job.user.clone();
-            self.cancel_orphan(context, name, &user);
-        } else if self.is_user_suspended(&job.user) {
-            self.hold_for_suspension(context, name);
-        } else if self.lacks_role(job) {
-            self.hold(context, name);
+        match self.bar(job) {
+            Some(Bar::Deleted) => {
+                let user = job.user.clone();
+                self.cancel_orphan(context, name, &user);
+            }
+            Some(Bar::Suspended) => self.hold_for_suspension(context, name),
+            Some(Bar::NoRole | Bar::NoCluster) => self.hold(context, name),
+            None => {}
         }
     }
 
@@ -122,15 +124,6 @@ impl State {
             .collect();
         jobs.sort_by_key(|(_, job)| Reverse(job.sequence));
         jobs.iter().map(|(name, _)| name.to_string()).collect()
-    }
-
-    /// Users that the log does not know have lost nothing.
-    pub(super) fn lacks_role(&self, job: &Job) -> bool {
-        let rights = self.rights(&job.user, false);
-        let workspace = workspace_of(&job.name);
-        self.user(&format!("users/{}", job.user)).is_some()
-            && !(rights.include(Role::Contributor, workspace)
-                && clusters_of(job).all(|cluster| self.may_use(&job.user, workspace, cluster)))
     }
 
     fn hold(&mut self, context: &mut Context, name: &str) {

@@ -62,7 +62,7 @@ impl State {
         let jobs = self.jobs.all_models();
         let held = jobs.filter(|(_, job)| job.held_by_suspension && job.user == last_segment(name));
         // The user may have lost a role meanwhile.
-        let held = held.map(|(name, job)| (name.to_string(), self.lacks_role(job)));
+        let held = held.map(|(name, job)| (name.to_string(), self.missing_role(job).is_some()));
         for (name, stays_held) in held.collect::<Vec<_>>() {
             if let Some(job) = self.jobs.get_mut(&name) {
                 (job.held, job.held_by_suspension) = (stays_held, false);

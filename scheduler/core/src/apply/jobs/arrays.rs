@@ -25,9 +25,9 @@ use crate::apply::context::{Applied, Context, Prepared, incomplete, parse};
 use crate::model::job::member_uid;
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
+use crate::rules::job_admission::Request;
 use crate::state::State;
 use crate::state::bulk_insert::PendingInserts;
-use crate::state::index::user_totals::Amount;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::jobs::variables::{Changed, Variables};
 
@@ -177,7 +177,7 @@ impl State {
             None => self.single_members(context, &wanted)?,
         };
         self.check_array_name(name.as_str())?;
-        self.admit_for_user(template, Amount::submitted(size, job_size))?;
+        self.admit_job(&context.user, template, Request::create(size, job_size))?;
         Ok(Prepared::New(Box::new(NewArray {
             name,
             answer: CreateJobArrayResponse {

@@ -12,6 +12,7 @@ use crate::apply::jobs::changes::{CLUSTER, CLUSTERS, CONSTRAINTS, HELD, PRIORITY
 use crate::apply::jobs::running::{can_requeue_while_stopping, only_limits};
 use crate::model::levels::{COMMENT, DISPLAY_NAME};
 use crate::model::outcome::{Refusal, Reply};
+use crate::rules::job_admission::Request;
 use crate::state::State;
 
 impl State {
@@ -83,6 +84,14 @@ impl State {
                 if checked.is_none() || update.update_mask.iter().any(|mask| !mask.paths.is_empty())
                 {
                     self.apply_update(context, &update)?;
+                }
+                if change.user_hold {
+                    // The job stays held, without the operator's hold.
+                    self.record_admission(
+                        &context.user,
+                        name,
+                        Request::default().holding(Some(false)),
+                    );
                 }
                 if let Some(checked) = checked {
                     self.change_request(context, name, checked);

@@ -15,6 +15,7 @@ use crate::apply::jobs::running::check_update;
 use crate::model::job::{has_secrets, is_batch_job, is_early, is_over, order_key};
 use crate::model::levels::{COMMENT, DISPLAY_NAME, Feature};
 use crate::model::outcome::{Refusal, Reply};
+use crate::rules::job_admission::Request;
 use crate::state::State;
 use crate::state::index::user_totals::Amount;
 use crate::state::scripts::KEPT_DAYS;
@@ -105,7 +106,6 @@ impl State {
             self.check_release(context, &job)?;
         }
         let before = job.spec.clone().unwrap_or_default();
-        drop(job);
         let mut spec = before.clone();
         if let Some(clusters) = clusters {
             set_clusters(&mut spec, clusters);
@@ -124,7 +124,17 @@ impl State {
             let message = "must not be empty for a singleton; write a name";
             return Err(Refusal::invalid_field(name, "displayName", message));
         }
+        if is_renamed {
+            spec.display_name = given.display_name;
+        }
+        if has(COMMENT) {
+            spec.comment = given.comment;
+        }
+        let request = Request::change(&job, &spec, None).holding(has(HELD).then_some(wanted.held));
+        self.admit_job(&context.user, &job, request)?;
+        drop(job);
         self.leave_queue(name);
+        self.record_admission(&context.user, name, request);
         let mut sequence = 0;
         if let Some(job) = self.jobs.get_mut(name) {
             sequence = job.sequence;
@@ -135,12 +145,7 @@ impl State {
                 (job.held, job.held_by_suspension) = (wanted.held, false);
             }
             let stored = job.spec.get_or_insert_default();
-            if is_renamed {
-                stored.display_name = given.display_name;
-            }
-            if has(COMMENT) {
-                stored.comment = given.comment;
-            }
+            (stored.display_name, stored.comment) = (spec.display_name, spec.comment);
             // The names that the user gave no longer describe the job.
             if let Some(settings) = &mut stored.slurm_settings {
                 if (&stored.cluster, &stored.clusters) != (&spec.cluster, &spec.clusters) {
@@ -269,14 +274,17 @@ impl State {
                 ));
             }
         };
-        self.admit_jobs(name, 1)?;
         let counted = Amount::stored(job.size, self.jobs.model(name).is_none());
-        self.admit_for_user(&job, Amount::submitted(1, job.size).minus(counted))?;
+        let request = Request::change(&job, &spec, None)
+            .adding(Amount::submitted(1, job.size).minus(counted))
+            .holding(Some(hold));
+        self.admit_job(&context.user, &job, request)?;
         waiting_for.extend(self.singleton_wait(&job, true));
         let has_number = job.number > 0;
         drop(job);
         let number = (!has_number).then(|| self.take_numbers(1));
         self.reopen_job(name);
+        self.record_admission(&context.user, name, request);
         if let Some(job) = self.jobs.get_mut(name) {
             job.number = number.unwrap_or(job.number);
             if self.level.has(Feature::QUARANTINE) {

@@ -55,10 +55,10 @@ use crate::model::subtasks;
 use crate::model::wording;
 use crate::model::{attempt, cause, restarts, retry};
 use crate::model::{goodput, stops};
+use crate::rules::job_admission::Request;
 use crate::rules::scaling::is_deleting;
 use crate::rules::{job_limits, resolve};
 use crate::state::State;
-use crate::state::index::user_totals::Amount;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::jobs::variables::Variables;
 
@@ -85,8 +85,7 @@ impl State {
         let size = self.job_size(&spec, &command.secrets, &[]);
         let (parsed, number) = self.numbered(parsed, 1, command.append_number)?;
         let job = self.new_job(context, &parsed, wanted.uid.clone(), spec, wanted)?;
-        self.admit_jobs(&job.name, 1)?;
-        self.admit_for_user(&job, Amount::submitted(1, size))?;
+        self.admit_job(&context.user, &job, Request::create(1, size))?;
         Ok(Prepared::New(Box::new(Job {
             number,
             size,

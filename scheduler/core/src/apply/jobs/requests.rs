@@ -11,6 +11,7 @@ use crate::apply::context::{Context, parse};
 use crate::apply::jobs::array_dependencies;
 use crate::apply::jobs::dependencies::Waits;
 use crate::model::outcome::Refusal;
+use crate::rules::job_admission::Request;
 use crate::state::State;
 
 /// Most dependents that the search for a cycle follows. One command may change a thousand jobs.
@@ -22,6 +23,7 @@ pub(super) struct Checked {
     /// With the resource names of its dependencies.
     request: Option<RequestChange>,
     waiting_for: Option<Vec<String>>,
+    admitted: Request,
 }
 
 impl State {
@@ -49,9 +51,20 @@ impl State {
             max_running_jobs: change.max_running_jobs,
             request: change.request.as_deref().cloned(),
             waiting_for: None,
+            admitted: Request::default(),
+        };
+        let admit = |checked: Checked| {
+            let mut spec = job.spec.clone().unwrap_or_default();
+            rewrite(&mut spec, checked.request.clone().unwrap_or_default());
+            let admitted = Request::change(job, &spec, checked.max_running_jobs);
+            self.admit_job(&context.user, job, admitted)?;
+            Ok(Some(Checked {
+                admitted,
+                ..checked
+            }))
         };
         let (Some(request), Some(spec)) = (&mut checked.request, &job.spec) else {
-            return Ok(Some(checked));
+            return admit(checked);
         };
         if self.indexes.runs.contains(name) {
             return Err(refusal(
@@ -100,7 +113,7 @@ impl State {
             }
             checked.waiting_for = Some(jobs);
         }
-        Ok(Some(checked))
+        admit(checked)
     }
 
     /// Refuses dependencies that wait for the job themselves, directly or through other jobs.
@@ -134,6 +147,7 @@ impl State {
 
     pub(super) fn change_request(&mut self, context: &mut Context, name: &str, checked: Checked) {
         self.leave_queue(name);
+        self.record_admission(&context.user, name, checked.admitted);
         let mut spec = self.jobs.get_mut(name).and_then(|job| job.spec.take());
         if let Some((spec, request)) = spec.as_mut().zip(checked.request) {
             let has_memory = request.memory_mib.is_some();

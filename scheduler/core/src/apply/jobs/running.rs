@@ -19,6 +19,7 @@ use crate::model::job::{DEFAULT_WALL_CLOCK_S, workspace_of};
 use crate::model::levels::{COMMENT, DISPLAY_NAME, Feature};
 use crate::model::outcome::Refusal;
 use crate::model::stops;
+use crate::rules::job_admission::Request;
 use crate::rules::node_reservations;
 use crate::state::State;
 
@@ -50,6 +51,11 @@ impl State {
                 set_state(job, ExecutionState::Queued, context);
             }
         }
+        self.record_admission(
+            &context.user,
+            name,
+            Request::default().holding(hold.then_some(true)),
+        );
         // A preemption stays one.
         let attempt = self.last_attempt_mut(name);
         if let Some(attempt) = attempt.filter(|it| it.outcome() != AttemptOutcome::Preempted) {

@@ -246,6 +246,9 @@ impl Feature {
     /// node exits first.
     pub const COMMON_NODES: Self = Self(19);
 
+    /// Changes, releases and retries are admitted like new jobs, and an operator's decisions last.
+    pub const JOB_ADMISSION: Self = Self(20);
+
     /// A workspace names its default storage.
     pub const DEFAULT_STORAGE: Self = Self(20);
     /// The refusal of a managed file server names both packages.

@@ -287,6 +287,7 @@ fn is_alike(state: &State, row: &JobSummary, new: &JobSummary, job: &Job) -> boo
             first.sequence == job.sequence
                 && first.attempts.is_empty()
                 && (first.held, &first.waiting_for) == (job.held, &job.waiting_for)
+                && first.held_by_operator == job.held_by_operator
                 && settings(first) == settings(job)
                 && begin_time(first) == begin_time(job)
                 && clusters_of(first).eq(clusters_of(job))

@@ -60,6 +60,7 @@ pub(super) fn summary(state: &State, job: &Job, request: &ListJobSummariesReques
             error => error.map(|error| error.code.clone()).unwrap_or_default(),
         },
         ended_by: job.ended_by.clone(),
+        held_by_operator: job.held_by_operator,
         restart_count: earlier.last().map_or(0, |attempt| attempt.number),
         details: request
             .include_details

@@ -284,6 +284,8 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         ended_by,
         held,
         held_by_suspension,
+        held_by_operator,
+        operator_limits,
         awaits_recovery,
         awaits_begin_time,
         // Never stored.
@@ -327,6 +329,8 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         && *ended_by == other.ended_by
         && *held == other.held
         && *held_by_suspension == other.held_by_suspension
+        && *held_by_operator == other.held_by_operator
+        && *operator_limits == other.operator_limits
         && *awaits_recovery == other.awaits_recovery
         && *awaits_begin_time == other.awaits_begin_time
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{JobRow, SearchJobsResponse};
+use trainyard_shared::job::log_metrics::Score;
 
 use crate::model::digest::Digest;
 use crate::model::job::workspace_of;
@@ -99,7 +100,8 @@ impl Texts {
 
 impl Search {
     /// Starts a search. `samples` give the utilisation of running jobs.
-    pub fn new(query: SearchQuery, samples: Samples, now: Timestamp) -> Self {
+    pub fn new(mut query: SearchQuery, samples: Samples, now: Timestamp) -> Self {
+        query.folds_arrays &= !matches!(query.order.column, Column::Metric(_));
         Self {
             query,
             samples,
@@ -184,7 +186,7 @@ impl Search {
         }
         self.rows += 1;
         let entry = Entry {
-            key: self.key(&digest, slot),
+            key: self.key(name, &digest, slot),
             order: facts.order,
             name: Arc::clone(name),
             is_of_array: !digest.array.is_empty(),
@@ -195,7 +197,7 @@ impl Search {
         }
     }
 
-    fn key(&mut self, digest: &Digest<&str>, slot: Slot<'_>) -> Key {
+    fn key(&mut self, name: &str, digest: &Digest<&str>, slot: Slot<'_>) -> Key {
         match &self.query.order.column {
             Column::CreationTime | Column::Name => Key::Missing,
             Column::User => self.texts.key(digest.user),
@@ -210,6 +212,10 @@ impl Search {
                     Err(_) => self.texts.key(value),
                 }
             }
+            Column::Metric(metric) => slot
+                .job(name)
+                .and_then(|job| Score::of(&job, metric, !self.query.order.descending))
+                .map_or(Key::Missing, |score| Key::Score(Box::new(score))),
             column => {
                 total_key(column, &Totals::of(&digest.facts, &self.now)).unwrap_or(Key::Missing)
             }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use trainyard_shared::job::accessors::array_name;
+use trainyard_shared::job::log_metrics::Score;
 use trainyard_shared::job::sweep::PREFIX;
 use trainyard_shared::names::last_segment;
 
@@ -24,6 +25,8 @@ pub(super) enum Column {
     Loss,
     /// The environment variable of a sweep parameter.
     Parameter(String),
+    /// The best value of a printed metric.
+    Metric(String),
 }
 
 const COLUMNS: [(&str, Column); 10] = [
@@ -43,7 +46,7 @@ const COLUMNS: [(&str, Column); 10] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SearchOrder {
     pub(super) column: Column,
-    descending: bool,
+    pub(super) descending: bool,
 }
 
 /// A row's value in the sorted column.
@@ -51,6 +54,7 @@ pub struct SearchOrder {
 pub(super) enum Key {
     Number(f64),
     Text(Arc<str>),
+    Score(Box<Score>),
     /// The row has no value, or the order needs none.
     Missing,
 }
@@ -98,10 +102,13 @@ impl SearchOrder {
         let known = COLUMNS.into_iter().find(|(name, _)| *name == field);
         let parameter = field.strip_prefix("parameter.");
         let parameter = parameter.map(|name| Column::Parameter(format!("{PREFIX}{name}")));
-        match known.map(|(_, column)| column).or(parameter) {
+        let metric = field
+            .strip_prefix("metric.")
+            .map(|name| Column::Metric(name.to_owned()));
+        match known.map(|(_, column)| column).or(parameter).or(metric) {
             Some(column) => Ok(Self { column, descending }),
             None => Err(format!(
-                "jobs cannot be sorted by this field; use one of {}, parameter.NAME",
+                "jobs cannot be sorted by this field; use one of {}, parameter.NAME, metric.NAME",
                 COLUMNS.map(|(name, _)| name).join(", ")
             )),
         }
@@ -121,8 +128,9 @@ impl SearchOrder {
             (_, _, Key::Missing) => Ordering::Less,
             (_, Key::Number(one), Key::Number(other)) => directed(one.total_cmp(other)),
             (_, Key::Text(one), Key::Text(other)) => directed(one.cmp(other)),
-            (_, Key::Number(_), Key::Text(_)) => directed(Ordering::Less),
-            (_, Key::Text(_), Key::Number(_)) => directed(Ordering::Greater),
+            (_, Key::Score(one), Key::Score(other)) => one.rank(other),
+            (_, Key::Number(_), _) => directed(Ordering::Less),
+            _ => directed(Ordering::Greater),
         };
         first
             .then(other.order.0.cmp(&one.order.0))

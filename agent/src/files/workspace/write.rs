@@ -7,10 +7,11 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg, OFlag, openat, renameat};
-use nix::sys::stat::{Mode, SFlag, fchmod, fstat};
+use nix::fcntl::{AtFlags, Flock, FlockArg, OFlag, openat, renameat};
+use nix::sys::stat::{Mode, SFlag, fchmod, fstat, fstatat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use ring::digest::{SHA256, digest};
 use tonic::Code;
@@ -22,6 +23,8 @@ use super::attributes;
 use super::channel::{Abort, AgentChannel, Failure};
 use super::common::{digest_of, parent};
 use super::stale::{self, PART};
+
+const LOCK_PAUSE: Duration = Duration::from_millis(200);
 
 /// The name of a file with this content until it is complete.
 pub(super) fn part_of(name: &Path, sha256: &[u8]) -> PathBuf {
@@ -42,9 +45,14 @@ pub(super) fn open_part(
         OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
     let file = openat(directory, part, flags, mode);
     let file = file.map_err(|error| Failure::at(path, &error.into()))?;
+    // The previous holder of the lock may have given the file its final name.
+    let is_still_part = |file: &File| {
+        let named = fstatat(directory, part, AtFlags::AT_SYMLINK_NOFOLLOW);
+        named.map(|status| status.st_ino) == fstat(file).map(|status| status.st_ino)
+    };
     match Flock::lock(File::from(file), FlockArg::LockExclusiveNonblock) {
-        Ok(file) => Ok(file),
-        Err((_, Errno::EWOULDBLOCK)) => {
+        Ok(file) if is_still_part(&file) => Ok(file),
+        Ok(_) | Err((_, Errno::EWOULDBLOCK)) => {
             let text = format!(
                 "{} is being written by another request; try again when that request has finished",
                 path.display()
@@ -56,6 +64,24 @@ pub(super) fn open_part(
 }
 
 pub(super) fn write(
+    storage: &OwnedFd,
+    path: &Path,
+    asked: &StorageWrite,
+    channel: &mut AgentChannel,
+) -> Result<(), Abort> {
+    loop {
+        match try_write(storage, path, asked, channel) {
+            // The other request has the same bytes. It finishes the file, or leaves a part to resume.
+            Err(Abort::Failed(failure)) if failure.code == Code::Aborted => {
+                std::thread::sleep(LOCK_PAUSE);
+                channel.report_progress(0)?;
+            }
+            result => return result,
+        }
+    }
+}
+
+fn try_write(
     storage: &OwnedFd,
     path: &Path,
     asked: &StorageWrite,

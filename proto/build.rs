@@ -17,6 +17,7 @@ const RARE: &[&str] = &[
     "constraints",
     "node_selector",
     "notifications",
+    "context",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

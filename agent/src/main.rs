@@ -153,6 +153,7 @@ fn main() -> ExitCode {
         Some("store") => return perform(Role::Store),
         Some(bucket::SUBCOMMAND) => return bucket::main(),
         Some("mpi") => return trainyard_agent::process::mpi::main(),
+        Some("unpack") => return trainyard_agent::files::context::main(std::env::args().skip(2)),
         Some("hold") => return trainyard_agent::container::hold(),
         Some("call") => {
             return trainyard_agent::attempt::remote_run::call::main(std::env::args_os().skip(2));

@@ -35,7 +35,6 @@ mod help;
 mod input;
 mod output;
 mod remote_exec;
-mod results;
 mod storage;
 #[cfg(test)]
 mod testing;

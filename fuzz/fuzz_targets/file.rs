@@ -43,13 +43,7 @@ fuzz_target!(|text: &str| {
     let text = &inflate(text);
     for format in [Format::Json, Format::Yaml] {
         if let Some(job) = judge(text, file::job_file("f", text, format)) {
-            let violations = validate::job(&job.message);
-            assert!(
-                violations
-                    .iter()
-                    .all(|violation| violation.field == "cluster"),
-                "{violations:?}"
-            );
+            assert_eq!(validate::draft(&job.message), []);
             if let Some(sweep) = &job.sweep
                 && sweep::size(sweep).is_ok_and(|size| size < 100)
             {

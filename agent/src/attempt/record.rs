@@ -70,6 +70,8 @@ pub struct Progress {
     pub container_directory: String,
     /// Whose `mpirun` the job has, once it was asked.
     pub mpi: Option<String>,
+    /// The `PATH` of the account's login shell, once it was asked.
+    pub login_path: Option<String>,
     /// What is kept of its working directory.
     #[serde(default)]
     pub left: Option<KeptFiles>,
@@ -367,6 +369,7 @@ pub fn begin(dir: &Path, assignment: &Assignment) -> io::Result<()> {
     }
     if let Some(spec) = &mut stored.spec {
         spec.secrets.clear();
+        spec.caller_environment.clear();
         if let Some(slurm) = &mut spec.slurm_settings {
             slurm.script.clear();
             slurm.environment.clear();

@@ -218,6 +218,7 @@ pub(super) mod tests {
             tools: Tools {
                 dir: "/d/tools".into(),
                 loader: None,
+                original: None,
             },
             gpus: true,
             own_gpus: None,

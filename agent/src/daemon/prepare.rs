@@ -165,6 +165,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         link_dir: link_dir(),
         traces: traces.ratio(),
         site: Site {
+            login_path: None,
             environment,
             job_socket: config.job_credentials.then(|| dirs.job_socket()),
             inherited: allocation::environment(),

@@ -4,6 +4,7 @@
 //! Only helper processes with the user's rights touch these files. The daemon itself reads nothing
 //! but its spool.
 
+pub mod context;
 pub(crate) mod execution_log;
 pub mod job;
 pub mod reader;

@@ -49,6 +49,7 @@ pub use error::LaunchError;
 pub(crate) use exec::{program_of, visit, words};
 pub(crate) use preflight::PreflightRequest;
 pub use preflight::{Preflight, default_python};
+pub(crate) use preparation::login_path;
 pub use preparation::preparation;
 pub(crate) use remote::remote;
 pub(crate) use shm::wanted as wanted_shm;

@@ -1,28 +1,98 @@
 //! The job preparation: a command for bash on every node, before the toolkit starts anywhere.
+//! It begins by unpacking the job's context.
 
-use trainyard_proto::v1::Assignment;
+use trainyard_proto::v1::{Assignment, JobContext, UnpackPlace};
+use trainyard_shared::job::files::WORKDIR;
+use trainyard_shared::job::remote_storage::bucket_of;
+use trainyard_shared::job::storage::archive_path;
 
 use super::shell;
 use super::task_plan::{Purpose, TaskPlan};
 use crate::layout::Layout;
+use crate::layout::environment::{expand, quote};
 
 /// The preparation of this node, if the job has one.
 #[must_use]
 pub fn preparation(assignment: &Assignment, layout: &Layout) -> Option<TaskPlan> {
-    let settings = assignment.spec.as_ref()?.job_preparation.as_ref()?;
-    if settings.command_line.trim().is_empty() {
-        return None;
-    }
+    let spec = assignment.spec.as_ref()?;
+    let own = spec
+        .job_preparation
+        .as_ref()
+        .map(|own| &own.command_line)
+        .filter(|line| !line.trim().is_empty());
+    let line = match &spec.context {
+        Some(context) => with_context(context, &assignment.user, layout, own),
+        None => own?.clone(),
+    };
     let (stdout, stderr) = layout.preparation_files();
     Some(TaskPlan {
         name: "job_prep".to_owned(),
         node_index: layout.node_index,
-        argv: shell::bash(settings.command_line.clone()),
+        argv: shell::bash(line),
         env: layout.task_environment(&[]),
         cwd: (&layout.job_root).into(),
         purpose: Purpose::Work,
         stdout,
         stderr,
+        input: false,
+    })
+}
+
+/// Runs [`crate::files::context`], and then the job's `own` preparation in the working directory.
+fn with_context(context: &JobContext, user: &str, layout: &Layout, own: Option<&String>) -> String {
+    let (variables, place) = (layout.environment(), layout.work_dir.to_string());
+    let archive = format!(
+        "{}/{}",
+        expand(&context.storage, &variables),
+        archive_path(user, &context.sha256)
+    );
+    let mut words = vec![archive, context.sha256.clone(), place.clone()];
+    words.extend(context.import_hook.then(|| "--import-hook".to_owned()));
+    let mut rest = format!("cd -P {} || exit\n", quote(&place));
+    rest.extend(own.map(|own| format!("(:\n{own}\n) || exit\n")));
+    if context.unpack_on() != UnpackPlace::Node {
+        let shared = expand(&format!("$AZ_BATCHAI_OUTPUT_{WORKDIR}"), &variables);
+        let lock = format!("{shared}/../.context/attempt-{}", layout.attempt);
+        words.push(format!("--shared={shared}"));
+        // An object store has no locks, so only the first node prepares the directory there.
+        let mut buckets = layout
+            .volumes
+            .iter()
+            .filter(|mount| bucket_of(&mount.volume).is_some());
+        let volume = layout
+            .output_dir(WORKDIR)
+            .and_then(|path| layout.volume_of(path));
+        if layout.node_index > 0 && buckets.any(|mount| Some(&mount.target) == volume) {
+            rest.clear();
+        } else {
+            words.push(format!("--claim={lock}/{}", layout.node));
+            rest += &format!(": >{}/.done", quote(&lock));
+        }
+    }
+    let words: Vec<String> = words.iter().map(|word| quote(word)).collect();
+    // The job's libraries may not suit this program.
+    format!(
+        "LD_PRELOAD= {} unpack {} || exit\n{rest}",
+        layout.agent_command,
+        words.join(" ")
+    )
+}
+
+/// Asks the account's login shell for its `PATH`, unless the job brings its own.
+pub(crate) fn login_path(assignment: &Assignment, layout: &Layout) -> Option<TaskPlan> {
+    const ASK: &str = r#"shell=$(getent passwd $UID); exec -l "${shell##*:}" -c 'echo; env' 2>&1"#;
+    let spec = assignment.spec.as_ref()?;
+    let has_own =
+        spec.inherit_environment || spec.slurm_settings.is_some() || !assignment.image.is_empty();
+    (!has_own && layout.user.home.is_some()).then(|| TaskPlan {
+        name: "login-path".to_owned(),
+        node_index: layout.node_index,
+        argv: shell::bash(format!("timeout 10 grep -am1 ^PATH= < <({ASK})")),
+        env: layout.environment(),
+        cwd: (&layout.job_root).into(),
+        purpose: Purpose::Service,
+        stdout: String::new(),
+        stderr: String::new(),
         input: false,
     })
 }

@@ -71,6 +71,8 @@ pub struct NodeFacts {
 /// See [`NodeFacts::site`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Site {
+    /// The `PATH` of the account's login shell, once it was asked.
+    pub login_path: Option<String>,
     /// The setting `environment`, before expansion.
     pub environment: Environment,
     /// In a private site: the variables of its batch script, for jobs without a container.

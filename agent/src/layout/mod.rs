@@ -46,6 +46,7 @@
 //! because the rendezvous files of the previous attempt would mislead its ranks.
 
 mod apptainer;
+pub(crate) mod caller;
 pub(crate) mod conflicts;
 mod dirs;
 pub mod environment;
@@ -149,6 +150,8 @@ pub struct Layout {
     pub programs: PathBuf,
     /// Text of `trainyard-run`; `None`: there is no other node to run anything on.
     pub run_program: Option<String>,
+    /// Words for a shell that start this program in the job.
+    pub agent_command: String,
     /// Socket by which it reaches the agent.
     pub run_socket: PathBuf,
     /// State of the attempt.
@@ -242,6 +245,11 @@ impl Layout {
                 .as_ref()
                 .filter(|_| several_nodes)
                 .map(|tools| run_program(tools, &job_root)),
+            agent_command: facts
+                .tools
+                .as_ref()
+                .map(|tools| tools.command_in(facts.image.is_some()))
+                .unwrap_or_default(),
             run_socket: job_root.join(RUN_SOCKET),
             state_dir: dirs.state_dir(&uid, attempt),
             spool_dir: dirs.spool_dir(&uid, attempt),
@@ -275,6 +283,7 @@ impl Layout {
         layout.plan_volumes(assignment, facts.isolation.private.mounts);
         layout.mount_targets = layout.targets(assignment)?;
         let mut environment = layout.base_environment(assignment, facts);
+        caller::add(&mut environment, spec, facts);
         layout.resolve_paths(assignment, facts.isolation.sharing, &mut environment)?;
         layout.environment = PackedEnvironment::new(&environment);
         Ok(layout)

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use nix::fcntl::{AT_FDCWD, AtFlags};
+use nix::sys::statvfs::{FsFlags, statvfs};
 use trainyard_shared::job::shell::quote;
 
 use crate::os::file::replace;
@@ -56,6 +57,8 @@ pub struct Tools {
     pub dir: PathBuf,
     /// File name of the loader; `None`: the program needs none.
     pub loader: Option<String>,
+    /// The installed program, if the directory is mounted with `noexec`.
+    pub original: Option<PathBuf>,
 }
 
 impl Tools {
@@ -77,7 +80,13 @@ impl Tools {
                 loader = Some(name.to_owned());
             }
         }
-        let tools = Tools { dir, loader };
+        let is_noexec = statvfs(&dir)?.flags().contains(FsFlags::ST_NOEXEC);
+        let original = is_noexec.then(std::env::current_exe).transpose()?;
+        let tools = Tools {
+            dir,
+            loader,
+            original,
+        };
         let script = tools.bash_env();
         if !fs::read(&script).is_ok_and(|text| text == BASH_ENV.as_bytes()) {
             replace(&script, BASH_ENV.as_bytes())?;
@@ -95,6 +104,12 @@ impl Tools {
     #[must_use]
     pub fn command(&self) -> String {
         self.command_of(PROGRAM)
+    }
+
+    /// As [`Self::command`], and also for a job on a host that cannot run the copy.
+    pub(crate) fn command_in(&self, container: bool) -> String {
+        let original = self.original.as_ref().filter(|_| !container);
+        original.map_or_else(|| self.command(), |path| quote(&path.to_string_lossy()))
     }
 
     /// The directory with `trainyard` for containers.
@@ -140,9 +155,11 @@ impl Tools {
         place(&original, &copy).map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", original.display()))
         })?;
-        let flags = nix::sys::statvfs::statvfs(&self.dir)?.flags();
-        let is_noexec = flags.contains(nix::sys::statvfs::FsFlags::ST_NOEXEC);
-        let target = if is_noexec { original } else { copy };
+        let target = if self.original.is_some() {
+            original
+        } else {
+            copy
+        };
         let directories = [self.slurm_bin(false), self.slurm_bin(true)];
         let state = || {
             Some((

@@ -92,6 +92,7 @@ impl Host {
             tools: Tools {
                 dir: self.folder.path().to_owned(),
                 loader: None,
+                original: None,
             },
             gpus: false,
             own_gpus: None,

@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use clap::ValueEnum;
 use toml::{Table, Value};
 use trainyard_runtime::client::discovery::{self, DEFAULTS_FILE};
+use trainyard_runtime::client::site_file;
 
 use crate::args::GlobalArgs;
 use crate::error::Error;
@@ -29,10 +30,18 @@ pub(crate) enum Key {
     Cluster,
     // The directory on the nodes for the logs of `trainyard run`.
     Logs,
+    // Whether `trainyard run` implies `--here`.
+    Here,
 }
 
 /// In display order.
-pub(crate) const KEYS: [Key; 4] = [Key::Workspace, Key::Experiment, Key::Cluster, Key::Logs];
+pub(crate) const KEYS: [Key; 5] = [
+    Key::Workspace,
+    Key::Experiment,
+    Key::Cluster,
+    Key::Logs,
+    Key::Here,
+];
 
 impl Key {
     /// The key's name in the file.
@@ -42,6 +51,7 @@ impl Key {
             Self::Experiment => "experiment",
             Self::Cluster => "cluster",
             Self::Logs => "logs",
+            Self::Here => "here",
         }
     }
 
@@ -78,11 +88,39 @@ fn read(path: &Path) -> Result<Table, Error> {
     discovery::read_defaults(path).map_err(|error| Error::failure(error.to_string()))
 }
 
-/// The key's value from the environment, or else from the file.
+/// The key's value from the environment, or else from the user's file, or else from the host's.
 pub(crate) fn get(key: Key) -> Result<Option<String>, Error> {
-    match key.of_environment() {
-        Some(value) => Ok(Some(value)),
-        None => Ok(text(&table()?, key)),
+    Ok(find(key)?.map(|(value, _)| value))
+}
+
+/// The key's value, and where it is set.
+pub(crate) fn find(key: Key) -> Result<Option<(String, String)>, Error> {
+    if let Some(value) = key.of_environment() {
+        return Ok(Some((value, key.variable())));
+    }
+    // Whether the nodes see its directories is a property of the host.
+    let of_host = path()
+        .filter(|_| key == Key::Here)
+        .map(|_| Path::new(site_file::DIR).join(DEFAULTS_FILE));
+    for file in path()
+        .into_iter()
+        .chain(of_host.as_deref().filter(|file| file.exists()))
+    {
+        if let Some(value) = text(&read(file)?, key) {
+            return Ok(Some((value, file.display().to_string())));
+        }
+    }
+    Ok(None)
+}
+
+/// Parses the value of [`Key::Here`].
+pub(crate) fn switch(value: &str) -> Result<bool, Error> {
+    match value {
+        "true" | "1" => Ok(true),
+        "false" | "0" => Ok(false),
+        _ => Err(Error::usage(format!(
+            "the setting `here` must be true or false, not {value:?}"
+        ))),
     }
 }
 
@@ -99,8 +137,11 @@ pub(crate) fn experiment(workspace: Option<&str>) -> Result<Option<String>, Erro
 
 /// The key's value in `table`, unless it is empty.
 pub(crate) fn text(table: &Table, key: Key) -> Option<String> {
-    let value = table.get(key.name()).and_then(Value::as_str);
-    value.filter(|value| !value.is_empty()).map(str::to_owned)
+    match table.get(key.name())? {
+        Value::String(text) if !text.is_empty() => Some(text.clone()),
+        Value::Boolean(is_on) => Some(is_on.to_string()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub(crate) struct KeyArg {
 #[command(
     after_help = "workspace   workspace for all commands\nexperiment  experiment for all commands; `trainyard run` creates it if \
         needed\ncluster     cluster for new jobs\nlogs        directory on the nodes under which `trainyard run` stores job \
-        logs\n\nFlags and the environment variables TRAINYARD_WORKSPACE, TRAINYARD_EXPERIMENT, TRAINYARD_CLUSTER and TRAINYARD_LOGS \
+        logs\nhere        true if `trainyard run` implies --here\n\nFlags and environment variables such as TRAINYARD_WORKSPACE \
         override these defaults."
 )]
 pub(crate) struct SetArgs {
@@ -88,6 +88,7 @@ fn check(key: Key, value: &str) -> Result<(), Error> {
         Key::Workspace | Key::Experiment | Key::Cluster => check_id(key.name(), value)
             .err()
             .map(|error| error.to_string()),
+        Key::Here => return defaults::switch(value).map(drop),
         Key::Logs => (!value.starts_with(['/', '$'])).then(|| {
             format!(
                 "{value:?} is not an absolute path; start it with `/` or with an environment variable"
@@ -132,7 +133,7 @@ async fn warn_if_missing(context: &Context, key: Key, value: &str) -> Result<(),
         workspace: Key::Workspace.of_environment(),
     };
     let names: Vec<String> = match key {
-        Key::Logs => return Ok(()),
+        Key::Logs | Key::Here => return Ok(()),
         Key::Workspace => {
             let all = context
                 .api()?
@@ -205,13 +206,10 @@ fn store(table: &Toml) -> Result<(), Error> {
 }
 
 fn list(context: &Context) -> Result<(), Error> {
-    let table = defaults::table()?;
-    let file = defaults::path().map_or_else(String::new, |path| path.display().to_string());
-    let found = KEYS.map(|key| {
-        let variable = key.of_environment().map(|value| (value, key.variable()));
-        let stored = || defaults::text(&table, key).map(|value| (value, file.clone()));
-        (key, variable.or_else(stored))
-    });
+    let mut found = Vec::new();
+    for key in KEYS {
+        found.push((key, defaults::find(key)?));
+    }
     let output = context.output();
     match output.format() {
         Format::Table => {

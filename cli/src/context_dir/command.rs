@@ -1,21 +1,19 @@
 //! Points a job at its context: changes the paths of scripts and configuration files in the
-//! submitted directory to those of their copies, and sets the variables that describe the context.
+//! submitted directory to those of their copies.
 //! Paths of data and results stay, because the job may mean the original.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use trainyard_proto::v1::{EnvironmentVariable, Job, JobSpec};
+use trainyard_proto::v1::{Job, JobSpec};
 use trainyard_shared::job::shell::{for_shell, quote};
+use trainyard_shared::job::storage::{IMPORT_HOOK, expanded};
 
 use super::contents::{CONFIGURATIONS, Contents, has_extension, is_source};
-use super::git::Revision;
 use super::words::{self, is_output, key_and_value};
-use crate::results::spec::IMPORT_HOOK;
 
 /// The variable with the path of the job's copy.
 const CONTEXT: &str = "TRAINYARD_CONTEXT";
-const SOURCE: &str = "TRAINYARD_CONTEXT_SOURCE";
 const COMMIT: &str = "TRAINYARD_GIT_COMMIT";
 const DIRTY: &str = "TRAINYARD_GIT_DIRTY";
 pub(super) const PYTHONPATH: &str = "PYTHONPATH";
@@ -157,45 +155,10 @@ pub(super) fn redirect(
     files
 }
 
-/// Sets the variables of the context, whose path in the job is `place`.
-pub(super) fn describe(
-    spec: &mut JobSpec,
-    place: String,
-    contents: &Contents,
-    revision: Option<Revision>,
-    has_hook: bool,
-) {
-    let mut own = vec![
-        (CONTEXT, place),
-        (SOURCE, contents.root.to_string_lossy().replace('$', "\\$")),
-    ];
-    if let Some(Revision { commit, is_dirty }) = revision {
-        own.extend([(COMMIT, commit), (DIRTY, u8::from(is_dirty).to_string())]);
-    }
-    let new = |(name, value): (&str, String)| EnvironmentVariable {
-        name: name.to_owned(),
-        value,
-    };
-    let variables = &mut spec.environment_variables;
-    variables
-        .retain(|variable| ![CONTEXT, SOURCE, COMMIT, DIRTY].contains(&variable.name.as_str()));
-    // First, so that the job's other variables can refer to them.
-    variables.splice(..0, own.into_iter().map(new));
-    if has_hook {
-        let hook = format!("${CONTEXT}/../{IMPORT_HOOK}:");
-        match variables
-            .iter_mut()
-            .rfind(|variable| variable.name == PYTHONPATH)
-        {
-            Some(variable) => variable.value.insert_str(0, &hook),
-            None => variables.push(new((PYTHONPATH, format!("{hook}${PYTHONPATH}")))),
-        }
-    }
-}
-
 /// The commit that the job's context was taken from, for `job show`. Empty if there is none.
 pub(crate) fn commit(job: &Job) -> String {
-    let value = |name| job.spec.as_ref().and_then(|spec| variable(spec, name));
+    let spec = expanded(job);
+    let value = |name| variable(&spec, name);
     match (value(COMMIT), value(DIRTY)) {
         (Some(commit), Some("0")) => format!("{commit} (clean)"),
         (Some(commit), Some("1")) => format!("{commit} (dirty: with uncommitted changes)"),

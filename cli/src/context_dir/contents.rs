@@ -5,6 +5,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use trainyard_shared::text::escape;
+
 use crate::storage::tree::{self, Entry, Kind};
 
 /// Extensions of the files that Python imports.
@@ -13,6 +15,8 @@ pub(super) const MODULES: [&str; 2] = ["py", "so"];
 pub(super) const CONFIGURATIONS: [&str; 7] = ["yaml", "yml", "json", "toml", "cfg", "ini", "gin"];
 /// Most entries of an ignored directory that are searched for modules.
 const MAX_ENTRIES: usize = 200;
+/// Most ignored entries that are named, from the top down and directories first.
+const MAX_NAMES: usize = 12;
 /// How much of a file is searched.
 const HEAD_BYTES: u64 = 256 << 10;
 
@@ -22,9 +26,8 @@ pub(super) struct Contents {
     /// The canonical path of the directory.
     pub(super) root: PathBuf,
     pub(super) included: BTreeMap<PathBuf, Entry>,
-    /// The ignored entries of included directories that are modules, directories with modules, or
-    /// configuration files.
-    pub(super) left_out: BTreeSet<PathBuf>,
+    /// The ignored entries of included directories.
+    left_out: BTreeSet<PathBuf>,
 }
 
 impl Contents {
@@ -39,27 +42,62 @@ impl Contents {
         let directories = directories
             .map(|entry| root.join(&entry.below))
             .chain([root.to_owned()]);
-        let has_modules = |path: &Path| {
-            children(path)
-                .take(MAX_ENTRIES)
-                .any(|child| has_extension(&child, &MODULES))
-        };
         let left_out = directories
-            .filter(|directory| !is_environment(directory))
             .flat_map(|directory| children(&directory))
             .filter_map(|path| Some(path.strip_prefix(root).ok()?.to_owned()))
             .filter(|path| !included.contains_key(path))
-            .filter(|path| {
-                has_extension(path, &MODULES)
-                    || has_extension(path, &CONFIGURATIONS)
-                    || has_modules(&root.join(path))
-            })
             .collect();
         Self {
             root: root.to_owned(),
             included,
             left_out,
         }
+    }
+
+    /// What was left out and Python could import.
+    pub(super) fn ignored_modules(&self) -> impl Iterator<Item = &PathBuf> {
+        self.left_out.iter().filter(|path| {
+            let path = self.root.join(path);
+            let mut entries = children(&path).take(MAX_ENTRIES).chain([path.clone()]);
+            !path.parent().is_some_and(is_environment)
+                && entries.any(|entry| has_extension(&entry, &MODULES))
+        })
+    }
+
+    /// Names what was left out. A directory whose contents are all ignored is named instead of them.
+    pub(super) fn not_sent(&self) -> Option<String> {
+        let filled: BTreeSet<&Path> = self
+            .included
+            .keys()
+            .filter_map(|path| path.parent())
+            .collect();
+        let names = self.left_out.iter().map(|path| {
+            let parent = path
+                .parent()
+                .filter(|parent| self.included.contains_key(*parent) && !filled.contains(parent));
+            let path = parent.unwrap_or(path);
+            let is_directory = self.root.join(path).is_dir();
+            let slash = if is_directory && !path.ends_with(".git") {
+                "/"
+            } else {
+                ""
+            };
+            (
+                path.iter().count(),
+                !is_directory,
+                format!("{}{slash}", path.display()),
+            )
+        });
+        let names: BTreeSet<_> = names.collect();
+        let mut shown: Vec<String> = names
+            .iter()
+            .take(MAX_NAMES)
+            .map(|(.., name)| escape::line(name).to_string())
+            .collect();
+        shown.extend(
+            (names.len() > MAX_NAMES).then(|| format!("and {} more", names.len() - MAX_NAMES)),
+        );
+        (!shown.is_empty()).then(|| format!("not sent: {}", shown.join(", ")))
     }
 
     /// Whether the job finds this path in its copy. A link out of the directory counts, because it

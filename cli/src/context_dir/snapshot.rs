@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use trainyard_proto::v1::JobSpec;
 use trainyard_runtime::copy::Flaw;
+use trainyard_shared::job::storage::IMPORT_HOOK;
 
 use super::archive::{self, Archive};
-use super::contents::{CONFIGURATIONS, Contents, has_extension};
+use super::contents::Contents;
 use super::git::{self, Revision};
 use super::{command, walk};
 use crate::error::Error;
 use crate::output::text::bytes;
-use crate::results::spec::IMPORT_HOOK;
 use crate::storage::tree::{Entry, Kind, failed};
 use crate::storage::warnings::Warnings;
 
@@ -88,10 +88,7 @@ fn pack(directory: &Path, spec: &JobSpec, secrets: &[PathBuf]) -> Result<Snapsho
     let contents = Contents::new(&root, files.clone());
     warnings.0.splice(..0, remove_secrets(&mut files, secrets));
     let has_hook = command::needs_hook(spec, &contents);
-    let modules = contents
-        .left_out
-        .iter()
-        .filter(|path| !has_extension(path, &CONFIGURATIONS));
+    let modules = contents.ignored_modules();
     let hook = [
         (
             format!("{IMPORT_HOOK}/sitecustomize.py"),

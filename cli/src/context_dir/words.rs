@@ -60,7 +60,7 @@ pub(super) fn key_and_value<'a>(before: &'a str, word: &'a str) -> (&'a str, &'a
     word.split_once('=').unwrap_or((flag, word))
 }
 
-/// Whether a flag, a key or a line of code suggests that its path is written and not read.
+/// Whether a flag or a key suggests that its path is written and not read.
 pub(super) fn is_output(key: &str) -> bool {
     const STARTS: [&str; 11] = [
         "out", "log", "save", "dump", "write", "result", "report", "export", "dest", "cache", "tee",
@@ -68,7 +68,6 @@ pub(super) fn is_output(key: &str) -> bool {
     let lower = key.to_lowercase();
     let mut parts = lower.split(|c: char| !c.is_alphabetic());
     matches!(key, ">" | "-o")
-        || key.contains("\"w") && key.contains("open(")
         || parts.any(|part| STARTS.iter().any(|start| part.starts_with(start)))
 }
 

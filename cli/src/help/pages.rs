@@ -16,7 +16,7 @@ const JOB_OPTIONS: &[Group] = &[
     ("Resources", "gpus nodes cpus memory time"),
     (
         "Code and environment",
-        "context directory image venv no-venv setup env env-file secret set",
+        "here no-here context directory image venv no-venv setup env env-file secret set",
     ),
     ("Distributed training", "torchrun mpi each-node"),
     (

@@ -241,20 +241,20 @@ impl Storage {
         }
     }
 
-    /// Uploads a file that nothing writes to, unless it is there. Returns whether the copy has the
-    /// file's attributes.
-    pub(crate) async fn put_open(
+    /// Uploads the archive of a context. Returns whether only its user can read it.
+    pub(crate) async fn put_context(
         &self,
         file: &File,
-        remote: &str,
         progress: &Progress,
     ) -> Result<bool, Error> {
+        let remote = "the context";
         let unreadable = |error: io::Error| Error::failure(format!("{remote}: {error}"));
         let (digest, _) = sha256_of(file).map_err(unreadable)?;
-        let asked = write_request(
+        let mut asked = write_request(
             &file.metadata().map_err(unreadable)?,
             digest.finish().as_ref().to_vec(),
         );
+        asked.context = true;
         // The node discards the damaged rest of an earlier upload at the first try.
         for _ in 0..2 {
             if let Some(applied) = self.put_version(file, remote, &asked, progress).await? {
@@ -442,6 +442,7 @@ fn write_request(status: &Metadata, sha256: Vec<u8>) -> StorageWrite {
         sha256,
         executable: status.permissions().mode() & 0o100 != 0,
         attributes: Some(attributes(status)),
+        context: false,
     }
 }
 

@@ -65,13 +65,14 @@ impl Progress {
 
     /// Removes the bar, and prints the summary.
     pub(crate) fn finish(&self, files: usize) {
+        note(&self.summary(files));
+    }
+
+    /// Stops the display, and returns the totals.
+    pub(crate) fn summary(&self, files: usize) -> String {
         self.stop();
-        let files = count(files as u64, "file");
-        note(&format!(
-            "{files}, {} {}",
-            bytes(self.moved.load(Ordering::Relaxed)),
-            self.verb
-        ));
+        let moved = bytes(self.moved.load(Ordering::Relaxed));
+        format!("{}, {moved} {}", count(files as u64, "file"), self.verb)
     }
 
     /// Takes the bar away.

@@ -21,7 +21,7 @@ import yaml
 
 from trainyard import Client, InvalidArgumentError
 from trainyard._archive import pack
-from trainyard._job_file import read_job_file
+from trainyard._job_file import ACCOUNT_PLACEHOLDER, job_of
 from trainyard._options import RunOptions, secret_files
 from trainyard._units import duration
 from trainyard.v1 import job_pb2, services_pb2
@@ -86,6 +86,8 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--venv venv --setup 'uv sync' true", "true", {"venv": "venv", "setup": "uv sync"}),
     ("--directory '$HOME/a\"b' --setup a --setup b true", "true", {"directory": '$HOME/a"b', "setup": ["a", "b"]}),
     ("--directory . --logs /srv/logs true", "true", {"directory": ".", "logs": Path("/srv/logs")}),
+    ("--here true", "true", {"here": True}),
+    ("--no-here true", "true", {"here": False}),
     ("--mpi true", "true", {"mpi": True}),
     ("--mpi=4 true", "true", {"mpi": 4}),
     ("--torchrun python3 /srv/t.py --name 'a b'", "python3 /srv/t.py --name 'a b'", {"torchrun": True}),
@@ -148,7 +150,7 @@ def command(*arguments: str) -> str:
 
 def without_archive(job: object) -> str:
     """The two implementations of tar write different bytes."""
-    return re.sub("[0-9a-f]{64}|(?<=head -c )[0-9]+", "ARCHIVE", str(job))
+    return re.sub("[0-9a-f]{64}|(?<=size_bytes: )[0-9]+", "ARCHIVE", str(job))
 
 
 class Parity(unittest.TestCase):
@@ -181,8 +183,8 @@ class Parity(unittest.TestCase):
         Path("venv/bin").mkdir(parents=True)
         for flags, words, options in RUNS:
             with self.subTest(flags):
-                expected = read_job_file(json.loads(command("run", "--dry-run", "-o", "json", *shlex.split(flags))))
-                self.assertEqual(without_archive(read_job_file(self.client.dry_run(words, **options))), without_archive(expected))
+                expected = job_of(json.loads(command("run", "--dry-run", "-o", "json", *shlex.split(flags))))
+                self.assertEqual(without_archive(job_of(self.client.dry_run(words, **options))), without_archive(expected))
 
     def test_every_flag_and_every_argument_is_compared(self) -> None:
         flags = set(re.findall(r"^ +(?:-\w, )?--([\w-]+)", command("run", "--help"), re.MULTILINE))
@@ -191,8 +193,8 @@ class Parity(unittest.TestCase):
         self.assertEqual(RunOptions.__annotations__.keys() - {name for it in RUNS for name in it[2]}, NOT_IN_A_JOB_OF_RUN)
 
     def assert_same_run(self, flags: list[str], **options: Any) -> None:
-        expected = read_job_file(json.loads(command("run", "--dry-run", "-o", "json", *flags, "true")))
-        self.assertEqual(read_job_file(self.client.dry_run("true", **options)), expected)
+        expected = job_of(json.loads(command("run", "--dry-run", "-o", "json", *flags, "true")))
+        self.assertEqual(job_of(self.client.dry_run("true", **options)), expected)
 
     def test_parameters_are_the_same(self) -> None:
         for text in ["[1,[2]], (3,4)", "'1,2','3'", r"it's,a\,b", "0.0:1.0:4", "1.0:3:3", "0.00001:1:4:log"]:
@@ -233,13 +235,13 @@ class Parity(unittest.TestCase):
         for file in [*examples, Path("job.yaml")]:
             with self.subTest(file.name):
                 flags = ["-e", "files", "-n", "j", "-c", self.cluster, "-f", str(file)]
-                shown = read_job_file(json.loads(command("job", "create", "--dry-run", "-o", "json", *flags)))[0]
-                job = job_pb2.Job(spec=read_job_file(file)[0])
-                job.spec.cluster.id = self.cluster
-                request = services_pb2.CreateJobRequest(
-                    parent=f"{self.workspace.name}/experiments/files", job_id="j", job=job, validate_only=True
-                )
-                self.assertEqual(self.client.call(request).spec, shown)
+                shown = job_of(json.loads(command("job", "create", "--dry-run", "-o", "json", *flags)))[0]
+                # A printed job can be submitted again.
+                specs = []
+                for source in ({"job": job_pb2.Job(spec=shown)}, {"job_file": file.read_text().replace(ACCOUNT_PLACEHOLDER, "storage")}):
+                    parent = f"{self.workspace.name}/experiments/files"
+                    specs.append(self.client.call(services_pb2.CreateJobRequest(parent=parent, validate_only=True, **source)).spec)
+                self.assertEqual(*specs)
 
     def test_a_context_has_the_same_files(self) -> None:
         subprocess.run(["git", "init", "-q"], check=True)

@@ -16,14 +16,14 @@ from trainyard import Client, Config, InvalidArgumentError, Job, JobArray, JobFa
 from trainyard._command import name_of
 from trainyard._errors import Refusal
 from trainyard._hardware import require, set_clusters
-from trainyard._job_file import read_job_file
+from trainyard._job_file import job_of
 from trainyard._metrics import metrics_of
 from trainyard._protocol import METHODS
 from trainyard._schedulers import ESTABLISHED_S, Backoff, Schedulers
-from trainyard._scope import all_clusters, only, preferred
+from trainyard._scope import only
 from trainyard._submit import Created
 from trainyard._units import filter_in_utc
-from trainyard.v1 import job_pb2, resources_pb2, services_pb2
+from trainyard.v1 import job_pb2, services_pb2
 
 
 def field(number: int, value: bytes) -> bytes:
@@ -80,21 +80,13 @@ class Offline(unittest.TestCase):
             gang.attempts[0].nodes.extend(printing("a", {"loss": other}).attempts[0].nodes)
             self.assertEqual(math.isfinite(metrics_of(gang)["loss"]), is_finite)
 
-    def test_a_job_with_hardware_requirements_waits_in_all_clusters(self) -> None:
+    def test_hardware_requirements_and_clusters_are_lists(self) -> None:
         spec = job_pb2.JobSpec()
-        require(spec, (), 0, (), ())
-        self.assertEqual(all_clusters(spec, ["a", "b"]), [])
         require(spec, "a100,h100", 40, ["ib"], "n1,gpu[1,3]")
-        set_clusters(spec, all_clusters(spec, ["a", "b"]))
+        set_clusters(spec, ["a", "b"])
         self.assertEqual([cluster.id for cluster in spec.clusters], ["a", "b"])
         self.assertEqual(list(spec.node_selector.gpu_models), ["a100", "h100"])
         self.assertEqual(list(spec.node_selector.exclude_nodes), ["n1", "gpu[1,3]"])
-
-    def test_a_new_share_changes_no_default(self) -> None:
-        late = resources_pb2.Cluster(name="late", shared_with=["a"], shared_since={"a": 9})
-        early = resources_pb2.Cluster(name="early", shared_with=["a"], shared_since={"a": 5})
-        self.assertEqual(preferred([late, early], "a"), ["early"])
-        self.assertEqual(preferred([late, early, resources_pb2.Cluster(name="own")], "a"), ["own"])
 
     def test_refusals_have_typed_facts(self) -> None:
         info = field(1, b"QUOTA_EXCEEDED") + field(3, field(1, b"limit") + field(2, b"8"))
@@ -161,7 +153,7 @@ class Offline(unittest.TestCase):
     def test_protobufs_json_mapping_is_a_job_file_too(self) -> None:
         keys = {"node_count": "2", "schedulingPriority": "SCHEDULING_PRIORITY_HIGH", "constraints": {"maxWallClockTime": "1.5s"}}
         limits = {"max_wall_clock_time": {"seconds": 1, "nanos": 500_000_000}}
-        self.assertEqual(read_job_file(keys)[0], job_pb2.JobSpec(node_count=2, scheduling_priority=3, constraints=limits))
+        self.assertEqual(job_of(keys)[0], job_pb2.JobSpec(node_count=2, scheduling_priority=3, constraints=limits))
 
     def test_a_mistake_in_a_job_file_names_its_key(self) -> None:
         for keys, key in [
@@ -175,18 +167,11 @@ class Offline(unittest.TestCase):
             ({"parameterSweep": {"parameters": [{"start": "low"}]}}, "parameterSweep.parameters[0].start"),
         ]:
             with self.subTest(key), self.assertRaises(InvalidArgumentError) as caught:
-                read_job_file(keys)
+                job_of(keys)
             self.assertEqual(list(caught.exception.fields), [key])
             self.assertNotIn("hunter2", str(caught.exception))
         with self.assertWarnsRegex(UserWarning, "nodeCuont: unknown key, ignored; did you mean nodeCount"):
-            self.assertEqual(read_job_file({"nodeCuont": 2})[0].node_count, 0)
-
-    def test_a_syntax_error_names_its_line(self) -> None:
-        with tempfile.TemporaryDirectory() as directory:
-            for name, text in [("job.json", '{\n"nodeCount" 1}'), ("job.yaml", "nodeCount: 1\na: b: c")]:
-                (Path(directory) / name).write_text(text)
-                with self.assertRaisesRegex(InvalidArgumentError, f"{name}:2:"):
-                    read_job_file(Path(directory) / name)
+            self.assertEqual(job_of({"nodeCuont": 2})[0].node_count, 0)
 
     def test_a_wrong_argument_is_named_before_any_request(self) -> None:
         client = Client(OFFLINE, timeout=0)
@@ -283,17 +268,6 @@ class SavedText(unittest.TestCase):
         with mock.patch.dict(os.environ, {"TRAINYARD_TOKEN": "\n"}):
             config = Config.load(self.file)
         self.assertEqual((config.servers, config.token, config.authority), (("a:1",), "ty_a", b"pem\n"))
-
-    def test_errors_name_the_cause(self) -> None:
-        causes = {b"resourcesPerNode:\n\xc2\xa0gpus: 1": "no-break", b"a:\nb: \xe4": "line 2", b"a:\nb\0": "UTF-16", b"<<: a": "merge key"}
-        for data, cause in causes.items():
-            self.file.write_bytes(data)
-            self.assertRaisesRegex(InvalidArgumentError, cause, read_job_file, self.file)
-
-    def test_a_value_keeps_its_tabs(self) -> None:
-        self.file.write_text("workingDirectory:\ta\tb\t\njobPreparation:\n  commandLine: |\n    c:\td\n    \te\n")
-        spec, _ = read_job_file(self.file)
-        self.assertEqual((spec.working_directory, spec.job_preparation.command_line), ("a\tb", "c:\td\n\te\n"))
 
     def test_times_in_filters_are_local(self) -> None:
         self.addCleanup(time.tzset)

@@ -32,6 +32,21 @@ class Site(unittest.TestCase):
         with self.assertRaises(NotFoundError):
             self.client.jobs.get(job.name)
 
+    def test_a_mistake_in_a_file_names_its_line_or_cause(self) -> None:
+        causes = {
+            b'{\n"nodeCount" 1}': "job:2:",
+            b"nodeCount: 1\na: b: c": "job:2:",
+            b"resourcesPerNode:\n\xc2\xa0gpus: 1": "no-break",
+            b"a:\nb: \xe4": "line 2",
+            b"a:\nb\0": "UTF-16",
+            b"<<: a": "merge key",
+        }
+        with tempfile.TemporaryDirectory() as directory:
+            for data, cause in causes.items():
+                Path(directory, "job").write_bytes(data)
+                with self.subTest(cause), self.assertRaisesRegex(InvalidArgumentError, cause):
+                    self.client.jobs.create("wrong", Path(directory, "job"))
+
     def test_usage_is_reported_for_a_job_a_month_and_over_time(self) -> None:
         job = self.client.run("true", gpus=0).wait()
         self.assertEqual([attempt.number for attempt in job.usage().attempts], [1])

@@ -291,7 +291,7 @@ impl Keyring {
     }
 
     fn put(&self, into: &mut impl HasSecrets, sealed: Option<&[u8]>) -> Result<(), DecryptError> {
-        let has_script = into.slurm_settings().is_some();
+        let has_script = into.slurm_settings().is_some() || into.environment().is_some();
         let (variables, credentials) = into.places();
         if variables.is_empty() && credentials.is_none() && !has_script {
             return Ok(());
@@ -350,9 +350,19 @@ pub trait HasSecrets {
     fn slurm_settings(&mut self) -> Option<&mut SlurmSettings> {
         None
     }
+
+    /// The submitter's environment, if a job of another toolkit inherits it.
+    fn environment(&mut self) -> Option<&mut Vec<String>> {
+        None
+    }
 }
 
 impl HasSecrets for JobSpec {
+    fn environment(&mut self) -> Option<&mut Vec<String>> {
+        self.inherit_environment
+            .then_some(&mut self.caller_environment)
+    }
+
     fn places(
         &mut self,
     ) -> (
@@ -384,14 +394,14 @@ impl HasSecrets for NodeSetup {
 
 /// Puts these values into the resource, and returns the previous ones.
 fn exchange(resource: &mut impl HasSecrets, values: SecretValues) -> SecretValues {
-    let (script, environment) = resource
-        .slurm_settings()
-        .map_or_else(Default::default, |it| {
-            (
-                std::mem::replace(&mut it.script, values.script),
-                std::mem::replace(&mut it.environment, values.environment),
-            )
-        });
+    let (mut script, mut environment) = Default::default();
+    if let Some(slurm) = resource.slurm_settings() {
+        script = std::mem::replace(&mut slurm.script, values.script);
+        environment = std::mem::replace(&mut slurm.environment, values.environment);
+    } else if let Some(own) = resource.environment() {
+        environment = own.drain(..).map(String::into_bytes).collect();
+        own.extend(values.environment.into_iter().flat_map(String::from_utf8));
+    }
     let (variables, credentials) = resource.places();
     let mut new = values.variables.into_iter();
     let replace = |place: &mut String, new: String| std::mem::replace(place, new);

@@ -276,7 +276,16 @@ impl Reader<'_> {
                 continue;
             }
             first.insert(&entry.key, entry.key_position);
-            let Some(field) = descriptor.get_field_by_json_name(&entry.key) else {
+            // As in protobuf's JSON, a job may also have the protocol's names, such as `node_count`.
+            let by_name = || {
+                descriptor
+                    .get_field_by_name(&entry.key)
+                    .filter(|_| self.root.name() == JobSpec::NAME)
+            };
+            let Some(field) = descriptor
+                .get_field_by_json_name(&entry.key)
+                .or_else(by_name)
+            else {
                 // It looks like a known key, whose setting the job would lack.
                 if let Some(found) = lookalikes::first(&entry.key) {
                     self.error(entry.key_position, &path, format!("the key has {found}"));
@@ -348,7 +357,9 @@ impl Reader<'_> {
     /// one node.
     fn may_say_nodes(&self, entries: &[&Entry]) -> bool {
         let meant = format!("did you mean {NODE_COUNT}?");
-        entries.iter().any(|entry| entry.key == NODE_COUNT)
+        entries
+            .iter()
+            .any(|entry| [NODE_COUNT, "node_count"].contains(&&*entry.key))
             || self.warnings.iter().any(|it| it.message.ends_with(&meant))
     }
 

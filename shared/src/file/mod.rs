@@ -290,15 +290,10 @@ where
     parsed.check(errors, violations)
 }
 
-/// Parses and validates a job and its sweep. `cluster` may be missing, because a flag can supply
-/// it. A caller that sets it must call [`validate::job`] again.
+/// Parses and validates a job and its sweep: see [`validate::draft`].
 pub fn job_file(name: &str, text: &str, format: Format) -> Result<Parsed<JobSpec>, FileErrors> {
     let (parsed, errors) = read_all::<JobSpec>(name, text, format)?;
-    let spec = &parsed.message;
-    let mut violations = validate::job(spec);
-    if spec.cluster.is_none() {
-        violations.retain(|violation| violation.field != "cluster");
-    }
+    let mut violations = validate::draft(&parsed.message);
     if let Some(sweep) = &parsed.sweep {
         let inside = validate::sweep(sweep).into_iter();
         violations.extend(inside.map(|violation| violation.inside(SWEEP)));

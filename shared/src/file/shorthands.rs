@@ -1,5 +1,5 @@
 //! Expands the short forms that files may use for a field's value: a plain name for a reference,
-//! and a size with a unit.
+//! a directory for a context, `STORAGE:/PATH` for a mount, and a size with a unit.
 
 use prost_reflect::{FieldDescriptor, Kind};
 
@@ -25,18 +25,23 @@ pub(super) fn expand(field: &FieldDescriptor, node: &Node) -> Option<Result<Expa
         warning,
     };
     match (field.kind(), &node.value) {
-        (Kind::Message(message), Value::Text(_) | Value::Number(_)) => {
-            let key = match message.full_name() {
-                "trainyard.v1.ResourceId" => "id",
-                "trainyard.v1.JobDependency" => "job",
+        (Kind::Message(message), Value::Text(text) | Value::Number(text)) => {
+            let keys: &[&str] = match message.name() {
+                "ResourceId" => &["id"],
+                "JobDependency" => &["job"],
+                "JobContext" => &["directory"],
+                "StorageMount" => &["storage", "path"],
                 _ => return None,
             };
-            let entry = Entry {
-                key: key.to_owned(),
-                key_position: node.position,
-                node: node.clone(),
-            };
-            Some(Ok(expanded(Value::Object(vec![entry]), None)))
+            let entries = keys
+                .iter()
+                .zip(text.splitn(keys.len(), ':'))
+                .map(|(key, part)| Entry {
+                    key: (*key).to_owned(),
+                    key_position: node.position,
+                    node: expanded(Value::Text(part.to_owned()), None).node,
+                });
+            Some(Ok(expanded(Value::Object(entries.collect()), None)))
         }
         (Kind::Uint32, Value::Text(text) | Value::Number(text))
             if field.json_name().contains("GB")

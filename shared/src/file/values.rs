@@ -73,6 +73,9 @@ pub(super) fn read_time(descriptor: &MessageDescriptor, value: &Value) -> Result
 }
 
 pub(super) fn read_enum(kind: &EnumDescriptor, value: &Value) -> Result<Field, String> {
+    if let Some(known) = value.text().and_then(|name| kind.get_value_by_name(name)) {
+        return Ok(Field::EnumNumber(known.number()));
+    }
     let values: Vec<(String, i32)> = kind
         .values()
         .filter(|value| value.number() != 0)

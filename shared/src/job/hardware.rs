@@ -40,6 +40,12 @@ pub fn is_selective(spec: &JobSpec) -> bool {
     spec.node_selector.is_some() || least_gpu_memory_gb(spec) > 0
 }
 
+/// Whether an older agent would run the job without its files or its environment.
+#[must_use]
+pub fn needs_context_agent(spec: &JobSpec) -> bool {
+    spec.context.is_some() || spec.inherit_environment
+}
+
 /// Whether a job takes whole nodes, with all their GPUs.
 #[must_use]
 pub fn takes_whole_nodes(spec: &JobSpec) -> bool {
@@ -77,6 +83,8 @@ pub enum Requirement<'a> {
     Among(Vec<NodePattern<'a>>),
     /// The node's agent can run jobs with `slurm_settings`.
     SlurmAgent,
+    /// The node's agent knows `context` and `inherit_environment`.
+    ContextAgent,
     /// No GPU of the node is out of service.
     AllGpus,
     /// The node has the architecture of the job's other nodes.
@@ -106,6 +114,7 @@ impl Requirement<'_> {
             Self::NotAmong(patterns) => !patterns.iter().any(|it| it.matches(&node.name)),
             Self::Among(patterns) => patterns.iter().any(|it| it.matches(&node.name)),
             Self::SlurmAgent => inventory.is_some_and(|it| it.runs_slurm_jobs),
+            Self::ContextAgent => inventory.is_some_and(|agent| agent.unpacks_contexts),
             Self::Architecture(wanted) => Architecture::of(node) == *wanted,
             Self::AllGpus => lacking_gpus(node).next().is_none(),
         }
@@ -122,6 +131,7 @@ impl Requirement<'_> {
             Self::NotAmong(_) => "nodeSelector.excludeNodes",
             Self::Among(_) => "nodeSelector.nodes",
             Self::SlurmAgent => "slurmSettings",
+            Self::ContextAgent => "context",
             Self::Architecture(_) => "nodeCount",
             Self::AllGpus => "resourcesPerNode.gpus",
         }
@@ -156,6 +166,9 @@ impl fmt::Display for Requirement<'_> {
                 write!(f, "the name {}", names.join(" or "))
             }
             Self::SlurmAgent => f.write_str("an agent that is new enough for Slurm jobs"),
+            Self::ContextAgent => {
+                f.write_str("an agent that is new enough for --context and --here")
+            }
         }
     }
 }
@@ -189,6 +202,7 @@ impl<'a> Requirements<'a> {
             }
         }
         all.extend((spec.slurm_settings.is_some()).then_some(Requirement::SlurmAgent));
+        all.extend(needs_context_agent(spec).then_some(Requirement::ContextAgent));
         all.extend(takes_whole_nodes(spec).then_some(Requirement::AllGpus));
         Self(all, WantedGpus::of(spec))
     }

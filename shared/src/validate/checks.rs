@@ -24,6 +24,10 @@ impl Checker {
         self.found
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.found.is_empty()
+    }
+
     /// The path of a field of the current object.
     fn field(&self, key: &str) -> String {
         match (self.path.as_str(), key) {

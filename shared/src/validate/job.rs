@@ -56,6 +56,7 @@ pub fn job(spec: &JobSpec) -> Vec<FieldViolation> {
     growth(&mut c, &spec.environment_variables, &spec.secrets);
     submission::check(&mut c, spec);
     shapes::check(&mut c, spec);
+    super::storage::check(&mut c, spec);
     for violation in c.finish() {
         if !found.iter().any(|known| known.field == violation.field) {
             found.push(violation);
@@ -116,7 +117,8 @@ pub fn sealed_job(spec: &JobSpec) -> Vec<FieldViolation> {
             c.command("commandLine", &preparation.command_line)
         });
     }
-    if spec.slurm_settings.is_none() || !spec.std_out_err_path_prefix.is_empty() {
+    let has_logs = spec.slurm_settings.is_some() || !spec.output_storage.is_empty();
+    if !has_logs || !spec.std_out_err_path_prefix.is_empty() {
         c.rooted_path("stdOutErrPathPrefix", &spec.std_out_err_path_prefix);
     }
     if let Some(volumes) = &spec.mount_volumes {
@@ -258,7 +260,7 @@ fn directories(c: &mut Checker, spec: &JobSpec) {
         |c, directory| {
             directory_id(c, &directory.id);
             c.rooted_path("path", &directory.path);
-            mount_path(c, &directory.mount_path);
+            mount_path(c, "mountPath", &directory.mount_path);
         },
     );
     c.unique(
@@ -290,15 +292,15 @@ fn directories(c: &mut Checker, spec: &JobSpec) {
     );
 }
 
-fn mount_path(c: &mut Checker, path: &str) {
-    if path.is_empty() || !c.plain("mountPath", path, MAX_PATH_BYTES) {
+pub(super) fn mount_path(c: &mut Checker, key: &str, path: &str) {
+    if path.is_empty() || !c.plain(key, path, MAX_PATH_BYTES) {
         return;
     }
     let names: Vec<&str> = path.split('/').filter(|name| !name.is_empty()).collect();
     let is_special = |name: &&str| matches!(*name, "." | "..") || name.contains('$');
     if !path.starts_with('/') || names.is_empty() || names.iter().any(is_special) {
         c.wrong(
-            "mountPath",
+            key,
             "write an absolute path such as /data, without `.`, `..` or environment variables",
         );
     } else if matches!(
@@ -306,7 +308,7 @@ fn mount_path(c: &mut Checker, path: &str) {
         ["dev" | "proc" | "sys", ..] | ["bin" | "etc" | "lib" | "lib64" | "sbin" | "usr" | "var"]
     ) {
         c.wrong(
-            "mountPath",
+            key,
             "would cover a system directory that the job needs; choose another path, such as /data",
         );
     }

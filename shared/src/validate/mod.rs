@@ -18,6 +18,7 @@ mod resources;
 mod shapes;
 mod slurm;
 mod slurm_config;
+mod storage;
 mod submission;
 mod toolkits;
 
@@ -27,6 +28,7 @@ pub use job::{job, job_changes, sealed_job, stop_grace_ms, sweep};
 pub use job_change::{changed_constraints, job_change, requested};
 pub use resources::{cluster, file_server, workspace};
 pub use slurm_config::slurm_config;
+pub use storage::draft;
 pub use submission::array_members;
 
 pub use crate::limits::{

@@ -102,6 +102,13 @@ impl JobService for FakeScheduler {
         unimplemented()
     }
 
+    async fn read_job_file(
+        &self,
+        _: Request<ReadJobFileRequest>,
+    ) -> Result<Response<JobFile>, Status> {
+        unimplemented()
+    }
+
     async fn preview_job(
         &self,
         _: Request<PreviewJobRequest>,

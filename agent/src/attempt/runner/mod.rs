@@ -18,6 +18,7 @@ mod hardware;
 mod hooks;
 pub(super) mod idle_gpus;
 mod job_steps;
+mod login_path;
 mod memory;
 mod mounts;
 mod output;
@@ -166,7 +167,8 @@ impl Runner {
         if !resumed {
             gpus::grant(&host, &assignment, &mut progress);
         }
-        let facts = facts_of(&host, &progress);
+        let mut facts = facts_of(&host, &progress);
+        facts.site.login_path.clone_from(&progress.login_path);
         let credentials = task_user(&facts, &assignment).credentials;
         let share = Arc::new(JobFiles::new(host.share.clone(), credentials));
         let first_layout = Layout::new(&host.dirs, &assignment, &facts).map(Arc::new);
@@ -337,6 +339,7 @@ impl Runner {
         self.make_ready(&layout).await?;
         self.prepare_slurm(&layout).await?;
         let layout = self.contain(layout).await?;
+        let layout = self.add_login_path(layout).await?;
         self.open_to_preparation(&layout, Stage::Preparing);
         self.prepare(&layout).await?;
         self.barrier().await?;

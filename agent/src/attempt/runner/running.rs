@@ -22,7 +22,7 @@ use crate::attempt::problem::Problem;
 use crate::attempt::remote_run::RunnerRequest;
 use crate::launch::{self, Purpose, TaskPlan};
 use crate::layout::environment::on_one_line;
-use crate::layout::{Layout, Mpi, NodeFacts};
+use crate::layout::{Layout, Mpi, NodeFacts, caller};
 use crate::os::file::replace;
 use crate::os::removal::remove_tree;
 
@@ -152,13 +152,16 @@ impl Runner {
     }
 
     /// Leaves the variables of the node's first task where `job show --env` finds them. Without
-    /// secrets.
+    /// secrets and the submitter's variables.
     fn show_environment(&mut self, layout: &Layout, first: Option<&TaskPlan>) {
         let common = || layout.task_environment(&[]);
         let mut variables = first.map_or_else(common, |task| task.env.clone());
         self.name_devices(&mut variables);
         let spec = self.assignment.spec.as_ref();
         launch::flight_recorder::add(spec, layout, &mut variables);
+        for (name, _) in spec.into_iter().flat_map(caller::inherited) {
+            variables.remove(name);
+        }
         let is_secret = |name: &str| spec.is_some_and(|s| s.secrets.iter().any(|x| x.name == name));
         let text: String = variables
             .iter()

@@ -65,6 +65,7 @@ fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
         tools: Tools {
             dir: "/d/tools".into(),
             loader: Some("ld.so".into()),
+            original: None,
         },
         gpus: true,
         own_gpus: None,

@@ -7,26 +7,15 @@
 
 use std::collections::BTreeSet;
 
-use ring::digest::{SHA256, digest};
-use trainyard_shared::text::hex;
-
 use super::variables::{NEVER_INHERITED, Variables};
 use super::{Job, settings_of};
+use crate::layout::caller::{FIXED, MARKS, mark};
 use crate::layout::conflicts::contradicts;
 use crate::layout::environment::Environment;
 use crate::process::shim::SlurmTask;
 
-/// The variable with a short hash of each `NAME=VALUE` that was added as a default.
-const MARKS: &str = "TRAINYARD_DEFAULTS";
 /// The variable with the directory of the Slurm commands, for login shells that reset `PATH`.
 const COMMANDS: &str = "TRAINYARD_SLURM_BIN";
-/// Starts of the names of the node's variables that replace given ones.
-const FIXED: [&str; 4] = [
-    "AZ_BATCH",
-    "CUDA_DEVICE_ORDER",
-    "CUDA_VISIBLE_DEVICES",
-    "TRAINYARD_",
-];
 /// What a login sets. A complete environment gets none of these except `PATH`.
 const LOGIN: [&str; 5] = ["HOME", "LANG", "LOGNAME", "SHELL", "USER"];
 /// What other toolkits get and Slurm does not set. Without the last four, MPICH and Intel MPI
@@ -173,10 +162,6 @@ fn with_programs(job: &Job<'_>, path: &[u8], inherited: &[Option<String>]) -> Ve
 /// options stay.
 fn is_of_node(entry: &[u8]) -> bool {
     !entry.starts_with(b"SLURM_") && !LOGIN.iter().any(|name| value(&[entry], name).is_some())
-}
-
-fn mark(entry: &[u8]) -> String {
-    hex::encode(&digest(&SHA256, entry).as_ref()[..4])
 }
 
 fn value<'e>(entries: &[&'e [u8]], name: &str) -> Option<&'e [u8]> {

@@ -203,6 +203,7 @@ fn every_mpi_can_reach_the_other_nodes() {
         tools: Some(crate::process::tools::Tools {
             dir: "/d/tools".into(),
             loader: Some("ld.so".into()),
+            original: None,
         }),
         ..facts()
     };

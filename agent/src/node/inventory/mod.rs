@@ -94,6 +94,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
     Inventory {
         address: options.address.clone(),
         runs_slurm_jobs: true,
+        unpacks_contexts: true,
         reads_array_numbers: true,
         cpus: machine.cpus,
         memory_bytes: machine.memory_bytes,

@@ -218,36 +218,13 @@ mod tests {
         let Noun::Job(super::super::Command::Update(args)) = parsed else {
             panic!();
         };
-        let constraints = JobConstraints {
-            max_retry_count: 3,
-            ..JobConstraints::default()
+        let expected = JobChange {
+            scheduling_priority: SchedulingPriority::High.into(),
+            cluster: "workspaces/w/clusters/other".into(),
+            max_wall_clock_time: "3600s".parse().ok(),
+            ..action(JobAction::Update)
         };
-        let job = Job {
-            name: name_of("j"),
-            etag: "7".into(),
-            spec: Some(JobSpec {
-                constraints: Some(Box::new(constraints)),
-                ..JobSpec::default()
-            }),
-            ..Job::default()
-        };
-        let request = bulk::update(job, &args.changes.change());
-        let paths = request.update_mask.unwrap().paths;
-        assert_eq!(
-            paths,
-            [
-                "spec.scheduling_priority",
-                "spec.cluster",
-                "spec.constraints"
-            ]
-        );
-        let job = request.job.unwrap();
-        assert_eq!(job.etag, "7");
-        let spec = job.spec.unwrap();
-        assert_eq!(spec.cluster.unwrap().id, "workspaces/w/clusters/other");
-        let limits = spec.constraints.unwrap();
-        assert_eq!(limits.max_retry_count, 3);
-        assert_eq!(limits.max_wall_clock_time.unwrap().seconds, 3600);
+        assert_eq!(args.changes.change(), expected);
         let nothing = Arguments::try_parse_from(["trainyard", "job", "update", "-n", "w/e/j"]);
         assert!(nothing.unwrap_err().to_string().contains("--priority"));
     }

@@ -2,18 +2,20 @@
 
 use trainyard_proto::v1::{GetJobRequest, Job, ListJobFilesRequest};
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
+use trainyard_shared::job::files::WORKDIR;
+use trainyard_shared::job::storage::{OUTPUT, directory, expanded, is_on_node};
 use trainyard_shared::names::JobName;
 
 use super::logs::path;
 use crate::api::Api;
 use crate::args::job_name::flags;
 use crate::output::console::note;
-use crate::results::spec::{OUTPUT, WORKDIR, directory, is_on_node};
 
 /// Where the job's output directory `id` is, and the command that downloads it. Empty if the job
 /// has no such directory.
 pub(super) async fn location(api: &Api, job: &Job, id: &str) -> Vec<String> {
-    let found = job.spec.as_ref().and_then(|spec| directory(spec, id));
+    let spec = expanded(job);
+    let found = directory(&spec, id);
     let (Some(found), Ok(name)) = (found, job.name.parse::<JobName>()) else {
         return Vec::new();
     };
@@ -34,8 +36,8 @@ fn download(name: &JobName, id: &str) -> String {
     format!("download: trainyard job file get {} -d {id}", flags(name))
 }
 
-/// Prints where the results of a job that was followed are. Directories on a node are named only if
-/// they contain files.
+/// Prints where the results of a job that was followed are. A directory is named only if the job
+/// has written to it.
 pub(crate) async fn announce(api: &Api, name: &JobName) {
     let request = GetJobRequest {
         name: name.to_string(),
@@ -44,13 +46,7 @@ pub(crate) async fn announce(api: &Api, name: &JobName) {
     let Ok(job) = api.get_job(request).await else {
         return;
     };
-    let Some(spec) = job
-        .spec
-        .as_ref()
-        .filter(|it| directory(it, OUTPUT).is_some())
-    else {
-        return;
-    };
+    let spec = &expanded(&job);
     let cause = job.execution_info.iter().flat_map(|it| &it.errors).next();
     if cause
         .is_some_and(|it| it.code == ErrorCode::OutputDirectoryError || is_mount_error(&it.code))
@@ -67,28 +63,34 @@ pub(crate) async fn announce(api: &Api, name: &JobName) {
     }
     for (id, title) in [(OUTPUT, "output"), (WORKDIR, "working directory")] {
         let lines = match directory(spec, id) {
-            Some(it) if !is_on_node(&it.path_prefix) => location(api, &job, id).await,
             None if !spec.working_directory.is_empty() && !is_on_node(&spec.working_directory) => {
                 continue;
             }
-            _ if has_files(api, name, id).await => vec![ON_NODE.to_owned(), download(name, id)],
-            _ => continue,
+            _ if !has_new_files(api, &job, id).await => continue,
+            Some(_) => location(api, &job, id).await,
+            None => vec![ON_NODE.to_owned(), download(name, id)],
         };
         note(&format!("{title}: {}", lines.join("\n  ")));
     }
 }
 
-async fn has_files(api: &Api, name: &JobName, id: &str) -> bool {
+async fn has_new_files(api: &Api, job: &Job, id: &str) -> bool {
+    // The files of a context keep their times.
+    let has_context = job.spec.iter().any(|spec| spec.context.is_some());
+    let created = job
+        .creation_time
+        .filter(|_| has_context)
+        .map(|time| time.seconds);
     let request = ListJobFilesRequest {
-        name: name.to_string(),
+        name: job.name.clone(),
         output_directory_id: id.to_owned(),
         ..ListJobFilesRequest::default()
     };
     let listed = api.list_job_files(request).await;
     // The scratch directory has the job's logs and output below `workspaces`.
     listed.is_ok_and(|it| {
-        it.files
-            .iter()
-            .any(|file| id == OUTPUT || file.name != "workspaces")
+        it.files.iter().any(|file| {
+            id == OUTPUT || file.name != "workspaces" && Some(file.modified_seconds) > created
+        })
     })
 }

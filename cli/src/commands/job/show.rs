@@ -11,9 +11,11 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::displayed_state::DisplayedState;
+use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
 use trainyard_shared::job::idle_gpus;
 use trainyard_shared::job::log_metrics;
+use trainyard_shared::job::storage::OUTPUT;
 use trainyard_shared::job::{file_pattern, memory, oom_kills, stall};
 use trainyard_shared::limits::UNLIMITED_TIME_S;
 use trainyard_shared::text::escape;
@@ -34,7 +36,6 @@ use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::table::Details;
 use crate::output::text::{abbreviated_list, age, ids, last_segment, now, time};
-use crate::results::spec::{OUTPUT, WORKDIR};
 
 /// See [`super::Command::Show`].
 #[derive(Debug, Args)]

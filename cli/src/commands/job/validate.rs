@@ -80,9 +80,7 @@ fn judge(source: &Source, flags: &SweepArgs) -> Result<ValidFile, Error> {
     let sweep = parsed.sweep_with(flags)?;
     let spec = parsed.message();
     if let Some(sweep) = &sweep {
-        let mut violations = check_members(spec, sweep);
-        // The command that creates the job may name the cluster.
-        violations.retain(|violation| spec.cluster.is_some() || violation.field != "cluster");
+        let violations = check_members(spec, sweep);
         if !violations.is_empty() {
             return Err(parsed.refusal(violations));
         }
@@ -162,6 +160,6 @@ mod tests {
         let Err(error) = judged("nodeCount: 1\n") else {
             panic!()
         };
-        assert!(error.to_string().contains("stdOutErrPathPrefix"), "{error}");
+        assert!(error.to_string().contains("no toolkit"), "{error}");
     }
 }

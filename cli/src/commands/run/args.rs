@@ -3,8 +3,10 @@
 use clap::{ArgGroup, Args};
 
 use crate::args::ExperimentArg;
+use crate::args::defaults::{self, Key};
 use crate::commands::job::create::{JobArgs, SweepArgs};
 use crate::context_dir::ContextArgs;
+use crate::error::Error;
 use crate::remote_exec::StreamArgs;
 
 #[derive(Debug, Args)]
@@ -13,9 +15,9 @@ use crate::remote_exec::StreamArgs;
         .conflicts_with_all(["detach", "torchrun", "mpi", "each_node", "parameters", "max_retries"]),
     mut_arg("interactive", |arg| arg.short(None).help("Pass stdin to the command, and end the job when this client exits. Short: -i without \
         a value. With -it you get an interactive shell")),
-    after_help = "The exit status is 0 if the job \
+    after_long_help = "The exit status is 0 if the job \
         succeeded. Otherwise it is the job's exit code, or 1 if the job has none (for example because it was cancelled). Ctrl-C asks \
-        whether to detach from the job, cancel it, or keep following it.\n\nIf the command refers to files in the current directory, \
+        whether to detach from the job, cancel it, or keep following it.\n\nWithout --here, if the command refers to files in the current directory, \
         it runs at the same path on the nodes, so that path must be on shared storage. Any other command starts in a new directory for \
         the job. `--context .` uploads the current directory instead.\n\nWithout -w, the only workspace is used; without -c, its only \
         cluster; and without -e, the experiment `runs`. Use `trainyard config set` to choose other defaults. On a site \
@@ -45,13 +47,20 @@ pub(crate) struct RunArgs {
     /// Start the command with mpirun, with this many ranks or by default one per node
     #[arg(long, value_name = "RANKS", num_args = 0..=1, require_equals = true, default_missing_value = "0", conflicts_with = "each_node")]
     pub(super) mpi: Option<u32>,
+    /// Start in the current directory with your environment, as srun does. --context and
+    /// --directory choose another directory [default: the setting `here`]
+    #[arg(long, overrides_with = "no_here")]
+    here: bool,
+    /// Ignore the setting `here`
+    #[arg(long)]
+    no_here: bool,
     /// Working directory on the nodes [default: see below]
     #[arg(long, value_name = "DIR", conflicts_with = "context")]
     pub(super) directory: Option<String>,
     #[command(flatten)]
     pub(super) brought: ContextArgs,
     /// Do not use the virtual or conda environment that is active in your shell
-    #[arg(long, conflicts_with = "venv")]
+    #[arg(long, conflicts_with_all = ["venv", "here"])]
     pub(super) no_venv: bool,
     /// Directory on the nodes under which the logs are stored [default: next to $TRAINYARD_OUTPUT]
     #[arg(long, value_name = "DIR")]
@@ -72,6 +81,14 @@ pub(crate) struct RunArgs {
 }
 
 impl RunArgs {
+    /// Whether the job gets this shell's directory and environment.
+    pub(super) fn is_here(&self) -> Result<bool, Error> {
+        if self.here || self.no_here || self.no_venv {
+            return Ok(self.here);
+        }
+        defaults::get(Key::Here)?.map_or(Ok(false), |value| defaults::switch(&value))
+    }
+
     /// Whether the command runs with this client's stdin or terminal.
     pub(super) fn is_interactive(&self) -> bool {
         self.streams.interactive || self.streams.tty

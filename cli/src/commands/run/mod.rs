@@ -7,7 +7,6 @@ mod checks;
 mod first_run;
 mod interactive;
 mod name;
-mod output;
 mod python;
 mod scope;
 pub(super) mod short_flags;
@@ -16,14 +15,13 @@ mod submit;
 mod torchrun;
 mod working_dir;
 
-use trainyard_proto::v1::{JobSpec, ParameterSweep, ResourceId};
+use trainyard_proto::v1::{JobSpec, ParameterSweep};
 use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::text::json;
 use trainyard_shared::validate;
-use trainyard_shared::validate::MAX_CLUSTERS;
 
-use super::job::create::{check_members, slurm_directives, use_venv};
+use super::job::create::{check_members, literal, slurm_directives, use_venv};
 use crate::args::Format;
 use crate::args::job_name::name_dependencies;
 use crate::context::Context;
@@ -36,17 +34,23 @@ use submit::{Submission, refusal};
 use working_dir::WorkingDir;
 
 pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> {
-    let (mut wanted, place) = plan(args)?;
-    let Submission { spec, sweep, given } = &mut wanted;
-    let needs = output::needs(args, sweep.as_ref());
+    let mut wanted = plan(args)?;
+    let Submission {
+        spec,
+        sweep,
+        remarks,
+        ..
+    } = &mut wanted;
+    let secret_files = args.job.secret_files();
     if args.dry_run {
         set_clusters(spec, scope::known_clusters(args)?);
-        if !args.job.mounts.is_empty() {
-            let api = context.api()?;
-            let workspace = scope::workspace(&api, &args.experiment.workspace).await?;
-            args.job.mounts.add_to(spec, &api, &workspace).await?;
-        }
-        output::add_for_dry_run(context, args, spec, sweep.as_ref(), needs).await?;
+        // The file names the directory, which `job create` packs again.
+        remarks.extend(
+            args.brought
+                .send(&mut spec.clone(), &secret_files, None)
+                .await?,
+        );
+        submit::say(remarks);
         print(context.output(), spec, sweep.as_ref())?;
         return Ok(0);
     }
@@ -57,40 +61,27 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
     let workspace = scope::workspace(&api, &args.experiment.workspace)
         .await
         .map_err(ask_for_contributor)?;
-    let (clusters, are_candidates) = scope::clusters(&api, args, &workspace, spec)
-        .await
-        .map_err(ask_for_contributor)?;
-    set_clusters(spec, clusters.iter().take(MAX_CLUSTERS).cloned().collect());
-    let mounts = args.job.mounts.add_to(spec, &api, &workspace).await;
-    given.extend(mounts.map_err(ask_for_contributor)?);
+    set_clusters(spec, scope::clusters(args, &workspace)?);
     let experiment = scope::experiment(&api, args, &workspace).await?;
     name_dependencies(context, spec).await?;
-    if are_candidates {
-        scope::keep_suitable(&api, &experiment, clusters, spec).await?;
-    }
-    args.brought
-        .add_to(
-            spec,
-            sweep.as_ref(),
-            &api,
-            &workspace,
-            needs,
-            &args.job.secret_files(),
-        )
-        .await?;
-    if let Some(said) = place.remark() {
-        note(&format!("trainyard: {said}"));
-    }
+    remarks.extend(
+        args.brought
+            .send(spec, &secret_files, Some((&api, &workspace)))
+            .await?,
+    );
     submit::submit(context, api, args, &experiment, wanted).await
 }
 
 /// Builds and checks the job as far as that is possible without a scheduler, and prints the
 /// warnings.
-fn plan(args: &RunArgs) -> Result<(Submission, WorkingDir), Error> {
+fn plan(args: &RunArgs) -> Result<Submission, Error> {
     let here = std::env::current_dir().unwrap_or_default();
     let place = match &args.directory {
         Some(directory) => WorkingDir::given(directory),
         None if args.brought.context.is_some() => WorkingDir::Own,
+        None if args.is_here()? => {
+            WorkingDir::Given(literal(&std::env::current_dir()?.to_string_lossy()))
+        }
         None => std::iter::once(&args.command[..])
             .chain(args.job.setup.chunks(1))
             .map(|command| WorkingDir::of(command, &here))
@@ -109,12 +100,9 @@ fn plan(args: &RunArgs) -> Result<(Submission, WorkingDir), Error> {
     if let Some(venv) = &venv {
         use_venv(&mut spec, venv);
     }
-    // The real cluster is chosen later.
-    let mut trial = spec.clone();
-    set_clusters(&mut trial, vec![ResourceId { id: "any".into() }]);
     let wrong = match &sweep {
-        Some(sweep) => check_members(&trial, sweep),
-        None => validate::job(&trial),
+        Some(sweep) => check_members(&spec, sweep),
+        None => validate::draft(&spec),
     };
     if !wrong.is_empty() {
         let wrong = wrong.into_iter().map(|it| (it.field, it.message));
@@ -123,14 +111,19 @@ fn plan(args: &RunArgs) -> Result<(Submission, WorkingDir), Error> {
     let pasted = trainyard_shared::text::lookalikes::first(&args.command.join(" "));
     warnings.extend(pasted.map(|found| format!("the command has {found}")));
     warn(&[warnings, applied.warnings].concat());
-    if let Some(venv) = venv {
-        note(&format!(
-            "trainyard: using the active environment {}; --no-venv turns this off",
+    let venv = venv.map(|venv| {
+        format!(
+            "using the active environment {}, which --no-venv turns off",
             venv.display()
-        ));
-    }
-    let given = applied.given;
-    Ok((Submission { spec, sweep, given }, place))
+        )
+    });
+    let remarks = venv.into_iter().chain(place.remark()).collect();
+    Ok(Submission {
+        spec,
+        sweep,
+        given: applied.given,
+        remarks,
+    })
 }
 
 /// Prints the job file, without the values of secrets. People get YAML, since that is what they
@@ -147,6 +140,7 @@ fn print(output: Output, spec: &mut JobSpec, sweep: Option<&ParameterSweep>) -> 
             secret.name
         ));
     }
+    spec.caller_environment.clear();
     let mut file = json::to_json(&*spec);
     if let (Some(sweep), Some(keys)) = (sweep, file.as_object_mut()) {
         keys.insert(SWEEP.to_owned(), json::to_json(sweep));

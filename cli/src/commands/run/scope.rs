@@ -1,17 +1,12 @@
 //! Chooses the workspace, cluster and experiment for `trainyard run`: from the flags, from
 //! `trainyard config`, or because only one exists.
 
-use tonic::Code;
 use trainyard_proto::v1::{
-    CreateExperimentRequest, CreateJobRequest, Experiment, Job, JobSpec, ListWorkspacesRequest,
+    CreateExperimentRequest, Experiment, ListWorkspacesRequest,
     ResourceId, Role, WhoAmIRequest, Workspace,
 };
 use trainyard_runtime::client::new_request_id;
-use trainyard_shared::job::accessors::set_clusters;
-use trainyard_shared::job::default_cluster::preferred;
-use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::names::{ExperimentName, WorkspaceName};
-use trainyard_shared::validate::MAX_CLUSTERS;
 
 use super::args::RunArgs;
 use crate::api::Api;
@@ -20,7 +15,7 @@ use crate::args::WorkspaceArg;
 use crate::args::defaults::{self, Key};
 use crate::args::scope::{cluster_name, experiment_name, selected_workspace, workspace_name};
 use crate::error::Error;
-use crate::output::text::{ids, last_segment};
+use crate::output::text::last_segment;
 
 /// The default experiment.
 const EXPERIMENT: &str = "runs";
@@ -61,20 +56,29 @@ pub(super) async fn workspace(api: &Api, arg: &WorkspaceArg) -> Result<Workspace
         return workspace_name(&name);
     }
     let all: Vec<Workspace> = api.list(ListWorkspacesRequest::default()).await?;
-    let names = all.iter().map(|workspace| workspace.name.as_str());
-    let name = only("workspace", "-w", names, || {
-        "trainyard workspace create -n NAME".to_owned()
-    })?;
-    workspace_name(last_segment(&name))
+    let names: Vec<&str> = all
+        .iter()
+        .take(MAX_NAMES)
+        .map(|workspace| last_segment(&workspace.name))
+        .collect();
+    match names[..] {
+        [only] => workspace_name(only),
+        [] => Err(Error::failure(
+            "there is no workspace yet; create one with: trainyard workspace create -n NAME",
+        )),
+        [first, ..] => Err(Error::usage(format!(
+            "no workspace is selected, and there are several: {}{}. Pass `-w`, or set a default with `trainyard config set workspace {first}`",
+            names.join(", "),
+            if all.len() > MAX_NAMES { ", ..." } else { "" }
+        ))),
+    }
 }
 
-/// The clusters of the job, and whether they are only candidates for [`keep_suitable`].
-pub(super) async fn clusters(
-    api: &Api,
+/// The clusters that the user has named, by their full names.
+pub(super) fn clusters(
     args: &RunArgs,
     workspace: &WorkspaceName,
-    spec: &JobSpec,
-) -> Result<(Vec<ResourceId>, bool), Error> {
+) -> Result<Vec<ResourceId>, Error> {
     let within = WorkspaceArg {
         workspace: Some(workspace.id().to_owned()),
     };
@@ -82,68 +86,7 @@ pub(super) async fn clusters(
     for cluster in &mut known {
         cluster.id = cluster_name(&within, &cluster.id)?.to_string();
     }
-    if !known.is_empty() {
-        return Ok((known, false));
-    }
-    let all = api.all_clusters(workspace.as_str()).await?;
-    if all.len() > 1 && is_selective(spec) {
-        let ids = all.into_iter().map(|it| ResourceId { id: it.name });
-        return Ok((ids.collect(), true));
-    }
-    if all.is_empty() && !may_create_clusters(api).await {
-        return Err(Error::failure(format!(
-            "workspace {0} has no cluster, and none is shared with it. Ask an operator to create one, or to \
-             run: trainyard cluster share -n WORKSPACE/CLUSTER --with {0}",
-            workspace.id()
-        )));
-    }
-    let candidates = preferred(&all, workspace.as_str());
-    let names = candidates.iter().map(|cluster| cluster.name.as_str());
-    let id = only("cluster", "-c", names, || {
-        format!(
-            "trainyard cluster create -w {} -n NAME -t NODES",
-            workspace.id()
-        )
-    })?;
-    Ok((vec![ResourceId { id }], false))
-}
-
-/// Sets the job's clusters to the candidates that the scheduler accepts for it. If there are none,
-/// the job is unchanged, and its rejection describes the clusters.
-pub(super) async fn keep_suitable(
-    api: &Api,
-    experiment: &ExperimentName,
-    candidates: Vec<ResourceId>,
-    spec: &mut JobSpec,
-) -> Result<(), Error> {
-    let mut suitable = Vec::new();
-    for cluster in candidates {
-        let mut trial = spec.clone();
-        set_clusters(&mut trial, vec![cluster.clone()]);
-        let request = CreateJobRequest {
-            parent: experiment.to_string(),
-            // A name that no job has.
-            job_id: new_request_id(),
-            job: Some(Job {
-                spec: Some(trial),
-                ..Job::default()
-            }),
-            request_id: new_request_id(),
-            validate_only: true,
-            append_number: false,
-            hold: false,
-        };
-        match api.create_job(request).await {
-            Ok(_) => suitable.push(cluster),
-            Err(status) if status.code() == Code::Unavailable => return Err(status.into()),
-            Err(_) => {}
-        }
-    }
-    if !suitable.is_empty() {
-        suitable.truncate(MAX_CLUSTERS);
-        set_clusters(spec, suitable);
-    }
-    Ok(())
+    Ok(known)
 }
 
 /// Whether the caller is an operator. Schedulers of a release without roles do not answer, and let
@@ -178,59 +121,4 @@ pub(super) async fn experiment(
     };
     api.create_experiment(request).await?;
     Ok(name)
-}
-
-/// Returns the only name, or an error that explains how to choose one.
-fn only<'a>(
-    what: &str,
-    flag: &str,
-    names: impl Iterator<Item = &'a str>,
-    make: impl FnOnce() -> String,
-) -> Result<String, Error> {
-    let names: Vec<&str> = names.collect();
-    match names[..] {
-        [only] => Ok(only.to_owned()),
-        [] => Err(Error::failure(format!(
-            "there is no {what} yet; create one with: {}",
-            make()
-        ))),
-        _ => {
-            // Shared clusters of different workspaces can have the same short name.
-            let short = |name: &&str| {
-                let mut others = names.iter().filter(|other| *other != name);
-                match others.any(|other| last_segment(other) == last_segment(name)) {
-                    true => ids(name),
-                    false => last_segment(name).to_owned(),
-                }
-            };
-            let mut shown: Vec<String> = names.iter().take(MAX_NAMES + 1).map(short).collect();
-            if shown.len() > MAX_NAMES {
-                shown.truncate(MAX_NAMES);
-                shown.push("...".to_owned());
-            }
-            Err(Error::usage(format!(
-                "no {what} is selected, and there are several: {}. Pass `{flag}`, or set a default with `trainyard config set {what} {}`",
-                shown.join(", "),
-                shown.first().map_or("NAME", String::as_str)
-            )))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_single_candidate_is_chosen_and_several_need_a_flag() {
-        let pick = |names: &[&str]| {
-            let make = || "trainyard workspace create -n NAME".to_owned();
-            let names = names.iter().copied();
-            only("workspace", "-w", names, make).map_err(|error| error.to_string())
-        };
-        assert_eq!(pick(&["workspaces/a"]).unwrap(), "workspaces/a");
-        assert!(pick(&[]).unwrap_err().ends_with("create -n NAME"));
-        let question = pick(&["workspaces/a", "workspaces/b"]).unwrap_err();
-        assert!(question.contains("a, b. Pass `-w`"), "{question}");
-    }
 }

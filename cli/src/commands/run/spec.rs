@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use trainyard_proto::v1::{CustomMpiSettings, CustomToolkitSettings, JobSpec};
 use trainyard_shared::job::shell::quote;
+use trainyard_shared::job::storage;
 
 use super::args::RunArgs;
 use super::working_dir::WorkingDir;
@@ -11,9 +12,6 @@ use super::{interactive, torchrun};
 use crate::args::defaults::{self, Key};
 use crate::commands::job::create::Applied;
 use crate::error::Error;
-
-/// The default log directory. The node keeps its own copy of the logs, from which they are read.
-const LOGS: &str = "$AZ_BATCHAI_JOB_TEMP_DIR";
 
 /// Builds the job without its cluster, and records which flag set each field.
 pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, Applied), Error> {
@@ -24,7 +22,7 @@ pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, Applied
     let mut spec = JobSpec {
         node_count: 1,
         working_directory: place.directory(),
-        std_out_err_path_prefix: logs.unwrap_or_else(|| LOGS.to_owned()),
+        inherit_environment: args.is_here()?,
         ..JobSpec::default()
     };
     let command = args.job.with_parameters(&args.command);
@@ -45,6 +43,11 @@ pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, Applied
         });
     }
     let mut applied = args.job.add_to(&mut spec, None)?;
+    applied.given.extend(args.brought.add_to(&mut spec));
+    spec.std_out_err_path_prefix = logs.unwrap_or_default();
+    if spec.output_storage.is_empty() && !storage::has_default_output(&spec) {
+        storage::DEFAULT.clone_into(&mut spec.output_storage);
+    }
     applied.flag("workingDirectory", "--directory");
     applied.flag("stdOutErrPathPrefix", "--logs");
     applied.flag("torchrunSettings", "--torchrun");
@@ -60,7 +63,7 @@ pub(super) fn active_venv(args: &RunArgs, spec: &JobSpec) -> Option<PathBuf> {
     const VARIABLES: [&str; 2] = ["VIRTUAL_ENV", "CONDA_PREFIX"];
     let mut names = spec.environment_variables.iter().map(|it| it.name.as_str());
     let is_chosen = names.any(|name| name == "PATH" || VARIABLES.contains(&name));
-    if args.no_venv || is_chosen || spec.container_settings.is_some() {
+    if args.no_venv || is_chosen || spec.inherit_environment || spec.container_settings.is_some() {
         return None;
     }
     let mut active = VARIABLES

@@ -5,13 +5,14 @@ use tonic::Status;
 use trainyard_proto::v1::{CreateJobArrayRequest, CreateJobRequest, Job, JobSpec, ParameterSweep};
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::file::SWEEP;
+use trainyard_shared::job::storage;
 use trainyard_shared::names::{ExperimentName, JobName};
 
 use super::args::RunArgs;
 use super::{checks, interactive, name, spec};
 use crate::api::Api;
 use crate::api::errors::violations;
-use crate::commands::job::create::{FieldFlags, announce, report_array};
+use crate::commands::job::create::{FieldFlags, announce, missing_default, report_array};
 use crate::commands::job::follow::{Follow, Options};
 use crate::commands::job::results;
 use crate::context::Context;
@@ -24,6 +25,8 @@ pub(super) struct Submission {
     pub(super) sweep: Option<ParameterSweep>,
     /// The fields that flags have set, each with its flag.
     pub(super) given: FieldFlags,
+    /// What the user is told together with the name of the job.
+    pub(super) remarks: Vec<String>,
 }
 
 /// Creates the job or array, and returns the exit status of the command.
@@ -32,8 +35,14 @@ pub(super) async fn submit(
     api: Api,
     args: &RunArgs,
     experiment: &ExperimentName,
-    Submission { spec, sweep, given }: Submission,
+    Submission {
+        spec,
+        sweep,
+        given,
+        mut remarks,
+    }: Submission,
 ) -> Result<u8, Error> {
+    let has_default_output = storage::has_default_output(&spec);
     let job = Job {
         spec: Some(spec),
         ..Job::default()
@@ -48,13 +57,12 @@ pub(super) async fn submit(
                 job: Some(job.clone()),
                 sweep: Some(sweep.clone()),
                 request_id: new_request_id(),
-                validate_only: false,
-                append_number: false,
-                hold: false,
+                ..Default::default()
             };
             api.create_job_array(request).await
         };
         let (name, array) = named(&api, args, experiment, &given, create).await?;
+        say(&remarks);
         return report_array(context, &api, &name, &array, !args.detach, false).await;
     }
     let create = async |job_id| {
@@ -63,19 +71,27 @@ pub(super) async fn submit(
             job_id,
             job: Some(job.clone()),
             request_id: new_request_id(),
-            validate_only: false,
-            append_number: false,
-            hold: false,
+            ..Default::default()
         };
         api.create_job(request).await
     };
     let (name, job) = named(&api, args, experiment, &given, create).await?;
     warn(&job.warnings);
+    if has_default_output
+        && job
+            .spec
+            .iter()
+            .any(|spec| spec.output_storage == storage::NONE)
+    {
+        remarks.push("it has no storage, so its files and logs are kept only on the node, until the node needs the space".to_owned());
+    }
     if args.detach {
+        say(&remarks);
         announce(context, &name, &job)?;
         return Ok(0);
     }
-    note(&format!("created {name}"));
+    remarks.insert(0, format!("created {name}"));
+    note(&remarks.join(" - "));
     if args.is_interactive() {
         let line = spec::line(&args.job.with_parameters(&args.command));
         return interactive::attach(api, name, &line, args.streams).await;
@@ -90,6 +106,12 @@ pub(super) async fn submit(
         warn(checks::unread_input().as_slice());
     }
     Ok(status)
+}
+
+pub(super) fn say(remarks: &[String]) {
+    for remark in remarks {
+        note(&format!("trainyard: {remark}"));
+    }
 }
 
 /// Calls `create` with the name from `-n`, or with a generated name.
@@ -112,7 +134,7 @@ async fn named<T>(
     };
     let (id, response) = created.map_err(|status| match violations(&status) {
         wrong if wrong.is_empty() => status.into(),
-        wrong => refusal(wrong, given),
+        wrong => missing_default(&status).unwrap_or_else(|| refusal(wrong, given)),
     })?;
     let name = JobName::new(experiment, &id).map_err(|error| Error::failure(error.to_string()))?;
     Ok((name, response))

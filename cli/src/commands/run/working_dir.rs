@@ -54,7 +54,7 @@ impl WorkingDir {
             return None;
         };
         Some(format!(
-            "nothing is copied: {file} must exist in {} on the node\n  use --context . to upload this directory",
+            "nothing is copied: {file} must exist in {} on the node, or use --context . to upload this directory",
             here.display()
         ))
     }

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import IO, Callable, NamedTuple
 
-from ._contents import CONFIGURATIONS, Contents
+from ._contents import Contents
 from ._errors import invalid
 from ._ignore import Walk
 from ._messages import warn
@@ -125,7 +125,7 @@ def write(file: IO[bytes], entries: list[Entry], extra: dict[str, bytes], say: S
 
 def hook_files(contents: Contents) -> dict[str, bytes]:
     """Returns the files that make Python import from the context."""
-    modules = b"\n".join(os.fsencode(path) for path in contents.left_out if path.suffix not in CONFIGURATIONS)
+    modules = b"\n".join(map(os.fsencode, contents.ignored_modules()))
     source = pkgutil.get_data("trainyard", "_sitecustomize.py") or b""
     return {f"{IMPORT_HOOK}/sitecustomize.py": source, f"{IMPORT_HOOK}/left-out": modules}
 

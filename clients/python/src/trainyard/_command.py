@@ -34,7 +34,9 @@ def command_job(config: Config, command: Command, options: Mapping[str, Any]) ->
     if len(words) > 1:
         words = [with_parameter(text, fixed_parameters(options)) for text in words]
     line = words[0] if isinstance(command, str) else " ".join(map(quote, words))
-    spec = job_pb2.JobSpec(node_count=1, std_out_err_path_prefix=word(options.get("logs", config.logs), "logs"))
+    spec = job_pb2.JobSpec(node_count=1, inherit_environment=bool(options.get("here", config.here)))
+    if spec.inherit_environment and "context" not in options:
+        spec.working_directory = literal(os.getcwd())
     if "directory" in options:
         directory = os.path.expanduser(word(options["directory"], "directory"))
         spec.working_directory = directory if directory.startswith(("/", "$")) else literal(os.path.abspath(directory))

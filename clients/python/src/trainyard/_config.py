@@ -44,6 +44,8 @@ class Config:
     """Directory on the nodes below which jobs of `Client.run` write their logs."""
     sign_in_socket: Path | None = None
     """The socket of this host's agent, which supplies the credential instead of `token` or a certificate."""
+    here: bool = False
+    """Whether `Client.run` implies `here=True`."""
     path: Path | None = field(default=None, init=False, compare=False)
     """The file that the configuration was read from, if any."""
 
@@ -67,6 +69,8 @@ class Config:
             token = trim(read_file(file.parent / str(said["token_file"])))
         beside = own.with_name("defaults.toml")
         usual = read(beside) if os.path.isfile(beside) else {}
+        of_host = SITE_FILE.with_name("defaults.toml")
+        here = os.environ.get("TRAINYARD_HERE") or usual.get("here", os.path.isfile(of_host) and read(of_host).get("here"))
 
         def default(name: str) -> str | None:
             value = os.environ.get(f"TRAINYARD_{name.upper()}") or usual.get(name)
@@ -96,6 +100,7 @@ class Config:
             experiment=default("experiment"),
             cluster=default("cluster"),
             logs=default("logs") or cls.logs,
+            here=here in (True, "true", "1"),
         )
         if path is not None or not config.sign_in_socket:
             object.__setattr__(config, "path", file.absolute())

@@ -15,6 +15,7 @@ MODULES = (".py", ".so")
 CONFIGURATIONS = (".yaml", ".yml", ".json", ".toml", ".cfg", ".ini", ".gin")
 MAX_ENTRIES = 200
 """Most entries of an ignored directory that are searched for modules."""
+MAX_NAMES = 12
 HEAD_BYTES = 256 << 10
 
 
@@ -24,11 +25,21 @@ class Contents:
     def __init__(self, root: Path, included: Mapping[Path, os.stat_result]) -> None:
         self.root, self.included = root, included
         directories = [root, *(root / path for path, status in included.items() if S_ISDIR(status.st_mode))]
-        entries = (child.relative_to(root) for path in directories if not is_environment(path) for child in children(path))
-        self.left_out = sorted(
-            path for path in entries if path not in included and (path.suffix in MODULES + CONFIGURATIONS or has_modules(root / path))
-        )
-        """The ignored entries of included directories that are modules, directories with modules, or configuration files."""
+        entries = (child.relative_to(root) for path in directories for child in children(path))
+        self._left_out = sorted(path for path in entries if path not in included)
+
+    def ignored_modules(self) -> list[Path]:
+        """Returns what was left out and Python could import."""
+        found = (path for path in self._left_out if path.suffix in MODULES or has_modules(self.root / path))
+        return [path for path in found if not is_environment(self.root / path.parent)]
+
+    def not_sent(self) -> str:
+        """Names what was left out. A directory whose contents are all ignored is named instead of them."""
+        filled = {Path(), *(path.parent for path in self.included)}
+        paths = {path if path.parent in filled else path.parent for path in self._left_out}
+        found = sorted((len(path.parts), not os.path.isdir(self.root / path), path) for path in paths)
+        names = [f"{path}{'' if is_file or path.name == '.git' else '/'}" for _, is_file, path in found[:MAX_NAMES]]
+        return ", ".join(names) + (f", and {len(found) - MAX_NAMES} more" if len(found) > MAX_NAMES else "")
 
     def has(self, path: Path) -> bool:
         """Whether the job finds this path in its copy. A link out of the directory counts, because it has its own warning."""

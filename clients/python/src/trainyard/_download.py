@@ -129,7 +129,10 @@ def compare(job: JobStatus, before: Found, after: Found, checks: dict[str, servi
 
 def result_directories(job: JobStatus) -> list[str]:
     """The IDs of the directories in which a job's results may be: its output directories, and then its working directory."""
-    return list(dict.fromkeys([*(directory.id for directory in job.message.spec.output_directories), "workdir"]))
+    ids = [directory.id for directory in job.message.spec.output_directories]
+    if job.message.spec.output_storage and "output" not in map(str.lower, ids):
+        ids.append("output")
+    return list(dict.fromkeys([*ids, "workdir"]))
 
 
 def local_name(name: str) -> str:

@@ -7,9 +7,6 @@ from collections.abc import Sequence
 
 from .v1 import job_pb2
 
-MAX_CLUSTERS = 16
-"""Maximum number of clusters in which one job can be queued."""
-
 
 def entries(value: str | Sequence[str]) -> list[str]:
     """Splits a comma-separated string, or copies a list. Commas in brackets, as in `gpu[1,3]`, are not separators."""
@@ -41,8 +38,3 @@ def require(
         spec.node_selector.labels[:] = entries(labels)
     if exclude:
         spec.node_selector.exclude_nodes.extend(entries(exclude))
-
-
-def is_selective(spec: job_pb2.JobSpec) -> bool:
-    """Whether a job has hardware requirements."""
-    return bool(spec.HasField("node_selector") or spec.resources_per_node.gpu_memory_gb)

@@ -20,14 +20,12 @@ from ._errors import invalid
 from ._text import lookalike
 from ._units import duration, moment
 
+SHORT_FORMS = {"ResourceId": ["id"], "JobDependency": ["job"], "JobContext": ["directory"], "StorageMount": ["storage", "path"]}
+"""The keys that a string stands for."""
 IGNORED = {
     "AzureFileShareReference.credentials": "ignored: storage is bound by the workspace and needs no key",
     "AzureBlobFileSystemReference.credentials": "ignored: storage is bound by the workspace and needs no key",
 }
-
-
-class Number(str):
-    """A number in a file, as it was written: the sweep value `1e-3` must not become `0.001`."""
 
 
 def warn(text: str) -> None:
@@ -42,6 +40,9 @@ def word(value: object, key: str) -> str:
     """Converts a string, a path or a number to a string."""
     if isinstance(value, (bytes, os.PathLike)):
         value = os.fsdecode(value)
+    # A boolean of NumPy, or a tensor with one value.
+    if not isinstance(value, (str, numbers.Number)) and getattr(value, "shape", None) == () and hasattr(value, "item"):
+        value = value.item()
     if not isinstance(value, (str, numbers.Number)):
         raise invalid(key, f"expected a string, a number or a path, found {kind(value)}")
     # `str` of an enum with string values would give the member's name.
@@ -55,7 +56,7 @@ def word(value: object, key: str) -> str:
 
 def kind(value: object) -> str:
     """Describes the type of a value."""
-    known = {str: "a string", Number: "a number", int: "a number", float: "a number", bool: "a boolean", list: "a list", dict: "an object"}
+    known = {str: "a string", int: "a number", float: "a number", bool: "a boolean", list: "a list", dict: "an object"}
     return "null" if value is None else known.get(type(value), type(value).__name__)
 
 
@@ -73,6 +74,8 @@ def meant(key: object, names: Iterable[str]) -> str | None:
 
 def fill(message: Any, values: object, path: str = "") -> None:
     """Sets the fields of `message` from a dictionary. Keys may also be the protocol's field names, such as `node_count`."""
+    if isinstance(values, (str, os.PathLike)) and (keys := SHORT_FORMS.get(message.DESCRIPTOR.name)):
+        values = dict(zip(keys, word(values, path).split(":", len(keys) - 1)))
     if not isinstance(values, Mapping):
         raise invalid(path, f"expected an object, found {kind(values)}")
     message.SetInParent()

@@ -98,6 +98,7 @@ class CommandOptions(CommonOptions, total=False):
     name: str | None
     torchrun: bool | None
     mpi: bool | int | None
+    here: bool | None
     directory: PathLike | None
     logs: PathLike | None
 
@@ -203,6 +204,13 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
         _environment.set_variable(spec, name, _environment.literal(value))
     if options.get("venv"):
         _environment.use_venv(spec, options["venv"])
+    if spec.inherit_environment:
+        for name, value in os.environ.items():
+            if re.search("[\ud800-\udfff]", name + value):
+                warn(f"the job does not get the variable {name!r}, which is not valid UTF-8")
+            else:
+                spec.caller_environment.append(f"{name}={value}")
+    add_storage(spec, options)
     add_secrets(spec, options)
     add_setup(spec, [word(it, "setup") for it in several(options.get("setup"))])
     plain = spec.custom_toolkit_settings
@@ -283,6 +291,30 @@ def add_dependencies(spec: job_pb2.JobSpec, value: Any) -> None:
         name, _, condition = word(getattr(item, "name", item), "depends_on").partition(":")
         job = {"id": spelled_out(name, "workspaces", "experiments", "jobs")}
         fill(spec.depends_on.add(), {"job": job, "condition": condition or "success"}, "depends_on")
+
+
+def add_storage(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
+    """Applies `mounts`, `context` and `output_storage`."""
+    for name, path in pairs(options.get("mounts"), ":", "mounts"):
+        path = word(path or "", "mounts")
+        if not path.startswith("/") or ":" in path or not path.strip("/"):
+            raise invalid("mounts", "expected STORAGE:/PATH, such as datasets:/data")
+        spec.mounts.add(storage=name, path=f"/{path.strip('/')}")
+    if "context" in options:
+        if spec.working_directory:
+            raise invalid("context", "the job already has a working directory; remove that, or omit context")
+        spec.context.directory, spec.context.sha256 = os.path.expanduser(word(options["context"], "context") or "."), ""
+        spec.context.storage = os.environ.get("TRAINYARD_CONTEXT_STORAGE") or spec.context.storage
+    for option in options.keys() & {"context_storage", "unpack_on"}:
+        if not spec.HasField("context"):
+            raise invalid(option, "applies only to a job with a context")
+        set_key(spec.context, option.removeprefix("context_"), options[option], option)
+    if "context" in options or "output_storage" in options or not spec.std_out_err_path_prefix:
+        output = options.get("output_storage", os.environ.get("TRAINYARD_OUTPUT_STORAGE") or spec.output_storage)
+        spec.output_storage = "default" if output is True else "none" if output is False else word(output, "output_storage")
+        # Logs that would stay on the node go to the storage too.
+        if spec.std_out_err_path_prefix == "$AZ_BATCHAI_JOB_TEMP_DIR":
+            spec.std_out_err_path_prefix = ""
 
 
 def add_secrets(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:

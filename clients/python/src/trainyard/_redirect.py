@@ -1,5 +1,5 @@
-"""Points a job at its context: changes the paths of scripts and configuration files in the submitted directory to those of their copies,
-and sets the variables that describe the context. Paths of data and results stay, because the job may mean the original.
+"""Points a job at its context: changes the paths of scripts and configuration files in the submitted directory to those of their copies.
+Paths of data and results stay, because the job may mean the original.
 """
 
 from __future__ import annotations
@@ -8,16 +8,15 @@ import re
 from typing import Any, NamedTuple
 
 from ._contents import CONFIGURATIONS, Contents, is_source
-from ._environment import literal, quote
+from ._environment import quote
 from ._messages import warn
 from .v1 import job_pb2
 
 IMPORT_HOOK = ".trainyard-python"
 """The directory in the archive that makes Python import from the context. It is moved out of the working directory, next to it."""
-VARIABLES = ("TRAINYARD_CONTEXT", "TRAINYARD_CONTEXT_SOURCE", "TRAINYARD_GIT_COMMIT", "TRAINYARD_GIT_DIRTY")
 TOKEN = re.compile(r"""#[^\n]*|([;|&<>()\n])|((?:[^\s;|&<>()'"\\]|\\.|'[^']*'|"(?:\\.|[^"\\])*")+)""", re.DOTALL)
 QUOTED = re.compile(r"""\\\n|\\(.)|"((?:\\.|[^"\\])*)"|'([^']*)'""", re.DOTALL)
-OUTPUT = re.compile(r'^(>|-o)$|open\(.*"w|(?<![a-z])(out|log|save|dump|write|result|report|export|dest|cache|tee)')
+OUTPUT = re.compile(r'^(>|-o)$|(?<![a-z])(out|log|save|dump|write|result|report|export|dest|cache|tee)')
 
 
 class Word(NamedTuple):
@@ -44,7 +43,7 @@ def split(line: str) -> list[Word]:
 
 
 def is_output(key: str) -> bool:
-    """Whether a flag, a key or a line of code suggests that its path is written and not read."""
+    """Whether a flag or a key suggests that its path is written and not read."""
     return bool(OUTPUT.search(key.lower()))
 
 
@@ -102,16 +101,3 @@ def redirect(spec: job_pb2.JobSpec, contents: Contents, *, has_hook: bool) -> No
             elif (not start or quote(start) == start) and (name := copy_of(key, value)):
                 line = f'{line[:first]}{start}"$TRAINYARD_CONTEXT"/{quote(name)}{line[last:]}'
         setattr(settings, field, line)
-
-
-def describe(spec: job_pb2.JobSpec, place: str, contents: Contents, revision: tuple[str, bool] | None, *, has_hook: bool) -> None:
-    """Sets the variables of the context, whose path in the job is `place`."""
-    source = str(contents.root).encode(errors="replace").decode()
-    values = [place, literal(source), *([revision[0], str(int(revision[1]))] if revision else [])]
-    # First, so that the job's other variables can refer to them.
-    variables = [*zip(VARIABLES, values), *((own.name, own.value) for own in spec.environment_variables if own.name not in VARIABLES)]
-    del spec.environment_variables[:]
-    added = {name: spec.environment_variables.add(name=name, value=value) for name, value in variables}
-    if has_hook:
-        path = added.get("PYTHONPATH") or spec.environment_variables.add(name="PYTHONPATH", value="$PYTHONPATH")
-        path.value = f"$TRAINYARD_CONTEXT/../{IMPORT_HOOK}:{path.value}"

@@ -1,4 +1,4 @@
-"""Fills in the workspace, experiment and cluster that a caller leaves out: from the configuration, or because only one exists."""
+"""Fills in the workspace and experiment that a caller leaves out: from the configuration, or because only one exists."""
 
 from __future__ import annotations
 
@@ -8,18 +8,17 @@ from typing import Any
 from ._changes import Changes, change_request
 from ._config import Config
 from ._errors import InvalidArgumentError
-from ._hardware import MAX_CLUSTERS, entries, is_selective, set_clusters
 from ._operations import send_change
 from ._options import spelled_out
 from ._steps import Steps
-from .v1 import job_pb2, resources_pb2, services_pb2
+from .v1 import job_pb2, services_pb2
 
 EXPERIMENT = "runs"
 """The default experiment, as for `trainyard run`."""
 
 
 class Scope:
-    """The operations that depend on the default workspace, experiment or cluster."""
+    """The operations that depend on the default workspace or experiment."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -47,41 +46,12 @@ class Scope:
         configured = self._config.experiment if workspace in (None, self._config.workspace) else None
         return f"{parent}/experiments/{name or configured or EXPERIMENT}"
 
-    def choose_clusters(self, workspace: str, spec: job_pb2.JobSpec, named: str | Sequence[str] | None) -> Steps[None]:
-        """Gives the job the named clusters, or the default ones if it has none."""
-        if named or not (spec.cluster.id or spec.clusters):
-            names = entries(named) if named else (yield from self._clusters(workspace, spec))
-            set_clusters(spec, [spelled_out(name, "workspaces", "clusters") for name in names])
-
     def _workspace(self, name: str | None) -> Steps[str]:
         name = name or self._config.workspace
         if name:
             return name if name.startswith("workspaces/") else f"workspaces/{name}"
         page = yield services_pb2.ListWorkspacesRequest()
         return only("workspace", [workspace.name for workspace in page.workspaces])
-
-    def _clusters(self, workspace: str, spec: job_pb2.JobSpec) -> Steps[list[str]]:
-        if self._config.cluster:
-            return entries(self._config.cluster)
-        page = yield services_pb2.ListClustersRequest(parent=workspace, include_shared=True)
-        names = [cluster.name for cluster in page.clusters]
-        if not names:
-            raise InvalidArgumentError(
-                f"{workspace} has no cluster; ask an operator to run `trainyard cluster create` or `trainyard cluster share`"
-            )
-        return all_clusters(spec, names) or [only("cluster", preferred(page.clusters, workspace))]
-
-
-def preferred(clusters: Sequence[resources_pb2.Cluster], workspace: str) -> list[str]:
-    """Returns the workspace's own clusters or, if it has none, the one that was shared with it first."""
-    ranks = {cluster.name: (workspace in cluster.shared_with, cluster.shared_since.get(workspace, 0)) for cluster in clusters}
-    first = min(ranks.values())
-    return [name for name, rank in ranks.items() if rank == first]
-
-
-def all_clusters(spec: job_pb2.JobSpec, names: list[str]) -> list[str]:
-    """Returns all clusters for a job with hardware requirements, which starts in a cluster that meets them. Empty for other jobs."""
-    return names if is_selective(spec) and len(names) <= MAX_CLUSTERS else []
 
 
 def only(what: str, names: list[str]) -> str:

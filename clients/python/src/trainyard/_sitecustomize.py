@@ -57,6 +57,11 @@ def lines(path: str) -> "list[str]":
         return []
 
 
+def is_own(path: str) -> bool:
+    """Whether the path and all above it belong to this account or root. On a node, another user may have created the source's path."""
+    return os.lstat(path).st_uid in (0, os.geteuid()) and (path == "/" or is_own(os.path.dirname(path)))
+
+
 def announce(spec: machinery.ModuleSpec) -> None:
     """Says that a module comes from the source."""
     print(f"trainyard: warning: {spec.name} is not in the context, so the job imports {spec.origin} as it is now", file=sys.stderr)
@@ -127,6 +132,8 @@ class LeftOutFinder:
             spec = machinery.FileFinder(directory, *LOADERS).find_spec(name)
             found = spec and (spec.origin or os.path.join(directory, name.rpartition(".")[2]))
             if spec and found and self.files & {below(found, SOURCE), below(os.path.dirname(found), SOURCE)}:
+                if not is_own(found):
+                    raise ImportError(f"{found} is not in the context, and another account could replace it; send it with .trainyardignore")
                 announce(spec)
                 return spec
         return None

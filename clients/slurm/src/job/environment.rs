@@ -4,21 +4,8 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-/// What describes the job from which a job is submitted, or the submitter's host and credentials.
-const NOT_INHERITED: [&str; 8] = [
-    "SLURM_",
-    "SLURMD_",
-    "SRUN_CPUS_PER_TASK",
-    "PMI_",
-    "PMIX_",
-    "TRAINYARD_",
-    "AZ_BATCH_",
-    "AZ_BATCHAI_",
-];
-/// Settings of the user, unlike the other `PMIX_` variables.
-const PMIX_SETTINGS: &str = "PMIX_MCA_";
-/// Tells the agent which variables the calling job's node added, so that it removes them too.
-const DEFAULTS_OF_NODE: &str = "TRAINYARD_DEFAULTS";
+use trainyard_shared::job::inherited::is_inherited;
+
 /// What a step gets whatever `--export` says.
 const ALWAYS_EXPORTED: [&str; 2] = ["SLURM_", "TRAINYARD_"];
 
@@ -143,13 +130,11 @@ pub(crate) fn for_job(
     caller: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Vec<Vec<u8>> {
     let is_named = |name: &OsStr| export.items.iter().any(|item| item == name.as_bytes());
-    let is_inherited = |name: &OsStr| {
-        name == DEFAULTS_OF_NODE
-            || is_named(name)
-            || has_prefix(name, &[PMIX_SETTINGS])
-            || !has_prefix(name, &NOT_INHERITED)
-    };
-    export.apply(caller.into_iter().filter(|(name, _)| is_inherited(name)))
+    export.apply(
+        caller
+            .into_iter()
+            .filter(|(name, _)| is_named(name) || is_inherited(&name.to_string_lossy())),
+    )
 }
 
 #[cfg(test)]

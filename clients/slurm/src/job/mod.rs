@@ -225,6 +225,7 @@ async fn create(
     let service =
         |channel| JobServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let request = CreateJobRequest {
+        job_file: String::new(),
         parent: format!("{workspace}/experiments/{EXPERIMENT}"),
         job_id: NAME_PREFIX.to_owned(),
         job: Some(Job {
@@ -247,6 +248,7 @@ async fn create(
         }
         Some(array) => {
             let request = CreateJobArrayRequest {
+                job_file: String::new(),
                 parent: request.parent,
                 job_id: request.job_id,
                 job: request.job,

@@ -1,32 +1,14 @@
 //! Keeps the default storage of each workspace valid while its bindings and file servers change.
 
 use trainyard_proto::v1::Workspace;
-use trainyard_shared::job::remote_storage::bound_bucket;
+use trainyard_shared::job::storage::NONE;
 
 use crate::apply::context::Context;
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal};
 use crate::state::State;
 
-/// The default storage of a workspace that is to have none.
-const NONE: &str = "none";
-
 impl State {
-    /// The bindings and then the file servers, each with whether it is an object store.
-    fn storages(&self, workspace: &Workspace) -> Vec<(String, bool)> {
-        let prefix = format!("{}/fileServers/", workspace.name);
-        let bindings = workspace.storage_bindings.iter();
-        let shares =
-            bindings.map(|binding| (binding.share.clone(), bound_bucket(binding).is_some()));
-        let servers = self
-            .file_servers
-            .values()
-            .filter_map(|server| server.name.strip_prefix(&prefix));
-        shares
-            .chain(servers.map(|id| (id.to_owned(), false)))
-            .collect()
-    }
-
     /// Sets the default of a new or changed workspace. `named`: what the request asks for.
     pub(super) fn set_default_storage(
         &self,

@@ -157,8 +157,12 @@ impl State {
             .flatten()
             .filter(|job| job.starts_with(&prefix))
             .find(|job| {
-                let spec = self.jobs.model(job).and_then(|job| job.spec.as_ref());
-                mounts_it(spec.and_then(|s| s.mount_volumes.as_ref()))
+                mounts_it(
+                    self.jobs
+                        .model(job)
+                        .and_then(|job| self.mounts_of(job))
+                        .as_ref(),
+                )
             })
             .map(ToString::to_string)
     }

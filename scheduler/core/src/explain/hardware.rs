@@ -61,6 +61,8 @@ impl State {
         let named = clusters(spec).iter().map(|cluster| find(&cluster.id));
         let named: Vec<&Cluster> = named.collect::<Option<_>>()?;
         let mut member = spec.clone();
+        // The job may wait for upgraded agents.
+        (member.context, member.inherit_environment) = (None, false);
         if is_slurm {
             // As in Slurm, the job is refused only if no node suits it. It may wait for more nodes,
             // or for upgraded agents.

@@ -6,6 +6,7 @@ use trainyard_proto::v1::{
     MountVolumes, Node, NodeSetupOrder, Volume, volume,
 };
 use trainyard_shared::job::remote_storage::bucket_of;
+use trainyard_shared::job::storage::expand;
 use trainyard_shared::names::JobName;
 
 use super::earlier_logs;
@@ -70,8 +71,8 @@ impl State {
         };
         let below = below.trim_start_matches('/');
         let workspace = self.workspaces.get(workspace_of(&job.name))?;
-        let mounts = job.spec.as_ref()?.mount_volumes.as_ref()?;
-        let volumes = self.volumes_or_gaps(workspace, mounts, "mountVolumes");
+        let mounts = self.mounts_of(job)?;
+        let volumes = self.volumes_or_gaps(workspace, &mounts, "mountVolumes");
         let found = volumes.into_iter().find_map(|volume| {
             let rest = below.strip_prefix(volume.relative_mount_path.trim_matches('/'))?;
             let is_below = rest.is_empty() || rest.starts_with('/');
@@ -125,9 +126,9 @@ impl State {
         if !node_is_involved(attempt, phase_of(mine)) {
             return None;
         }
-        let spec = self.jobs.spec(&job.name)?;
         let job_name: JobName = job.name.parse().ok()?;
         let workspace = self.workspaces.get(&job_name.workspace().to_string())?;
+        let spec = expand(self.jobs.spec(&job.name)?, Some(workspace));
         let cluster_name = self.cluster_on(node, job);
         let cluster = self.clusters.get(cluster_name);
         let cluster_mounts = cluster

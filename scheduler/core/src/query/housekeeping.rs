@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 use std::ops::Bound::Unbounded;
 
 use trainyard_proto::v1::{ExecutionState, Job};
+pub use trainyard_shared::job::storage::CONTEXTS;
 
 use crate::model::job::workspace_of;
 use crate::rules::resolve;
 use crate::state::State;
 use crate::state::jobs::Scan;
 use crate::state::nodes::is_live;
-
-/// The directory of a storage that has a directory of context archives for each user.
-pub const CONTEXTS: &str = ".trainyard/contexts";
 
 /// The SHA-256 in the name of a context archive; `None` for any other name.
 pub fn archive_digest(name: &str) -> Option<&str> {
@@ -21,7 +19,7 @@ pub fn archive_digest(name: &str) -> Option<&str> {
     (digest.len() == 64 && digest.bytes().all(is_digit)).then_some(digest)
 }
 
-/// The archives that a job's preparation reads, as `USER/SHA256.tar`.
+/// The archives that the preparation of an older client's job reads, as `USER/SHA256.tar`.
 fn archives(job: &Job) -> impl Iterator<Item = &str> {
     let preparation = job.spec.iter().flat_map(|it| &it.job_preparation);
     let mentions = preparation.flat_map(|it| it.command_line.split(CONTEXTS).skip(1));
@@ -45,6 +43,9 @@ impl State {
                 || end.is_none_or(|end| end.seconds >= before_s)
             {
                 needed.extend(archives(&job).map(str::to_owned));
+                let context = job.spec.iter().flat_map(|spec| &spec.context);
+                needed
+                    .extend(context.map(|context| format!("{}/{}.tar", job.user, context.sha256)));
             }
         }
         needed

@@ -134,9 +134,7 @@ impl State {
         };
         let (root, path) = reference(path)?;
         let volumes = match root {
-            "AZ_BATCHAI_JOB_MOUNT_ROOT" => {
-                resolve(&job.name, job.spec.as_ref()?.mount_volumes.as_ref())?
-            }
+            "AZ_BATCHAI_JOB_MOUNT_ROOT" => resolve(&job.name, self.mounts_of(job).as_ref())?,
             "AZ_BATCHAI_MOUNT_ROOT" => {
                 let cluster = self.clusters.get(cluster_of(job))?;
                 let mut volumes = resolve(

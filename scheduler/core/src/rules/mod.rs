@@ -11,6 +11,7 @@ pub(crate) mod common_node;
 pub(crate) mod exports;
 pub mod idle_gpus;
 pub(crate) mod job_admission;
+pub(crate) mod job_defaults;
 pub mod job_limits;
 pub mod lease;
 pub(crate) mod node_class;

@@ -288,7 +288,7 @@ fn volume(mount_path: &str, source: volume::Source) -> Volume {
     }
 }
 
-fn violation(field: &str, message: impl Into<String>) -> FieldViolation {
+pub(super) fn violation(field: &str, message: impl Into<String>) -> FieldViolation {
     FieldViolation {
         field: field.to_owned(),
         message: message.into(),

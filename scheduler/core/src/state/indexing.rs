@@ -332,10 +332,18 @@ impl State {
             } else {
                 self.indexes.divided.remove(&name);
             }
-            if node.is_some_and(|node| !Requirement::SlurmAgent.is_met_by(node)) {
-                self.indexes.without_slurm.insert(name.clone());
-            } else {
-                self.indexes.without_slurm.remove(&name);
+            for (requirement, lacking) in [
+                (Requirement::SlurmAgent, &mut self.indexes.without_slurm),
+                (
+                    Requirement::ContextAgent,
+                    &mut self.indexes.without_contexts,
+                ),
+            ] {
+                if node.is_some_and(|node| !requirement.is_met_by(node)) {
+                    lacking.insert(name.clone());
+                } else {
+                    lacking.remove(&name);
+                }
             }
             self.indexes
                 .architectures
@@ -360,6 +368,7 @@ impl State {
         self.indexes.incomplete.clear();
         self.indexes.divided.clear();
         self.indexes.without_slurm.clear();
+        self.indexes.without_contexts.clear();
         self.indexes.architectures.clear();
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         for name in names {

@@ -1,4 +1,4 @@
-//! Keeps the sealed script and environment of a Slurm job that did not succeed, so that the job can
+//! Keeps the sealed script and environment of a job that did not succeed, so that the job can
 //! be retried.
 //!
 //! They are deleted after [`KEPT_DAYS`], or earlier, oldest first, when all of them take more than
@@ -25,7 +25,7 @@ impl State {
         // A job's other secrets are sealed together with its script, and must not outlive it.
         let is_kept = self.level.has(Feature::SLURM_RETRIES)
             && job.execution_state() == ExecutionState::Failed
-            && is_batch_job(job)
+            && (is_batch_job(job) || job.spec.iter().any(|spec| spec.inherit_environment))
             && !job.spec.as_ref().is_some_and(has_secrets);
         match self.secrets.get(&**name).filter(|_| is_kept) {
             Some(sealed) => (self.indexes.scripts).insert(end_key(job), name, sealed.len()),

@@ -264,7 +264,10 @@ fn program(spec: &JobSpec) -> [Option<&String>; 12] {
     let registry = container.and_then(|it| it.image_source_registry.as_ref());
     [
         registry.map(|it| &it.image),
-        spec.job_preparation.as_ref().map(|it| &it.command_line),
+        spec.context
+            .as_ref()
+            .map(|context| &context.sha256)
+            .or(spec.job_preparation.as_ref().map(|it| &it.command_line)),
         (spec.custom_toolkit_settings.as_ref()).map(|it| &it.command_line),
         (spec.custom_mpi_settings.as_ref()).map(|it| &it.command_line),
         (spec.torchrun_settings.as_ref()).map(|it| match it.python_module.is_empty() {

@@ -24,6 +24,7 @@ use trainyard_http::User;
 use trainyard_proto::v1::{FileInfo, Job, ListJobFilesRequest, StreamLogsRequest};
 use trainyard_runtime::copy::{Received, has_log_name};
 use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::storage::expanded;
 use trainyard_shared::text::time;
 
 use crate::context::Context;
@@ -66,7 +67,8 @@ pub(crate) async fn list(
         id if id.eq_ignore_ascii_case(STDOUTERR) => STDOUTERR,
         id => id,
     };
-    let outputs = job.spec.iter().flat_map(|spec| &spec.output_directories);
+    let spec = expanded(&job);
+    let outputs = spec.output_directories.iter();
     if id != STDOUTERR && !outputs.clone().any(|output| output.id == id) {
         let known: Vec<&str> = outputs.map(|output| output.id.as_str()).collect();
         let text = format!(

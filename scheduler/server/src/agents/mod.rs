@@ -3,3 +3,4 @@
 pub mod fanout;
 pub mod logs;
 pub mod stacks;
+pub mod storage;

@@ -35,7 +35,7 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
         return Ok((request, String::new()));
     };
     let limit = match method {
-        Some((_, "CreateJob" | "CreateJobArray")) => MAX_SUBMISSION_BYTES,
+        Some((_, "CreateJob" | "CreateJobArray" | "ReadJobFile")) => MAX_SUBMISSION_BYTES,
         _ => MAX_CLIENT_BYTES,
     };
     let (parts, body) = request.into_parts();

@@ -242,8 +242,9 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
     (
         "JobService",
         &[
-            ("CreateJob", CHANGE.needs(CONTRIBUTOR, "parent")),
-            ("CreateJobArray", CHANGE.needs(CONTRIBUTOR, "parent")),
+            ("CreateJob", CHANGE.needs(Need::Submit, "parent")),
+            ("CreateJobArray", CHANGE.needs(Need::Submit, "parent")),
+            ("ReadJobFile", LIST.needs(CONTRIBUTOR, "parent")),
             ("GetJob", READ.needs(READER, "name")),
             ("ListJobs", LIST.needs(Need::List, "parent")),
             ("SearchJobs", LIST.needs(Need::List, "parent")),

@@ -13,10 +13,9 @@ use trainyard_proto::v1::{
     Job, JobPreview, PreviewJobRequest, Role, SearchJobsRequest, SearchJobsResponse,
 };
 use trainyard_shared::names::{ExperimentName, JobName};
-use trainyard_shared::validate;
 
-use super::fields::{check, child, name, required};
-use super::jobs::{check_cluster, check_priority, list_parent};
+use super::fields::{child, name, required};
+use super::jobs::list_parent;
 use super::{resource, usage_history};
 use crate::auth::Reader;
 use crate::context::Context;
@@ -114,12 +113,11 @@ pub(super) async fn preview(
     let (metadata, _, request) = request.into_parts();
     let parent: ExperimentName = name("parent", &request.parent)?;
     let name = child("job_id", JobName::new(&parent, &request.job_id))?;
-    let spec = required("spec", request.spec)?;
-    check(&name, &validate::job(&spec))?;
+    let mut spec = required("spec", request.spec)?;
+    spec.node_count = spec.node_count.max(1);
     context.catch_up(&metadata).await?;
+    super::new_job::complete(context, &name, &mut spec, None)?;
     let workspace = parent.workspace();
-    check_cluster(context, &workspace, &spec)?;
-    check_priority(context, &name, &spec)?;
     let job = Job {
         name: name.to_string(),
         spec: Some(spec),

@@ -11,27 +11,26 @@ use trainyard_grpc::job_service_server::JobService;
 use trainyard_proto::v1::{
     ChangeJobsRequest, ChangeJobsResponse, CreateJobArrayRequest, CreateJobArrayResponse,
     CreateJobRequest, DeleteJobRequest, ExecutionState, ExplainJobRequest, GetJobRequest, Job,
-    JobExplanation, JobPreview, JobSpec, ListJobFilesRequest, ListJobFilesResponse,
-    ListJobsRequest, ListJobsResponse, ParameterSweep, PreviewJobRequest, RetryJobRequest, Role,
-    SchedulingPriority, SearchJobsRequest, SearchJobsResponse, StreamLogsRequest,
+    JobExplanation, JobFile, JobPreview, JobSpec, ListJobFilesRequest, ListJobFilesResponse,
+    ListJobsRequest, ListJobsResponse, PreviewJobRequest, ReadJobFileRequest, RetryJobRequest,
+    Role, SchedulingPriority, SearchJobsRequest, SearchJobsResponse, StreamLogsRequest,
     TerminateJobRequest, TerminateJobsRequest, TerminateJobsResponse, UpdateJobRequest,
     WatchJobRequest,
 };
+use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::accessors::clusters;
-use trainyard_shared::job::gpu_sharing::WantedGpus;
-use trainyard_shared::job::hardware::is_selective;
-use trainyard_shared::job::sweep;
 use trainyard_shared::job::toolkit::Toolkit;
+use trainyard_shared::limits::MAX_PATH_BYTES;
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::validate;
 use trainyard_store::v1::{self as store, command::Kind};
 
-use super::fields::{check, check_etag, check_request_id, child, name, required};
+use super::fields::{check, check_etag, name, required};
 use super::reply::unexpected;
-use super::{job_changes, job_search, resource, update_mask};
+use super::{job_changes, job_search, new_job, resource, update_mask};
 use crate::agents::logs;
 use crate::auth;
-use crate::context::{Context, new_uid, wants_stale};
+use crate::context::{Context, wants_stale};
 use crate::monitoring::traces::Submission;
 use crate::router::client_name;
 use crate::rpc::paging::Listing;
@@ -94,30 +93,38 @@ impl JobService for Jobs {
         let user = client_name(&request);
         let submission = Submission::begin(&self.0.traces, request.metadata());
         let request = request.into_inner();
-        let parent: ExperimentName = name("parent", &request.parent)?;
-        let name = child("job_id", JobName::new(&parent, &request.job_id))?;
-        check_request_id(&request.request_id)?;
-        let mut spec = required("job.spec", request.job.and_then(|job| job.spec))?;
-        check(&name, &validate::job(&spec))?;
-        check_cluster(&self.0, &parent.workspace(), &spec)?;
-        check_priority(&self.0, &name, &spec)?;
-        if (spec.slurm_settings.iter()).any(|it| !it.array_indexes.is_empty()) {
-            let message = "applies only to an array; call CreateJobArray";
-            return Err(status::invalid_field("slurmSettings.arrayIndexes", message));
-        }
-        let secrets = self.0.secrets.take(&mut spec)?;
-        check_hardware(&self.0, &name, &spec, None)?;
-        super::notifications::complete(&self.0, &user, &mut spec)?;
-        let command = store::CreateJob {
-            secrets,
-            job: Some(new_job(name.to_string(), spec, user, request.hold)),
+        let single = CreateJobArrayRequest {
+            parent: request.parent,
+            job_id: request.job_id,
+            job: request.job,
+            job_file: request.job_file,
+            sweep: None,
+            request_id: request.request_id.clone(),
+            validate_only: request.validate_only,
             append_number: request.append_number,
+            hold: request.hold,
+        };
+        let new = new_job::prepare(&self.0, user, single).await?;
+        let mut slurm = new.job.spec.iter().flat_map(|spec| &spec.slurm_settings);
+        if new.sweep.is_some() || slurm.any(|settings| !settings.array_indexes.is_empty()) {
+            let field = new.sweep.map_or("slurmSettings.arrayIndexes", |_| SWEEP);
+            return Err(status::invalid_field(
+                field,
+                "applies only to an array; call CreateJobArray",
+            ));
+        }
+        let command = store::CreateJob {
+            secrets: new.secrets,
+            job: Some(new.job),
+            append_number: new.append_number,
             request_id: request.request_id,
         };
         match create_and_start::create_job(&self.0, command, request.validate_only).await? {
             Reply::Job(job) => {
                 submission.created_job(&job, request.validate_only);
-                Ok(self.with_warnings(*job))
+                let mut response = self.with_warnings(*job);
+                response.get_mut().warnings.extend(new.warnings);
+                Ok(response)
             }
             other => Err(unexpected(&other)),
         }
@@ -130,38 +137,43 @@ impl JobService for Jobs {
         let user = client_name(&request);
         let submission = Submission::begin(&self.0.traces, request.metadata());
         let request = request.into_inner();
-        let parent: ExperimentName = name("parent", &request.parent)?;
-        let name = child("job_id", JobName::new(&parent, &request.job_id))?;
-        check_request_id(&request.request_id)?;
-        let mut spec = required("job.spec", request.job.and_then(|job| job.spec))?;
-        let mut sweep = required("sweep", request.sweep)?;
-        check(&name, &validate::job(&spec))?;
-        check_cluster(&self.0, &parent.workspace(), &spec)?;
-        check_priority(&self.0, &name, &spec)?;
-        // Before the command is made: what is applied from the log never changes.
-        sweep::as_typed(&mut spec, &mut sweep);
-        check(&name, &validate::array_members(&spec, &sweep))?;
-        check_hardware(&self.0, &name, &spec, Some(&sweep))?;
-        super::notifications::complete(&self.0, &user, &mut spec)?;
-        let secrets = self.0.secrets.take(&mut spec)?;
-        let own_number = spec.slurm_settings.is_some() && self.0.state().numbers_arrays();
-        let template = new_job(name.to_string(), spec, user, request.hold);
-        let warnings = self.0.state().warnings(&template);
+        let (request_id, validate_only) = (request.request_id.clone(), request.validate_only);
+        let new = new_job::prepare(&self.0, user, request).await?;
+        let is_slurm = new
+            .job
+            .spec
+            .iter()
+            .any(|spec| spec.slurm_settings.is_some());
+        let own_number = is_slurm && self.0.state().numbers_arrays();
+        let warnings = [self.0.state().warnings(&new.job), new.warnings].concat();
         let command = Kind::CreateJobArray(store::CreateJobArray {
-            secrets,
-            job: Some(template),
-            sweep: Some(sweep),
+            secrets: new.secrets,
+            job: Some(new.job),
+            sweep: Some(required("sweep", new.sweep)?),
             own_number,
-            append_number: request.append_number,
-            request_id: request.request_id,
+            append_number: new.append_number,
+            request_id,
         });
-        match self.0.create(command, request.validate_only).await? {
+        match self.0.create(command, validate_only).await? {
             Reply::JobArray(array) => {
-                submission.created_array(&array, request.validate_only);
+                submission.created_array(&array, validate_only);
                 Ok(Response::new(CreateJobArrayResponse { warnings, ..array }))
             }
             other => Err(unexpected(&other)),
         }
+    }
+
+    async fn read_job_file(
+        &self,
+        request: Request<ReadJobFileRequest>,
+    ) -> Result<Response<JobFile>, Status> {
+        let request = request.into_inner();
+        new_job::read_file(
+            request.file_name.chars().take(MAX_PATH_BYTES).collect(),
+            request.text,
+        )
+        .await
+        .map(Response::new)
     }
 
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {
@@ -498,23 +510,6 @@ pub(super) fn check_cluster(
         })
 }
 
-/// Refuses a job whose hardware requirements none of its clusters can meet.
-fn check_hardware(
-    context: &Context,
-    name: &JobName,
-    spec: &JobSpec,
-    sweep: Option<&ParameterSweep>,
-) -> Result<(), Status> {
-    // Other jobs must not wait for the state.
-    if !is_selective(spec) && !WantedGpus::of(spec).is_several() && spec.slurm_settings.is_none() {
-        return Ok(());
-    }
-    let unmet = context
-        .state()
-        .unmet_hardware(&name.workspace(), spec, sweep);
-    check(name, unmet.as_slice())
-}
-
 /// Refuses a priority above the caller's maximum. Operators have none.
 pub(super) fn check_priority(
     context: &Context,
@@ -532,18 +527,6 @@ pub(super) fn check_priority(
         .state()
         .check_priority(name.as_str(), &caller.user, priority);
     checked.map_err(|refusal| status::refusal(&refusal))
-}
-
-/// A job as the log is to get it.
-fn new_job(name: String, spec: JobSpec, user: String, held: bool) -> Job {
-    Job {
-        held,
-        name,
-        uid: new_uid(),
-        spec: Some(spec),
-        user,
-        ..Job::default()
-    }
 }
 
 /// Checks the parent of a list of jobs; `-` stands for any workspace or experiment.

@@ -21,6 +21,7 @@ mod job_summaries;
 mod jobs;
 mod login;
 mod members;
+mod new_job;
 mod node_classes;
 mod node_metrics;
 mod node_tests;

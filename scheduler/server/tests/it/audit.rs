@@ -92,7 +92,7 @@ fn changing_methods() -> Vec<String> {
         // It changes something only when it finishes the job, which its service records.
         "HoldAllocation",
         "SearchJobs",
-        "PreviewJob",
+        "PreviewJob", "ReadJobFile",
         "Get",
         "List",
         "Watch",

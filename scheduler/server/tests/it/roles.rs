@@ -91,6 +91,7 @@ JobService/GetJob rcoROA
 JobService/ListJobFiles rcoROA
 JobService/ListJobs rcoROA
 JobService/PreviewJob coOA
+JobService/ReadJobFile coOA
 JobService/RetryJob OA
 JobService/SearchJobs rcoROA
 JobService/StreamLogs rcoROA

@@ -76,7 +76,7 @@ async fn an_update_changes_what_its_mask_names_and_nothing_else() {
     assert_eq!(updated.tags, given.tags);
     assert!(!updated.allow_root);
     for (paths, text) in [
-        (vec![], "update_mask: lists no field"),
+        (vec![], "update_mask: must list 1 to 256 fields"),
         (vec!["etag"], "update_mask: \"etag\" cannot be changed"),
         (
             vec!["tags", "colour"],

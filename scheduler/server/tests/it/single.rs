@@ -105,7 +105,7 @@ async fn errors_carry_code_reason_and_fields() {
         .get_or_insert_default()
         .spec
         .get_or_insert_default()
-        .node_count = 0;
+        .node_count = u32::MAX;
     let refused = jobs.create_job(wrong).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     let details = refused.get_error_details();

@@ -17,7 +17,9 @@ use crate::limits::MAX_RESOURCE_BYTES;
 use crate::text::reflect;
 
 /// Fields that are kept as they were typed.
-const VERBATIM: [&str; 3] = [
+const VERBATIM: [&str; 5] = [
+    "trainyard.v1.JobSpec.context",
+    "trainyard.v1.JobSpec.caller_environment",
     "trainyard.v1.JobSpec.slurm_settings",
     "trainyard.v1.JobSpec.display_name",
     "trainyard.v1.JobSpec.comment",

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_proto::v1::{EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec};
+use trainyard_shared::job::inherited::is_inherited;
 use trainyard_shared::job::secret_values::{is_secret, looks_secret};
 use trainyard_shared::job::shell::quote;
 use trainyard_shared::job::sweep::PREFIX;
@@ -84,6 +85,9 @@ impl EnvironmentArgs {
         shell: &impl Fn(&str) -> Option<String>,
         applied: &mut Applied,
     ) -> Result<(), Error> {
+        if spec.inherit_environment {
+            inherit(spec, applied);
+        }
         for path in &self.env_file {
             add_file(spec, path, shell, applied)?;
         }
@@ -118,6 +122,21 @@ impl EnvironmentArgs {
             use_venv(spec, &directory);
         }
         Ok(())
+    }
+}
+
+/// Gives the job this process's environment.
+fn inherit(spec: &mut JobSpec, applied: &mut Applied) {
+    for (name, value) in std::env::vars_os() {
+        match name.to_str().zip(value.to_str()) {
+            Some((name, value)) => spec
+                .caller_environment
+                .extend(is_inherited(name).then(|| format!("{name}={value}"))),
+            None => applied.warnings.push(format!(
+                "the job does not get the variable {}, which is not valid UTF-8",
+                name.display()
+            )),
+        }
     }
 }
 

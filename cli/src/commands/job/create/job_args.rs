@@ -5,16 +5,15 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use trainyard_proto::v1::JobSpec;
+use trainyard_proto::v1::{JobSpec, StorageMount};
 
 use super::applied::Applied;
 use super::environment::EnvironmentArgs;
-use super::mounts::MountArgs;
 use super::notify::NotifyArgs;
 use super::options::OptionArgs;
 use super::resources::ResourceArgs;
 use super::secrets::SecretArgs;
-use super::{command_checks, setup};
+use super::{command_checks, mounts, setup};
 use crate::error::Error;
 
 #[derive(Debug, Clone, Default, Args)]
@@ -36,8 +35,10 @@ pub(crate) struct JobArgs {
     environment: EnvironmentArgs,
     #[command(flatten)]
     secrets: SecretArgs,
-    #[command(flatten)]
-    pub(crate) mounts: MountArgs,
+    /// Mount a storage of the workspace at this path in the job, such as datasets:/data. Can be
+    /// repeated
+    #[arg(long = "mount", value_name = "STORAGE:/PATH", value_parser = mounts::parse)]
+    mounts: Vec<StorageMount>,
     #[command(flatten)]
     options: OptionArgs,
     #[command(flatten)]
@@ -58,8 +59,7 @@ impl JobArgs {
         self.environment.with_parameters(words)
     }
 
-    /// Applies every flag except `--mount`, which needs the schedulers. The job must already have
-    /// its toolkit and working directory.
+    /// Applies every flag. The job must already have its toolkit and working directory.
     pub(crate) fn add_to(
         &self,
         spec: &mut JobSpec,
@@ -75,6 +75,13 @@ impl JobArgs {
             let registry = settings.image_source_registry.get_or_insert_default();
             registry.image.clone_from(image);
             applied.flag("containerSettings.imageSourceRegistry.image", "--image");
+        }
+        for mount in &self.mounts {
+            applied.flag(
+                format!("mounts[{}]", spec.mounts.len()),
+                format!("--mount {}:{}", mount.storage, mount.path),
+            );
+            spec.mounts.push(mount.clone());
         }
         if self.each_node {
             let Some(settings) = &mut spec.custom_toolkit_settings else {

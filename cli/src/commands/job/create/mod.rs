@@ -45,7 +45,6 @@ use crate::input::placeholders;
 use crate::output::console::{Console, note, warn};
 use crate::output::text::{count, last_segment};
 use crate::output::write;
-use crate::results::OutputNeeds;
 use crate::wait::interruptible;
 pub(crate) use applied::Applied;
 use array_dependencies::whole_arrays;
@@ -66,7 +65,7 @@ pub(crate) struct CreateArgs {
     name: NameArg,
     /// Cluster to run on: a name in the job's workspace, or a full resource name. With a list
     /// (a,b), the job starts in the first cluster that has capacity [default: the cluster in the
-    /// job file]
+    /// job file, or as for `trainyard run`]
     #[arg(short, long, value_name = "CLUSTER")]
     cluster: Option<String>,
     /// Job file: JSON, or YAML if the name ends in .yaml or .yml; `-` reads stdin
@@ -110,28 +109,15 @@ pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error
     let mut wanted = complete(&mut parsed, &name, &args)?;
     let api = context.api()?;
     let workspace = name.workspace();
-    let mounts = &args.job.mounts;
-    for (field, flag) in mounts.add_to(&mut wanted.spec, &api, &workspace).await? {
-        parsed.given_by_flag(field, flag);
+    let target = (!args.dry_run).then_some((&api, &workspace));
+    if let Some(remark) = args
+        .directory
+        .send(&mut wanted.spec, &args.job.secret_files(), target)
+        .await?
+    {
+        note(&format!("trainyard: {remark}"));
     }
-    let directory = &args.directory;
     let jobs = wanted.sweep.as_ref().and_then(|it| sweep::size(it).ok());
-    let needs = OutputNeeds {
-        is_default: false,
-        keeps_logs: false,
-        is_dry_run: args.dry_run,
-        jobs: jobs.unwrap_or(1).into(),
-    };
-    directory
-        .add_to(
-            &mut wanted.spec,
-            wanted.sweep.as_ref(),
-            &api,
-            &workspace,
-            needs,
-            &args.job.secret_files(),
-        )
-        .await?;
     name_dependencies(context, &mut wanted.spec).await?;
     for (index, members) in whole_arrays(&api, &name, &mut wanted.spec, jobs.unwrap_or(1)).await? {
         for member in members {
@@ -175,13 +161,12 @@ async fn create_one(
         }),
         request_id: new_request_id(),
         validate_only: args.dry_run,
-        append_number: false,
-        hold: false,
+        ..Default::default()
     };
     let job = api
         .create_job(request)
         .await
-        .map_err(|status| parsed.explain(status))?;
+        .map_err(|status| missing_default(&status).unwrap_or_else(|| parsed.explain(status)))?;
     warn(&job.warnings);
     if args.dry_run {
         context.output().one(&job, |_| {
@@ -197,6 +182,16 @@ async fn create_one(
     }
     announce(context, &name, &job)?;
     Ok(0)
+}
+
+/// The error if the schedulers could not fill in what the job leaves out.
+pub(crate) fn missing_default(status: &tonic::Status) -> Option<Error> {
+    crate::api::errors::violations(status).into_iter().find_map(|(field, message)| match &*field {
+  "cluster" if message.starts_with("no cluster is selected") => Some(Error::usage(message)),
+  "cluster" | "stdOutErrPathPrefix" if message.starts_with("required") => Some(Error::failure(
+    "the schedulers are too old to fill in the defaults of a job; upgrade them, or use the command of their release")),
+  _ => None,
+ })
 }
 
 /// Reports a job that was created without following it, and how to follow it.
@@ -230,13 +225,12 @@ async fn create_array(
         sweep: Some(sweep),
         request_id: new_request_id(),
         validate_only: args.dry_run,
-        append_number: false,
-        hold: false,
+        ..Default::default()
     };
     let array = api
         .create_job_array(request)
         .await
-        .map_err(|status| parsed.explain(status))?;
+        .map_err(|status| missing_default(&status).unwrap_or_else(|| parsed.explain(status)))?;
     report_array(context, &api, &name, &array, args.follow, args.dry_run).await
 }
 
@@ -308,7 +302,8 @@ fn complete(
     let mut spec = parsed.message().clone();
     placeholders::fill(&mut spec, account);
     set_cluster(&mut spec, parsed, name, args)?;
-    let applied = args.job.add_to(&mut spec, account)?;
+    let mut applied = args.job.add_to(&mut spec, account)?;
+    applied.given.extend(args.directory.add_to(&mut spec));
     warn(&applied.warnings);
     let scripts = args.directory.context.as_deref().unwrap_or(Path::new("."));
     warn(slurm_directives(&spec, scripts).as_slice());
@@ -319,7 +314,7 @@ fn complete(
     let sweep = parsed.sweep_with(&args.sweep)?;
     let violations = match &sweep {
         Some(sweep) => check_members(&spec, sweep),
-        None => validate::job(&spec),
+        None => validate::draft(&spec),
     };
     if !violations.is_empty() {
         return Err(parsed.refusal(violations));
@@ -344,10 +339,8 @@ fn set_cluster(
             .is_none_or(|cluster| cluster.id.is_empty())
     {
         let Some(usual) = defaults::get(Key::Cluster)? else {
-            return Err(Error::usage(
-                "no cluster is selected. Pass `-c CLUSTER`, add `cluster: {id: ...}` to the job file, or set a default with `trainyard \
-                 config set cluster NAME`",
-            ));
+            spec.cluster = None;
+            return Ok(());
         };
         parsed.given_by_flag("cluster", format!("the default cluster {usual}"));
         set_clusters(spec, references_to_clusters(name, &usual)?);
@@ -388,7 +381,7 @@ pub(crate) fn check_members(spec: &JobSpec, sweep: &ParameterSweep) -> Vec<Field
             let template = sweep::Template::new(&spec);
             jobs.iter()
                 .map(|values| match template.fill(values) {
-                    Ok(member) => validate::job(&member),
+                    Ok(member) => validate::draft(&member),
                     Err(violation) => vec![violation.inside(SWEEP)],
                 })
                 .find(|violations| !violations.is_empty())

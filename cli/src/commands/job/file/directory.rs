@@ -2,6 +2,8 @@
 
 use clap::Args;
 use trainyard_proto::v1::{GetJobRequest, Job, ListJobFilesRequest};
+use trainyard_shared::job::files::WORKDIR;
+use trainyard_shared::job::storage::expanded;
 use trainyard_shared::names::JobName;
 
 use crate::api::Api;
@@ -10,7 +12,6 @@ use crate::args::job_name::{NameArg, array_members};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::text::last_segment;
-use crate::results::spec::WORKDIR;
 use crate::storage::source::JobDirectory;
 
 #[derive(Debug, Args)]
@@ -84,7 +85,8 @@ pub(super) async fn members(api: &Api, name: &str) -> Result<Vec<String>, Error>
 
 /// The IDs of the directories in which a job's results may be.
 pub(super) fn result_directories(job: &Job) -> Vec<String> {
-    let outputs = job.spec.iter().flat_map(|spec| &spec.output_directories);
+    let spec = expanded(job);
+    let outputs = spec.output_directories.iter();
     let ids = outputs
         .map(|output| output.id.as_str())
         .filter(|id| *id != WORKDIR);

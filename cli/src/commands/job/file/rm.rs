@@ -6,19 +6,19 @@ use std::ffi::OsString;
 
 use clap::Args;
 use trainyard_proto::v1::{
-    GetClusterRequest, GetJobRequest, GetWorkspaceRequest, Job, MountVolumes, Workspace,
+    GetJobRequest, Job, MountVolumes, Workspace,
 };
 use trainyard_shared::job::bindings;
+use trainyard_shared::job::storage::{directory, expanded};
 
 use super::directory::{JobDirectoryArgs, below, result_directories};
 use crate::api::Api;
 use crate::args::YesArg;
-use crate::commands::job::logs::path::{self, Root};
+use crate::commands::job::logs::path::{self};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::{confirm, note};
 use crate::output::text::last_segment;
-use crate::results::spec::directory;
 use crate::storage::client::Storage;
 use crate::storage::source::{argument, join};
 
@@ -139,7 +139,7 @@ async fn find<'a>(places: &'a [Place<'a>], file: &str) -> Result<&'a Place<'a>, 
 
 /// The storage of one of the job's directories, and its path there. `None`: it is not on a storage.
 async fn locate(api: &Api, job: &Job, id: &str) -> Result<Option<(Storage, String)>, Error> {
-    let spec = job.spec.clone().unwrap_or_default();
+    let spec = expanded(job);
     let written = match directory(&spec, id) {
         Some(output) => {
             let outputs = format!("{}/outputs", job.job_output_directory_path_segment);
@@ -148,24 +148,11 @@ async fn locate(api: &Api, job: &Job, id: &str) -> Result<Option<(Storage, Strin
         None if id == "stdouterr" => path::logs(job),
         None => return Ok(None),
     };
-    let (owner, volumes, rest) = match path::rooted(&written) {
-        Some((Root::Job, rest)) => (job.name.clone(), spec.mount_volumes, rest),
-        Some((Root::Cluster, rest)) => {
-            let name = spec.cluster.unwrap_or_default().id;
-            let cluster = api.get_cluster(GetClusterRequest { name }).await?;
-            (
-                cluster.name,
-                cluster.node_setup.and_then(|setup| setup.mount_volumes),
-                rest,
-            )
-        }
-        None => return Ok(None),
+    let Some((root, rest)) = path::rooted(&written) else {
+        return Ok(None);
     };
-    let name = owner.split('/').take(2).collect::<Vec<_>>().join("/");
-    let workspace = api.get_workspace(GetWorkspaceRequest { name }).await?;
-    let found = volumes
-        .as_ref()
-        .and_then(|volumes| storage_of(rest, volumes, &workspace));
+    let (workspace, volumes) = path::volumes(api, job, root).await?;
+    let found = storage_of(rest, &volumes, &workspace);
     Ok(found.map(|(storage, path)| {
         (
             Storage::new(api.clone(), workspace.name.clone(), storage, ""),

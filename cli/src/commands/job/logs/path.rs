@@ -1,11 +1,13 @@
 //! Finds the path of a job's files as seen from outside the job: the path in the job file, with the
 //! mount point replaced by its storage.
 
+use tonic::Status;
 use trainyard_proto::v1::{
     GetClusterRequest, GetWorkspaceRequest, Job, MountVolumes, Workspace, storage_binding,
 };
 use trainyard_shared::job::bindings;
 use trainyard_shared::job::remote_storage::without_options;
+use trainyard_shared::job::storage::{expand, expanded};
 
 use crate::api::Api;
 
@@ -26,10 +28,7 @@ const ROOTS: [(Root, &str); 2] = [
 
 /// The directory of the job's logs, as its file says it.
 pub(crate) fn logs(job: &Job) -> String {
-    let prefix = job
-        .spec
-        .as_ref()
-        .map_or("", |spec| spec.std_out_err_path_prefix.as_str());
+    let prefix = expanded(job).std_out_err_path_prefix;
     let segment = &job.job_output_directory_path_segment;
     if prefix.is_empty() || segment.is_empty() {
         return String::new();
@@ -46,21 +45,32 @@ pub(crate) async fn resolve(api: &Api, job: &Job, path: String) -> String {
     found.unwrap_or(path)
 }
 
-/// Also `None` if a lookup fails, which must not fail the command.
-async fn find_storage(api: &Api, job: &Job, root: Root, below: &str) -> Option<String> {
-    let spec = job.spec.as_ref()?;
-    let (owner, volumes) = match root {
-        Root::Job => (job.name.as_str(), spec.mount_volumes.clone()?),
-        Root::Cluster => {
-            let name = spec.cluster.as_ref()?.id.clone();
-            let request = GetClusterRequest { name };
-            let setup = api.get_cluster(request).await.ok()?.node_setup;
-            (spec.cluster.as_ref()?.id.as_str(), setup?.mount_volumes?)
-        }
+/// The volumes of the job or of its cluster, and the workspace that binds them.
+pub(crate) async fn volumes(
+    api: &Api,
+    job: &Job,
+    root: Root,
+) -> Result<(Workspace, MountVolumes), Status> {
+    let spec = job.spec.clone().unwrap_or_default();
+    let owner = match root {
+        Root::Job => job.name.clone(),
+        Root::Cluster => spec.cluster.clone().unwrap_or_default().id,
     };
     let name = owner.split('/').take(2).collect::<Vec<_>>().join("/");
-    let request = GetWorkspaceRequest { name };
-    let workspace = api.get_workspace(request).await.ok()?;
+    let workspace = api.get_workspace(GetWorkspaceRequest { name }).await?;
+    let volumes = match root {
+        Root::Job => expand(spec, Some(&workspace)).mount_volumes,
+        Root::Cluster => {
+            let cluster = api.get_cluster(GetClusterRequest { name: owner }).await?;
+            cluster.node_setup.and_then(|setup| setup.mount_volumes)
+        }
+    };
+    Ok((workspace, volumes.unwrap_or_default()))
+}
+
+/// Also `None` if a lookup fails, which must not fail the command.
+async fn find_storage(api: &Api, job: &Job, root: Root, below: &str) -> Option<String> {
+    let (workspace, volumes) = volumes(api, job, root).await.ok()?;
     on_storage(below, &volumes, &workspace)
 }
 

@@ -239,7 +239,9 @@ impl State {
                 "{name} was an allocation, which has no script; run salloc or srun again"
             ));
         }
-        if spec.slurm_settings.is_some() && self.sealed_secrets(name).is_none() {
+        if (spec.slurm_settings.is_some() || spec.inherit_environment)
+            && self.sealed_secrets(name).is_none()
+        {
             return refuse(format!(
                 "the script and environment of {name} were deleted, because they are kept for at most {KEPT_DAYS} days; submit it again"
             ));

@@ -249,6 +249,9 @@ impl Feature {
     /// Changes, releases and retries are admitted like new jobs, and an operator's decisions last.
     pub const JOB_ADMISSION: Self = Self(20);
 
+    /// A job has a context, an output storage, mounts by name, and its submitter's environment.
+    pub const JOB_CONTEXTS: Self = Self(20);
+
     /// A workspace names its default storage.
     pub const DEFAULT_STORAGE: Self = Self(20);
     /// The refusal of a managed file server names both packages.

@@ -127,6 +127,14 @@ const RULES: &[Rule] = &[
     }),
     (Feature::CREDENTIALS, credentials::has_fields),
     (Feature::ARRAY_NUMBERS, requests::has_array_number),
+    (Feature::JOB_CONTEXTS, |kind| match kind {
+        Kind::RegisterNode(register) => register
+            .hello
+            .iter()
+            .flat_map(|hello| &hello.inventory)
+            .any(|agent| agent.unpacks_contexts),
+        _ => false,
+    }),
     (Feature::ARCHITECTURES, inventory::has_architecture),
     (Feature::FAILURE_LIMITS, requests::has_failure_limit),
     (Feature::JOB_SHAPES, requests::has_shapes),

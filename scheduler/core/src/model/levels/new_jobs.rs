@@ -3,6 +3,7 @@
 
 use trainyard_proto::v1::{DependencyCondition, Job, JobSpec};
 use trainyard_shared::job::hardware::is_selective;
+use trainyard_shared::job::storage::names_storage;
 use trainyard_store::v1::command::Kind;
 
 use super::features::Feature;
@@ -44,6 +45,9 @@ const RULES: &[Rule] = &[
     }),
     (Feature::HARDWARE_CHOICE, chooses_hardware),
     (Feature::LAUNCH_OPTIONS, has_launch_options),
+    (Feature::JOB_CONTEXTS, |spec| {
+        names_storage(spec) || spec.inherit_environment
+    }),
 ];
 
 pub(super) fn features_of(spec: &JobSpec) -> impl Iterator<Item = Feature> {

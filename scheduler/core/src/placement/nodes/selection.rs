@@ -14,7 +14,8 @@ use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeSelector};
 use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::{
-    Requirement, Requirements, is_selective, lacking_gpus, least_gpu_memory_gb, takes_whole_nodes,
+    Requirement, Requirements, is_selective, lacking_gpus, least_gpu_memory_gb,
+    needs_context_agent, takes_whole_nodes,
 };
 
 use crate::model::capacity::{self, Part, count};
@@ -36,7 +37,7 @@ pub(crate) struct Selection<'a> {
 /// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and
 /// whether all GPUs of a node are needed; and whether the job rules out older agents, and whether
 /// it could mix architectures.
-type Need = (u32, Option<u32>, bool, bool, bool);
+type Need = (u32, Option<u32>, bool, [bool; 2], bool);
 
 /// Numbers of nodes by size and architecture.
 type Sizes = BTreeMap<(Part, Architecture), u32>;
@@ -141,9 +142,17 @@ impl<'a> Selection<'a> {
         let needs_all = takes_whole_nodes(spec) && self.has_incomplete();
         let needs_slurm =
             spec.slurm_settings.is_some() && !self.state.indexes.without_slurm.is_empty();
+        let needs_context =
+            needs_context_agent(spec) && !self.state.indexes.without_contexts.is_empty();
         let needs_several = gpus.is_some_and(|it| it.is_several());
         let could_mix = spec.node_count > 1 && self.is_mixed();
-        if !(is_selective(spec) || needs_several || needs_all || needs_slurm || could_mix) {
+        if !(is_selective(spec)
+            || needs_several
+            || needs_all
+            || needs_slurm
+            || needs_context
+            || could_mix)
+        {
             return None;
         }
         let none = NodeSelector::default();
@@ -153,7 +162,7 @@ impl<'a> Selection<'a> {
             least_gpu_memory_gb(spec),
             gpus.and_then(|it| it.count),
             needs_all,
-            needs_slurm,
+            [needs_slurm, needs_context],
             could_mix,
         );
         let supplies = known.supplies.entry(key).or_default();

@@ -23,6 +23,8 @@ pub enum Need {
     AnyRole,
     /// At least this role for the resource.
     Role(Role),
+    /// To be a contributor. If the request names no workspace, the service chooses and checks one.
+    Submit,
     /// To look at a cluster or a node: readers may, and readers of the workspaces that the cluster
     /// is shared with.
     See,
@@ -320,6 +322,8 @@ impl State {
         match need {
             Need::Nothing => Ok(()),
             Need::AnyRole => any(),
+            Need::Submit if resource.is_empty() => any(),
+            Need::Submit => role(Role::Contributor, self.workspace_for(resource)),
             Need::Role(needed) => {
                 // A role in a workspace gives no rights on the site.
                 let workspace = match needed {

@@ -59,6 +59,8 @@ pub(crate) struct Indexes {
     pub(crate) divided: BTreeSet<String>,
     /// Nodes whose agents cannot run jobs with `slurm_settings`. As up to date as `fleets`.
     pub(crate) without_slurm: BTreeSet<String>,
+    /// The same for jobs with a context.
+    pub(crate) without_contexts: BTreeSet<String>,
     /// As up to date as `fleets`.
     pub(crate) architectures: architectures::Architectures,
     /// Nodes that no cluster holds.

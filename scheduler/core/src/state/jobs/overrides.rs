@@ -126,6 +126,11 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         comment,
         singleton,
         shapes,
+        context,
+        output_storage,
+        mounts,
+        inherit_environment,
+        caller_environment,
         cntk_settings: _,
         py_torch_settings: _,
         tensor_flow_settings: _,
@@ -161,5 +166,10 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         && *comment == other.comment
         && *singleton == other.singleton
         && *shapes == other.shapes
+        && *context == other.context
+        && *output_storage == other.output_storage
+        && *mounts == other.mounts
+        && *inherit_environment == other.inherit_environment
+        && *caller_environment == other.caller_environment
         && fewest_nodes(one) == fewest_nodes(other)
 }

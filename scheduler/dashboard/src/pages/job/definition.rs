@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 use trainyard_proto::v1::Job;
 use trainyard_shared::job::shell::quote;
+use trainyard_shared::job::storage::expanded;
 use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::text::json::to_json;
 
@@ -104,7 +105,8 @@ pub(super) fn connect(job: &Job) -> Markup {
         ]);
     }
     commands.push(("Logs", "Prints the output of all ranks.", run("logs", "")));
-    let outputs = job.spec.iter().flat_map(|spec| &spec.output_directories);
+    let spec = expanded(job);
+    let outputs = spec.output_directories.iter();
     commands.extend(outputs.take(4).map(|it| {
         (
             "Download",

@@ -6,6 +6,7 @@ use tonic::Code;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{FileInfo, Job};
 use trainyard_shared::job::files::WORKDIR;
+use trainyard_shared::job::storage::expanded;
 use trainyard_shared::text::escape;
 
 use super::address::{FileQuery, Pairs, value};
@@ -54,11 +55,8 @@ pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Markup {
 
 /// The job's directories, and the path to the current one.
 fn places(job: &Job, wanted: &FileQuery) -> Markup {
-    let outputs = job
-        .spec
-        .iter()
-        .flat_map(|spec| &spec.output_directories)
-        .map(|it| it.id.as_str());
+    let spec = expanded(job);
+    let outputs = spec.output_directories.iter().map(|it| it.id.as_str());
     let outputs = outputs.filter(|id| *id != WORKDIR).map(|id| (id, id));
     let roots = [("", "Logs")]
         .into_iter()

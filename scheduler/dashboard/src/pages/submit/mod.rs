@@ -314,6 +314,7 @@ impl<'a> Submission<'a> {
         let mut client = JobServiceClient::new(calls.clone());
         if self.parsed.sweep.is_none() {
             let request = CreateJobRequest {
+                job_file: String::new(),
                 parent,
                 job_id,
                 job,
@@ -330,6 +331,7 @@ impl<'a> Submission<'a> {
         }
         let sweep = self.parsed.sweep.clone();
         let request = CreateJobArrayRequest {
+            job_file: String::new(),
             parent,
             job_id,
             job,

@@ -6,6 +6,7 @@ use prost_types::Timestamp;
 use trainyard_core::State;
 use trainyard_proto::v1::{Attempt, Job, SharedDirectory};
 use trainyard_shared::job::accessors::{all_parts, has_run};
+use trainyard_shared::job::storage::expanded;
 
 use super::request::{RequestedFile, STDOUTERR};
 
@@ -85,22 +86,19 @@ pub(super) fn path_on_share(job: &Job, wanted: &RequestedFile, file: &str) -> St
 
 /// The path of the output directory itself.
 fn directory_on_share(job: &Job, wanted: &RequestedFile) -> String {
-    let spec = job.spec.as_ref();
+    let spec = expanded(job);
     let segment = job.job_output_directory_path_segment.as_str();
     if wanted.is_named_workdir {
         // Other nodes do not know the job's variables, and would take them for empty.
-        let named = spec.map_or("", |s| &s.working_directory);
+        let named = spec.working_directory.as_str();
         let rest = named.strip_prefix("$AZ_BATCHAI_").unwrap_or(named);
         return if rest.contains('$') { "" } else { named }.to_owned();
     }
     if wanted.output_directory_id == STDOUTERR {
-        let prefix = spec.map_or("", |s| &s.std_out_err_path_prefix);
-        return join([prefix, segment, STDOUTERR]);
+        return join([&spec.std_out_err_path_prefix, segment, STDOUTERR]);
     }
-    let output = spec.and_then(|s| {
-        let mut outputs = s.output_directories.iter();
-        outputs.find(|o| o.id == wanted.output_directory_id)
-    });
+    let mut outputs = spec.output_directories.iter();
+    let output = outputs.find(|output| output.id == wanted.output_directory_id);
     let prefix = output.map_or("", |o| &o.path_prefix);
     let suffix = output.map_or("", |o| &o.path_suffix);
     join([prefix, segment, "outputs", suffix])

@@ -4,6 +4,7 @@ use tonic::Status;
 use trainyard_core::access::Need;
 use trainyard_proto::v1::JobSpec;
 use trainyard_shared::job::files::WORKDIR;
+use trainyard_shared::job::storage::expanded;
 use trainyard_shared::job::variables::reference;
 
 use super::request::RequestedFile;
@@ -23,7 +24,7 @@ pub(super) fn resolve(
     wanted: &mut RequestedFile,
 ) -> Result<(), Status> {
     let mut has_script = false;
-    if let Some(spec) = context.state().job(name).and_then(|job| job.spec.clone()) {
+    if let Some(spec) = context.state().job(name).map(|job| expanded(&job)) {
         has_script = spec.slurm_settings.is_some() && wanted.output_directory_id == WORKDIR;
         redirect(&spec, wanted);
     }

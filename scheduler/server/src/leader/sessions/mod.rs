@@ -183,6 +183,12 @@ async fn serve(
     }
     let (level, mut hardware_withheld) = (context.state().feature_level(), None);
     if let Some(inventory) = &mut hello.inventory
+        && !level.has(Feature::JOB_CONTEXTS)
+        && std::mem::take(&mut inventory.unpacks_contexts)
+    {
+        hardware_withheld = Some(Feature::JOB_CONTEXTS);
+    }
+    if let Some(inventory) = &mut hello.inventory
         && !level.has(Feature::ARRAY_NUMBERS)
         && std::mem::take(&mut inventory.reads_array_numbers)
     {

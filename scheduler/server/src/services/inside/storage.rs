@@ -7,10 +7,12 @@ use trainyard_core::access::Need;
 use trainyard_grpc::node_inside_service_client::NodeInsideServiceClient;
 use trainyard_grpc::storage_service_server::StorageService;
 use trainyard_proto::v1::{
-    NodeStorageRequest, Role, SharedDirectory, StorageRequest, StorageResponse, StorageStart,
-    storage_request, storage_start::Operation,
+    FileAttributes, NodeStorageRequest, Role, SharedDirectory, StorageRequest, StorageResponse,
+    StorageStart, StorageWrite, storage_request, storage_start::Operation,
 };
+use trainyard_shared::job::storage::archive_path;
 use trainyard_shared::names::WorkspaceName;
+use trainyard_shared::text::hex;
 
 use super::locate::{Target, full};
 use super::{Inside, Relayed, first, no_start};
@@ -58,16 +60,17 @@ impl Storages {
     ) -> Result<Response<Relayed<StorageResponse>>, Status> {
         let user = client_name(&request);
         let (metadata, _, mut messages) = request.into_parts();
-        let first = first(&mut messages).await?;
-        let Some(storage_request::Kind::Start(start)) = &first.kind else {
+        let mut first = first(&mut messages).await?;
+        let Some(storage_request::Kind::Start(start)) = &mut first.kind else {
             return Err(no_start());
         };
+        let is_context = place_context(start, &user, self.0.clock.now().seconds);
         let StorageStart {
             workspace,
             storage,
             path,
             ..
-        } = start;
+        } = &*start;
         let resource = format!("{workspace}/storages/{storage}/{path}");
         auth::audit::set_resource(&resource, start.operation.as_ref().map_or("", name_of));
         if !start.operation.as_ref().is_some_and(may) {
@@ -76,6 +79,14 @@ impl Storages {
         }
         peers::catch_up_unless_stale(&self.0, &metadata).await?;
         open_streams::require(&self.0, Need::Role(needs), &start.workspace)?;
+        if is_context {
+            let state = self.0.state();
+            let workspace = state
+                .workspace(&start.workspace)
+                .ok_or_else(|| status::not_found(&start.workspace))?;
+            let found = state.find_storage(workspace, &start.storage);
+            (start.storage, _) = found.map_err(|text| status::invalid_field("context", text))?;
+        }
         let (place, directory) = self.find(start)?;
         let first = NodeStorageRequest {
             place: Some(SharedDirectory {
@@ -137,6 +148,24 @@ impl Storages {
         let directory = self.0.secrets.unlock(chosen.directory, &self.0.state());
         Ok((place, directory))
     }
+}
+
+/// If the request uploads a context, gives it its path. Housekeeping counts from its time.
+fn place_context(start: &mut StorageStart, user: &str, now_s: i64) -> bool {
+    let Some(Operation::Write(write @ StorageWrite { context: true, .. })) = &mut start.operation
+    else {
+        return false;
+    };
+    start.path = archive_path(
+        user,
+        &hex::encode(write.sha256.get(..32).unwrap_or_default()),
+    );
+    write.attributes = Some(FileAttributes {
+        mode: 0o600,
+        modified_seconds: now_s,
+        ..FileAttributes::default()
+    });
+    true
 }
 
 /// The operation, for the audit trail.

@@ -166,11 +166,6 @@ pub(crate) fn fields(cluster: &Cluster, sheet: &mut Sheet) {
             ["nodeCount", "at least 1"],
         ),
         (
-            "§4 stdOutErrPathPrefix is required",
-            custom().set("stdOutErrPathPrefix", json!(null)),
-            ["stdOutErrPathPrefix", "required"],
-        ),
-        (
             "§4 exactly one toolkit",
             custom().set("caffe2Settings", json!({"pythonScriptFilePath": "x"})),
             ["caffe2Settings", "exactly one"],
@@ -246,10 +241,14 @@ pub(crate) fn fields(cluster: &Cluster, sheet: &mut Sheet) {
     let done = cluster
         .attempt(in_experiment(
             &["job", "create"],
-            &["-n", "no-cluster", "-f", &path],
+            &["-n", "only-cluster", "-f", &path, "--dry-run"],
         ))
         .unwrap();
-    sheet.refused("§4 cluster is required", &done, &["cluster"]);
+    sheet.row(
+        "§4 cluster: the only one by default",
+        done.status == 0,
+        &done,
+    );
     let done = cluster
         .attempt(in_experiment(
             &["job", "create"],

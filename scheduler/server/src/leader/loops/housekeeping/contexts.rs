@@ -13,15 +13,12 @@ use tonic::{Code, Status};
 use trainyard_core::StoragePlace;
 use trainyard_core::clocks::DAY_S;
 use trainyard_core::housekeeping::{CONTEXTS, archive_digest};
-use trainyard_grpc::node_inside_service_client::NodeInsideServiceClient;
 use trainyard_proto::v1::storage_start::Operation;
-use trainyard_proto::v1::{
-    FileInfo, NodeStorageRequest, SharedDirectory, StorageExpire, StorageList, StorageRequest,
-    StorageStart, storage_request, storage_response,
-};
+use trainyard_proto::v1::{FileInfo, StorageExpire, StorageList};
 use trainyard_shared::names::{check_user_id, last_segment};
 
 use super::{FIRST, INTERVAL, scan};
+use crate::agents::storage::{self, is_outage};
 use crate::context::Context;
 use crate::peers::clocks;
 
@@ -29,8 +26,6 @@ use crate::peers::clocks;
 const AGENT_WAIT: Duration = Duration::from_secs(120);
 /// How long the list of needed archives is used.
 const FRESH: Duration = Duration::from_secs(10);
-/// Most entries of one directory that a pass considers.
-const MAX_ENTRIES: usize = 200_000;
 
 /// Runs until the leadership is lost.
 pub(in crate::leader::loops) async fn run(context: Arc<Context>) {
@@ -189,60 +184,10 @@ impl Pass<'_> {
         path: &str,
         operation: Operation,
     ) -> Result<Vec<FileInfo>, Status> {
-        let start = StorageStart {
-            path: path.to_owned(),
-            operation: Some(operation),
-            ..StorageStart::default()
-        };
-        let directory = self
-            .context
-            .secrets
-            .unlock(place.directory.clone(), &self.context.state());
-        let request = NodeStorageRequest {
-            place: Some(SharedDirectory {
-                user: user.to_owned(),
-                ..directory
-            }),
-            request: Some(StorageRequest {
-                kind: Some(storage_request::Kind::Start(start)),
-            }),
-        };
-        let channel = self
-            .context
-            .channels
-            .agent(&place.node, &place.agent_address)?;
-        let call = async move {
-            let mut agent = NodeInsideServiceClient::new(channel);
-            let mut responses = agent
-                .store_here(tokio_stream::once(request))
-                .await?
-                .into_inner();
-            let mut files = Vec::new();
-            while let Some(response) = responses.message().await? {
-                match response.kind {
-                    Some(storage_response::Kind::End(_)) => return Ok(files),
-                    Some(storage_response::Kind::Files(part)) if files.len() < MAX_ENTRIES => {
-                        files.extend(part.files);
-                    }
-                    _ => {}
-                }
-            }
-            Err(Status::unavailable("the agent ended the operation early"))
-        };
-        let result = tokio::time::timeout(AGENT_WAIT, call).await;
-        result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the agent did not respond")))
+        storage::call(self.context, place, user, path, operation, AGENT_WAIT).await
     }
 }
 
 fn list() -> Operation {
     Operation::List(StorageList { recursive: false })
-}
-
-/// Whether the error concerns the node or the storage, and not one path.
-fn is_outage(error: &Status) -> bool {
-    use Code::{Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
-    matches!(
-        error.code(),
-        Cancelled | DeadlineExceeded | ResourceExhausted | Unavailable | Unknown
-    )
 }

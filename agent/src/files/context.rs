@@ -1,0 +1,246 @@
+//! Unpacks a job's context (hidden subcommand `unpack`). It is the first command of the job
+//! preparation, so it has the job's user, limits and view of the storage.
+//!
+//! Of the nodes that share a working directory, the first to create the attempt's lock unpacks,
+//! unless an earlier attempt did. The others wait until its whole preparation is done. If it fails,
+//! the attempt ends on all nodes, and the next attempt has a new lock.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, Write};
+use std::os::unix::fs::{OpenOptionsExt, symlink};
+use std::path::{Component, Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
+
+use clap::Parser;
+use ring::digest::{Context, SHA256};
+use trainyard_shared::job::storage::IMPORT_HOOK;
+use trainyard_shared::text::hex;
+
+/// Twice what the clients send.
+const MAX_BYTES: u64 = 2 << 30;
+const POLL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Parser)]
+#[command(no_binary_name = true)]
+struct Unpack {
+    archive: PathBuf,
+    sha256: String,
+    /// The working directory, in the scratch directory.
+    place: PathBuf,
+    /// The directory on the storage to which `place` is a link.
+    #[arg(long)]
+    shared: Option<PathBuf>,
+    /// `STATE/ATTEMPT/NODE`. Without it, another node unpacks the shared directory.
+    #[arg(long)]
+    claim: Option<PathBuf>,
+    #[arg(long)]
+    import_hook: bool,
+}
+
+/// Entry point of the hidden subcommand.
+pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
+    let Err(error) = Unpack::parse_from(arguments).run() else {
+        return ExitCode::SUCCESS;
+    };
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| {
+        error.source()
+    });
+    let causes: Vec<String> = causes.map(ToString::to_string).collect();
+    eprintln!("cannot unpack the context: {}", causes.join(": "));
+    ExitCode::FAILURE
+}
+
+impl Unpack {
+    fn run(&self) -> io::Result<()> {
+        let Some(shared) = &self.shared else {
+            return self.unpack(&self.place);
+        };
+        is_new(symlink(shared, &self.place))?;
+        let Some(claim) = &self.claim else {
+            return Ok(());
+        };
+        let lock = claim.with_file_name("");
+        fs::create_dir_all(lock.with_file_name(""))?;
+        if is_new(fs::create_dir(&lock))? {
+            fs::create_dir(claim)?;
+        }
+        let unpacked = lock.with_file_name("unpacked");
+        if !claim.is_dir() {
+            // A listing makes an NFS client ask its server again.
+            while !fs::read_dir(&lock)?
+                .flatten()
+                .any(|entry| entry.file_name() == ".done")
+            {
+                std::thread::sleep(POLL);
+            }
+        } else if !unpacked.exists() {
+            self.unpack(shared)?;
+            File::create(unpacked)?;
+        }
+        Ok(())
+    }
+
+    fn unpack(&self, directory: &Path) -> io::Result<()> {
+        let mut copy = self.verified_copy()?;
+        let mut directories = Vec::new();
+        // The crate refuses to write through links that lead outside, but only skips these.
+        for entry in tar::Archive::new(&copy).entries_with_seek()? {
+            let entry = entry?;
+            let path = entry.path()?.into_owned();
+            if entry.header().entry_type().is_dir() {
+                let time = UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime()?));
+                directories.extend(time.map(|time| (directory.join(&path), time)));
+            }
+            if path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
+                return Err(io::Error::other(format!(
+                    "{path:?} is outside its directory; pack relative paths"
+                )));
+            }
+        }
+        copy.rewind()?;
+        tar::Archive::new(io::BufReader::new(copy)).unpack(directory)?;
+        for (path, time) in directories {
+            // Not every storage keeps the times of directories.
+            let _ = File::open(path).and_then(|opened| opened.set_modified(time));
+        }
+        if self.import_hook {
+            let beside = directory.with_file_name(IMPORT_HOOK);
+            // An interrupted attempt may have left it.
+            let _ = fs::remove_dir_all(&beside);
+            fs::rename(directory.join(IMPORT_HOOK), beside)?;
+        }
+        Ok(())
+    }
+
+    /// A copy without a name, which no other user can change between the check and the unpacking.
+    fn verified_copy(&self) -> io::Result<File> {
+        let refuse = |why: &str| {
+            let name = self.archive.display();
+            io::Error::other(format!("{name} {why}; submit the job again with --context"))
+        };
+        let source = File::open(&self.archive)
+            .map_err(|error| refuse(&format!("cannot be read: {error}")))?;
+        let name = self.place.with_extension("tar");
+        let mut copy = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&name)?;
+        fs::remove_file(name)?;
+        let (mut source, mut digest, mut block) = (
+            source.take(MAX_BYTES),
+            Context::new(&SHA256),
+            vec![0; 1 << 20],
+        );
+        while let count @ 1.. = source.read(&mut block)? {
+            digest.update(&block[..count]);
+            copy.write_all(&block[..count])?;
+        }
+        if source.limit() == 0 {
+            return Err(refuse("is larger than 2 GiB"));
+        }
+        if hex::encode(digest.finish().as_ref()) != self.sha256 {
+            return Err(refuse(
+                "is not the archive that was submitted (SHA-256 mismatch)",
+            ));
+        }
+        copy.rewind()?;
+        Ok(copy)
+    }
+}
+
+fn is_new(created: io::Result<()>) -> io::Result<bool> {
+    match created {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        created => created.map(|()| true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use tar::EntryType::{self, Directory, Link, Regular, Symlink};
+
+    use super::*;
+
+    fn packed(root: &Path, entries: &[(EntryType, &str, &str)]) -> Unpack {
+        let mut builder = tar::Builder::new(Vec::new());
+        for (kind, name, target) in entries {
+            let mut header = tar::Header::new_gnu();
+            header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+            header.set_link_name_literal(target).unwrap();
+            header.set_entry_type(*kind);
+            header.set_mode(0o4777);
+            header.set_size(0);
+            header.set_cksum();
+            builder.append(&header, io::empty()).unwrap();
+        }
+        let bytes = builder.into_inner().unwrap();
+        fs::write(root.join("archive"), &bytes).unwrap();
+        Unpack {
+            archive: root.join("archive"),
+            sha256: hex::encode(ring::digest::digest(&SHA256, &bytes).as_ref()),
+            place: root.join("context"),
+            shared: None,
+            claim: None,
+            import_hook: false,
+        }
+    }
+
+    #[test]
+    fn an_archive_changes_nothing_outside_its_directory() {
+        let cases: [&[_]; 7] = [
+            &[(Regular, "../other/file", "")],
+            &[(Symlink, "a", "../other"), (Regular, "a/file", "")],
+            &[(Symlink, "a", "../other"), (Regular, "a/new/file", "")],
+            &[(Symlink, "a", "../other"), (Directory, "a", "")],
+            &[(Symlink, "a", "../other"), (Directory, "a/", "")],
+            &[(Symlink, "a", "../other/file"), (Regular, "a", "")],
+            &[(Link, "a", "../other/file"), (Regular, "a", "")],
+        ];
+        for entries in cases {
+            let root = tempfile::tempdir().unwrap();
+            let other = root.path().join("other");
+            fs::create_dir(&other).unwrap();
+            fs::write(other.join("file"), "kept").unwrap();
+            let mode = other.metadata().unwrap().permissions().mode();
+            let _ = packed(root.path(), entries).run();
+            assert_eq!(
+                fs::read(other.join("file")).unwrap(),
+                b"kept",
+                "{entries:?}"
+            );
+            assert_eq!(other.read_dir().unwrap().count(), 1, "{entries:?}");
+            assert_eq!(
+                other.metadata().unwrap().permissions().mode(),
+                mode,
+                "{entries:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_shared_directory_is_unpacked_once_from_the_submitted_archive() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name: &str| root.path().join(name);
+        let attempt = |number: u32| Unpack {
+            shared: Some(at("shared")),
+            claim: Some(at(&format!("state/{number}/node"))),
+            ..packed(root.path(), &[(Regular, "file", "")])
+        };
+        let first = attempt(1);
+        fs::write(&first.archive, "other").unwrap();
+        assert!(first.run().unwrap_err().to_string().contains("mismatch"));
+        attempt(2).run().unwrap();
+        assert_eq!(
+            at("context/file").metadata().unwrap().permissions().mode() & 0o7777,
+            0o777
+        );
+        fs::write(at("context/file"), "checkpoint").unwrap();
+        attempt(3).run().unwrap();
+        assert_eq!(fs::read(at("shared/file")).unwrap(), b"checkpoint");
+    }
+}

@@ -1,0 +1,259 @@
+//! Turns a request for a job or an array into the job that is proposed: reads its file, fills in
+//! the defaults, checks it, and seals its secrets.
+
+use tokio::sync::Semaphore;
+use tonic::Status;
+use trainyard_core::access::Need;
+use trainyard_core::levels::Feature;
+use trainyard_proto::v1::{
+    CreateJobArrayRequest, Experiment, Job, JobFile, JobSpec, ParameterSweep, Role,
+};
+use trainyard_shared::file::{self, Format};
+use trainyard_shared::job::gpu_sharing::WantedGpus;
+use trainyard_shared::job::hardware::is_selective;
+use trainyard_shared::job::inherited::is_inherited;
+use trainyard_shared::job::{storage, sweep};
+use trainyard_shared::names::{ExperimentName, JobName, WorkspaceName};
+use trainyard_shared::validate;
+use trainyard_store::v1::{CreateExperiment, command::Kind};
+
+use super::fields::{check, check_request_id, child, name, required};
+use super::jobs::{check_cluster, check_priority};
+use crate::agents::storage::write_problem;
+use crate::auth;
+use crate::context::{Context, current_request, new_uid};
+use crate::rpc::status;
+
+/// The default experiment.
+const EXPERIMENT: &str = "runs";
+
+/// What the command of the log needs, and the warnings for the caller.
+pub(super) struct NewJob {
+    pub(super) job: Job,
+    pub(super) sweep: Option<ParameterSweep>,
+    pub(super) secrets: Vec<u8>,
+    pub(super) append_number: bool,
+    pub(super) warnings: Vec<String>,
+}
+
+/// The request for a single job has the same fields, without the sweep.
+pub(super) async fn prepare(
+    context: &Context,
+    user: String,
+    request: CreateJobArrayRequest,
+) -> Result<NewJob, Status> {
+    let parent = experiment(context, &request.parent)?;
+    let is_unnamed = request.job_id.is_empty();
+    let id = if is_unnamed { "job" } else { &request.job_id };
+    let name = child("job_id", JobName::new(&parent, id))?;
+    check_request_id(&request.request_id)?;
+    let file = match request.job.and_then(|job| job.spec) {
+        None if !request.job_file.is_empty() => {
+            read_file("job_file".to_owned(), request.job_file).await?
+        }
+        _ if !request.job_file.is_empty() => {
+            return Err(status::invalid_field(
+                "job_file",
+                "cannot be combined with job; omit one of them",
+            ));
+        }
+        spec => JobFile {
+            spec: spec.map(|spec| JobSpec {
+                node_count: spec.node_count.max(1),
+                ..spec
+            }),
+            ..JobFile::default()
+        },
+    };
+    let mut spec = required("job.spec", file.spec)?;
+    let (mut sweep, mut warnings) = (request.sweep.or(file.sweep), file.warnings);
+    spec.caller_environment
+        .retain(|entry| entry.split('=').next().is_some_and(is_inherited));
+    let has_default_output = storage::has_default_output(&spec);
+    warnings.extend(complete(context, &name, &mut spec, sweep.as_ref())?);
+    if let Some(sweep) = &mut sweep {
+        // Before the command is made: what is applied from the log never changes.
+        sweep::as_typed(&mut spec, sweep);
+        check(&name, &validate::array_members(&spec, sweep))?;
+    }
+    check_hardware(context, &name, &spec, sweep.as_ref())?;
+    super::notifications::complete(context, &user, &mut spec)?;
+    if !request.validate_only {
+        warnings.extend(check_output(context, &name, &user, &mut spec, has_default_output).await?);
+        if parent.as_str() != request.parent {
+            create_experiment(context, &parent).await?;
+        }
+    }
+    // During an upgrade, the older fields can express everything but a context.
+    if spec.context.is_none() && !context.changes.level.borrow().has(Feature::JOB_CONTEXTS) {
+        spec = storage::expand(spec, context.state().workspace(name.workspace().as_str()));
+    }
+    Ok(NewJob {
+        secrets: context.secrets.take(&mut spec)?,
+        job: Job {
+            name: name.to_string(),
+            uid: new_uid(),
+            spec: Some(spec),
+            user,
+            held: request.hold,
+            ..Job::default()
+        },
+        sweep,
+        append_number: request.append_number || is_unnamed,
+        warnings,
+    })
+}
+
+/// Fills in the job's clusters and storage, and checks it. Returns warnings.
+pub(super) fn complete(
+    context: &Context,
+    name: &JobName,
+    spec: &mut JobSpec,
+    sweep: Option<&ParameterSweep>,
+) -> Result<Vec<String>, Status> {
+    let (parent, mut warnings) = (name.workspace(), Vec::new());
+    let needs_cluster = spec.cluster.is_none() && spec.clusters.is_empty();
+    // Other jobs must not wait for the state.
+    if needs_cluster || storage::has_default_output(spec) || storage::names_storage(spec) {
+        check(name, &validate::draft(spec))?;
+        let state = context.state();
+        let workspace = state
+            .workspace(parent.as_str())
+            .ok_or_else(|| status::not_found(parent.as_str()))?;
+        if needs_cluster {
+            let suits = |spec: &JobSpec| state.unmet_hardware(&parent, spec, sweep).is_none();
+            check(
+                name,
+                state
+                    .choose_clusters(parent.as_str(), spec, suits)
+                    .err()
+                    .as_slice(),
+            )?;
+        }
+        let jobs = sweep.and_then(|sweep| sweep::size(sweep).ok());
+        match state.choose_storage(workspace, spec, jobs.unwrap_or(1).into()) {
+            Ok(found) => warnings = found,
+            Err(violation) => check(name, &[violation])?,
+        }
+    }
+    check(name, &validate::job(spec))?;
+    check_cluster(context, &parent, spec)?;
+    check_priority(context, name, spec)?;
+    Ok(warnings)
+}
+
+/// Parses one file at a time, so that the reader's budget bounds the scheduler's memory.
+pub(super) async fn read_file(name: String, text: String) -> Result<JobFile, Status> {
+    static READER: Semaphore = Semaphore::const_new(1);
+    let turn = READER.acquire().await;
+    let read = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        file::read::<JobSpec>(&name, &text, Format::guess(&name, &text))
+    });
+    let parsed = read
+        .await
+        .map_err(|_| status::stopping())?
+        .map_err(|refused| {
+            let hint = refused
+                .warnings
+                .first()
+                .map(|warning| format!("\n{warning}"));
+            Status::invalid_argument(format!("{refused}{}", hint.unwrap_or_default()))
+        })?;
+    Ok(JobFile {
+        spec: Some(parsed.message),
+        sweep: parsed.sweep,
+        warnings: parsed.warnings.iter().map(ToString::to_string).collect(),
+    })
+}
+
+fn experiment(context: &Context, parent: &str) -> Result<ExperimentName, Status> {
+    let workspace: WorkspaceName = if parent.is_empty() {
+        let mut names: Vec<String> = context
+            .state()
+            .workspace_names()
+            .map(str::to_owned)
+            .collect();
+        names.retain(|name| auth::require(context, Need::Role(Role::Contributor), name).is_ok());
+        let [only] = &names[..] else {
+            let text = format!(
+                "required, because you are a contributor in {} workspaces; write workspaces/NAME",
+                names.len()
+            );
+            return Err(status::invalid_field("parent", text));
+        };
+        name("parent", only)?
+    } else if let Ok(workspace) = parent.parse() {
+        workspace
+    } else {
+        return name("parent", parent);
+    };
+    child("parent", ExperimentName::new(&workspace, EXPERIMENT))
+}
+
+async fn create_experiment(context: &Context, name: &ExperimentName) -> Result<(), Status> {
+    if context.state().experiment(name.as_str()).is_none() {
+        let experiment = Experiment {
+            name: name.to_string(),
+            uid: new_uid(),
+            ..Experiment::default()
+        };
+        let command = Kind::CreateExperiment(CreateExperiment {
+            experiment: Some(experiment),
+            request_id: String::new(),
+        });
+        // The request's ID belongs to the job.
+        current_request::ID
+            .scope(None, context.propose(command))
+            .await?;
+    }
+    Ok(())
+}
+
+/// Refuses an output storage that the user cannot write to. If it is only the default, the output
+/// stays on the node, and this returns a warning.
+async fn check_output(
+    context: &Context,
+    name: &JobName,
+    user: &str,
+    spec: &mut JobSpec,
+    is_default: bool,
+) -> Result<Option<String>, Status> {
+    // The upload of a context has tested its storage.
+    let tested = spec.context.as_ref().map_or("", |context| &context.storage);
+    let chosen = spec.output_storage.clone();
+    if ["", storage::NONE, tested].contains(&&*chosen)
+        || storage::directory(spec, storage::OUTPUT).is_some()
+    {
+        return Ok(None);
+    }
+    let Some(why) = write_problem(context, name.workspace().as_str(), &chosen, user).await else {
+        return Ok(None);
+    };
+    if !is_default {
+        let text = format!("cannot write to {chosen}: {why}; choose another storage, or `none`");
+        return Err(status::invalid_field("outputStorage", text));
+    }
+    storage::NONE.clone_into(&mut spec.output_storage);
+    Ok(Some(format!(
+        "cannot write to the storage {chosen} ({why}), so the job's files and logs are kept only on the node and are deleted \
+         when the node needs the space; choose another storage with --output-storage"
+    )))
+}
+
+/// Refuses a job whose hardware requirements none of its clusters can meet.
+fn check_hardware(
+    context: &Context,
+    name: &JobName,
+    spec: &JobSpec,
+    sweep: Option<&ParameterSweep>,
+) -> Result<(), Status> {
+    // Other jobs must not wait for the state.
+    if !is_selective(spec) && !WantedGpus::of(spec).is_several() && spec.slurm_settings.is_none() {
+        return Ok(());
+    }
+    let unmet = context
+        .state()
+        .unmet_hardware(&name.workspace(), spec, sweep);
+    check(name, unmet.as_slice())
+}

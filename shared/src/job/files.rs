@@ -35,3 +35,7 @@ pub fn is_hidden(path: &Path) -> bool {
 /// Metadata key of an agent's NOT_FOUND whose message says when and why the agent removed the
 /// files.
 pub const REMOVED: &str = "trainyard-removed";
+
+/// Before the name of a task's stdout: the file with the order of its output. Each line has the
+/// lengths of stdout and stderr at a moment when the task changed from one to the other.
+pub const ORDER_PREFIX: &str = "times-";

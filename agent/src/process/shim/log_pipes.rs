@@ -5,11 +5,13 @@
 //! the spool is on the node's disk, and because a job cannot kill the shim.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::path::PathBuf;
 use std::time::Instant;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use trainyard_shared::job::files::ORDER_PREFIX;
 
 use super::copier::timeout_until;
 use super::dropped_output::DroppedOutput;
@@ -18,6 +20,8 @@ use super::task::{Pipes, StartError, open_spool, output_pipe};
 
 /// The capacity of a pipe.
 const CHUNK_BYTES: usize = 64 * 1024;
+/// Bounds the record of the order at a few megabytes.
+const MAX_CHANGES: u32 = 200_000;
 /// Most chunks after the task's end: a process outside the task may hold a pipe and keep writing.
 const LAST_CHUNKS: usize = 64;
 
@@ -27,6 +31,31 @@ pub(super) struct LogPipes {
     logs: Vec<Log>,
     buffer: Vec<u8>,
     copied_bytes: u64,
+    order: Order,
+}
+
+/// Records in which order the task wrote to its logs: see [`ORDER_PREFIX`].
+#[derive(Default)]
+struct Order {
+    path: PathBuf,
+    file: Option<File>,
+    /// Index of the log that was written last.
+    last: Option<usize>,
+    changes: u32,
+}
+
+impl Order {
+    /// To be called before a write. Without the record, readers get one log after the other.
+    fn note(&mut self, index: usize, logs: &[Log]) -> Option<()> {
+        if self.last.replace(index)? == index || self.changes == MAX_CHANGES {
+            return None;
+        }
+        self.changes += 1;
+        let length = |index: usize| Some(logs.get(index)?.spool.metadata().ok()?.len());
+        let line = format!("{} {}\n", length(0)?, length(1)?);
+        let file = self.file.take().or_else(|| open_spool(&self.path).ok())?;
+        self.file.insert(file).write_all(line.as_bytes()).ok()
+    }
 }
 
 struct Log {
@@ -50,6 +79,11 @@ impl LogPipes {
         if !spec.has_logs || spec.has_relay() || spec.terminal.is_some() {
             return Ok((own, None));
         }
+        let name = spec.stdout.spool.file_name().unwrap_or_default().display();
+        own.order.path = spec
+            .stdout
+            .spool
+            .with_file_name(format!("{ORDER_PREFIX}{name}"));
         let mut add = |stream: &Stream| -> Result<File, StartError> {
             let spool = open_spool(&stream.spool)?;
             let (pipe, write) = output_pipe(spec)?;
@@ -116,7 +150,11 @@ impl LogPipes {
     /// Copies one chunk of each pipe. Returns whether there was any.
     fn pass(&mut self) -> bool {
         let mut has_moved = false;
-        for log in self.logs.iter_mut().filter(|log| log.is_open) {
+        for index in 0..self.logs.len() {
+            let log = &mut self.logs[index];
+            if !log.is_open {
+                continue;
+            }
             if self.buffer.is_empty() {
                 self.buffer = vec![0; CHUNK_BYTES];
             }
@@ -128,7 +166,8 @@ impl LogPipes {
                 }
                 Ok(length) => {
                     has_moved = true;
-                    if log.append(&self.buffer[..length]) {
+                    self.order.note(index, &self.logs);
+                    if self.logs[index].append(&self.buffer[..length]) {
                         self.copied_bytes += length as u64;
                     }
                 }

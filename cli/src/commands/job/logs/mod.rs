@@ -1,5 +1,6 @@
 //! `trainyard job logs`: prints a job's stdout and stderr, for all ranks or from one file.
 
+mod order;
 pub(crate) mod path;
 pub(crate) mod since;
 pub(crate) mod start;
@@ -109,7 +110,8 @@ async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
         })
     };
     let mut job = get_job().await?;
-    if args.attempt.is_none() && (args.follow || args.file.is_some()) {
+    let follows = args.follow && (!is_finished(&job) || job.attempts.is_empty());
+    if args.attempt.is_none() && (follows || args.file.is_some()) {
         mention_earlier_attempts(&job, &mut console);
     }
     if let Some(file) = &args.file {
@@ -135,7 +137,7 @@ async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
         }
         return Ok(0);
     }
-    if args.follow {
+    if follows {
         let attempts = args.attempt.map_or(Attempts::Latest, Attempts::Only);
         return Follow::new(api, name, console, Options::of_logs(attempts, args.start()))
             .only(args.grep.as_deref())
@@ -177,7 +179,7 @@ async fn print_some(
     Ok(())
 }
 
-/// Prints the current content of each file in turn, and the reason if the job failed. A file that
+/// Prints the current output of each task in turn, and the reason if the job failed. A file that
 /// its node cannot provide fails the command only after the others are printed.
 async fn print_present(
     api: &Api,
@@ -195,19 +197,34 @@ async fn print_present(
         .collect();
     labels.sort();
     let (mut failures, mut skipped, mut copies) = (Vec::new(), BTreeSet::new(), Vec::new());
-    for (label, file) in labels {
+    let logs = labels.into_iter().map(|(label, file)| order::Log {
+        lines: Lines::new(label.prefix(prefixed)).only(args.grep.as_deref()),
+        label,
+        request: StreamLogsRequest {
+            name: name.to_string(),
+            file,
+            attempt: attempt.number,
+            ..StreamLogsRequest::default()
+        },
+        start: args.start(),
+    });
+    let mut logs: Vec<_> = logs.collect();
+    // The last lines of a growing file are counted as they are printed.
+    let mut has_order = args.tail.is_none() || attempt.end_time.is_some();
+    while !logs.is_empty() {
+        has_order = has_order && order::interleave(api, &mut logs, console).await?;
+        let order::Log {
+            label,
+            mut lines,
+            request,
+            start,
+        } = logs.remove(0);
+        let file = request.file.clone();
         if skipped.contains(&file) {
             continue;
         }
-        let mut lines = Lines::new(label.prefix(prefixed)).only(args.grep.as_deref());
-        let request = StreamLogsRequest {
-            name: name.to_string(),
-            file: file.clone(),
-            attempt: attempt.number,
-            ..StreamLogsRequest::default()
-        };
         let write = |data: &[u8]| label.write(console, &lines.push(data));
-        match read_present(api, request, args, write).await {
+        match read_present(api, request, start, args.tail, write).await {
             Ok(true) => copies.push(file),
             Ok(false) => {}
             // Announced before the launch, which then failed.
@@ -264,13 +281,14 @@ async fn print_present(
 async fn read_present(
     api: &Api,
     mut request: StreamLogsRequest,
-    args: &LogsArgs,
+    start: Start,
+    tail: Option<usize>,
     mut write: impl FnMut(&[u8]) -> Result<(), Error>,
 ) -> Result<bool, Error> {
-    request.offset = args.start().offset(api, &request).await?;
+    request.offset = start.offset(api, &request).await?;
     let mut chunks = api.client().stream_logs(request);
     // The file may grow faster than it can be read.
-    let mut left = args.tail.unwrap_or(usize::MAX);
+    let mut left = tail.unwrap_or(usize::MAX);
     let mut may_be_incomplete = false;
     while left > 0
         && let Some(chunk) = chunks.message().await?

@@ -84,7 +84,7 @@ pub(crate) async fn begin(
     }
 }
 
-async fn read(api: &Api, request: StreamLogsRequest) -> Result<String, Status> {
+pub(super) async fn read(api: &Api, request: StreamLogsRequest) -> Result<String, Status> {
     let mut chunks = api.client().stream_logs(request);
     let mut text = Vec::new();
     while let Some(chunk) = chunks.message().await? {

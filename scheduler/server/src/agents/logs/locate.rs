@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::accessors::{all_parts, former_nodes, has_ended, is_held};
 use trainyard_shared::job::error_code::ErrorCode;
+use trainyard_shared::job::files::ORDER_PREFIX;
 
 use super::copies::{other_attempt, path_on_share, shared};
 use super::request::RequestedFile;
@@ -124,7 +125,8 @@ pub(super) fn file(
         Ok(file) => file,
         Err(place) => return place,
     };
-    let writes = |node: &&AttemptNode| wanted.is_reported() && files(node).contains(&file);
+    let log = file.strip_prefix(ORDER_PREFIX).unwrap_or(&file).to_owned();
+    let writes = |node: &&AttemptNode| wanted.is_reported() && files(node).contains(&log);
     let mut writers: Vec<&AttemptNode> = attempt.nodes.iter().filter(writes).collect();
     let has_writer = writers.iter().any(|node| is_held(attempt, node));
     if writers.is_empty() {

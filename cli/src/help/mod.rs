@@ -6,7 +6,7 @@ mod pages;
 use clap::Command;
 use clap::builder::Styles;
 
-use pages::{Group, PAGES, Page};
+use pages::{DAILY_OPTIONS, Group, PAGES, Page};
 
 /// The grammar with the layout of `--help`.
 pub(crate) fn for_terminal(grammar: Command) -> Command {
@@ -20,16 +20,31 @@ pub(crate) fn for_terminal(grammar: Command) -> Command {
         let template = format!(
             "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{examples}\n{body}{{after-help}}"
         );
-        group_options(command, page.options).help_template(template)
+        let command = group_options(command, page.options).help_template(template);
+        if page.path != "trainyard run" {
+            return command;
+        }
+        command.mut_args(|arg| {
+            let is_rare = arg
+                .get_long()
+                .is_some_and(|name| !DAILY_OPTIONS.split(' ').any(|daily| daily == name));
+            arg.hide_short_help(is_rare)
+        })
     })
 }
 
 /// The grammar for man pages, which have their examples at the end.
 pub(crate) fn for_manual(grammar: Command) -> Command {
     change_pages(grammar, "trainyard", |command, page| {
-        let notes = command.get_after_help().cloned().unwrap_or_default();
+        let notes = command
+            .get_after_long_help()
+            .or(command.get_after_help())
+            .cloned()
+            .unwrap_or_default();
         let text = format!("Examples:\n{}\n{notes}", examples(page));
-        group_options(command, page.options).after_help(text)
+        group_options(command, page.options)
+            .after_help(text)
+            .after_long_help(None::<&str>)
     })
 }
 
@@ -147,7 +162,7 @@ mod tests {
             ("trainyard", top),
             ("trainyard --help", top),
             ("trainyard help", top),
-            ("trainyard run -h", job),
+            ("trainyard run --help", job),
             ("trainyard help job create", job),
         ] {
             let text = help(line);
@@ -166,9 +181,13 @@ mod tests {
                     "{text}"
                 );
             }
+            let whole = match path.as_str() {
+                "trainyard run" => help("trainyard run --help"),
+                _ => text.clone(),
+            };
             let shown = command.get_arguments().filter(|arg| !arg.is_hide_set());
             for long in shown.filter_map(clap::Arg::get_long) {
-                assert!(text.contains(&format!("--{long}")), "{text}");
+                assert!(whole.contains(&format!("--{long}")), "{whole}");
             }
             for list in text.split("\n\n") {
                 let is_entry = |line: &&str| line.starts_with("  ") && !line.starts_with("       ");

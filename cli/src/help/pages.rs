@@ -301,3 +301,7 @@ pub(super) const PAGES: &[Page] = &[
         options: &[],
     },
 ];
+
+/// The options that `trainyard run -h` shows.
+pub(super) const DAILY_OPTIONS: &str =
+    "name detach gpus nodes time here context image setup env torchrun param";

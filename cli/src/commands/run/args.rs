@@ -15,6 +15,7 @@ use crate::remote_exec::StreamArgs;
         .conflicts_with_all(["detach", "torchrun", "mpi", "each_node", "parameters", "max_retries"]),
     mut_arg("interactive", |arg| arg.short(None).help("Pass stdin to the command, and end the job when this client exits. Short: -i without \
         a value. With -it you get an interactive shell")),
+    after_help = "`trainyard run --help` lists all options.",
     after_long_help = "The exit status is 0 if the job \
         succeeded. Otherwise it is the job's exit code, or 1 if the job has none (for example because it was cancelled). Ctrl-C asks \
         whether to detach from the job, cancel it, or keep following it.\n\nWithout --here, if the command refers to files in the current directory, \

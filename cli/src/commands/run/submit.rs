@@ -96,7 +96,7 @@ pub(super) async fn submit(
         let line = spec::line(&args.job.with_parameters(&args.command));
         return interactive::attach(api, name, &line, args.streams).await;
     }
-    let options = Options::whole_job().asking();
+    let options = Options::whole_job().quiet().asking();
     let status = Follow::new(api.clone(), name.clone(), Console::standard(), options)
         .run()
         .await?;

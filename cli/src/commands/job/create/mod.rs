@@ -176,7 +176,7 @@ async fn create_one(
     }
     if args.follow {
         note(&format!("created {name}"));
-        return Follow::new(api, name, Console::standard(), Options::whole_job())
+        return Follow::new(api, name, Console::standard(), Options::whole_job().quiet())
             .run()
             .await;
     }

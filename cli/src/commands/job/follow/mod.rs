@@ -80,6 +80,8 @@ pub(crate) struct Options {
     start: Start,
     /// Whether Ctrl-C prompts the user, on a terminal.
     asks: bool,
+    /// Whether the steps that every job has leave no line.
+    is_quiet: bool,
 }
 
 impl Options {
@@ -90,6 +92,7 @@ impl Options {
             own_exit_status: true,
             start: Start::Whole,
             asks: false,
+            is_quiet: false,
         }
     }
 
@@ -100,6 +103,7 @@ impl Options {
             own_exit_status: true,
             start: Start::Whole,
             asks: false,
+            is_quiet: false,
         }
     }
 
@@ -111,6 +115,15 @@ impl Options {
             own_exit_status: false,
             start,
             asks: false,
+            is_quiet: false,
+        }
+    }
+
+    /// For the command that has submitted the job.
+    pub(crate) fn quiet(self) -> Self {
+        Self {
+            is_quiet: true,
+            ..self
         }
     }
 
@@ -178,6 +191,9 @@ impl Follow {
         let mut jobs = self.api.client().watch_job(self.name.to_string());
         let mut ask = interval(ASK_EVERY);
         ask.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        if self.options.is_quiet {
+            ask.reset();
+        }
         let mut pictures = interval(PICTURE_EVERY);
         pictures.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let interrupt = tokio::signal::ctrl_c();
@@ -226,7 +242,11 @@ impl Follow {
     fn take(&mut self, job: Job) -> Result<(), Error> {
         for line in self.story.tell(&job) {
             match line {
-                Line::Happened(text) => {
+                Line::Routine(_) if self.options.is_quiet => self.console.done_waiting(),
+                Line::Lasts(text) if self.options.is_quiet => {
+                    self.console.waiting_on_terminal(&said(&text))
+                }
+                Line::Happened(text) | Line::Routine(text) => {
                     self.console.done_waiting();
                     self.say(&text);
                 }

@@ -15,6 +15,8 @@ use crate::output::text::last_segment;
 pub(super) enum Line {
     /// An event, which stays on screen.
     Happened(String),
+    /// An event that every job has.
+    Routine(String),
     /// An ongoing state, shown until the next line.
     Lasts(String),
     /// It waits in the queue; an explanation says why.
@@ -63,16 +65,17 @@ impl Narrator {
                 .map(|node| last_segment(&node.node))
                 .filter(|node| !node.is_empty())
                 .collect();
-            lines.push(Line::Happened(format!(
-                "attempt {} on {}",
-                attempt.number,
-                nodes.join(", ")
-            )));
+            let text = format!("attempt {} on {}", attempt.number, nodes.join(", "));
+            lines.push(if attempt.number > 1 {
+                Line::Happened(text)
+            } else {
+                Line::Routine(text)
+            });
         }
         if before.is_none_or(|(phase, _)| phase != now.0) {
             match now.0 {
                 AttemptPhase::Prepare => lines.push(Line::Lasts("preparing".to_owned())),
-                AttemptPhase::Run => lines.push(Line::Happened("running".to_owned())),
+                AttemptPhase::Run => lines.push(Line::Routine("running".to_owned())),
                 AttemptPhase::Stop => lines.push(Line::Lasts("stopping".to_owned())),
                 AttemptPhase::Unspecified | AttemptPhase::Ended => {}
             }
@@ -154,14 +157,14 @@ mod tests {
         assert_eq!(
             story.tell(&job(ExecutionState::Running, vec![preparing])),
             [
-                Line::Happened("attempt 1 on node-1".into()),
+                Line::Routine("attempt 1 on node-1".into()),
                 Line::Lasts("preparing".into())
             ]
         );
         let running = attempt(1, AttemptPhase::Run, AttemptOutcome::Unspecified);
         assert_eq!(
             story.tell(&job(ExecutionState::Running, vec![running])),
-            [Line::Happened("running".into())]
+            [Line::Routine("running".into())]
         );
     }
 

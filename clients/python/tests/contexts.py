@@ -24,36 +24,17 @@ GIT = "git -c user.name=t -c user.email=t@example.org -c commit.gpgSign=false"
 PROJECT = {
     ".gitignore": "*local*\n*.so\n/data/\n/wandb/\n/runs/\n",
     "plain.py": "import wandb\r\nopen('local.yaml', 'w')\r\n",
-    "train.py": "from lib import (\n    model,\n)\n",
-    "lib/__init__.py": "",
-    "lib/model.py": "from . import local_layers\n",
-    "reads.py": "config = load('base.yaml')\n",
-    "base.yaml": "vocabulary: data/words.txt\n",
     "outer.sh": "cd conf && . ./local.sh\n",
     "dos.sh": "#!/bin/sh\r\ntrue\r\n",
     "bom.sh": "\ufeff#!/bin/sh\n",
-    "reset.sh": "export PYTHONPATH=.\n",
-    "native/__init__.py": "",
-    **dict.fromkeys("lib/local_layers.py local.py local.yaml conf/local.sh conf/model/local.yaml native/ops.abi3.so".split(), ""),
-    **dict.fromkeys("data/words.txt wandb/debug.log runs/1 ../beside.yaml".split(), ""),
+    **dict.fromkeys("local.py conf/local.sh conf/base.yaml data/words.txt wandb/debug.log runs/1 built/a.so built/b.so".split(), ""),
 }
 NEEDS = {
     "python plain.py --report_to wandb --output_dir runs/ >local.yaml": "",
     "python local.py": "uses local.py, which is ignored",
-    "python plain.py --config=local.yaml": "add `!/local.yaml`",
-    "python plain.py model=local": "conf/model/local.yaml",
-    "python plain.py --data data": "add `!/data`",
-    "python -m train": "lib/model.py uses lib/local_layers.py",
-    "bash -c 'python reads.py'": "base.yaml uses data/words.txt",
-    "python -c 'import native'": "native/ops.abi3.so",
-    "bash outer.sh": "outer.sh uses conf/local.sh",
     "bash dos.sh": "dos.sh has DOS line breaks",
     "true && ./bom.sh": "bom.sh starts with a byte-order mark",
-    "cat ../beside.yaml": "outside the context",
-    "cat dangling": "whose target does not exist",
-    "cd ROOT && python plain.py": "sees later edits",
     "python ROOT/plain.py": "uses the context's copy",
-    "PYTHONPATH=ROOT bash reset.sh": "reset.sh discards the job's PYTHONPATH",
 }
 
 
@@ -115,14 +96,19 @@ class Contexts(Project):
             job = self.client.dry_run(line, context=".")
         texts = [str(warning.message).removeprefix("context: ") for warning in caught]
         done = command("run", "--dry-run", "-o", "json", "--context", ".", "--", line)
-        self.assertEqual(re.findall("^(?:warning|trainyard): (.*)", done.stderr, re.MULTILINE), texts)
-        for key in ("environmentVariables", "customToolkitSettings"):
+        self.assertEqual(re.findall("^(?:warning|trainyard): (?!not sent)(.*)", done.stderr, re.MULTILINE), texts)
+        for key in ("context", "customToolkitSettings"):
             self.assertEqual(json.loads(done.stdout)[key], job[key])
         return texts
 
     def test_what_the_context_lacks_is_named(self) -> None:
         write(PROJECT)
-        Path("dangling").symlink_to("nothing")
+        left_out = "not sent: built/, data/, runs/, wandb/, local.py, conf/local.sh"
+        with self.assertLogs("trainyard") as logged:
+            self.client.dry_run("true", context=".")
+        self.assertEqual(logged.records[0].getMessage(), f"context: {left_out}")
+        created, _ = command("run", "-g", "0", "--context", ".", "true").stderr.splitlines()
+        self.assertTrue(created.endswith(left_out), created)
         for line, text in NEEDS.items():
             with self.subTest(line):
                 found = self.warned(line.replace("ROOT", str(self.root)))
@@ -163,18 +149,25 @@ print(importlib.util.find_spec('pkg.later'), open(sys.argv[2]).read())"""
         write({**dict.fromkeys(packages, ""), "beside.py": "import flat", "bin/below.py": "import flat"})
         write({f"../env/{SITE}/pkg.pth": f"{self.top}/other/src\n{self.top}/other"})
         write({f"../env/{SITE}/__editable___mapped_finder.py": f"MAPPING = {{'mapped': '{self.top}/other/lib/renamed'}}"})
-        for line, modules in {
-            "python -c 'import pkg'": ["pkg"],
-            "python -c 'import mapped'": ["mapped"],
-            "python bin/below.py": ["flat"],
-            "python beside.py": [],
-            "python -m flat": [],
-            "PYTHONPATH=src python -c 'import pkg'": [],
-        }.items():
-            found = self.warned(line.replace("python", f"{self.top}/env/bin/python"))
-            self.assertEqual(re.findall(r"imports (\w+) from", " ".join(found)), modules, line)
         (output,) = self.outputs(self.submit(f". {self.top}/env/bin/activate; python -c 'import flat, pkg' 2>&1"))
         self.assertEqual(re.findall(r"not the context's (\w+)", output), ["pkg"])
+
+    def test_a_saved_job_runs_its_upload_unless_it_gets_a_new_one(self) -> None:
+        write({"t.sh": "echo old"})
+        dry, saved = self.top / "dry.yaml", self.top / "saved.yaml"
+        dry.write_text(command("run", "--dry-run", "--context", ".", "sh", "t.sh").stdout)
+        saved.write_text(command("job", "show", "-o", "yaml", self.client.run("sh t.sh", context=".").name).stdout)
+        write({"t.sh": "echo new"})
+        for index, (file, context, said) in enumerate([(dry, None, "new"), (saved, None, "old"), (saved, ".", "new")]):
+            done = command("job", "create", "-n", f"c{index}", "-f", str(file), "--follow", *(["--context", context] if context else []))
+            self.assertEqual((done.stdout, "earlier upload" in done.stderr), (f"{said}\n", said == "old"))
+            self.assertEqual(self.outputs([self.client.jobs.create(f"p{index}", file, context=context)]), {said})
+
+    def test_an_ignored_module_of_another_account_is_not_imported(self) -> None:
+        write({".gitignore": "generated.py", "generated.py": "print('ran')", "t.py": "import generated"})
+        jobs = self.submit(f"{sys.executable} t.py 2>&1 | grep -o '^ran\\|^ImportError'")
+        os.chown(self.root, 4321, 4321)
+        self.assertEqual(self.outputs(jobs), {"ImportError"})
 
     def test_the_source_may_be_gone_and_the_path_gains_no_entry(self) -> None:
         script = "import os, sys, pkg; print(os.getcwd() in sys.path)"

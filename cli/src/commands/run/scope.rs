@@ -2,8 +2,8 @@
 //! `trainyard config`, or because only one exists.
 
 use trainyard_proto::v1::{
-    CreateExperimentRequest, Experiment, ListWorkspacesRequest,
-    ResourceId, Role, WhoAmIRequest, Workspace,
+    CreateExperimentRequest, Experiment, ListWorkspacesRequest, ResourceId, Role, WhoAmIRequest,
+    Workspace,
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::names::{ExperimentName, WorkspaceName};

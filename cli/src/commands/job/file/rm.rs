@@ -5,9 +5,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use trainyard_proto::v1::{
-    GetJobRequest, Job, MountVolumes, Workspace,
-};
+use trainyard_proto::v1::{GetJobRequest, Job, MountVolumes, Workspace};
 use trainyard_shared::job::bindings;
 use trainyard_shared::job::storage::{directory, expanded};
 

@@ -33,8 +33,6 @@ const FIELDS: [(&str, &str); 12] = [
     ("environment", "environmentVariables"),
     ("priority", "schedulingPriority"),
 ];
-/// The default of `trainyard run`: the node keeps the logs, and they are read from there.
-const LOGS: &str = "$AZ_BATCHAI_JOB_TEMP_DIR";
 /// Longest name of a job.
 const MAX_NAME: usize = 64;
 
@@ -235,10 +233,7 @@ impl Draft {
                 })
             }),
             working_directory: self.get("directory").to_owned(),
-            std_out_err_path_prefix: Some(self.get("logs"))
-                .filter(|logs| !logs.is_empty())
-                .unwrap_or(LOGS)
-                .to_owned(),
+            std_out_err_path_prefix: self.get("logs").to_owned(),
             environment_variables,
             ..JobSpec::default()
         };

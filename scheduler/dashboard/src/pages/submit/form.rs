@@ -221,7 +221,7 @@ impl Form<'_> {
                         (self.notes("priority", ""))
                     }
                     (self.input("directory", "Working directory", "", "Default: a directory on the node."))
-                    (self.input("logs", "Log directory", "", "Default: the node keeps the logs."))
+                    (self.input("logs", "Log directory", "", "Default: the workspace's default storage."))
                     (self.area("environment", "Environment variables", "NAME=VALUE", "One on each line."))
                 }
             }

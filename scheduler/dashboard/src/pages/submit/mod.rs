@@ -39,7 +39,7 @@ use form::{Choices, Form};
 use verdict::{Outlook, Verdict};
 
 const EXAMPLE: &str = "nodeCount: 1\nresourcesPerNode:\n  gpus: 1\nconstraints:\n  maxWallClockTime: 1h\n\
-                       stdOutErrPathPrefix: $AZ_BATCHAI_JOB_TEMP_DIR\ncustomToolkitSettings:\n  commandLine: nvidia-smi\n";
+                       customToolkitSettings:\n  commandLine: nvidia-smi\n";
 
 fn check_role(site: &Site, visitor: &Visitor) -> Result<(), Failure> {
     if !visitor.rights().submit_somewhere() {
@@ -314,14 +314,12 @@ impl<'a> Submission<'a> {
         let mut client = JobServiceClient::new(calls.clone());
         if self.parsed.sweep.is_none() {
             let request = CreateJobRequest {
-                job_file: String::new(),
                 parent,
                 job_id,
                 job,
                 request_id,
                 validate_only,
-                append_number: false,
-                hold: false,
+                ..Default::default()
             };
             let job = client.create_job(request).await?.into_inner();
             return Ok(Created {
@@ -331,15 +329,13 @@ impl<'a> Submission<'a> {
         }
         let sweep = self.parsed.sweep.clone();
         let request = CreateJobArrayRequest {
-            job_file: String::new(),
             parent,
             job_id,
             job,
             sweep,
             request_id,
             validate_only,
-            append_number: false,
-            hold: false,
+            ..Default::default()
         };
         let array = client.create_job_array(request).await?.into_inner();
         let place = ids(self.experiment.as_str());

@@ -223,8 +223,6 @@ impl Api {
         WorkspaceServiceClient: update_workspace(UpdateWorkspaceRequest) -> Workspace;
         ClusterServiceClient: update_cluster(UpdateClusterRequest) -> Cluster;
         ClusterServiceClient: share_cluster(ShareClusterRequest) -> Cluster;
-        JobServiceClient: update_job(UpdateJobRequest) -> Job;
-        JobServiceClient: retry_job(RetryJobRequest) -> Job;
         JobServiceClient: terminate_jobs(TerminateJobsRequest) -> TerminateJobsResponse;
         JobServiceClient: change_jobs(ChangeJobsRequest) -> ChangeJobsResponse;
         UsageServiceClient: update_quota(UpdateQuotaRequest) -> Quota;

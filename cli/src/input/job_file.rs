@@ -128,8 +128,6 @@ pub(crate) struct ParsedFile<M> {
     roots: &'static [&'static str],
     /// Fields that the command line has given instead of the file, each with its flag.
     flags: Vec<(String, String)>,
-    /// Derived fields, each with its source field.
-    made_of: Vec<(String, String)>,
     parsed: Parsed<M>,
 }
 
@@ -143,7 +141,6 @@ impl<M: Name> ParsedFile<M> {
                 _ => &["job.", "spec."],
             },
             flags: Vec::new(),
-            made_of: Vec::new(),
             parsed,
         }
     }
@@ -157,11 +154,6 @@ impl<M> ParsedFile<M> {
     /// Attributes errors in this field to the flag that set it.
     pub(crate) fn given_by_flag(&mut self, field: impl Into<String>, flag: String) {
         self.flags.push((field.into(), flag));
-    }
-
-    /// Reports errors in `field` at the position of `origin`, from which it was derived.
-    pub(crate) fn same_place(&mut self, field: String, origin: String) {
-        self.made_of.push((field, origin));
     }
 
     pub(crate) fn sweep(&self) -> Option<&ParameterSweep> {
@@ -212,9 +204,6 @@ impl<M> ParsedFile<M> {
                 .strip_prefix(given)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
         };
-        let mut made_of = self.made_of.iter();
-        let origin = made_of.find(|(made, _)| is_of(field, made));
-        let field = origin.map_or(field, |(_, origin)| origin.as_str());
         if let Some((_, flag)) = self.flags.iter().find(|(given, _)| is_of(field, given)) {
             return ((0, 0), format!("error: {flag}: {message}"));
         }

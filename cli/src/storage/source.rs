@@ -139,8 +139,8 @@ impl Source for JobDirectory {
         progress: &Progress,
     ) -> Result<FileCheck, Error> {
         let (directory, file) = path.rsplit_once('/').unwrap_or(("", path));
-        let request = |verify| StreamLogsRequest {
-            verify,
+        let request = StreamLogsRequest {
+            verify: true,
             name: self.top.name.clone(),
             file: file.to_owned(),
             attempt: self.top.attempt,
@@ -152,24 +152,14 @@ impl Source for JobDirectory {
         // Logs and older agents have no checksum that could verify the data of an earlier download.
         to.file.set_len(0).map_err(local)?;
         let copied = async {
-            let mut chunks = self.api.client().stream_logs(request(true));
-            let mut next = chunks.message().await;
-            // Older schedulers refuse the field.
-            if next
-                .as_ref()
-                .is_err_and(|status| status.code() == tonic::Code::InvalidArgument)
-            {
-                chunks = self.api.client().stream_logs(request(false));
-                next = chunks.message().await;
-            }
+            let mut chunks = self.api.client().stream_logs(request);
             let mut received = Received::new(file, 0);
             let mut may_be_incomplete = false;
-            while let Some(chunk) = next? {
+            while let Some(chunk) = chunks.message().await? {
                 may_be_incomplete |= chunk.may_be_incomplete;
                 (&to.file).write_all(&chunk.data).map_err(local)?;
                 received.add(&chunk);
                 progress.add(chunk.data.len());
-                next = chunks.message().await;
             }
             if may_be_incomplete {
                 note(&copy_notice(path));

@@ -200,10 +200,39 @@ impl JobService for FakeScheduler {
     /// Missing as in an older scheduler, so that the command uses its fallback.
     async fn change_jobs(
         &self,
-        _: Request<ChangeJobsRequest>,
+        request: Request<ChangeJobsRequest>,
     ) -> Result<Response<ChangeJobsResponse>, Status> {
         self.script.admit().await?;
-        unimplemented()
+        let request = request.into_inner();
+        let mut response = ChangeJobsResponse::default();
+        let mut names = request.names;
+        if names.is_empty() {
+            for job in self.state.lock().unwrap().jobs.values() {
+                names.extend(matches(&request.filter, job)?.then(|| job.name.clone()));
+            }
+        }
+        for name in names {
+            let job = match self.job(&name) {
+                Ok(job) => job,
+                Err(status) => {
+                    response.skipped.push(SkippedJobs {
+                        count: 1,
+                        reason: status.message().to_owned(),
+                        refused: true,
+                    });
+                    continue;
+                }
+            };
+            if request.change.as_ref().unwrap().action() != JobAction::Terminate {
+                return unimplemented();
+            }
+            if !has_ended(&job) {
+                self.terminate(job);
+            }
+            response.jobs.push(name);
+            response.changed += 1;
+        }
+        Ok(Response::new(response))
     }
 
     async fn explain_job(

@@ -3,9 +3,8 @@
 use clap::{Args, ValueEnum};
 use prost_types::Duration;
 use trainyard_proto::v1::{JobAction, JobChange, SchedulingPriority, SignalAudience};
-use trainyard_shared::text::duration;
 use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
-use trainyard_shared::text::signals;
+use trainyard_shared::text::{duration, signals};
 
 use super::bulk::{self, action};
 use super::create::Priority;
@@ -204,11 +203,9 @@ impl ChangeArgs {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use trainyard_proto::v1::{Job, JobConstraints, JobSpec};
 
     use super::*;
     use crate::commands::{Arguments, Noun};
-    use crate::testing::name_of;
 
     #[test]
     fn a_change_names_what_it_changes_and_keeps_other_limits() {

@@ -21,7 +21,7 @@ use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::text::json;
 use trainyard_shared::validate;
 
-use super::job::create::{check_members, literal, slurm_directives, use_venv};
+use super::job::create::{Submission, literal, slurm_directives, use_venv};
 use crate::args::Format;
 use crate::args::job_name::name_dependencies;
 use crate::context::Context;
@@ -30,17 +30,12 @@ use crate::output::Output;
 use crate::output::console::{note, warn};
 pub(crate) use args::RunArgs;
 use scope::ask_for_contributor;
-use submit::{Submission, refusal};
+use submit::{Plan, refusal};
 use working_dir::WorkingDir;
 
 pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> {
-    let mut wanted = plan(args)?;
-    let Submission {
-        spec,
-        sweep,
-        remarks,
-        ..
-    } = &mut wanted;
+    let mut plan = plan(args)?;
+    let (Submission { spec, sweep }, remarks) = (&mut plan.wanted, &mut plan.remarks);
     let secret_files = args.job.secret_files();
     if args.dry_run {
         set_clusters(spec, scope::known_clusters(args)?);
@@ -69,12 +64,12 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
             .send(spec, &secret_files, Some((&api, &workspace)))
             .await?,
     );
-    submit::submit(context, api, args, &experiment, wanted).await
+    submit::submit(context, api, args, &experiment, plan).await
 }
 
 /// Builds and checks the job as far as that is possible without a scheduler, and prints the
 /// warnings.
-fn plan(args: &RunArgs) -> Result<Submission, Error> {
+fn plan(args: &RunArgs) -> Result<Plan, Error> {
     let here = std::env::current_dir().unwrap_or_default();
     let place = match &args.directory {
         Some(directory) => WorkingDir::given(directory),
@@ -100,10 +95,8 @@ fn plan(args: &RunArgs) -> Result<Submission, Error> {
     if let Some(venv) = &venv {
         use_venv(&mut spec, venv);
     }
-    let wrong = match &sweep {
-        Some(sweep) => check_members(&spec, sweep),
-        None => validate::draft(&spec),
-    };
+    let wanted = Submission { spec, sweep };
+    let wrong = wanted.violations();
     if !wrong.is_empty() {
         let wrong = wrong.into_iter().map(|it| (it.field, it.message));
         return Err(refusal(wrong, &applied.given));
@@ -118,9 +111,8 @@ fn plan(args: &RunArgs) -> Result<Submission, Error> {
         )
     });
     let remarks = venv.into_iter().chain(place.remark()).collect();
-    Ok(Submission {
-        spec,
-        sweep,
+    Ok(Plan {
+        wanted,
         given: applied.given,
         remarks,
     })

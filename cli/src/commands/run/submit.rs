@@ -12,7 +12,9 @@ use super::args::RunArgs;
 use super::{checks, interactive, name, spec};
 use crate::api::Api;
 use crate::api::errors::violations;
-use crate::commands::job::create::{FieldFlags, announce, missing_default, report_array};
+use crate::commands::job::create::{
+    Created, FieldFlags, Submission, announce, missing_default, report_array,
+};
 use crate::commands::job::follow::{Follow, Options};
 use crate::commands::job::results;
 use crate::context::Context;
@@ -20,9 +22,8 @@ use crate::error::Error;
 use crate::output::console::{Console, note, warn};
 
 /// What `trainyard run` creates.
-pub(super) struct Submission {
-    pub(super) spec: JobSpec,
-    pub(super) sweep: Option<ParameterSweep>,
+pub(super) struct Plan {
+    pub(super) wanted: Submission,
     /// The fields that flags have set, each with its flag.
     pub(super) given: FieldFlags,
     /// What the user is told together with the name of the job.
@@ -35,48 +36,20 @@ pub(super) async fn submit(
     api: Api,
     args: &RunArgs,
     experiment: &ExperimentName,
-    Submission {
-        spec,
-        sweep,
-        given,
-        mut remarks,
-    }: Submission,
+    mut plan: Plan,
 ) -> Result<u8, Error> {
-    let has_default_output = storage::has_default_output(&spec);
-    let job = Job {
-        spec: Some(spec),
-        ..Job::default()
-    };
+    let has_default_output = storage::has_default_output(&plan.wanted.spec);
     let unread = checks::unread_input().filter(|_| !args.is_interactive());
     warn(unread.as_slice());
-    if let Some(sweep) = sweep {
-        let create = async |job_id| {
-            let request = CreateJobArrayRequest {
-                parent: experiment.to_string(),
-                job_id,
-                job: Some(job.clone()),
-                sweep: Some(sweep.clone()),
-                request_id: new_request_id(),
-                ..Default::default()
-            };
-            api.create_job_array(request).await
-        };
-        let (name, array) = named(&api, args, experiment, &given, create).await?;
-        say(&remarks);
-        return report_array(context, &api, &name, &array, !args.detach, false).await;
-    }
-    let create = async |job_id| {
-        let request = CreateJobRequest {
-            parent: experiment.to_string(),
-            job_id,
-            job: Some(job.clone()),
-            request_id: new_request_id(),
-            ..Default::default()
-        };
-        api.create_job(request).await
+    let (name, created) = named(&api, args, experiment, &plan).await?;
+    let remarks = &mut plan.remarks;
+    let job = match created {
+        Created::Job(job) => job,
+        Created::Array(array) => {
+            say(remarks);
+            return report_array(context, &api, &name, &array, !args.detach, false).await;
+        }
     };
-    let (name, job) = named(&api, args, experiment, &given, create).await?;
-    warn(&job.warnings);
     if has_default_output
         && job
             .spec
@@ -86,7 +59,7 @@ pub(super) async fn submit(
         remarks.push("it has no storage, so its files and logs are kept only on the node, until the node needs the space".to_owned());
     }
     if args.detach {
-        say(&remarks);
+        say(remarks);
         announce(context, &name, &job)?;
         return Ok(0);
     }
@@ -114,14 +87,14 @@ pub(super) fn say(remarks: &[String]) {
     }
 }
 
-/// Calls `create` with the name from `-n`, or with a generated name.
-async fn named<T>(
+/// Creates the job with the name from `-n`, or with a generated name.
+async fn named(
     api: &Api,
     args: &RunArgs,
     experiment: &ExperimentName,
-    given: &FieldFlags,
-    create: impl AsyncFn(String) -> Result<T, Status>,
-) -> Result<(JobName, T), Error> {
+    plan: &Plan,
+) -> Result<(JobName, Created), Error> {
+    let create = async |id: String| plan.wanted.create(api, experiment, &id, false).await;
     let created = match &args.name {
         Some(id) => create(id.clone()).await.map(|it| (id.clone(), it)),
         None => {
@@ -134,7 +107,7 @@ async fn named<T>(
     };
     let (id, response) = created.map_err(|status| match violations(&status) {
         wrong if wrong.is_empty() => status.into(),
-        wrong => missing_default(&status).unwrap_or_else(|| refusal(wrong, given)),
+        wrong => missing_default(&status).unwrap_or_else(|| refusal(wrong, &plan.given)),
     })?;
     let name = JobName::new(experiment, &id).map_err(|error| Error::failure(error.to_string()))?;
     Ok((name, response))

@@ -8,7 +8,7 @@ import re
 from dataclasses import dataclass
 from typing import Callable
 
-from ._errors import InvalidArgumentError, NotFoundError, TrainyardError
+from ._errors import NotFoundError, TrainyardError
 from ._messages import warn
 from ._status import JobStatus
 from ._steps import Emit, Next, Pause, Steps
@@ -91,12 +91,7 @@ def stream_file(request: services_pb2.StreamLogsRequest, consume: Callable[[byte
 def stream_checked(request: services_pb2.StreamLogsRequest, consume: Callable[[bytes], object]) -> Steps[services_pb2.FileCheck | None]:
     """As `stream_file`, from the first byte and with `verify`."""
     request.offset, request.verify = 0, True
-    try:
-        return (yield from stream_file(request, consume))
-    except InvalidArgumentError:
-        # Older schedulers refuse the field.
-        request.verify = False
-        return (yield from stream_file(request, consume))
+    return (yield from stream_file(request, consume))
 
 
 def read(job: JobStatus, file: str, follow: bool, attempt: int, directory: str) -> Steps[None]:

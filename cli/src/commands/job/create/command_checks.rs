@@ -23,16 +23,6 @@ const USES_OTHER_NODES: [&str; 11] = [
 const SCRIPT_HEAD_BYTES: u64 = 16 << 10;
 /// Most words of a command that are tried as scripts.
 const MAX_WORDS: usize = 16;
-/// Options of `sbatch`, and the flag that takes the same values.
-const SBATCH_OPTIONS: [(&[&str], &str); 7] = [
-    (&["--nodes", "-N"], "--nodes"),
-    (&["--gres", "--gpus-per-node"], "--gpus"),
-    (&["--cpus-per-task", "-c"], "--cpus"),
-    (&["--mem"], "--memory"),
-    (&["--time", "-t"], "--time"),
-    (&["--job-name", "-J"], "--name"),
-    (&["--exclude", "-x"], "--exclude"),
-];
 
 /// Warns if the job holds several nodes, but its command starts on only one.
 pub(super) fn first_node_only(spec: &JobSpec) -> Option<String> {
@@ -71,25 +61,9 @@ fn head(path: &Path) -> Option<String> {
 }
 
 fn directives(name: &str, script: &str) -> Option<String> {
-    let lines = script.lines().filter_map(|it| it.strip_prefix("#SBATCH"));
-    let lines: Vec<&str> = lines.collect();
-    if lines.is_empty() {
-        return None;
-    }
-    let options = lines.iter().filter_map(|line| line.split('#').next());
-    let words = options.flat_map(|line| line.split(|c: char| c.is_whitespace() || c == '='));
-    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-    let translate = |pair: &[&str]| {
-        let mut known = SBATCH_OPTIONS.iter();
-        let (_, flag) = known.find(|(names, _)| names.contains(&pair[0]))?;
-        Some(format!("{flag} {}", pair[1].trim_start_matches("gpu:")))
-    };
-    let flags = match words.windows(2).filter_map(translate).collect::<Vec<_>>() {
-        none if none.is_empty() => "--nodes, --gpus and --time".to_owned(),
-        flags => flags.join(" "),
-    };
+    script.lines().find(|line| line.starts_with("#SBATCH"))?;
     Some(format!(
-        "{name} has #SBATCH lines, which this command ignores; submit it with `sbatch`, or pass flags such as {flags}"
+        "{name} has #SBATCH lines, which this command ignores; submit it with `sbatch`, or pass flags such as --nodes, --gpus and --time"
     ))
 }
 
@@ -138,10 +112,7 @@ mod tests {
         std::fs::write(dir.path().join("plain.sh"), "##SBATCH -N 2\n").unwrap();
         let warning = |command| slurm_directives(&job(1, command, false), dir.path());
         let found = warning("bash 'my job.sh'").unwrap();
-        assert!(
-            found.ends_with("--nodes 2 --time 02:00:00 --gpus 4"),
-            "{found}"
-        );
+        assert!(found.starts_with("my job.sh has #SBATCH lines"), "{found}");
         assert_eq!(warning("bash plain.sh"), None);
     }
 }

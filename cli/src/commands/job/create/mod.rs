@@ -2,7 +2,6 @@
 //! if requested. With parameters it submits an array, with one job per combination of values.
 
 mod applied;
-mod array_dependencies;
 mod command_checks;
 mod environment;
 mod hardware;
@@ -26,7 +25,7 @@ use trainyard_runtime::client::new_request_id;
 use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::job::sweep;
-use trainyard_shared::names::JobName;
+use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::text::json;
 use trainyard_shared::validate::{self, FieldViolation};
 
@@ -47,7 +46,6 @@ use crate::output::text::{count, last_segment};
 use crate::output::write;
 use crate::wait::interruptible;
 pub(crate) use applied::Applied;
-use array_dependencies::whole_arrays;
 pub(crate) use command_checks::slurm_directives;
 pub(crate) use environment::{literal, use_venv};
 pub(crate) use job_args::JobArgs;
@@ -98,9 +96,64 @@ pub(crate) struct CreateArgs {
 }
 
 /// The job or array to create.
-struct Submission {
-    spec: JobSpec,
-    sweep: Option<ParameterSweep>,
+pub(crate) struct Submission {
+    pub(crate) spec: JobSpec,
+    pub(crate) sweep: Option<ParameterSweep>,
+}
+
+pub(crate) enum Created {
+    Job(Box<Job>),
+    Array(CreateJobArrayResponse),
+}
+
+impl Submission {
+    /// What the schedulers would refuse, as far as that is known without them.
+    pub(crate) fn violations(&self) -> Vec<FieldViolation> {
+        match &self.sweep {
+            Some(sweep) => check_members(&self.spec, sweep),
+            None => validate::draft(&self.spec),
+        }
+    }
+
+    /// Also prints the schedulers' warnings.
+    pub(crate) async fn create(
+        &self,
+        api: &Api,
+        experiment: &ExperimentName,
+        id: &str,
+        validate_only: bool,
+    ) -> Result<Created, tonic::Status> {
+        let (parent, job_id) = (experiment.to_string(), id.to_owned());
+        let job = Some(Job {
+            spec: Some(self.spec.clone()),
+            ..Job::default()
+        });
+        if self.sweep.is_none() {
+            let request = CreateJobRequest {
+                parent,
+                job_id,
+                job,
+                request_id: new_request_id(),
+                validate_only,
+                ..Default::default()
+            };
+            let job = api.create_job(request).await?;
+            warn(&job.warnings);
+            return Ok(Created::Job(Box::new(job)));
+        }
+        let request = CreateJobArrayRequest {
+            parent,
+            job_id,
+            job,
+            sweep: self.sweep.clone(),
+            request_id: new_request_id(),
+            validate_only,
+            ..Default::default()
+        };
+        let array = api.create_job_array(request).await?;
+        warn(&array.warnings);
+        Ok(Created::Array(array))
+    }
 }
 
 pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error> {
@@ -117,16 +170,7 @@ pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error
     {
         note(&format!("trainyard: {remark}"));
     }
-    let jobs = wanted.sweep.as_ref().and_then(|it| sweep::size(it).ok());
     name_dependencies(context, &mut wanted.spec).await?;
-    for (index, members) in whole_arrays(&api, &name, &mut wanted.spec, jobs.unwrap_or(1)).await? {
-        for member in members {
-            parsed.same_place(
-                format!("dependsOn[{member}]"),
-                format!("dependsOn[{index}]"),
-            );
-        }
-    }
     submit(context, api, name, wanted, &parsed, &args).await
 }
 
@@ -138,49 +182,29 @@ async fn submit(
     parsed: &ParsedFile<JobSpec>,
     args: &CreateArgs,
 ) -> Result<u8, Error> {
-    match wanted.sweep {
-        Some(sweep) => create_array(context, api, name, wanted.spec, sweep, parsed, args).await,
-        None => create_one(context, api, name, wanted.spec, parsed, args).await,
-    }
-}
-
-async fn create_one(
-    context: &Context,
-    api: Api,
-    name: JobName,
-    spec: JobSpec,
-    parsed: &ParsedFile<JobSpec>,
-    args: &CreateArgs,
-) -> Result<u8, Error> {
-    let request = CreateJobRequest {
-        parent: name.parent().to_string(),
-        job_id: name.id().to_owned(),
-        job: Some(Job {
-            spec: Some(spec),
-            ..Job::default()
-        }),
-        request_id: new_request_id(),
-        validate_only: args.dry_run,
-        ..Default::default()
+    let created = wanted
+        .create(&api, &name.parent(), name.id(), args.dry_run)
+        .await;
+    let explain = |status| missing_default(&status).unwrap_or_else(|| parsed.explain(status));
+    let job = match created.map_err(explain)? {
+        Created::Job(job) => *job,
+        Created::Array(array) => {
+            return report_array(context, &api, &name, &array, args.follow, args.dry_run).await;
+        }
     };
-    let job = api
-        .create_job(request)
-        .await
-        .map_err(|status| missing_default(&status).unwrap_or_else(|| parsed.explain(status)))?;
-    warn(&job.warnings);
-    if args.dry_run {
-        context.output().one(&job, |_| {
-            format!("{name} can be created (dry run: nothing was created)\n")
-        })?;
-        return Ok(0);
-    }
     if args.follow {
         note(&format!("created {name}"));
-        return Follow::new(api, name, Console::standard(), Options::whole_job().quiet())
+        let options = Options::whole_job().quiet();
+        return Follow::new(api, name, Console::standard(), options)
             .run()
             .await;
     }
-    announce(context, &name, &job)?;
+    if args.dry_run {
+        let text = format!("{name} can be created (dry run: nothing was created)\n");
+        context.output().one(&job, |_| text)?;
+    } else {
+        announce(context, &name, &job)?;
+    }
     Ok(0)
 }
 
@@ -206,34 +230,6 @@ pub(crate) fn announce(context: &Context, name: &JobName, job: &Job) -> Result<(
     Ok(())
 }
 
-async fn create_array(
-    context: &Context,
-    api: Api,
-    name: JobName,
-    spec: JobSpec,
-    sweep: ParameterSweep,
-    parsed: &ParsedFile<JobSpec>,
-    args: &CreateArgs,
-) -> Result<u8, Error> {
-    let request = CreateJobArrayRequest {
-        parent: name.parent().to_string(),
-        job_id: name.id().to_owned(),
-        job: Some(Job {
-            spec: Some(spec),
-            ..Job::default()
-        }),
-        sweep: Some(sweep),
-        request_id: new_request_id(),
-        validate_only: args.dry_run,
-        ..Default::default()
-    };
-    let array = api
-        .create_job_array(request)
-        .await
-        .map_err(|status| missing_default(&status).unwrap_or_else(|| parsed.explain(status)))?;
-    report_array(context, &api, &name, &array, args.follow, args.dry_run).await
-}
-
 /// Prints what was created. With `follow`, also waits for the array's jobs, and returns the status
 /// of the first that did not succeed.
 pub(crate) async fn report_array(
@@ -244,7 +240,6 @@ pub(crate) async fn report_array(
     follow: bool,
     dry_run: bool,
 ) -> Result<u8, Error> {
-    warn(&array.warnings);
     match context.output().format() {
         Format::Table => write(&array_text(array, name, dry_run))?,
         Format::Name => write(
@@ -312,14 +307,12 @@ fn complete(
         parsed.given_by_flag(field, flag);
     }
     let sweep = parsed.sweep_with(&args.sweep)?;
-    let violations = match &sweep {
-        Some(sweep) => check_members(&spec, sweep),
-        None => validate::draft(&spec),
-    };
+    let wanted = Submission { spec, sweep };
+    let violations = wanted.violations();
     if !violations.is_empty() {
         return Err(parsed.refusal(violations));
     }
-    Ok(Submission { spec, sweep })
+    Ok(wanted)
 }
 
 fn set_cluster(
@@ -436,12 +429,6 @@ mod tests {
             completed(CUSTOM, line).unwrap().spec.cluster.unwrap().id,
             "workspaces/other/clusters/c"
         );
-    }
-
-    #[test]
-    fn a_missing_cluster_is_asked_for() {
-        let error = refused(CUSTOM, "trainyard job create -w w -e e -n j -f job.json");
-        assert!(error.contains("`-c CLUSTER`"));
     }
 
     #[test]

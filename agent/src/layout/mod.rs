@@ -524,38 +524,25 @@ impl Layout {
         found
     }
 
-    /// Name of the log of steps.
-    #[must_use]
-    pub fn execution_log(&self) -> String {
-        if self.several_nodes {
-            format!("execution-{}.log", self.node)
-        } else {
-            "execution.log".to_owned()
+    /// The name of a log file that each node has.
+    fn per_node(&self, stem: &str, extension: &str) -> String {
+        match self.several_nodes {
+            true => format!("{stem}-{}.{extension}", self.node),
+            false => format!("{stem}.{extension}"),
         }
     }
 
     /// Name of the file that says which variables tasks got.
     #[must_use]
     pub fn environment_file(&self) -> String {
-        if self.several_nodes {
-            format!("environment-{}.txt", self.node)
-        } else {
-            "environment.txt".to_owned()
-        }
+        self.per_node("environment", "txt")
     }
 
     /// Names of the files of the job preparation: stdout, stderr.
     #[must_use]
     pub fn preparation_files(&self) -> (String, String) {
-        let node = if self.several_nodes {
-            format!("-{}", self.node)
-        } else {
-            String::new()
-        };
-        (
-            format!("stdout-job_prep{node}.txt"),
-            format!("stderr-job_prep{node}.txt"),
-        )
+        let name = |stem| self.per_node(stem, "txt");
+        (name("stdout-job_prep"), name("stderr-job_prep"))
     }
 
     /// The copy of a Slurm job's script.

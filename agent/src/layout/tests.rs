@@ -163,7 +163,7 @@ fn the_output_tree_is_batch_ais() {
 #[test]
 fn file_names_carry_the_node_only_where_there_are_several() {
     let one = layout(&assignment(ONE, 0, spec())).unwrap();
-    assert_eq!(one.execution_log(), "execution.log");
+    assert_eq!(one.environment_file(), "environment.txt");
     assert_eq!(
         one.preparation_files(),
         ("stdout-job_prep.txt".into(), "stderr-job_prep.txt".into())
@@ -171,7 +171,7 @@ fn file_names_carry_the_node_only_where_there_are_several() {
     assert_eq!(one.shared_target, None);
 
     let two = layout(&assignment(TWO, 1, spec())).unwrap();
-    assert_eq!(two.execution_log(), "execution-n-2.log");
+    assert_eq!(two.environment_file(), "environment-n-2.txt");
     assert_eq!(
         two.preparation_files(),
         (

@@ -54,7 +54,14 @@ impl Source {
     /// Parses it. Warnings (such as unknown keys) go to stderr, errors into the error, one line
     /// each.
     pub(crate) fn parse<M: Message + Name + Default>(&self) -> Result<ParsedFile<M>, Error> {
-        let parsed = file::read::<M>(&self.name, &self.text, self.format).map_err(|refused| {
+        self.report(file::read(&self.name, &self.text, self.format))
+    }
+
+    fn report<M: Name>(
+        &self,
+        read: Result<Parsed<M>, file::FileErrors>,
+    ) -> Result<ParsedFile<M>, Error> {
+        let parsed = read.map_err(|refused| {
             if M::NAME == JobSpec::NAME && self.is_script() {
                 return self.script_error();
             }
@@ -65,9 +72,7 @@ impl Source {
         warn(&parsed.warnings);
         Ok(ParsedFile::new(&self.name, parsed))
     }
-}
 
-impl Source {
     /// The file name for messages.
     pub(crate) fn name(&self) -> &str {
         &self.name
@@ -102,15 +107,7 @@ impl Source {
     /// Validates the text as a job file, offline. Warnings go to stderr, and the error has one line
     /// for each problem.
     pub(crate) fn check_job(&self) -> Result<ParsedFile<JobSpec>, Error> {
-        let parsed = file::job_file(&self.name, &self.text, self.format).map_err(|refused| {
-            if self.is_script() {
-                return self.script_error();
-            }
-            warn(&refused.warnings);
-            Error::File(refused.to_string())
-        })?;
-        warn(&parsed.warnings);
-        Ok(ParsedFile::new(&self.name, parsed))
+        self.report(file::job_file(&self.name, &self.text, self.format))
     }
 }
 

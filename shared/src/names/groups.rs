@@ -68,28 +68,7 @@ impl FromStr for GroupName {
     }
 }
 
-impl TrustedHostName {
-    /// The host whose agent has this node name.
-    pub fn new(id: &str) -> Result<Self, NameError> {
-        check_node_id(id)?;
-        Ok(Self(format!("trustedHosts/{id}")))
-    }
-
-    /// The last segment.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        last_segment(&self.0)
-    }
-}
-
-impl FromStr for TrustedHostName {
-    type Err = NameError;
-
-    fn from_str(name: &str) -> Result<Self, NameError> {
-        let [id] = split(name, ["trustedHosts"]).ok_or_else(|| Self::shape_error(name))?;
-        Self::new(id)
-    }
-}
+top_level!(TrustedHostName, "trustedHosts", check_node_id);
 
 #[cfg(test)]
 mod tests {

@@ -150,18 +150,36 @@ macro_rules! name_type {
                 name.0
             }
         }
+    };
+}
 
-        impl TryFrom<&str> for $type {
-            type Error = NameError;
+macro_rules! top_level {
+    ($type:ident, $collection:literal, $check:expr) => {
+        impl $type {
+            /// Fails if `id` is not valid.
+            pub fn new(id: &str) -> Result<Self, NameError> {
+                ($check)(id).map(|()| Self(format!("{}/{id}", $collection)))
+            }
 
-            fn try_from(name: &str) -> Result<Self, NameError> {
-                name.parse()
+            /// The last segment.
+            #[must_use]
+            pub fn id(&self) -> &str {
+                last_segment(&self.0)
+            }
+        }
+
+        impl FromStr for $type {
+            type Err = NameError;
+
+            fn from_str(name: &str) -> Result<Self, NameError> {
+                let [id] = split(name, [$collection]).ok_or_else(|| Self::shape_error(name))?;
+                Self::new(id)
             }
         }
     };
 }
 
-// Declared after the macro, which they use.
+// Declared after the macros, which they use.
 mod groups;
 pub mod host_list;
 mod people;
@@ -205,28 +223,7 @@ name_type!(
     MemberName, "member", "members/ID"
 );
 
-impl WorkspaceName {
-    /// Fails if `id` is not valid.
-    pub fn new(id: &str) -> Result<Self, NameError> {
-        check_id("workspace", id)?;
-        Ok(Self(format!("workspaces/{id}")))
-    }
-
-    /// The last segment.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        last_segment(&self.0)
-    }
-}
-
-impl FromStr for WorkspaceName {
-    type Err = NameError;
-
-    fn from_str(name: &str) -> Result<Self, NameError> {
-        let [id] = split(name, ["workspaces"]).ok_or_else(|| Self::shape_error(name))?;
-        Self::new(id)
-    }
-}
+top_level!(WorkspaceName, "workspaces", |id| check_id("workspace", id));
 
 macro_rules! child_of_workspace {
     ($type:ident, $kind:literal, $collection:literal) => {
@@ -337,51 +334,12 @@ impl FromStr for JobName {
     }
 }
 
-impl NodeName {
-    /// Fails if `id` is not valid.
-    pub fn new(id: &str) -> Result<Self, NameError> {
-        check_node_id(id)?;
-        Ok(Self(format!("nodes/{id}")))
-    }
+top_level!(NodeName, "nodes", check_node_id);
 
-    /// The last segment.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        last_segment(&self.0)
-    }
-}
-
-impl FromStr for NodeName {
-    type Err = NameError;
-
-    fn from_str(name: &str) -> Result<Self, NameError> {
-        let [id] = split(name, ["nodes"]).ok_or_else(|| Self::shape_error(name))?;
-        Self::new(id)
-    }
-}
-
-impl NodeClassName {
-    /// Fails if `id` is not valid.
-    pub fn new(id: &str) -> Result<Self, NameError> {
-        check_id("node class", id)?;
-        Ok(Self(format!("nodeClasses/{id}")))
-    }
-
-    /// The last segment.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        last_segment(&self.0)
-    }
-}
-
-impl FromStr for NodeClassName {
-    type Err = NameError;
-
-    fn from_str(name: &str) -> Result<Self, NameError> {
-        let [id] = split(name, ["nodeClasses"]).ok_or_else(|| Self::shape_error(name))?;
-        Self::new(id)
-    }
-}
+top_level!(NodeClassName, "nodeClasses", |id| check_id(
+    "node class",
+    id
+));
 
 impl QuotaName {
     /// The limits of the whole group.

@@ -33,28 +33,7 @@ pub fn check_user_id(id: &str) -> Result<(), NameError> {
     Ok(())
 }
 
-impl UserName {
-    /// Fails if `id` is not valid.
-    pub fn new(id: &str) -> Result<Self, NameError> {
-        check_user_id(id)?;
-        Ok(Self(format!("users/{id}")))
-    }
-
-    /// The last segment.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        last_segment(&self.0)
-    }
-}
-
-impl FromStr for UserName {
-    type Err = NameError;
-
-    fn from_str(name: &str) -> Result<Self, NameError> {
-        let [id] = split(name, ["users"]).ok_or_else(|| Self::shape_error(name))?;
-        Self::new(id)
-    }
-}
+top_level!(UserName, "users", check_user_id);
 
 impl TokenName {
     /// Fails if `id` is not valid.

@@ -10,6 +10,18 @@ use crate::limits::{MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE};
 
 const SCRIPT: &str = "the path of a script, such as $AZ_BATCHAI_JOB_MOUNT_ROOT/scripts/train.py";
 
+/// Checks the fields that most toolkits' settings share.
+macro_rules! python_program {
+    ($c:ident, $of:ident) => {{
+        script(
+            $c,
+            &$of.python_script_file_path,
+            &$of.python_interpreter_path,
+        );
+        $c.arguments("commandLineArgs", &$of.command_line_args);
+    }};
+}
+
 /// Exactly one settings object, of a toolkit that can be started, with what that toolkit needs.
 pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
     match Toolkit::of(spec) {
@@ -74,33 +86,18 @@ fn settings(c: &mut Checker, spec: &JobSpec) {
     }
     if let Some(settings) = &spec.caffe2_settings {
         c.within("caffe2Settings", |c| {
-            script(
-                c,
-                &settings.python_script_file_path,
-                &settings.python_interpreter_path,
-            );
-            c.arguments("commandLineArgs", &settings.command_line_args);
+            python_program!(c, settings);
         });
     }
     if let Some(settings) = &spec.chainer_settings {
         c.within("chainerSettings", |c| {
-            script(
-                c,
-                &settings.python_script_file_path,
-                &settings.python_interpreter_path,
-            );
-            c.arguments("commandLineArgs", &settings.command_line_args);
+            python_program!(c, settings);
             processes(c, "processCount", settings.process_count, nodes, nodes);
         });
     }
     if let Some(settings) = &spec.horovod_settings {
         c.within("horovodSettings", |c| {
-            script(
-                c,
-                &settings.python_script_file_path,
-                &settings.python_interpreter_path,
-            );
-            c.arguments("commandLineArgs", &settings.command_line_args);
+            python_program!(c, settings);
             processes(c, "processCount", settings.process_count, nodes, nodes);
         });
     }
@@ -147,12 +144,7 @@ fn processes(c: &mut Checker, key: &str, count: u32, nodes: u32, at_least: u32) 
 }
 
 fn py_torch(c: &mut Checker, settings: &PyTorchSettings, nodes: u32) {
-    script(
-        c,
-        &settings.python_script_file_path,
-        &settings.python_interpreter_path,
-    );
-    c.arguments("commandLineArgs", &settings.command_line_args);
+    python_program!(c, settings);
     processes(c, "processCount", settings.process_count, nodes, nodes);
     let ranks = match settings.process_count {
         0 => nodes,

@@ -459,8 +459,7 @@ impl Runner {
     }
 }
 
-/// Name of the execution log; as [`Layout::execution_log`], but also for a job that has no usable
-/// layout.
+/// Name of the execution log, also for a job that has no usable layout.
 fn log_name(assignment: &Assignment) -> String {
     if assignment.nodes.len() > 1 {
         let node = node_name(assignment);

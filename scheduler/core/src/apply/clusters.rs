@@ -115,10 +115,7 @@ impl State {
             .as_ref()
             .ok_or_else(|| incomplete("cluster"))?;
         let name = &wanted.name;
-        let current = self
-            .clusters
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let current = Refusal::if_missing(self.clusters.get(name), name)?;
         check_etag(name, &wanted.etag, &current.etag)?;
         if scaling::is_deleting(current) {
             return Err(Refusal::precondition(
@@ -199,10 +196,7 @@ impl State {
     /// ended, and the cluster is `deleting` until its nodes are free. A repeat is without effect.
     pub(super) fn delete_cluster(&mut self, context: &mut Context, command: &Delete) -> Applied {
         let name = &command.name;
-        let current = self
-            .clusters
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let current = Refusal::if_missing(self.clusters.get(name), name)?;
         check_etag(name, &command.etag, &current.etag)?;
         let jobs = self.indexes.unfinished.get(name).into_iter().flatten();
         let jobs: Vec<_> = jobs.filter(|job| !self.can_do_without(job, name)).collect();

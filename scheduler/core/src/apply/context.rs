@@ -106,10 +106,7 @@ impl State {
     /// The workspace that is to hold a new resource.
     pub(super) fn parent_workspace(&self, name: &WorkspaceName) -> Result<(), Refusal> {
         let name = name.to_string();
-        let workspace = self
-            .workspaces
-            .get(&name)
-            .ok_or_else(|| Refusal::not_found(&name))?;
+        let workspace = Refusal::if_missing(self.workspaces.get(&name), &name)?;
         alive(&name, workspace.provisioning_state())
     }
 }

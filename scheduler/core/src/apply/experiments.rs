@@ -55,10 +55,7 @@ impl State {
     /// An empty experiment vanishes at once; another is `deleting` until sweeps have emptied it.
     pub(super) fn delete_experiment(&mut self, context: &mut Context, command: &Delete) -> Applied {
         let name = &command.name;
-        let current = self
-            .experiments
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let current = Refusal::if_missing(self.experiments.get(name), name)?;
         if current.provisioning_state() == ProvisioningState::Deleting {
             return Ok(Reply::None);
         }

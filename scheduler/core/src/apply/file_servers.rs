@@ -88,10 +88,7 @@ impl State {
         command: &Delete,
     ) -> Applied {
         let name = &command.name;
-        let current = self
-            .file_servers
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let current = Refusal::if_missing(self.file_servers.get(name), name)?;
         check_etag(name, &command.etag, &current.etag)?;
         let node = managed(current).map(|managed| managed.node.clone());
         let parsed = parse::<FileServerName>(name)?;

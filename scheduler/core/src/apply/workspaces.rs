@@ -74,10 +74,7 @@ impl State {
             .as_ref()
             .ok_or_else(|| incomplete("workspace"))?;
         let name = &wanted.name;
-        let current = self
-            .workspaces
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let current = Refusal::if_missing(self.workspaces.get(name), name)?;
         alive(name, current.provisioning_state())?;
         check_etag(name, &wanted.etag, &current.etag)?;
         let mut updated = current.clone();
@@ -147,10 +144,7 @@ impl State {
     /// An empty workspace vanishes at once; another is `deleting` until sweeps have emptied it.
     pub(super) fn delete_workspace(&mut self, context: &mut Context, command: &Delete) -> Applied {
         let name = &command.name;
-        let current = self
-            .workspaces
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let current = Refusal::if_missing(self.workspaces.get(name), name)?;
         if current.provisioning_state() == ProvisioningState::Deleting {
             return Ok(Reply::None);
         }

@@ -172,6 +172,11 @@ impl Refusal {
         )
     }
 
+    /// The result of a lookup of `resource`, or [`Self::not_found`].
+    pub(crate) fn if_missing<T>(found: Option<T>, resource: &str) -> Result<T, Self> {
+        found.ok_or_else(|| Self::not_found(resource))
+    }
+
     /// The name is taken.
     pub fn already_exists(resource: &str) -> Self {
         Self::new(

@@ -44,10 +44,7 @@ impl State {
         everywhere: bool,
         now: &Timestamp,
     ) -> Result<Vec<StoragePlace>, Refusal> {
-        let owner = self
-            .workspaces
-            .get(workspace)
-            .ok_or_else(|| Refusal::not_found(workspace))?;
+        let owner = Refusal::if_missing(self.workspaces.get(workspace), workspace)?;
         let usable = self
             .clusters
             .values()

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_stream::Stream;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -46,7 +47,6 @@ use crate::http::{self, Ports, Tokens};
 use crate::leader::loops;
 use crate::leader::sessions::Sessions;
 use crate::meters::Meters;
-use crate::meters::grpc::CallsLayer;
 use crate::monitoring::traces;
 use crate::pki::authority;
 use crate::pki::certificates;
@@ -55,12 +55,12 @@ use crate::replica::clock::Clock;
 use crate::replica::clock_trust::Clocks;
 use crate::replica::feature_level;
 use crate::replica::state_machine::{Decision, Machine};
-use crate::router::FrontLayer;
 use crate::router::request::{MAX_CLIENT_BYTES, MAX_SUBMISSION_BYTES};
 use crate::rpc::backpressure::Load;
 use crate::rpc::channels::{self, Channels};
 use crate::rpc::connections::{self, Connection, OpenConnections};
 use crate::secrets::Keyring;
+use crate::services;
 use crate::services::Subscriptions;
 use crate::services::backup::Backups;
 use crate::services::inside::{Inside, Storages};
@@ -439,80 +439,50 @@ fn serve(
     let reflection = described().build_v1().map_err(|e| wrong(&e))?;
     let older_reflection = described().build_v1alpha().map_err(|e| wrong(&e))?;
     let shared = || Arc::clone(context);
-    let jobs = trainyard_grpc::job_service_server::JobServiceServer::new(Jobs(shared()));
-    let workspaces =
-        trainyard_grpc::workspace_service_server::WorkspaceServiceServer::new(Workspaces(shared()));
-    let clusters =
-        trainyard_grpc::cluster_service_server::ClusterServiceServer::new(Clusters(shared()));
-    let file_servers = trainyard_grpc::file_server_service_server::FileServerServiceServer::new(
-        FileServers(shared()),
-    );
-    let experiments = trainyard_grpc::experiment_service_server::ExperimentServiceServer::new(
-        Experiments(shared()),
-    );
-    let nodes = trainyard_grpc::node_service_server::NodeServiceServer::new(Nodes(shared()));
-    let usages = trainyard_grpc::usage_service_server::UsageServiceServer::new(Usages(shared()));
-    let summaries = trainyard_grpc::summary_service_server::SummaryServiceServer::new(
-        crate::services::Summaries(shared()),
-    );
-    let slurm_site = trainyard_grpc::slurm_site_service_server::SlurmSiteServiceServer::new(
-        crate::services::SlurmSite(shared()),
-    );
-    let members =
-        trainyard_grpc::member_service_server::MemberServiceServer::new(Members(shared()));
-    let backups =
-        trainyard_grpc::backup_service_server::BackupServiceServer::new(Backups::new(shared()));
-    let accesses =
-        trainyard_grpc::access_service_server::AccessServiceServer::new(Accesses(shared()));
-    let certificates = trainyard_grpc::certificate_service_server::CertificateServiceServer::new(
-        Certificates(shared()),
-    );
-    let subscriptions = trainyard_grpc::notification_service_server::NotificationServiceServer::new(
-        Subscriptions(shared()),
-    );
-    let logins = trainyard_grpc::login_service_server::LoginServiceServer::new(
-        crate::services::Logins(shared()),
-    );
-    let groups = trainyard_grpc::group_service_server::GroupServiceServer::new(Groups(shared()));
-    let vouching =
-        trainyard_grpc::vouch_service_server::VouchServiceServer::new(Vouching(shared()));
-    let watches = trainyard_grpc::watch_service_server::WatchServiceServer::new(Watches(shared()));
-    let inside = trainyard_grpc::inside_service_server::InsideServiceServer::new(Inside(shared()));
-    let steps = trainyard_grpc::step_service_server::StepServiceServer::new(Inside(shared()));
-    let storages =
-        trainyard_grpc::storage_service_server::StorageServiceServer::new(Storages(shared()));
-    let agents = trainyard_grpc::agent_service_server::AgentServiceServer::new(Sessions(shared()));
+    macro_rules! routes {
+        ($($module:ident::$server:ident($service:expr), $max_bytes:ident;)*) => {
+            Routes::default()$(.add_service({
+                let server = trainyard_grpc::$module::$server::new($service(shared()));
+                server.max_decoding_message_size($max_bytes)
+            }))*
+        };
+    }
+    let routes = routes! {
+        job_service_server::JobServiceServer(Jobs), MAX_SUBMISSION_BYTES;
+        workspace_service_server::WorkspaceServiceServer(Workspaces), MAX_CLIENT_BYTES;
+        cluster_service_server::ClusterServiceServer(Clusters), MAX_CLIENT_BYTES;
+        file_server_service_server::FileServerServiceServer(FileServers), MAX_CLIENT_BYTES;
+        experiment_service_server::ExperimentServiceServer(Experiments), MAX_CLIENT_BYTES;
+        node_service_server::NodeServiceServer(Nodes), MAX_CLIENT_BYTES;
+        usage_service_server::UsageServiceServer(Usages), MAX_CLIENT_BYTES;
+        summary_service_server::SummaryServiceServer(services::Summaries), MAX_CLIENT_BYTES;
+        slurm_site_service_server::SlurmSiteServiceServer(services::SlurmSite), MAX_CLIENT_BYTES;
+        member_service_server::MemberServiceServer(Members), MAX_CLIENT_BYTES;
+        backup_service_server::BackupServiceServer(Backups::new), MAX_CLIENT_BYTES;
+        access_service_server::AccessServiceServer(Accesses), MAX_CLIENT_BYTES;
+        certificate_service_server::CertificateServiceServer(Certificates), MAX_CLIENT_BYTES;
+        notification_service_server::NotificationServiceServer(Subscriptions), MAX_CLIENT_BYTES;
+        login_service_server::LoginServiceServer(services::Logins), MAX_CLIENT_BYTES;
+        group_service_server::GroupServiceServer(Groups), MAX_CLIENT_BYTES;
+        vouch_service_server::VouchServiceServer(Vouching), MAX_AGENT_BYTES;
+        watch_service_server::WatchServiceServer(Watches), MAX_CLIENT_BYTES;
+        inside_service_server::InsideServiceServer(Inside), MAX_CLIENT_BYTES;
+        step_service_server::StepServiceServer(Inside), MAX_CLIENT_BYTES;
+        storage_service_server::StorageServiceServer(Storages), MAX_CLIENT_BYTES;
+        agent_service_server::AgentServiceServer(Sessions), MAX_AGENT_BYTES;
+    };
     // Another member forwards all its clients over one connection.
     let server = http2::server(Server::builder())
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .layer(status_size::layer())
-        .layer(CallsLayer(Arc::clone(&context.meters.calls)))
+        .layer(crate::meters::grpc::layer(Arc::clone(
+            &context.meters.calls,
+        )))
         .layer(MapRequestLayer::new(crate::router::messages::decompressed))
         .layer(StreamsLayer::start(shared()))
-        .layer(FrontLayer::new(shared()))
-        .add_service(jobs.max_decoding_message_size(MAX_SUBMISSION_BYTES))
-        .add_service(workspaces.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(clusters.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(file_servers.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(experiments.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(nodes.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(usages.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(slurm_site.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(summaries.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(members.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(accesses.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(certificates.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(subscriptions.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(logins.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(groups.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(vouching.max_decoding_message_size(MAX_AGENT_BYTES))
-        .add_service(backups)
-        .add_service(watches.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(inside.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(steps.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(storages.max_decoding_message_size(MAX_CLIENT_BYTES))
-        .add_service(agents.max_decoding_message_size(MAX_AGENT_BYTES))
+        .layer(crate::router::layer(shared()))
+        .add_routes(routes)
         .add_service(peers)
         .add_service(health)
         .add_service(reflection)

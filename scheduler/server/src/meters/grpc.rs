@@ -181,18 +181,11 @@ impl Drop for Call {
 }
 
 /// Makes [`Counted`] services.
-#[derive(Debug, Clone)]
-pub struct CallsLayer(pub Arc<Calls>);
-
-impl<S> Layer<S> for CallsLayer {
-    type Service = Counted<S>;
-
-    fn layer(&self, inner: S) -> Counted<S> {
-        Counted {
-            inner,
-            calls: Arc::clone(&self.0),
-        }
-    }
+pub fn layer<S>(calls: Arc<Calls>) -> impl Layer<S, Service = Counted<S>> + Clone {
+    tower::layer::layer_fn(move |inner| Counted {
+        inner,
+        calls: Arc::clone(&calls),
+    })
 }
 
 /// Counts what another service answers.

@@ -139,26 +139,13 @@ pub fn certified_role<T>(request: &tonic::Request<T>) -> Option<Role> {
         .ok()
 }
 
-/// Makes [`Front`]s.
-#[derive(Debug, Clone)]
-pub struct FrontLayer(Arc<Router>);
-
-impl FrontLayer {
-    /// Creates the router that all connections share.
-    pub fn new(context: Arc<Context>) -> Self {
-        Self(Arc::new(Router { context }))
-    }
-}
-
-impl<S> Layer<S> for FrontLayer {
-    type Service = Front<S>;
-
-    fn layer(&self, inner: S) -> Front<S> {
-        Front {
-            inner,
-            router: Arc::clone(&self.0),
-        }
-    }
+/// Makes [`Front`]s, which share one router.
+pub fn layer<S>(context: Arc<Context>) -> impl Layer<S, Service = Front<S>> + Clone {
+    let router = Arc::new(Router { context });
+    tower::layer::layer_fn(move |inner| Front {
+        inner,
+        router: Arc::clone(&router),
+    })
 }
 
 /// Passes each request through the router before the service `S` sees it.

@@ -24,7 +24,6 @@ use super::reply::respond;
 use super::{resource, update_mask};
 use crate::auth::{self, Reader};
 use crate::context::{Context, new_uid};
-use crate::rpc::paging::Listing;
 use crate::rpc::status;
 
 /// What `UpdateCluster` can change.
@@ -162,14 +161,7 @@ impl ClusterService for Clusters {
             filter: resource::filter(FilterKind::Cluster, &request.filter)?,
             order: resource::order(FilterKind::Cluster, &request.order_by)?,
         };
-        let listing = Listing {
-            collection: "clusters",
-            parent: &request.parent,
-            filter: &request.filter,
-            order_by: &request.order_by,
-            page_size: request.page_size,
-            page_token: &request.page_token,
-        };
+        let listing = resource::listing!("clusters", &request.parent, request, filtered);
         let page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
             let mut listed = state.list_clusters(&query, after, limit, resource::SCAN_BUDGET);
             let rights = Reader::current().rights(&self.0, state);

@@ -33,7 +33,6 @@ use crate::auth;
 use crate::context::{Context, wants_stale};
 use crate::monitoring::traces::Submission;
 use crate::router::client_name;
-use crate::rpc::paging::Listing;
 use crate::rpc::status;
 use crate::services::create_and_start;
 use crate::services::watch;
@@ -196,14 +195,7 @@ impl JobService for Jobs {
             filter: resource::filter(FilterKind::Job, &request.filter)?,
             order: resource::order(FilterKind::Job, &request.order_by)?,
         };
-        let listing = Listing {
-            collection: "jobs",
-            parent: &request.parent,
-            filter: &request.filter,
-            order_by: &request.order_by,
-            page_size: request.page_size,
-            page_token: &request.page_token,
-        };
+        let listing = resource::listing!("jobs", &request.parent, request, filtered);
         let page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
             state.list_jobs(&query, after, limit, resource::SCAN_BUDGET)
         })

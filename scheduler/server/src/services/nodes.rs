@@ -26,7 +26,6 @@ use crate::auth::Reader;
 use crate::context::Context;
 use crate::peers;
 use crate::router::client_name;
-use crate::rpc::paging::Listing;
 use crate::rpc::status;
 
 /// Longest reason of a reservation.
@@ -83,14 +82,7 @@ impl NodeService for Nodes {
             filter: resource::filter(FilterKind::Node, &request.filter)?,
             order: resource::order(FilterKind::Node, &request.order_by)?,
         };
-        let listing = Listing {
-            collection: "nodes",
-            parent: "",
-            filter: &request.filter,
-            order_by: &request.order_by,
-            page_size: request.page_size,
-            page_token: &request.page_token,
-        };
+        let listing = resource::listing!("nodes", "", request, filtered);
         let mut page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
             state.list_nodes(&query, after, limit, resource::SCAN_BUDGET)
         })

@@ -92,8 +92,16 @@ pub(super) async fn list<T: Paged>(
     })
 }
 
-/// The [`Listing`] of a request that has `page_size` and `page_token`, but no filter and no order.
+/// The [`Listing`] of a request that has `page_size` and `page_token`. `filtered`: it also has
+/// `filter` and `order_by`.
 macro_rules! listing {
+    ($collection:literal, $parent:expr, $request:ident, filtered) => {
+        $crate::rpc::paging::Listing {
+            filter: &$request.filter,
+            order_by: &$request.order_by,
+            ..$crate::services::resource::listing!($collection, $parent, $request)
+        }
+    };
     ($collection:literal, $parent:expr, $request:ident) => {
         $crate::rpc::paging::Listing {
             collection: $collection,

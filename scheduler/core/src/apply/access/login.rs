@@ -78,7 +78,7 @@ impl State {
 
     pub(in crate::apply) fn delete_invitations(&mut self, command: &Delete) -> Applied {
         let name = &command.name;
-        self.user(name).ok_or_else(|| Refusal::not_found(name))?;
+        Refusal::if_missing(self.user(name), name)?;
         self.drop_permits(|it| it.user == *name && !it.hash.is_empty());
         Ok(Reply::None)
     }
@@ -165,7 +165,7 @@ impl State {
         command: &LinkUser,
     ) -> Applied {
         let name = &command.user;
-        let user = self.user(name).ok_or_else(|| Refusal::not_found(name))?;
+        let user = Refusal::if_missing(self.user(name), name)?;
         if user.oidc_identity == command.identity {
             return Ok(Reply::User(user.clone()));
         }

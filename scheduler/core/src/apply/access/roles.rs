@@ -108,10 +108,7 @@ impl State {
     ) -> Applied {
         let name = &command.user;
         let wanted = command.grant.as_ref().ok_or_else(|| incomplete("grant"))?;
-        let mut user = self
-            .user(name)
-            .ok_or_else(|| Refusal::not_found(name))?
-            .clone();
+        let mut user = Refusal::if_missing(self.user(name), name)?.clone();
         let has = user.grants.contains(wanted);
         if command.revoke {
             if !has {

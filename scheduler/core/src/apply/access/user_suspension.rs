@@ -16,10 +16,7 @@ use crate::state::State;
 
 impl State {
     pub(in crate::apply) fn suspend_user(&mut self, context: &mut Context, name: &str) -> Applied {
-        let mut user = self
-            .user(name)
-            .ok_or_else(|| Refusal::not_found(name))?
-            .clone();
+        let mut user = Refusal::if_missing(self.user(name), name)?.clone();
         let id = last_segment(name);
         if user.suspend_time.is_some() {
             return Ok(Reply::User(user));
@@ -50,10 +47,7 @@ impl State {
     }
 
     pub(in crate::apply) fn resume_user(&mut self, context: &mut Context, name: &str) -> Applied {
-        let mut user = self
-            .user(name)
-            .ok_or_else(|| Refusal::not_found(name))?
-            .clone();
+        let mut user = Refusal::if_missing(self.user(name), name)?.clone();
         if user.suspend_time.take().is_none() {
             return Ok(Reply::User(user));
         }

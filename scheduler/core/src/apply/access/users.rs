@@ -67,7 +67,7 @@ impl State {
     ) -> Applied {
         let wanted = command.user.as_ref().ok_or_else(|| incomplete("user"))?;
         let name = &wanted.name;
-        let current = self.user(name).ok_or_else(|| Refusal::not_found(name))?;
+        let current = Refusal::if_missing(self.user(name), name)?;
         check_etag(name, &wanted.etag, &current.etag)?;
         let mut updated = current.clone();
         let mask = command.update_mask.as_ref();
@@ -103,7 +103,7 @@ impl State {
         command: &Delete,
     ) -> Applied {
         let name = &command.name;
-        let current = self.user(name).ok_or_else(|| Refusal::not_found(name))?;
+        let current = Refusal::if_missing(self.user(name), name)?;
         check_etag(name, &command.etag, &current.etag)?;
         let current = current.clone();
         self.check_last_administrator(name)?;

@@ -114,10 +114,7 @@ impl State {
     pub(in crate::apply) fn parent_experiment(&self, name: &ExperimentName) -> Result<(), Refusal> {
         let workspace = name.workspace();
         let name = name.to_string();
-        let experiment = self
-            .experiments
-            .get(&name)
-            .ok_or_else(|| Refusal::not_found(&name))?;
+        let experiment = Refusal::if_missing(self.experiments.get(&name), &name)?;
         self.parent_workspace(&workspace)?;
         alive(&name, experiment.provisioning_state())
     }
@@ -189,10 +186,7 @@ impl State {
         let job = name.to_string();
         let mut violations = Vec::new();
         let owner = name.workspace().to_string();
-        let workspace = self
-            .workspaces
-            .get(&owner)
-            .ok_or_else(|| Refusal::not_found(&owner))?;
+        let workspace = Refusal::if_missing(self.workspaces.get(&owner), &owner)?;
         match self.usable_clusters(name, &spec) {
             Ok(clusters) => set_clusters(&mut spec, clusters),
             Err(violation) => violations.push(violation),
@@ -251,10 +245,7 @@ impl State {
         context: &mut Context,
         command: &TerminateJob,
     ) -> Applied {
-        let job = self
-            .jobs
-            .get(&command.name)
-            .ok_or_else(|| Refusal::not_found(&command.name))?;
+        let job = Refusal::if_missing(self.jobs.get(&command.name), &command.name)?;
         if !command.uid.is_empty() && command.uid != job.uid {
             return Err(Refusal::not_found(&command.name));
         }
@@ -291,10 +282,7 @@ impl State {
         context: &mut Context,
         command: &Delete,
     ) -> Applied {
-        let job = self
-            .jobs
-            .get(&command.name)
-            .ok_or_else(|| Refusal::not_found(&command.name))?;
+        let job = Refusal::if_missing(self.jobs.get(&command.name), &command.name)?;
         if job.provisioning_state() == ProvisioningState::Deleting {
             return Ok(Reply::None);
         }

@@ -37,10 +37,7 @@ impl State {
         if change.request.is_none() && change.max_running_jobs.is_none() {
             return Ok(None);
         }
-        let job = self
-            .jobs
-            .model(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let job = Refusal::if_missing(self.jobs.model(name), name)?;
         let refusal = |problem: &str| Refusal::precondition(name, format!("{name} {problem}"));
         if change.max_running_jobs.is_some() && job.array.is_none() {
             return Err(refusal(

@@ -34,10 +34,7 @@ impl State {
         name: &str,
         hold: bool,
     ) -> Result<(), Refusal> {
-        let job = self
-            .jobs
-            .open(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let job = Refusal::if_missing(self.jobs.open(name), name)?;
         if job.spec.as_ref().is_some_and(forbids_requeue) {
             let message = format!("{name} does not allow a requeue; cancel it and submit it again");
             return Err(Refusal::precondition(name, message));
@@ -73,10 +70,7 @@ impl State {
         change: &JobChange,
     ) -> Result<(), Refusal> {
         use AttemptNodePhase::{Prepared, Preparing, Unspecified};
-        let job = self
-            .jobs
-            .open(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let job = Refusal::if_missing(self.jobs.open(name), name)?;
         let attempt = live_attempt(job)?;
         check_agents(name, attempt)?;
         let is_plain = change.audience == 0 && signals::number(&change.signal).is_some();

@@ -83,10 +83,7 @@ impl State {
         let automatic = spec.scheduling_priority() == SchedulingPriority::Low;
         let part = Part::of(spec);
         let take = |name: &String| {
-            let node = self
-                .nodes
-                .get(name)
-                .ok_or_else(|| Refusal::not_found(name))?;
+            let node = Refusal::if_missing(self.nodes.get(name), name)?;
             let mut free = capacity::free(node, None);
             let problem = match self.test_obstacle(name, automatic, &context.now) {
                 Some(obstacle) => obstacle.describe(),
@@ -149,10 +146,7 @@ impl State {
         command: &RecordNodeTest,
     ) -> Applied {
         let name = &command.node;
-        let node = self
-            .nodes
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let node = Refusal::if_missing(self.nodes.get(name), name)?;
         let found = command
             .status
             .as_ref()

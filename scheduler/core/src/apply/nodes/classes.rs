@@ -81,10 +81,7 @@ impl State {
         command: &Delete,
     ) -> Applied {
         let name = &command.name;
-        let current = self
-            .node_classes
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let current = Refusal::if_missing(self.node_classes.get(name), name)?;
         check_etag(name, &command.etag, &current.etag)?;
         let mut users = self
             .clusters

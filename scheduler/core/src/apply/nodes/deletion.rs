@@ -42,10 +42,7 @@ impl State {
         command: &Delete,
     ) -> Applied {
         let name = &command.name;
-        let node = self
-            .nodes
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let node = Refusal::if_missing(self.nodes.get(name), name)?;
         if is_gone(node) && !self.is_busy(name) {
             self.remove_node(context, name);
             return Ok(Reply::None);

@@ -195,10 +195,7 @@ impl State {
         command: &ChangeNodeHardware,
     ) -> Applied {
         let name = &command.name;
-        let node = self
-            .nodes
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let node = Refusal::if_missing(self.nodes.get(name), name)?;
         let drains = drains_after(node, command, context)?;
         if let Some(node) = self.nodes.get_mut(name) {
             node.gpu_drains = drains;

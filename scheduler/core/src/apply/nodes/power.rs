@@ -17,10 +17,7 @@ impl State {
         context: &mut Context,
         command: &SetPower,
     ) -> Applied {
-        let node = self
-            .nodes
-            .get(&command.node)
-            .ok_or_else(|| Refusal::not_found(&command.node))?;
+        let node = Refusal::if_missing(self.nodes.get(&command.node), &command.node)?;
         let allowed = match command.state() {
             PowerState::Stopping => may_stop(self, node),
             PowerState::Waking => node.state() == NodeState::Lost || is_unusable(node),
@@ -67,10 +64,7 @@ impl State {
         let name = &command.name;
         let was_held = self.set_test_condition(context, name, None);
         let retries_gpus = self.retry_gpus(context, name);
-        let node = self
-            .nodes
-            .get_mut(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let node = Refusal::if_missing(self.nodes.get_mut(name), name)?;
         let unresolved = node
             .last_test
             .as_mut()

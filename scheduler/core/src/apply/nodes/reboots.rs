@@ -37,10 +37,7 @@ impl State {
         let request = request.filter(|it| it.max_at_once > 0 && !it.nodes.is_empty());
         let request = request.ok_or_else(|| incomplete("request"))?;
         for name in &request.nodes {
-            let node = self
-                .nodes
-                .get(name)
-                .ok_or_else(|| Refusal::not_found(name))?;
+            let node = Refusal::if_missing(self.nodes.get(name), name)?;
             let Some(earlier) = &node.reboot else {
                 continue;
             };
@@ -115,10 +112,7 @@ impl State {
         command: &AdvanceReboot,
     ) -> Applied {
         let name = &command.node;
-        let node = self
-            .nodes
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let node = Refusal::if_missing(self.nodes.get(name), name)?;
         let reboot = node.reboot.as_ref().filter(|it| it.id == command.id);
         let is_allowed = reboot.is_some_and(|reboot| match (reboot.phase(), command.phase()) {
             (Phase::Waiting, Phase::Draining) => self.has_reboot_slot(reboot),

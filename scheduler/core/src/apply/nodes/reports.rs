@@ -99,10 +99,7 @@ impl State {
         context: &mut Context,
         command: &ReportAttempts,
     ) -> Applied {
-        let node = self
-            .nodes
-            .get(&command.node)
-            .ok_or_else(|| Refusal::not_found(&command.node))?;
+        let node = Refusal::if_missing(self.nodes.get(&command.node), &command.node)?;
         if node.session_epoch != command.session_epoch {
             return Err(Refusal::new(
                 RefusalKind::Aborted,

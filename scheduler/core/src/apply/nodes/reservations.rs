@@ -24,10 +24,7 @@ impl State {
         command: &ReserveNode,
     ) -> Applied {
         let name = &command.node;
-        let node = self
-            .nodes
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let node = Refusal::if_missing(self.nodes.get(name), name)?;
         let wanted = command
             .reservation
             .as_ref()
@@ -118,10 +115,7 @@ impl State {
         command: &UnreserveNode,
     ) -> Applied {
         let name = &command.node;
-        let node = self
-            .nodes
-            .get(name)
-            .ok_or_else(|| Refusal::not_found(name))?;
+        let node = Refusal::if_missing(self.nodes.get(name), name)?;
         let goes = |kept: &NodeReservation| {
             command.start_time.is_none() || command.start_time == kept.start_time
         };

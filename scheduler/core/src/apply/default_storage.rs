@@ -66,7 +66,10 @@ impl State {
         let inherited = all.first().filter(|_| current.default_storage.is_none());
         let named = inherited.map(|(first, _)| first.as_str());
         if self.set_default_storage(&mut updated, named).is_ok() && updated != *current {
-            updated.etag = context.etag();
+            // A rise of the level only writes down what held before.
+            if current.default_storage.is_some() {
+                updated.etag = context.etag();
+            }
             self.workspaces.insert(name.to_owned(), updated);
             context.changed(Change::Workspace(name.to_owned()));
         }

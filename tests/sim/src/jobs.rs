@@ -123,6 +123,10 @@ fn with_choices(env: &Env, mut spec: JobSpec, run_ms: u64) -> JobSpec {
         };
         spec.shapes = vec![shape(spec.node_count), shape(1)];
     }
+    if run_ms == 300 {
+        spec.std_out_err_path_prefix.clear();
+        spec.output_storage = trainyard_shared::job::storage::NONE.to_owned();
+    }
     // A leader whose clock is far behind would rightly wait beyond the end of the history.
     if run_ms == 10 && env.conditions.wall_jumps == 0 {
         let seconds = EPOCH_S.saturating_add_unsigned(env.now / SECOND + 5);

@@ -138,7 +138,7 @@ fn a_user_has_a_hundred_tokens_at_most_and_those_that_are_over_make_room() {
     assert_eq!(w.state.tokens("users/ann", "", 200).len(), 100);
 }
 
-fn ask(w: &mut World, user: &str, kind: Kind) -> Result<Reply, Refusal> {
+pub(crate) fn ask(w: &mut World, user: &str, kind: Kind) -> Result<Reply, Refusal> {
     let caller = store::Caller {
         user: user.into(),
         address: "10.0.0.4".into(),

@@ -11,14 +11,14 @@ use crate::world::{self, C, W, World};
 
 const V: &str = "workspaces/v";
 
-fn grant(role: Role, workspace: &str) -> RoleGrant {
+pub(crate) fn grant(role: Role, workspace: &str) -> RoleGrant {
     RoleGrant {
         role: role.into(),
         workspace: workspace.into(),
     }
 }
 
-fn user(w: &mut World, name: &str, grants: &[RoleGrant]) {
+pub(crate) fn user(w: &mut World, name: &str, grants: &[RoleGrant]) {
     w.ok(Kind::CreateUser(store::CreateUser {
         user: Some(User {
             name: format!("users/{name}"),
@@ -29,7 +29,7 @@ fn user(w: &mut World, name: &str, grants: &[RoleGrant]) {
     }));
 }
 
-fn revoke(w: &mut World, name: &str, grant: &RoleGrant) {
+pub(crate) fn revoke(w: &mut World, name: &str, grant: &RoleGrant) {
     w.ok(Kind::ChangeRole(store::ChangeRole {
         user: format!("users/{name}"),
         grant: Some(grant.clone()),

@@ -76,6 +76,8 @@ fn site() -> World {
             name: "Train/Loss".into(),
             last: if loss.is_nan() { f64::INFINITY } else { loss },
             last_is_nan: loss.is_nan(),
+            lowest: loss.min(9.0),
+            highest: loss.min(9.0),
             ..PrintedMetric::default()
         };
         for phase in [AttemptNodePhase::Exited, AttemptNodePhase::Cleaned] {
@@ -276,4 +278,12 @@ fn a_preview_says_what_the_explanation_of_the_submitted_job_says() {
         later.estimated_start.unwrap().time,
         w.explain("new").estimated_start.unwrap().time
     );
+}
+
+#[test]
+fn a_metric_ranks_in_both_directions_with_diverged_jobs_last() {
+    let w = site();
+    let first = |order| ids(&w, query("", order))[..3].join(" ");
+    assert_eq!(first("metric.Train/Loss"), "Good bad nan");
+    assert_eq!(first("metric.train_loss desc"), "bad Good nan");
 }

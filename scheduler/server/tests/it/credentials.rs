@@ -118,7 +118,15 @@ async fn a_token_for_reading_changes_nothing_and_its_uses_are_recorded() {
     let channel = without_certificate(&group, follower);
     let mut jobs = JobServiceClient::new(channel.clone());
     let read = GetJobRequest { name: JOB.into() };
-    jobs.get_job(bearing(&value, read)).await.unwrap();
+    jobs.get_job(bearing(&value, read.clone())).await.unwrap();
+    // The value in a sign-in link is no API token.
+    let link = CreateTokenRequest {
+        dashboard_session: true,
+        ..create(false)
+    };
+    let link = access.create_token(link).await.unwrap().into_inner().value;
+    let refused = jobs.get_job(bearing(&link, read)).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Unauthenticated);
     let cancel = ChangeJobsRequest {
         names: vec![JOB.into()],
         change: Some(JobChange {

@@ -111,3 +111,89 @@ fn with_stdin(command: &Command, file: &Path) -> Command {
     shell.envs(variables.filter_map(|(name, value)| Some((name, value?))));
     shell
 }
+
+#[test]
+fn here_gives_each_node_and_attempt_the_callers_directory_and_hidden_environment() {
+    let site = Cluster::builder().nodes(2).start().unwrap();
+    site.open_workspace(2).unwrap();
+    let project = site.open_folder("my $project").unwrap();
+    let line = r#"echo "$TRAINYARD_NODE $MINE $SET" >>seen"#;
+    let flags = [
+        "-n",
+        "j",
+        "--here",
+        "-N2",
+        "--each-node",
+        "--env=SET=flag",
+        line,
+    ];
+    let mut command = site.raw_command().unwrap();
+    command
+        .args(in_experiment(&["run"], &flags))
+        .current_dir(&project);
+    command.envs([
+        ("MINE", "private $HOME"),
+        ("SET", "shell"),
+        ("TRAINYARD_NODE", "login"),
+    ]);
+    trainyard_e2e::cluster::run(command)
+        .unwrap()
+        .success()
+        .unwrap();
+    site.command(in_experiment(&["job", "retry"], &["-n", "j"]))
+        .unwrap();
+    assert_eq!(site.wait("j").unwrap(), 0);
+    let seen = std::fs::read_to_string(project.join("seen")).unwrap();
+    for node in ["node-1", "node-2"] {
+        let line = format!("{node} private $HOME flag\n");
+        assert_eq!(seen.matches(&line).count(), 2, "{seen}");
+    }
+    let variables = site.log("j", "environment-node-2.txt").unwrap();
+    let shown = site.show("j").unwrap().to_string() + &variables;
+    assert!(!shown.contains("private"), "{shown}");
+}
+
+#[test]
+fn a_job_is_wrapped_in_two_lines_and_its_log_keeps_their_order() {
+    let site = Cluster::builder().start().unwrap();
+    site.open_workspace(1).unwrap();
+    let quiet = site.attempt(in_experiment(&["run"], &["echo hi"])).unwrap();
+    assert_eq!(quiet.stdout, "hi\n");
+    assert!(quiet.stderr.lines().count() <= 2, "{}", quiet.stderr);
+
+    let gates = ["a", "b"].map(|name| Gate::new(&site.logs(), name).unwrap());
+    let [first, second] = gates.each_ref().map(Gate::wait_command);
+    let line = format!("echo line 1; {first}; echo line 2 >&2; {second}; echo line 3");
+    let mut job = site
+        .background(in_experiment(&["run"], &["-n", "j", &line]))
+        .unwrap();
+    job.wait_line("line 1").unwrap();
+    gates[0].open().unwrap();
+    job.wait_error_line("line 2").unwrap();
+    gates[1].open().unwrap();
+    job.finish(TIMEOUT).unwrap().success().unwrap();
+    let path = site.folder().join("both");
+    let both = std::fs::File::create(&path).unwrap();
+    let mut logs = site.raw_command().unwrap();
+    logs.args(in_experiment(&["logs"], &["j"]))
+        .stdout(both.try_clone().unwrap())
+        .stderr(both);
+    assert!(logs.status().unwrap().success());
+    let printed = std::fs::read_to_string(path).unwrap();
+    assert!(printed.contains("line 1\nline 2\nline 3\n"), "{printed}");
+}
+
+#[test]
+fn identical_contexts_are_submitted_at_once() {
+    let site = Cluster::builder().start().unwrap();
+    site.open_workspace(1).unwrap();
+    let project = site.open_folder("project").unwrap();
+    std::fs::write(project.join("data"), vec![7; 20_000_000]).unwrap();
+    let flags = ["-g0", "--context", project.to_str().unwrap(), "wc -c <data"];
+    for run in [(); 4].map(|()| site.background(in_experiment(&["run"], &flags)).unwrap()) {
+        assert_eq!(
+            run.finish(TIMEOUT).unwrap().success().unwrap(),
+            "20000000\n"
+        );
+    }
+}

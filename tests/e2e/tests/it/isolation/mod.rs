@@ -2,6 +2,7 @@
 //! for them that they could not do.
 
 mod nfs;
+mod own_programs;
 mod paths;
 mod private;
 mod processes;

@@ -15,7 +15,7 @@ use crate::container::ContainerError;
 use crate::files::job::JobFilesError;
 use crate::launch::LaunchError;
 use crate::layout::{LayoutError, USER, USER_LOOKUP};
-use crate::observed::problem::{KILLED, Problem as Recorded, signal_words};
+use crate::observed::problem::{KILLED, Problem as Recorded, detail, signal_words};
 use crate::os::clock;
 use crate::storage::volumes::MountError;
 
@@ -382,13 +382,6 @@ impl Problem {
             format!("{node}: {what}: {error}"),
             vec![detail("node", node)],
         )
-    }
-}
-
-fn detail(name: &str, value: impl Into<String>) -> NameValuePair {
-    NameValuePair {
-        name: name.to_owned(),
-        value: value.into(),
     }
 }
 

@@ -5,18 +5,16 @@
 //! the agent but not a power cut. A power cut also kills the tasks, so nothing is fsynced. The
 //! record never contains secret values.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use prost::Message;
 use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{
-    Assignment, AttemptNodePhase, AttemptNodeStatus, BatchAiError, NameValuePair, PrintedMetric,
-    Subtasks, TaskTotals,
+    Assignment, AttemptNodePhase, AttemptNodeStatus, PrintedMetric, Subtasks, TaskTotals,
 };
 use trainyard_shared::job::log_metrics::last_value;
 use trainyard_shared::job::remote_storage;
@@ -260,22 +258,7 @@ impl Status {
             exit_code: self.exit_code,
             exit_signal: self.exit_signal,
             has_write_cache: self.has_write_cache,
-            errors: self
-                .errors
-                .iter()
-                .map(|problem| BatchAiError {
-                    code: problem.code.clone(),
-                    message: problem.message.clone(),
-                    details: problem
-                        .details
-                        .iter()
-                        .map(|(name, value)| NameValuePair {
-                            name: name.clone(),
-                            value: value.clone(),
-                        })
-                        .collect(),
-                })
-                .collect(),
+            errors: self.errors.iter().map(Into::into).collect(),
             files: self.files.clone(),
             rendezvous_port: self.rendezvous_port,
             failure_time: self

@@ -1,7 +1,7 @@
 //! The errors of attempts and setups, in the form that their records keep on disk.
 
 use serde::{Deserialize, Serialize};
-use trainyard_proto::v1::BatchAiError;
+use trainyard_proto::v1::{BatchAiError, NameValuePair};
 
 /// The description of a SIGKILL whose sender is unknown.
 pub(crate) const KILLED: &str = " (SIGKILL: killed from outside, often for lack of memory)";
@@ -28,6 +28,25 @@ impl From<&BatchAiError> for Problem {
                 .map(|detail| (detail.name.clone(), detail.value.clone()))
                 .collect(),
         }
+    }
+}
+
+impl From<&Problem> for BatchAiError {
+    fn from(problem: &Problem) -> BatchAiError {
+        let details = problem.details.iter();
+        BatchAiError {
+            code: problem.code.clone(),
+            message: problem.message.clone(),
+            details: details.map(|(name, value)| detail(name, value)).collect(),
+        }
+    }
+}
+
+/// One detail of an error.
+pub(crate) fn detail(name: &str, value: impl Into<String>) -> NameValuePair {
+    NameValuePair {
+        name: name.to_owned(),
+        value: value.into(),
     }
 }
 

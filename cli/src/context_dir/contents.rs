@@ -64,7 +64,7 @@ impl Contents {
         })
     }
 
-    /// Names what was left out. A directory whose contents are all ignored is named instead of them.
+    /// Names what was left out. A directory whose contents are all ignored stands for them.
     pub(super) fn not_sent(&self) -> Option<String> {
         let filled: BTreeSet<&Path> = self
             .included

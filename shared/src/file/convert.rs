@@ -276,7 +276,7 @@ impl Reader<'_> {
                 continue;
             }
             first.insert(&entry.key, entry.key_position);
-            // As in protobuf's JSON, a job may also have the protocol's names, such as `node_count`.
+            // As in protobuf's JSON, a job may also have field names such as `node_count`.
             let by_name = || {
                 descriptor
                     .get_field_by_name(&entry.key)

@@ -1,5 +1,8 @@
+use trainyard_proto::v1::{
+    BatchAiError, EnvironmentVariableWithSecretValue, JobSpec, NameValuePair,
+};
+
 use super::*;
-use trainyard_proto::v1::{EnvironmentVariableWithSecretValue, JobSpec};
 
 fn assignment() -> Assignment {
     Assignment {

@@ -9,12 +9,11 @@ use tokio::sync::watch;
 use trainyard_proto::v1::AttemptNodePhase;
 use trainyard_shared::text::signals;
 
-use super::Runner;
 use super::allocation::{self, Hold};
 use super::ends::Verdict;
 use super::event::{self, Event};
-use super::memory;
 use super::script_start::{self, ScriptStart};
+use super::{Runner, memory};
 use crate::attempt::ending::Origin;
 use crate::attempt::goal::Goal;
 use crate::attempt::interrupt::{Step, interruptible, took};

@@ -71,7 +71,7 @@ pub(super) fn write(
 ) -> Result<(), Abort> {
     loop {
         match try_write(storage, path, asked, channel) {
-            // The other request has the same bytes. It finishes the file, or leaves a part to resume.
+            // The other request has the same bytes. It finishes the file, or leaves a part.
             Err(Abort::Failed(failure)) if failure.code == Code::Aborted => {
                 std::thread::sleep(LOCK_PAUSE);
                 channel.report_progress(0)?;

@@ -12,7 +12,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
-use trainyard_proto::v1::{BatchAiError, Desired, Export, ExportStatus, NameValuePair};
+use trainyard_proto::v1::{BatchAiError, Desired, Export, ExportStatus};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::mount_options::MANAGED_PORT;
 use trainyard_shared::text::size;
@@ -23,6 +23,7 @@ use super::server::{Files, Server};
 use super::{Settings, find_program};
 use crate::layout::can_name_a_directory;
 use crate::node::host::Host;
+use crate::observed::problem::detail;
 use crate::os::file::replace;
 
 /// Time between two checks of the free space.
@@ -410,10 +411,7 @@ fn error(code: &str, message: String, status: &ExportStatus) -> BatchAiError {
         details: details
             .into_iter()
             .filter(|(_, value)| !value.is_empty())
-            .map(|(name, value)| NameValuePair {
-                name: name.to_owned(),
-                value: value.clone(),
-            })
+            .map(|(name, value)| detail(name, value))
             .collect(),
     }
 }

@@ -1,17 +1,14 @@
 //! The on-disk record of the setup, so that a restarted agent neither repeats nor forgets it:
 //! `order.pb` and `setup.json` in `DATA/setup`. Never contains secret values.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::{fs, io};
 
 use prost::Message;
 use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
-use trainyard_proto::v1::{
-    BatchAiError, NameValuePair, NodeSetupOrder, NodeSetupPhase, NodeSetupStatus, ObservedSetup,
-};
+use trainyard_proto::v1::{NodeSetupOrder, NodeSetupPhase, NodeSetupStatus, ObservedSetup};
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 use trainyard_shared::job::remote_storage;
 
@@ -90,7 +87,7 @@ impl Record {
             status: Some(NodeSetupStatus {
                 epoch: progress.epoch,
                 phase: progress.phase().into(),
-                errors: progress.errors.iter().map(error).collect(),
+                errors: progress.errors.iter().map(Into::into).collect(),
                 boot_id: progress.boot_id.clone(),
                 end_time: progress
                     .end_time
@@ -170,21 +167,6 @@ pub(super) fn problem(
         details: details
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
-            .collect(),
-    }
-}
-
-fn error(problem: &Problem) -> BatchAiError {
-    BatchAiError {
-        code: problem.code.clone(),
-        message: problem.message.clone(),
-        details: problem
-            .details
-            .iter()
-            .map(|(name, value)| NameValuePair {
-                name: name.clone(),
-                value: value.clone(),
-            })
             .collect(),
     }
 }

@@ -124,9 +124,7 @@ async fn names(
     Ok(match kind {
         ResourceKind::Workspace => {
             let all = api.list(ListWorkspacesRequest::default()).await?;
-            all.iter()
-                .map(|it| last_segment(&it.name).to_owned())
-                .collect()
+            all.iter().map(|it| shown(&it.name)).collect()
         }
         ResourceKind::Cluster => {
             let all = api.all_clusters(&parent).await?;
@@ -142,15 +140,11 @@ async fn names(
         }
         ResourceKind::Node => {
             let all = api.all_nodes("").await?;
-            all.iter()
-                .map(|it| last_segment(&it.name).to_owned())
-                .collect()
+            all.iter().map(|it| shown(&it.name)).collect()
         }
         ResourceKind::NodeClass => {
             let all = api.list(ListNodeClassesRequest::default()).await?;
-            all.iter()
-                .map(|it| last_segment(&it.name).to_owned())
-                .collect()
+            all.iter().map(|it| shown(&it.name)).collect()
         }
         ResourceKind::Job => jobs(&api, any_experiment(&scope)?).await?,
     })

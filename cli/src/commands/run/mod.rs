@@ -19,7 +19,6 @@ use trainyard_proto::v1::{JobSpec, ParameterSweep};
 use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::text::json;
-use trainyard_shared::validate;
 
 use super::job::create::{Submission, literal, slurm_directives, use_venv};
 use crate::args::Format;

@@ -1,9 +1,6 @@
 //! Submits the job or the array of `trainyard run`, and then detaches from it, follows it, or
 //! attaches the terminal to it.
 
-use tonic::Status;
-use trainyard_proto::v1::{CreateJobArrayRequest, CreateJobRequest, Job, JobSpec, ParameterSweep};
-use trainyard_runtime::client::new_request_id;
 use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::storage;
 use trainyard_shared::names::{ExperimentName, JobName};

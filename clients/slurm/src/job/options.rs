@@ -110,6 +110,17 @@ pub(crate) struct JobOptions {
 }
 
 impl JobOptions {
+    /// The variables that repeat the GPU options as they were typed, without the prefix `SLURM_`.
+    pub(crate) fn gpu_variables(&self) -> [(&'static str, Option<String>); 4] {
+        let typed = |gpus: &Option<Gpus>| gpus.clone().map(|gpus| gpus.typed);
+        [
+            ("GPUS", typed(&self.gpus)),
+            ("GPUS_PER_NODE", typed(&self.gpus_per_node)),
+            ("GPUS_PER_TASK", typed(&self.gpus_per_task)),
+            ("GPU_BIND", self.gpu_bind.clone().map(|bind| bind.typed)),
+        ]
+    }
+
     /// `layers` have the lowest precedence first. Reads the files that `--nodelist`, `--nodefile`
     /// and `--exclude` name.
     pub(crate) fn from_layers(layers: &[&Parsed]) -> Result<JobOptions, Error> {

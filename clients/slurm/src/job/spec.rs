@@ -207,15 +207,6 @@ fn variables(options: &JobOptions) -> BTreeMap<String, String> {
             "JOB_DEPENDENCY",
             options.dependencies.typed.clone().filter(fits),
         ),
-        ("GPUS", options.gpus.clone().map(|gpus| gpus.typed)),
-        (
-            "GPUS_PER_NODE",
-            options.gpus_per_node.clone().map(|gpus| gpus.typed),
-        ),
-        (
-            "GPUS_PER_TASK",
-            options.gpus_per_task.clone().map(|gpus| gpus.typed),
-        ),
         (
             "NTASKS_PER_GPU",
             options.tasks_per_gpu.map(|count| count.to_string()),
@@ -226,7 +217,6 @@ fn variables(options: &JobOptions) -> BTreeMap<String, String> {
         ),
         ("MEM_PER_CPU", per_cpu.map(|mib| mib.to_string())),
         ("MEM_PER_GPU", per_gpu.map(|mib| mib.to_string())),
-        ("GPU_BIND", options.gpu_bind.clone().map(|bind| bind.typed)),
         ("JOB_RESERVATION", aliased("reservation")),
         ("JOB_LICENSES", aliased("licenses")),
         ("OVERCOMMIT", options.overcommit.then(|| "1".to_owned())),
@@ -235,6 +225,7 @@ fn variables(options: &JobOptions) -> BTreeMap<String, String> {
         ("EXPORT_ENV", options.export.inherited()),
     ];
     all.into_iter()
+        .chain(options.gpu_variables())
         .filter_map(|(name, value)| Some((format!("SLURM_{name}"), value?)))
         .collect()
 }

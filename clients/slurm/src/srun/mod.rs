@@ -359,26 +359,14 @@ fn environment(options: &JobOptions, is_current: bool) -> Vec<Vec<u8>> {
         );
     }
     let count = |count: Option<u32>| count.map(|count| count.to_string());
-    for (name, value) in [
-        ("SLURM_UMASK", Some(format!("{:04o}", job::current_umask()))),
-        (
-            "SLURM_GPU_BIND",
-            options.gpu_bind.clone().map(|bind| bind.typed),
-        ),
-        ("SLURM_JOB_NAME", options.name.clone()),
-        ("SLURM_CPUS_PER_TASK", count(options.cpus_per_task)),
-        ("SLURM_NTASKS_PER_NODE", count(options.tasks_per_node)),
-        ("SLURM_GPUS", options.gpus.clone().map(|gpus| gpus.typed)),
-        (
-            "SLURM_GPUS_PER_NODE",
-            options.gpus_per_node.clone().map(|gpus| gpus.typed),
-        ),
-        (
-            "SLURM_GPUS_PER_TASK",
-            options.gpus_per_task.clone().map(|gpus| gpus.typed),
-        ),
-    ] {
-        if let Some(value) = value {
+    let own = [
+        ("UMASK", Some(format!("{:04o}", job::current_umask()))),
+        ("JOB_NAME", options.name.clone()),
+        ("CPUS_PER_TASK", count(options.cpus_per_task)),
+        ("NTASKS_PER_NODE", count(options.tasks_per_node)),
+    ];
+    for (name, value) in own.into_iter().chain(options.gpu_variables()) {
+        if let (name, Some(value)) = (&format!("SLURM_{name}"), value) {
             all.retain(|variable| !variable.starts_with(&prefix(name)));
             all.push([prefix(name), value.into_bytes()].concat());
         }

@@ -27,8 +27,7 @@ use trainyard_proto::v1::{
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
 use trainyard_shared::health::outage;
-use trainyard_shared::job::accessors::SINGLETON_SUFFIX;
-use trainyard_shared::job::accessors::is_cancelled;
+use trainyard_shared::job::accessors::{SINGLETON_SUFFIX, is_cancelled};
 use trainyard_shared::job::stall;
 use trainyard_shared::names::{host_list, last_segment};
 use trainyard_shared::text::{plural, time};

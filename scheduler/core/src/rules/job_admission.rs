@@ -7,8 +7,7 @@ use prost::Message as _;
 use trainyard_proto::v1::{Job, JobSize, JobSpec, Role, SchedulingPriority};
 use trainyard_shared::names::last_segment;
 
-use crate::model::job::DEFAULT_WALL_CLOCK_S;
-use crate::model::job::{clusters_of, workspace_of};
+use crate::model::job::{DEFAULT_WALL_CLOCK_S, clusters_of, workspace_of};
 use crate::model::levels::Feature;
 use crate::model::outcome::Refusal;
 use crate::state::State;

@@ -29,8 +29,7 @@ use trainyard_replication::{
 use trainyard_runtime::daemon::known_hosts::{self, KnownHosts};
 use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::daemon::stop_signals::{Reload, Stop, StopSignal};
-use trainyard_runtime::rpc::http2;
-use trainyard_runtime::rpc::status_size;
+use trainyard_runtime::rpc::{http2, status_size};
 use trainyard_runtime::tls::{Identity, Live, Role};
 
 use crate::auth;

@@ -15,8 +15,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::Extension;
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::header::{CONTENT_TYPE, HOST, WWW_AUTHENTICATE};
@@ -24,14 +22,14 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use http_body_util::Limited;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use trainyard_dashboard::auth::SingleSignOn;
 use trainyard_http::Site;
-use trainyard_runtime::daemon::prometheus;
-use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::daemon::web::{self, Caller, Certificate, LocalPrivilege};
+use trainyard_runtime::daemon::{prometheus, spawn};
 use trainyard_runtime::tls::TlsError;
 
 use crate::config::Config;

@@ -15,8 +15,9 @@ use trainyard_core::access::Credential;
 use trainyard_proto::v1::Certificate;
 use trainyard_runtime::client::renewal::take_new;
 use trainyard_runtime::daemon::web;
-use trainyard_runtime::tls::Server;
-use trainyard_runtime::tls::{AUTHORITY_KEY_FILE, Authority, Certified, Identity, Role, TlsError};
+use trainyard_runtime::tls::{
+    AUTHORITY_KEY_FILE, Authority, Certified, Identity, Role, Server, TlsError,
+};
 use trainyard_store::v1::Caller;
 
 use crate::config::Config;

@@ -12,14 +12,15 @@ use trainyard_proto::v1::{
     DeleteUserRequest, EnforceRolesRequest, EnforceRolesResponse, GetUserRequest, GrantRoleRequest,
     ListAuditRecordsRequest, ListAuditRecordsResponse, ListTokensRequest, ListTokensResponse,
     ListUsersRequest, ListUsersResponse, ReportCallsRequest, ResumeUserRequest, RevokeRoleRequest,
-    Role, RoleGrant, SuspendUserRequest, UpdateUserRequest, User, WhoAmIRequest, WhoAmIResponse,
+    Role, RoleGrant, SuspendUserRequest, Token, UpdateUserRequest, User, WhoAmIRequest,
+    WhoAmIResponse,
 };
 use trainyard_runtime::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS};
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
 use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::{check_request_id, child, name, required};
-use super::reply::{respond, unexpected};
+use super::reply::{FromReply, respond};
 use super::resource::listing;
 use super::{resource, update_mask};
 use crate::auth::{self, NewToken, Reader, token_lifetime};
@@ -264,13 +265,11 @@ impl AccessService for Accesses {
             }),
             by_user: user.id() == caller,
         });
-        match self.0.propose(command).await? {
-            Reply::Token(token) => Ok(Response::new(CreateTokenResponse {
-                token: Some(token),
-                value,
-            })),
-            other => Err(unexpected(&other)),
-        }
+        let token = Token::from_reply(self.0.propose(command).await?)?;
+        Ok(Response::new(CreateTokenResponse {
+            token: Some(token),
+            value,
+        }))
     }
 
     async fn list_tokens(

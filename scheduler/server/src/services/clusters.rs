@@ -6,8 +6,7 @@ use tonic::{Request, Response, Status};
 use trainyard_core::access::Need;
 use trainyard_core::filter::Kind as FilterKind;
 use trainyard_core::levels::Feature;
-use trainyard_core::{ClustersQuery, MOST_QUEUED_JOBS};
-use trainyard_core::{idle_gpus, job_limits};
+use trainyard_core::{ClustersQuery, MOST_QUEUED_JOBS, idle_gpus, job_limits};
 use trainyard_grpc::cluster_service_server::ClusterService;
 use trainyard_proto::v1::{
     Cluster, ClusterQueue, CreateClusterRequest, DeleteClusterRequest, DeleteClusterResponse,

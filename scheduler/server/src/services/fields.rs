@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use tonic::Status;
-use trainyard_shared::names::{NameError, WorkspaceName};
+use trainyard_shared::names::{ExperimentName, NameError, WorkspaceName};
 use trainyard_shared::validate::FieldViolation;
 
 use crate::rpc::status;
@@ -67,4 +67,47 @@ pub(super) fn check(resource: &dyn Display, violations: &[FieldViolation]) -> Re
 /// The message of a request that must have one.
 pub(super) fn required<T>(field: &str, message: Option<T>) -> Result<T, Status> {
     message.ok_or_else(|| status::invalid_field(field, "is missing"))
+}
+
+/// Checks the parent of a list of jobs; `-` stands for any workspace or experiment.
+pub(super) fn jobs_parent(parent: &str) -> Result<(), Status> {
+    // With any id in place of `-` the name must be one.
+    let parts: Vec<&str> = parent
+        .split('/')
+        .map(|part| if part == "-" { "any" } else { part })
+        .collect();
+    let named = parts.join("/");
+    named.parse::<ExperimentName>().map(|_| ()).map_err(|_| {
+        status::invalid_field(
+            "parent",
+            format!(
+                "{parent:?} does not have the form workspaces/WORKSPACE/experiments/EXPERIMENT, where `-` matches any name"
+            ),
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parents_of_lists() {
+        for good in [
+            "workspaces/w/experiments/e",
+            "workspaces/-/experiments/-",
+            "workspaces/w/experiments/-",
+            "workspaces/-/experiments/e",
+        ] {
+            assert!(jobs_parent(good).is_ok(), "{good}");
+        }
+        for bad in [
+            "",
+            "workspaces/w",
+            "workspaces/w/experiments",
+            "-/w/experiments/e",
+        ] {
+            assert!(jobs_parent(bad).is_err(), "{bad}");
+        }
+    }
 }

@@ -17,8 +17,8 @@ use trainyard_shared::names::{JobName, last_segment};
 use trainyard_shared::validate;
 use trainyard_store::v1::{ChangeJobs, command::Kind};
 
-use super::fields::{check, name, required};
-use super::jobs::{check_cluster, check_priority, check_retry, list_parent};
+use super::fields::{check, jobs_parent, name, required};
+use super::new_job::{check_cluster, check_priority, check_retry};
 use super::reply::unexpected;
 use super::resource::{self, SCAN_BUDGET};
 use crate::auth::{self, Reader};
@@ -116,7 +116,7 @@ struct Call<'a> {
 impl Call<'_> {
     async fn select(&mut self, request: &ChangeJobsRequest) -> Result<(), Status> {
         if request.names.is_empty() {
-            list_parent(&request.parent)?;
+            jobs_parent(&request.parent)?;
             let filter = resource::filter(FilterKind::Job, &request.filter)?;
             let is_any = request.parent.split('/').any(|part| part == "-");
             if !is_any && self.context.state().experiment(&request.parent).is_none() {

@@ -14,8 +14,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::names::{ExperimentName, JobName};
 
-use super::fields::{child, name, required};
-use super::jobs::list_parent;
+use super::fields::{child, jobs_parent, name, required};
 use super::{resource, usage_history};
 use crate::auth::Reader;
 use crate::context::Context;
@@ -47,7 +46,7 @@ pub(super) async fn search(
 ) -> Result<SearchJobsResponse, Status> {
     let user = client_name(&request);
     let (metadata, _, request) = request.into_parts();
-    list_parent(&request.parent)?;
+    jobs_parent(&request.parent)?;
     let query = SearchQuery {
         filter: resource::filter(Kind::Job, &request.filter)?,
         row_filter: Filter::parse(Kind::Job, &request.row_filter)

@@ -13,20 +13,19 @@ use trainyard_proto::v1::{
     CreateJobRequest, DeleteJobRequest, ExecutionState, ExplainJobRequest, GetJobRequest, Job,
     JobExplanation, JobFile, JobPreview, JobSpec, ListJobFilesRequest, ListJobFilesResponse,
     ListJobsRequest, ListJobsResponse, PreviewJobRequest, ReadJobFileRequest, RetryJobRequest,
-    Role, SchedulingPriority, SearchJobsRequest, SearchJobsResponse, StreamLogsRequest,
-    TerminateJobRequest, TerminateJobsRequest, TerminateJobsResponse, UpdateJobRequest,
-    WatchJobRequest,
+    Role, SearchJobsRequest, SearchJobsResponse, StreamLogsRequest, TerminateJobRequest,
+    TerminateJobsRequest, TerminateJobsResponse, UpdateJobRequest, WatchJobRequest,
 };
 use trainyard_shared::file::SWEEP;
-use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::limits::MAX_PATH_BYTES;
-use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
+use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::validate;
 use trainyard_store::v1::{self as store, command::Kind};
 
-use super::fields::{check, check_etag, name, required};
-use super::reply::unexpected;
+use super::fields::{check, check_etag, jobs_parent, name, required};
+use super::new_job::{check_cluster, check_priority, check_retry};
+use super::reply::{FromReply, unexpected};
 use super::{job_changes, job_search, new_job, resource, update_mask};
 use crate::agents::logs;
 use crate::auth;
@@ -34,8 +33,7 @@ use crate::context::{Context, wants_stale};
 use crate::monitoring::traces::Submission;
 use crate::router::client_name;
 use crate::rpc::status;
-use crate::services::create_and_start;
-use crate::services::watch;
+use crate::services::{create_and_start, watch};
 
 /// Jobs that one command ends: the log must not be held up by one client.
 const TERMINATE_BATCH: usize = 500;
@@ -61,10 +59,8 @@ pub struct Jobs(pub Arc<Context>);
 impl Jobs {
     /// Has a command carried out whose answer is the job.
     async fn change(&self, command: Kind) -> Result<Response<Job>, Status> {
-        match self.0.propose(command).await? {
-            Reply::Job(job) => Ok(self.with_warnings(*job)),
-            other => Err(unexpected(&other)),
-        }
+        let job = Job::from_reply(self.0.propose(command).await?)?;
+        Ok(self.with_warnings(job))
     }
 
     /// Adds to a queued job why it can never start.
@@ -118,15 +114,13 @@ impl JobService for Jobs {
             append_number: new.append_number,
             request_id: request.request_id,
         };
-        match create_and_start::create_job(&self.0, command, request.validate_only).await? {
-            Reply::Job(job) => {
-                submission.created_job(&job, request.validate_only);
-                let mut response = self.with_warnings(*job);
-                response.get_mut().warnings.extend(new.warnings);
-                Ok(response)
-            }
-            other => Err(unexpected(&other)),
-        }
+        let job = Job::from_reply(
+            create_and_start::create_job(&self.0, command, request.validate_only).await?,
+        )?;
+        submission.created_job(&job, request.validate_only);
+        let mut response = self.with_warnings(job);
+        response.get_mut().warnings.extend(new.warnings);
+        Ok(response)
     }
 
     async fn create_job_array(
@@ -189,7 +183,7 @@ impl JobService for Jobs {
         request: Request<ListJobsRequest>,
     ) -> Result<Response<ListJobsResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        list_parent(&request.parent)?;
+        jobs_parent(&request.parent)?;
         let query = JobsQuery {
             parent: request.parent.clone(),
             filter: resource::filter(FilterKind::Job, &request.filter)?,
@@ -271,10 +265,7 @@ impl JobService for Jobs {
             for batch in jobs.chunks(TERMINATE_BATCH) {
                 let jobs = batch.to_vec();
                 let command = Kind::TerminateJobs(store::TerminateJobs { jobs });
-                match self.0.propose(command).await? {
-                    Reply::Count(count) => terminated += count,
-                    other => return Err(unexpected(&other)),
-                }
+                terminated += u64::from_reply(self.0.propose(command).await?)?;
             }
             // No effect means that another request is cancelling the same jobs.
             if jobs.len() < TERMINATE_LOOK || terminated == before {
@@ -462,104 +453,5 @@ impl JobService for Jobs {
         let request = request.into_inner();
         let _: JobName = name("name", &request.name)?;
         logs::stream(Arc::clone(&self.0), &request).map(Response::new)
-    }
-}
-
-/// Checks that the caller may use what a job asks for, as at its creation. Shared by `RetryJob` and
-/// `ChangeJobs`.
-pub(super) fn check_retry(context: &Context, name: &JobName) -> Result<(), Status> {
-    let state = context.state();
-    let spec = state
-        .job(name.as_str())
-        .and_then(|job| job.into_owned().spec);
-    drop(state);
-    let spec = spec.unwrap_or_default();
-    check_priority(context, name, &spec)?;
-    check_cluster(context, &name.workspace(), &spec)
-}
-
-/// Sending a job to the cluster of another workspace needs a role there as well, unless the cluster
-/// is shared with the job's workspace.
-pub(super) fn check_cluster(
-    context: &Context,
-    workspace: &WorkspaceName,
-    spec: &JobSpec,
-) -> Result<(), Status> {
-    // What names no cluster is refused later, with the reason.
-    clusters(spec)
-        .iter()
-        .try_for_each(|named| match ClusterName::resolve(workspace, &named.id) {
-            Ok(cluster) if cluster.workspace() != *workspace => {
-                if context
-                    .state()
-                    .is_shared_with(cluster.as_str(), workspace.as_str())
-                {
-                    return Ok(());
-                }
-                auth::require(context, Need::Role(Role::Contributor), cluster.as_str())
-            }
-            _ => Ok(()),
-        })
-}
-
-/// Refuses a priority above the caller's maximum. Operators have none.
-pub(super) fn check_priority(
-    context: &Context,
-    name: &JobName,
-    spec: &JobSpec,
-) -> Result<(), Status> {
-    let priority = spec.scheduling_priority();
-    let Some(caller) = auth::caller().filter(|_| priority == SchedulingPriority::High) else {
-        return Ok(());
-    };
-    if auth::require(context, Need::Role(Role::Operator), "").is_ok() {
-        return Ok(());
-    }
-    let checked = context
-        .state()
-        .check_priority(name.as_str(), &caller.user, priority);
-    checked.map_err(|refusal| status::refusal(&refusal))
-}
-
-/// Checks the parent of a list of jobs; `-` stands for any workspace or experiment.
-pub(super) fn list_parent(parent: &str) -> Result<(), Status> {
-    // With any id in place of `-` the name must be one.
-    let parts: Vec<&str> = parent
-        .split('/')
-        .map(|part| if part == "-" { "any" } else { part })
-        .collect();
-    let named = parts.join("/");
-    named.parse::<ExperimentName>().map(|_| ()).map_err(|_| {
-        status::invalid_field(
-            "parent",
-            format!(
-                "{parent:?} does not have the form workspaces/WORKSPACE/experiments/EXPERIMENT, where `-` matches any name"
-            ),
-        )
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parents_of_lists() {
-        for good in [
-            "workspaces/w/experiments/e",
-            "workspaces/-/experiments/-",
-            "workspaces/w/experiments/-",
-            "workspaces/-/experiments/e",
-        ] {
-            assert!(list_parent(good).is_ok(), "{good}");
-        }
-        for bad in [
-            "",
-            "workspaces/w",
-            "workspaces/w/experiments",
-            "-/w/experiments/e",
-        ] {
-            assert!(list_parent(bad).is_err(), "{bad}");
-        }
     }
 }

@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use prost::Message;
 use tonic::{Request, Response, Status};
-use trainyard_core::Reply;
 use trainyard_core::access::Credential;
 use trainyard_grpc::login_service_server::LoginService;
 use trainyard_proto::v1::{
@@ -24,7 +23,7 @@ use trainyard_shared::text::{escape, hex};
 use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::{check_request_id, name};
-use super::reply::{respond, unexpected};
+use super::reply::{FromReply, respond};
 use crate::auth::token_lifetime::{after, end_of_login};
 use crate::auth::{self, NewToken, audit};
 use crate::context::{Context, new_uid};
@@ -233,14 +232,13 @@ impl LoginService for Logins {
             origin: self.0.state().origin_of(&caller, None),
             ..Token::default()
         });
-        match auth::answer(caller, self.0.propose(Kind::Login(command))).await? {
-            Reply::Token(token) => Ok(Response::new(LoginResponse {
-                token: Some(token),
-                value: new.value,
-                authority: self.0.identity.identity().authority().to_owned(),
-            })),
-            other => Err(unexpected(&other)),
-        }
+        let token =
+            Token::from_reply(auth::answer(caller, self.0.propose(Kind::Login(command))).await?)?;
+        Ok(Response::new(LoginResponse {
+            token: Some(token),
+            value: new.value,
+            authority: self.0.identity.identity().authority().to_owned(),
+        }))
     }
 }
 

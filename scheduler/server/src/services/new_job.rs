@@ -7,18 +7,19 @@ use trainyard_core::access::Need;
 use trainyard_core::levels::Feature;
 use trainyard_proto::v1::{
     CreateJobArrayRequest, Experiment, Job, JobFile, JobSpec, ParameterSweep, Role,
+    SchedulingPriority,
 };
 use trainyard_shared::file::{self, Format};
+use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::job::inherited::is_inherited;
 use trainyard_shared::job::{storage, sweep};
-use trainyard_shared::names::{ExperimentName, JobName, WorkspaceName};
+use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::validate;
 use trainyard_store::v1::{CreateExperiment, command::Kind};
 
 use super::fields::{check, check_request_id, child, name, required};
-use super::jobs::{check_cluster, check_priority};
 use crate::agents::storage::write_problem;
 use crate::auth;
 use crate::context::{Context, current_request, new_uid};
@@ -256,4 +257,60 @@ fn check_hardware(
         .state()
         .unmet_hardware(&name.workspace(), spec, sweep);
     check(name, unmet.as_slice())
+}
+
+/// Sending a job to the cluster of another workspace needs a role there as well, unless the cluster
+/// is shared with the job's workspace.
+pub(super) fn check_cluster(
+    context: &Context,
+    workspace: &WorkspaceName,
+    spec: &JobSpec,
+) -> Result<(), Status> {
+    // What names no cluster is refused later, with the reason.
+    clusters(spec)
+        .iter()
+        .try_for_each(|named| match ClusterName::resolve(workspace, &named.id) {
+            Ok(cluster) if cluster.workspace() != *workspace => {
+                if context
+                    .state()
+                    .is_shared_with(cluster.as_str(), workspace.as_str())
+                {
+                    return Ok(());
+                }
+                auth::require(context, Need::Role(Role::Contributor), cluster.as_str())
+            }
+            _ => Ok(()),
+        })
+}
+
+/// Refuses a priority above the caller's maximum. Operators have none.
+pub(super) fn check_priority(
+    context: &Context,
+    name: &JobName,
+    spec: &JobSpec,
+) -> Result<(), Status> {
+    let priority = spec.scheduling_priority();
+    let Some(caller) = auth::caller().filter(|_| priority == SchedulingPriority::High) else {
+        return Ok(());
+    };
+    if auth::require(context, Need::Role(Role::Operator), "").is_ok() {
+        return Ok(());
+    }
+    let checked = context
+        .state()
+        .check_priority(name.as_str(), &caller.user, priority);
+    checked.map_err(|refusal| status::refusal(&refusal))
+}
+
+/// Checks that the caller may use what a job asks for, as at its creation. Shared by `RetryJob` and
+/// `ChangeJobs`.
+pub(super) fn check_retry(context: &Context, name: &JobName) -> Result<(), Status> {
+    let state = context.state();
+    let spec = state
+        .job(name.as_str())
+        .and_then(|job| job.into_owned().spec);
+    drop(state);
+    let spec = spec.unwrap_or_default();
+    check_priority(context, name, &spec)?;
+    check_cluster(context, &name.workspace(), &spec)
 }

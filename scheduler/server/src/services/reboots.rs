@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use prost_types::Duration;
 use tonic::{Code, Status};
+use trainyard_core::Refusal;
 use trainyard_core::lease::is_live;
-use trainyard_core::{Refusal, Reply};
 use trainyard_grpc::node_maintenance_service_client::NodeMaintenanceServiceClient;
 use trainyard_proto::v1::{
     CancelRebootsRequest, CancelRebootsResponse, PlanRebootHereRequest, RebootNodesRequest,
@@ -17,6 +17,7 @@ use trainyard_shared::names::{NodeName, last_segment};
 use trainyard_store::v1::{RebootNodes, command::Kind};
 
 use super::fields::name;
+use super::reply::FromReply;
 use crate::agents::fanout;
 use crate::config::is_loopback;
 use crate::context::Context;
@@ -60,7 +61,7 @@ pub(super) async fn start(
     let admitted = context.admit(&context.command(Kind::RebootNodes(command.clone())));
     admitted.map_err(|refusal| status::refusal(&refusal))?;
     command.scheduler_hosts = ask_agents(context, &request).await?;
-    let id = count(context.propose(Kind::RebootNodes(command)).await?)?;
+    let id = u64::from_reply(context.propose(Kind::RebootNodes(command)).await?)?;
     let nodes = compress(request.nodes.iter().map(|it| last_segment(it)));
     tracing::info!(id, nodes, "a rolling reboot was requested");
     Ok(RebootNodesResponse { id })
@@ -71,7 +72,7 @@ pub(super) async fn cancel(
     mut request: CancelRebootsRequest,
 ) -> Result<CancelRebootsResponse, Status> {
     check_nodes(&mut request.nodes)?;
-    let cancelled = count(context.propose(Kind::CancelReboots(request)).await?)?;
+    let cancelled = u64::from_reply(context.propose(Kind::CancelReboots(request)).await?)?;
     Ok(CancelRebootsResponse {
         cancelled: u32::try_from(cancelled).unwrap_or(u32::MAX),
     })
@@ -88,13 +89,6 @@ fn check_nodes(nodes: &mut Vec<String>) -> Result<(), Status> {
     nodes.sort();
     nodes.dedup();
     Ok(())
-}
-
-fn count(reply: Reply) -> Result<u64, Status> {
-    match reply {
-        Reply::Count(count) => Ok(count),
-        other => Err(status::internal(format!("a reboot returned {other:?}"))),
-    }
 }
 
 /// Checks that every connected node can be rebooted. Returns the nodes on which schedulers run.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
-use trainyard_core::Reply;
 use trainyard_core::access::Need;
 use trainyard_grpc::workspace_service_server::WorkspaceService;
 use trainyard_proto::v1::{
@@ -17,7 +16,7 @@ use trainyard_shared::validate;
 use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::{check, check_etag, check_request_id, child, name, required};
-use super::reply::unexpected;
+use super::reply::FromReply;
 use super::resource::listing;
 use super::{resource, update_mask};
 use crate::auth;
@@ -136,16 +135,13 @@ impl WorkspaceService for Workspaces {
             workspace: Some(workspace),
             request_id: request.request_id,
         });
-        match self.0.create(command, request.validate_only).await? {
-            Reply::Workspace(mut workspace) => {
-                // A dry run returns the bindings of the command.
-                for (_, remote) in remote_storage::in_bindings(&mut workspace.storage_bindings) {
-                    remote.encrypted_credentials.clear();
-                }
-                Ok(Response::new(self.with_shares(workspace)))
-            }
-            other => Err(unexpected(&other)),
+        let mut workspace =
+            Workspace::from_reply(self.0.create(command, request.validate_only).await?)?;
+        // A dry run returns the bindings of the command.
+        for (_, remote) in remote_storage::in_bindings(&mut workspace.storage_bindings) {
+            remote.encrypted_credentials.clear();
         }
+        Ok(Response::new(self.with_shares(workspace)))
     }
 
     async fn get_workspace(
@@ -256,10 +252,9 @@ impl WorkspaceService for Workspaces {
             workspace: Some(workspace),
             update_mask: Some(mask),
         };
-        match self.0.propose(Kind::UpdateWorkspace(command)).await? {
-            Reply::Workspace(workspace) => Ok(Response::new(self.with_shares(workspace))),
-            other => Err(unexpected(&other)),
-        }
+        let workspace =
+            Workspace::from_reply(self.0.propose(Kind::UpdateWorkspace(command)).await?)?;
+        Ok(Response::new(self.with_shares(workspace)))
     }
 
     async fn delete_workspace(

@@ -11,6 +11,7 @@ use rcgen::{
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use trainyard_shared::text::hex;
 
 use super::bundle;
 use super::error::TlsError;
@@ -18,7 +19,6 @@ use super::files::{self, PRIVATE, PUBLIC};
 use super::identity::Identity;
 use super::role::{self, Role};
 use super::token::fingerprint;
-use trainyard_shared::text::hex;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Lifetime of certificates that the schedulers renew.

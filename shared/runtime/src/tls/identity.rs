@@ -10,11 +10,11 @@ use rustls_pki_types::pem::PemObject;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity, ServerTlsConfig};
+use trainyard_shared::text::time::readable_seconds;
 
 use super::error::TlsError;
 use super::files::{self, PRIVATE, PUBLIC};
 use super::role::{self, Certified, Role, Server};
-use trainyard_shared::text::time::readable_seconds;
 
 /// Longest time that a handshake may take.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,8 +5,8 @@ use clap::{Args, ValueEnum};
 use prost_types::Duration;
 use trainyard_proto::v1::{
     AzureBlobFileSystemReference, AzureFileShareReference, DependencyCondition,
-    FileServerReference, JobConstraints, JobCredential, JobDependency, JobSpec, MountVolumes,
-    ResourceId, RetryCause,
+    FileServerReference, JobConstraints, JobCredential, JobDependency, JobSpec, ResourceId,
+    RetryCause,
 };
 use trainyard_shared::text::{duration, signals};
 
@@ -198,145 +198,101 @@ impl OptionArgs {
     }
 
     fn constrain(&self, spec: &mut JobSpec, given: &mut FieldFlags) {
-        let constraints = |spec: &mut JobSpec, change: &dyn Fn(&mut JobConstraints)| {
-            change(spec.constraints.get_or_insert_default());
+        let mut limits = spec.constraints.clone().unwrap_or_default();
+        let mut flag = |key: &str, flag: &str, value: &str| {
+            let typed = format!("--{flag} {value}").trim_end().to_owned();
+            given.push((format!("constraints.{key}"), typed));
         };
+        let signal_name = |typed: &str| signals::standard_name(typed).unwrap_or(typed).to_owned();
         if let Some(retries) = self.max_retries {
-            constraints(spec, &|it| it.max_retry_count = retries);
-            given.push((
-                "constraints.maxRetryCount".into(),
-                format!("--max-retries {retries}"),
-            ));
+            limits.max_retry_count = retries;
+            flag("maxRetryCount", "max-retries", &retries.to_string());
         }
         if !self.retry_on.is_empty() {
-            constraints(spec, &|it| {
-                it.retry_on = self
-                    .retry_on
-                    .iter()
-                    .map(|cause| cause.to_proto().into())
-                    .collect();
-            });
-            given.push(("constraints.retryOn".into(), "--retry-on".into()));
+            let causes = self.retry_on.iter().map(|cause| cause.to_proto().into());
+            limits.retry_on = causes.collect();
+            flag("retryOn", "retry-on", "");
         }
         if let Some(time) = self.max_wall_clock_time {
-            constraints(spec, &|it| it.max_wall_clock_time = Some(time));
-            given.push((
-                "constraints.maxWallClockTime".into(),
-                format!("--max-wall-clock-time {}", duration::exact(&time)),
-            ));
+            limits.max_wall_clock_time = Some(time);
+            flag(
+                "maxWallClockTime",
+                "max-wall-clock-time",
+                &duration::exact(&time),
+            );
         }
         if let Some(time) = self.stall_timeout {
-            constraints(spec, &|it| it.stall_timeout = Some(time));
-            given.push((
-                "constraints.stallTimeout".into(),
-                format!("--stall-timeout {}", duration::exact(&time)),
-            ));
+            limits.stall_timeout = Some(time);
+            flag("stallTimeout", "stall-timeout", &duration::exact(&time));
         }
         if let Some(path) = &self.progress_file {
-            constraints(spec, &|it| it.progress_file.clone_from(path));
-            given.push((
-                "constraints.progressFile".into(),
-                format!("--progress-file {path}"),
-            ));
+            limits.progress_file.clone_from(path);
+            flag("progressFile", "progress-file", path);
         }
         if let Some(pattern) = &self.progress_pattern {
-            constraints(spec, &|it| it.progress_pattern.clone_from(pattern));
-            given.push((
-                "constraints.progressPattern".into(),
-                format!("--progress-pattern {pattern}"),
-            ));
+            limits.progress_pattern.clone_from(pattern);
+            flag("progressPattern", "progress-pattern", pattern);
         }
-        if self.fail_on_nan {
-            constraints(spec, &|it| it.fail_on_nan = true);
-        }
+        limits.fail_on_nan |= self.fail_on_nan;
         if let Some(time) = self.stop_grace_time {
-            constraints(spec, &|it| it.stop_grace_time = Some(time));
-            given.push((
-                "constraints.stopGraceTime".into(),
-                format!("--stop-grace-time {}", duration::exact(&time)),
-            ));
+            limits.stop_grace_time = Some(time);
+            flag("stopGraceTime", "stop-grace-time", &duration::exact(&time));
         }
         if let Some(signal) = &self.stop_signal {
-            let name = signals::standard_name(signal).unwrap_or(signal);
-            constraints(spec, &|it| name.clone_into(&mut it.stop_signal));
-            given.push((
-                "constraints.stopSignal".into(),
-                format!("--stop-signal {signal}"),
-            ));
+            limits.stop_signal = signal_name(signal);
+            flag("stopSignal", "stop-signal", signal);
         }
         if let Some(time) = self.warning_time {
-            constraints(spec, &|it| it.warning_time = Some(time));
-            given.push((
-                "constraints.warningTime".into(),
-                format!("--warning-time {}", duration::exact(&time)),
-            ));
+            limits.warning_time = Some(time);
+            flag("warningTime", "warning-time", &duration::exact(&time));
         }
         if let Some(signal) = &self.warning_signal {
-            let name = signals::standard_name(signal).unwrap_or(signal);
-            constraints(spec, &|it| name.clone_into(&mut it.warning_signal));
-            given.push((
-                "constraints.warningSignal".into(),
-                format!("--warning-signal {signal}"),
-            ));
+            limits.warning_signal = signal_name(signal);
+            flag("warningSignal", "warning-signal", signal);
+        }
+        if spec.constraints.is_some() || *limits != JobConstraints::default() {
+            spec.constraints = Some(limits);
         }
     }
 
     fn mount(&self, spec: &mut JobSpec, account: Option<&str>, given: &mut FieldFlags) {
-        let volumes = |spec: &mut JobSpec, change: &mut dyn FnMut(&mut MountVolumes)| {
-            change(spec.mount_volumes.get_or_insert_default());
-        };
+        let volumes = &mut spec.mount_volumes;
         if let Some(server) = &self.nfs {
-            volumes(spec, &mut |it| {
-                given.push((
-                    format!("mountVolumes.fileServers[{}]", it.file_servers.len()),
-                    format!("--nfs {server} --nfs-mount-path {}", self.nfs_mount_path),
-                ));
-                it.file_servers.push(FileServerReference {
-                    file_server: Some(ResourceId { id: server.clone() }),
-                    relative_mount_path: self.nfs_mount_path.clone(),
-                    ..FileServerReference::default()
-                });
+            let servers = &mut volumes.get_or_insert_default().file_servers;
+            given.push((
+                format!("mountVolumes.fileServers[{}]", servers.len()),
+                format!("--nfs {server} --nfs-mount-path {}", self.nfs_mount_path),
+            ));
+            servers.push(FileServerReference {
+                file_server: Some(ResourceId { id: server.clone() }),
+                relative_mount_path: self.nfs_mount_path.clone(),
+                ..FileServerReference::default()
             });
         }
-        if let Some(share) = &self.afs_name {
+        if let (Some(share), path) = (&self.afs_name, &self.afs_mount_path) {
             let account = account.unwrap_or(DEFAULT_ACCOUNT);
-            volumes(spec, &mut |it| {
-                given.push((
-                    format!(
-                        "mountVolumes.azureFileShares[{}]",
-                        it.azure_file_shares.len()
-                    ),
-                    format!(
-                        "--afs-name {share} --afs-mount-path {}",
-                        self.afs_mount_path
-                    ),
-                ));
-                it.azure_file_shares.push(AzureFileShareReference {
-                    azure_file_url: format!("https://{account}.file.core.windows.net/{share}"),
-                    relative_mount_path: self.afs_mount_path.clone(),
-                    ..AzureFileShareReference::default()
-                });
+            let shares = &mut volumes.get_or_insert_default().azure_file_shares;
+            given.push((
+                format!("mountVolumes.azureFileShares[{}]", shares.len()),
+                format!("--afs-name {share} --afs-mount-path {path}"),
+            ));
+            shares.push(AzureFileShareReference {
+                azure_file_url: format!("https://{account}.file.core.windows.net/{share}"),
+                relative_mount_path: path.clone(),
+                ..AzureFileShareReference::default()
             });
         }
-        if let Some(container) = &self.bfs_name {
-            volumes(spec, &mut |it| {
-                given.push((
-                    format!(
-                        "mountVolumes.azureBlobFileSystems[{}]",
-                        it.azure_blob_file_systems.len()
-                    ),
-                    format!(
-                        "--bfs-name {container} --bfs-mount-path {}",
-                        self.bfs_mount_path
-                    ),
-                ));
-                it.azure_blob_file_systems
-                    .push(AzureBlobFileSystemReference {
-                        account_name: account.unwrap_or_default().to_owned(),
-                        container_name: container.clone(),
-                        relative_mount_path: self.bfs_mount_path.clone(),
-                        ..AzureBlobFileSystemReference::default()
-                    });
+        if let (Some(container), path) = (&self.bfs_name, &self.bfs_mount_path) {
+            let containers = &mut volumes.get_or_insert_default().azure_blob_file_systems;
+            given.push((
+                format!("mountVolumes.azureBlobFileSystems[{}]", containers.len()),
+                format!("--bfs-name {container} --bfs-mount-path {path}"),
+            ));
+            containers.push(AzureBlobFileSystemReference {
+                account_name: account.unwrap_or_default().to_owned(),
+                container_name: container.clone(),
+                relative_mount_path: path.clone(),
+                ..AzureBlobFileSystemReference::default()
             });
         }
     }

@@ -32,8 +32,7 @@ use trainyard_runtime::rpc::overload;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use crate::agents::stacks;
-use crate::auth::audit;
-use crate::auth::open_streams;
+use crate::auth::{audit, open_streams};
 use crate::context::Context;
 use crate::peers;
 use crate::router::client_name;
@@ -125,14 +124,12 @@ impl InsideService for Inside {
         let (job, node, rank) = (start.job.clone(), start.node.clone(), start.rank);
         audit::set_resource(&job, "");
         let place = self.of_job(&metadata, &job, &node, rank).await?;
-        let first = NodeForwardRequest {
-            target: Some(place.target(user)),
-            request: Some(first),
-        };
         let wrap = |request| NodeForwardRequest {
             target: None,
             request: Some(request),
         };
+        let mut first = wrap(first);
+        first.target = Some(place.target(user));
         let call = |channel, messages| async move {
             let mut agent = NodeInsideServiceClient::new(channel);
             agent.forward_here(messages).await
@@ -175,14 +172,12 @@ impl Inside {
         first: ExecRequest,
         rest: Streaming<ExecRequest>,
     ) -> Result<Response<Relayed<ExecResponse>>, Status> {
-        let first = NodeExecRequest {
-            target: Some(place.target(user)),
-            request: Some(first),
-        };
         let wrap = |request| NodeExecRequest {
             target: None,
             request: Some(request),
         };
+        let mut first = wrap(first);
+        first.target = Some(place.target(user));
         let call = |channel, messages| async move {
             let mut agent = NodeInsideServiceClient::new(channel);
             agent.exec_here(messages).await

@@ -40,14 +40,12 @@ impl StepService for Inside {
         };
         let (job, attempt) = (start.job.clone(), start.attempt);
         let place = self.first_node(&metadata, &job, attempt).await?;
-        let first = NodeStepRequest {
-            target: Some(place.target(user)),
-            request: Some(first),
-        };
         let wrap = |request| NodeStepRequest {
             target: None,
             request: Some(request),
         };
+        let mut first = wrap(first);
+        first.target = Some(place.target(user));
         let call = |channel, messages| async move {
             let mut agent = NodeStepServiceClient::new(channel);
             agent.run_step_here(messages).await

@@ -16,12 +16,11 @@ use trainyard_shared::text::hex;
 
 use super::locate::{Target, full};
 use super::{Inside, Relayed, first, no_start};
-use crate::auth;
 use crate::auth::open_streams;
 use crate::context::Context;
-use crate::peers;
 use crate::router::client_name;
 use crate::rpc::status;
+use crate::{auth, peers};
 
 /// Implements `StorageService`.
 #[derive(Debug, Clone)]

@@ -23,7 +23,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tower::{Service, ServiceExt as _};
@@ -97,38 +97,20 @@ where
         let (certificate, service) = (certificate.clone(), service.clone());
         connections.spawn(async move {
             let _place = place;
-            connection(stream, address, certificate, service).await;
+            // Answers are small, and the last piece of one must not wait for an acknowledgement.
+            let _ = stream.set_nodelay(true);
+            let caller = Caller {
+                address,
+                is_encrypted: certificate.is_some(),
+            };
+            let Some(certificate) = certificate else {
+                return requests(stream, caller, service).await;
+            };
+            let handshake = certificate.acceptor().accept(stream);
+            if let Ok(Ok(stream)) = tokio::time::timeout(FIRST_REQUEST, handshake).await {
+                requests(stream, caller, service).await;
+            }
         });
-    }
-}
-
-async fn connection<S, B>(
-    stream: TcpStream,
-    address: SocketAddr,
-    certificate: Option<Arc<Certificate>>,
-    service: S,
-) where
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
-    S::Future: Send + 'static,
-    B: Body + Send + 'static,
-    B::Data: Send,
-    B::Error: Into<Box<dyn Error + Send + Sync>>,
-{
-    // Answers are small, and the last piece of one must not wait for an acknowledgement.
-    let _ = stream.set_nodelay(true);
-    let caller = Caller {
-        address,
-        is_encrypted: certificate.is_some(),
-    };
-    let Some(certificate) = certificate else {
-        return requests(stream, caller, service).await;
-    };
-    let handshake = certificate.acceptor().accept(stream);
-    if let Ok(Ok(stream)) = tokio::time::timeout(FIRST_REQUEST, handshake).await {
-        requests(stream, caller, service).await;
     }
 }
 
@@ -211,6 +193,7 @@ mod tests {
     use rustls_pki_types::pem::PemObject as _;
     use rustls_pki_types::{CertificateDer, ServerName};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
     use tokio_rustls::TlsConnector;
     use tokio_rustls::rustls::crypto::ring::default_provider;
     use tokio_rustls::rustls::{ClientConfig, RootCertStore};

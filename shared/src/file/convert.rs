@@ -8,7 +8,7 @@ use prost_reflect::{
 };
 use trainyard_proto::v1::{FileServer, Job, JobSpec, ManagedFileServer, ParameterSweep, SiteFile};
 
-use super::tree::{Entry, Node, Position, Value};
+use super::tree::{Budget, Entry, Node, Position, Value};
 use super::values::{
     expected_list, expected_object, read_duration, read_enum, read_float, read_integer, read_time,
 };
@@ -65,12 +65,15 @@ where
         file: name,
         root: descriptor.clone(),
         lifted: false,
+        budget: Budget::default(),
         sweep: None,
         with_points: BTreeSet::new(),
         errors: Vec::new(),
         warnings: Vec::new(),
         positions: BTreeMap::from([(String::new(), root.position)]),
     };
+    // The parser has accepted these values.
+    let _ = reader.budget.count_all(root, 0, root.position);
     let dynamic = reader.file(root, &descriptor);
     let Reader {
         lifted,
@@ -118,6 +121,8 @@ struct Reader<'a> {
     root: MessageDescriptor,
     /// Whether the fields of a managed file server are at the root, as in Batch AI.
     lifted: bool,
+    /// Also counts the values that short forms stand for.
+    budget: Budget,
     /// The job's `parameterSweep`.
     sweep: Option<DynamicMessage>,
     /// Paths of the numbers that are written with a decimal point.
@@ -392,6 +397,10 @@ impl Reader<'_> {
         match shorthands::expand(field, node) {
             None => self.single(node, &field.kind(), path),
             Some(Ok(expanded)) => {
+                if let Err(error) = self.budget.count_all(&expanded.node, 0, node.position) {
+                    self.error(error.position, path, error.message);
+                    return None;
+                }
                 if let Some(warning) = expanded.warning {
                     self.warning(node.position, path, warning);
                 }

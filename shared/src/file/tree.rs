@@ -88,7 +88,7 @@ impl Budget {
         self.text_bytes += text.len();
         if self.values > Self::MAX_VALUES || self.text_bytes > Self::MAX_TEXT_BYTES {
             let message =
-                "the file is too large at this point, counting the values that aliases refer to"
+                "the file is too large at this point, counting what aliases and short forms stand for"
                     .to_owned();
             return Err(SyntaxError { position, message });
         }

@@ -3,7 +3,9 @@
 use trainyard_shared::file::{Format, MAX_FILE_BYTES, job_file};
 
 /// The start, the piece in which `#` is its number, and the end.
-const SHAPES: [(&str, &str, &str); 16] = [
+const SHAPES: [(&str, &str, &str); 18] = [
+    ("shapes: [", "{},", "]"),
+    ("mounts: [", "a:/#,", "]"),
     ("a: &a [&b [&c [&d [&e [&f [&g [&h [", "[],", "]]]]]]]]"),
     ("[", "a,", "]"),
     ("a: [[", ":,", "]]"),

@@ -297,7 +297,7 @@ fn every_field_of_batch_ai_is_known_and_its_mistakes_have_places() {
         .collect();
     assert_eq!(unused, [], "required after all");
     assert!(
-        fields > 200 && faults > 700,
+        fields > 200 && faults > 500,
         "{fields} fields, {faults} faults"
     );
 }

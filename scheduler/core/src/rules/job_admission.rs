@@ -76,13 +76,15 @@ impl Request {
 fn limits(spec: &JobSpec, running_jobs: u32) -> [u64; 4] {
     let constraints = spec.constraints.as_deref();
     let time = constraints.and_then(|constraints| constraints.max_wall_clock_time);
+    let time = time.map_or(DEFAULT_WALL_CLOCK_S, |time| time.seconds);
+    // A job can keep working through its grace time.
+    let grace = constraints.and_then(|constraints| constraints.stop_grace_time);
     [
         match spec.scheduling_priority() {
             SchedulingPriority::Unspecified => SchedulingPriority::Normal as u64,
             priority => priority as u64,
         },
-        time.map_or(DEFAULT_WALL_CLOCK_S, |time| time.seconds)
-            .unsigned_abs(),
+        time.saturating_add(grace.unwrap_or_default().seconds) as u64,
         constraints
             .map_or(0, |constraints| constraints.max_retry_count)
             .into(),

@@ -86,6 +86,18 @@ fn a_user_undoes_only_their_own_decisions() {
 }
 
 #[test]
+fn a_longer_grace_time_does_not_extend_an_operators_time_limit() {
+    let mut w = site();
+    change(&mut w, "olga", time(60)).unwrap();
+    let grace = JobChange {
+        stop_grace_time: time(600).max_wall_clock_time,
+        ..action(JobAction::Update)
+    };
+    let refusal = change(&mut w, "ann", grace).unwrap_err();
+    assert!(refusal.contains("lowered the time limit"), "{refusal}");
+}
+
+#[test]
 fn a_retry_does_not_end_an_operators_hold() {
     let mut w = site();
     change(&mut w, "olga", action(JobAction::Hold)).unwrap();

@@ -101,6 +101,8 @@ impl Runner {
             .await?
         {
             Ok(()) | Err(JobFilesError::Missing(_)) => return Ok(()),
+            // The image may have the directory. The container's start decides.
+            Err(_) if !on_volume && !self.assignment.image.is_empty() => return Ok(()),
             Err(error) => error,
         };
         let path = &layout.work_dir;

@@ -54,6 +54,10 @@ impl AttachRequest {
         sandbox.enter(&self.user)?;
         let mut directories = self.directories.clone();
         directories.extend(self.views.iter().map(|view| UserPath::from(&view.target)));
+        // The image may have a directory that the host denies, such as `/root`.
+        let denied = Binds::open(&self.user, self.replaceable.as_slice()).err();
+        let count = directories.len();
+        directories.retain(|path| denied.is_none() || Some(path) != self.replaceable.as_ref());
         let mut binds = Binds::open(&self.user, &directories)?;
         let mut writable = Vec::new();
         for (source, target) in self.writable.iter().filter(|(source, _)| source.is_dir()) {
@@ -92,6 +96,8 @@ impl AttachRequest {
             && has_files(&self.user, directory)?
         {
             binds.remove(directory);
+        } else if let Some(error) = denied.filter(|_| directories.len() < count) {
+            return Err(error);
         }
         binds.prepend(writable);
         let root = beneath::open_root("/".as_ref())?;

@@ -43,8 +43,8 @@ fn an_image_that_root_has_built_works_for_each_user() {
     set_mode(&private, 0o700);
     let program = format!("/root/env/tool={}", private.display());
     let image = Image::make("root", &[TOOLS, &[&program]].concat(), &[]);
-    let line = "/root/env/tool $UID >>/root/env/cache; cat /root/env/cache";
-    let job = in_image(JobFile::custom(line), &image.0);
+    let line = "./tool $UID >>cache; cat cache";
+    let job = in_image(JobFile::custom(line), &image.0).set("workingDirectory", "/root/env".into());
     assert_eq!(site.succeed("ann", "first", &job), "61001\n");
     assert_eq!(site.succeed("bob", "second", &job), "61002\n");
     assert_eq!(owner_and_mode(&site.cluster.logs()).0, 0);

@@ -19,6 +19,7 @@ use trainyard_shared::text::hex;
 
 /// Twice what the clients send.
 const MAX_BYTES: u64 = 2 << 30;
+const WRONG_FORMAT: &str = "send a tar archive without compression and without sparse files";
 const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Parser)]
@@ -86,7 +87,12 @@ impl Unpack {
         let mut directories = Vec::new();
         // The crate refuses to write through links that lead outside, but only skips these.
         for entry in tar::Archive::new(&copy).entries_with_seek()? {
-            let entry = entry?;
+            let mut entry = entry.map_err(|_| io::Error::other(WRONG_FORMAT))?;
+            // The crate would unpack the map of such a file as its content.
+            let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
+            if records.any(|record| record.key_bytes().starts_with(b"GNU.sparse.")) {
+                return Err(io::Error::other(WRONG_FORMAT));
+            }
             let path = entry.path()?.into_owned();
             if entry.header().entry_type().is_dir() {
                 let time = UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime()?));
@@ -219,6 +225,24 @@ mod tests {
                 mode,
                 "{entries:?}"
             );
+        }
+    }
+
+    #[test]
+    fn compressed_and_sparse_archives_are_refused() {
+        for option in ["--gzip", "--sparse"] {
+            let root = tempfile::tempdir().unwrap();
+            let mut unpack = packed(root.path(), &[]);
+            File::create(root.path().join("holes"))
+                .unwrap()
+                .set_len(1 << 20)
+                .unwrap();
+            let mut tar = std::process::Command::new("tar");
+            tar.args(["--format=pax", option, "-cf", "archive", "holes"]);
+            assert!(tar.current_dir(&root).status().unwrap().success());
+            let bytes = fs::read(&unpack.archive).unwrap();
+            unpack.sha256 = hex::encode(ring::digest::digest(&SHA256, &bytes).as_ref());
+            assert_eq!(unpack.run().unwrap_err().to_string(), WRONG_FORMAT);
         }
     }
 

@@ -1,12 +1,14 @@
 //! Adds what a job takes from its user to the node's variables: the submitter's environment, or
 //! else the account's login `PATH`.
 
+use std::path::Path;
+
 use ring::digest::{SHA256, digest};
 use trainyard_proto::v1::JobSpec;
 use trainyard_shared::text::hex;
 
 use super::conflicts::contradicts;
-use super::environment::Environment;
+use super::environment::{Environment, expand};
 use super::facts::NodeFacts;
 
 /// These describe the job's account and directories, which may differ from the submitter's.
@@ -50,6 +52,16 @@ pub(super) fn add(environment: &mut Environment, spec: &JobSpec, facts: &NodeFac
         if facts.image.is_none() || !environment.contains_key(name) {
             environment.insert(name.to_owned(), value.to_owned());
         }
+    }
+    // The copies of a project's programs come before their originals.
+    if let Some(context) = spec.context.as_ref().filter(|_| spec.inherit_environment) {
+        let copy = expand(&spec.working_directory, environment);
+        let path = environment.entry("PATH".to_owned()).or_default();
+        let with_copy = |entry: &str| match Path::new(entry).strip_prefix(&context.directory) {
+            Ok(rest) if rest.is_relative() => format!("{copy}/{}:{entry}", rest.display()),
+            _ => entry.to_owned(),
+        };
+        *path = Vec::from_iter(path.split(':').map(with_copy)).join(":");
     }
     if let Some(login) = &facts.site.login_path {
         // Profiles skip this directory until it exists, and the job preparation may create it.

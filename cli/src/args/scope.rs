@@ -77,7 +77,7 @@ pub(crate) fn selected_workspace(arg: &WorkspaceArg) -> Result<Option<String>, E
 }
 
 /// The experiment that `-e` names, or the default one of the workspace.
-fn selected_experiment(arg: &ExperimentArg) -> Result<Option<String>, Error> {
+pub(crate) fn selected_experiment(arg: &ExperimentArg) -> Result<Option<String>, Error> {
     match &arg.experiment {
         Some(name) => Ok(Some(name.clone())),
         None => defaults::experiment(arg.workspace.workspace.as_deref()),
@@ -112,6 +112,9 @@ pub(crate) async fn or_only_workspace(
     }
     Ok(arg.clone())
 }
+
+/// The experiment of a new job if none is selected.
+pub(crate) const DEFAULT_EXPERIMENT: &str = "runs";
 
 /// The experiment that `-w -e` name; required.
 pub(crate) fn experiment(arg: &ExperimentArg) -> Result<ExperimentName, Error> {

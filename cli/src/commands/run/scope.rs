@@ -13,12 +13,12 @@ use crate::api::Api;
 use crate::api::errors::missing_reader;
 use crate::args::WorkspaceArg;
 use crate::args::defaults::{self, Key};
-use crate::args::scope::{cluster_name, experiment_name, selected_workspace, workspace_name};
+use crate::args::scope::{
+    DEFAULT_EXPERIMENT, cluster_name, experiment_name, selected_workspace, workspace_name,
+};
 use crate::error::Error;
 use crate::output::text::last_segment;
 
-/// The default experiment.
-const EXPERIMENT: &str = "runs";
 /// How many candidates an error lists.
 const MAX_NAMES: usize = 8;
 
@@ -111,7 +111,7 @@ pub(super) async fn experiment(
         Some(name) => Some(name.clone()),
         None => defaults::experiment(Some(workspace.id()))?,
     };
-    let name = experiment_name(&within, named.as_deref().unwrap_or(EXPERIMENT))?;
+    let name = experiment_name(&within, named.as_deref().unwrap_or(DEFAULT_EXPERIMENT))?;
     // One that exists is left as it is.
     let request = CreateExperimentRequest {
         parent: name.parent().to_string(),

@@ -117,7 +117,7 @@ fn here_gives_each_node_and_attempt_the_callers_directory_and_hidden_environment
     let site = Cluster::builder().nodes(2).start().unwrap();
     site.open_workspace(2).unwrap();
     let project = site.open_folder("my $project").unwrap();
-    let line = r#"echo "$TRAINYARD_NODE $MINE $SET" >>seen"#;
+    let line = r#"echo "$TRAINYARD_NODE $MINE $SET" >>seen; until [ $(($(wc -l <seen) % 2)) = 0 ]; do sleep 0.1; done; [ $(wc -l <seen) = 4 ]"#;
     let flags = [
         "-n",
         "j",
@@ -136,10 +136,7 @@ fn here_gives_each_node_and_attempt_the_callers_directory_and_hidden_environment
         ("SET", "shell"),
         ("TRAINYARD_NODE", "login"),
     ]);
-    trainyard_e2e::cluster::run(command)
-        .unwrap()
-        .success()
-        .unwrap();
+    assert_eq!(trainyard_e2e::cluster::run(command).unwrap().status, 1);
     site.command(in_experiment(&["job", "retry"], &["-n", "j"]))
         .unwrap();
     assert_eq!(site.wait("j").unwrap(), 0);
@@ -196,4 +193,29 @@ fn identical_contexts_are_submitted_at_once() {
             "20000000\n"
         );
     }
+}
+
+#[test]
+fn a_printed_job_is_submitted_again_and_runs_the_copy_of_a_program_on_the_path() {
+    let site = Cluster::builder().start().unwrap();
+    site.open_workspace(1).unwrap();
+    site.command(["run", "true"]).unwrap();
+    let project = site.open_folder("project").unwrap();
+    std::fs::copy("/bin/true", project.join("mine")).unwrap();
+    let file = site.command([
+        "run",
+        "--dry-run",
+        "--here",
+        "--context=project",
+        "command -v mine",
+    ]);
+    let file = site.write("job.yaml", &file.unwrap()).unwrap();
+    let mut create = site.raw_command().unwrap();
+    create.args(["job", "create", "-n", "j", "--follow", "-f", &file]);
+    create.env("PATH", format!("{}:/usr/bin:/bin", project.display()));
+    let found = trainyard_e2e::cluster::run(create)
+        .unwrap()
+        .success()
+        .unwrap();
+    assert!(found.ends_with("/context/mine\n"), "{found}");
 }

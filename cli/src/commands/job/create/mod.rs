@@ -34,8 +34,8 @@ use super::wait::wait_for;
 use crate::api::Api;
 use crate::args::Format;
 use crate::args::defaults::{self, Key};
-use crate::args::job_name::{NameArg, flags, name_dependencies};
-use crate::args::scope::references_to_clusters;
+use crate::args::job_name::{NameArg, flags, name_dependencies, with_workspace};
+use crate::args::scope::{DEFAULT_EXPERIMENT, references_to_clusters, selected_experiment};
 use crate::context::Context;
 use crate::context_dir::ContextArgs;
 use crate::error::Error;
@@ -156,7 +156,12 @@ impl Submission {
     }
 }
 
-pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<u8, Error> {
+pub(super) async fn run(context: &Context, mut args: CreateArgs) -> Result<u8, Error> {
+    if args.name.resolve().is_err() {
+        let within = &mut args.name.experiment;
+        within.experiment = selected_experiment(within)?.or(Some(DEFAULT_EXPERIMENT.to_owned()));
+        *within = with_workspace(context, within).await?;
+    }
     let name = args.name.resolve()?;
     let mut parsed = Source::read(&args.file)?.parse::<JobSpec>()?;
     let mut wanted = complete(&mut parsed, &name, &args)?;

@@ -45,7 +45,8 @@ pub(super) fn expand(field: &FieldDescriptor, node: &Node) -> Option<Result<Expa
         }
         (Kind::Uint32, Value::Text(text) | Value::Number(text))
             if field.json_name().contains("GB")
-                && number(text).is_none_or(|count| count.fract() != 0.0) =>
+                && (matches!(node.value, Value::Text(_))
+                    || number(text).is_none_or(|count| count.fract() != 0.0)) =>
         {
             let count = size::parse_gigabytes(text).map_err(|error| error.to_string());
             Some(count.map(|count| {

@@ -81,7 +81,8 @@ class Copies(Project):
                 self.assertRegex(command("run", "--dry-run", "--context", ".", "true").stderr, "torn.pt (changed|is changing)")
                 self.assertRaisesRegex((TrainyardError, UserWarning), "torn.pt", self.client.dry_run, "true", context=".")
                 write({".trainyardignore": "*.pt"})
-                self.assertEqual(command("run", "--dry-run", "--context", ".", "true").stderr, "")
+                said = command("run", "--dry-run", "--context", ".", "true").stderr
+                self.assertEqual(said, "trainyard: not sent: done.pt, paused.pt, torn.pt\n")
                 self.client.dry_run("true", context=".")
             finally:
                 writer.kill()

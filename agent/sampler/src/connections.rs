@@ -3,14 +3,18 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::Path;
 
 use rustix::net::{AddressFamily, SocketType, netlink, socket};
 
 /// A connection is active if it has carried data within this time, which is longer than that
 /// between two samples.
 const ACTIVE_MS: u32 = 60_000;
-/// Most connections of a process.
+/// Most connections of a process whose bytes are reported, and whose ends are.
 const CONNECTIONS_MAX: usize = 64;
+const ENDS_MAX: usize = 256;
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// `NLM_F_REQUEST | NLM_F_DUMP`.
@@ -20,15 +24,26 @@ const INET_DIAG_INFO: u16 = 2;
 const STATES: u32 = !(1 << 6 | 1 << 10);
 const REQUEST_BYTES: u32 = 72;
 /// Offsets in a response.
+const FAMILY: usize = 16;
+/// The port and the address of the local end, and of the remote end.
+const ENDS: [(usize, usize); 2] = [(20, 24), (22, 40)];
 const INODE: usize = 84;
 const ATTRIBUTES: usize = 88;
 /// Offsets in `tcp_info`, for sending and for receiving.
 const LAST_DATA: [usize; 2] = [44, 52];
 const BYTES: [usize; 2] = [120, 128];
 
-/// The bytes that the host's active connections have carried, by the inodes of their sockets.
+/// The host's connections, by the inodes of their sockets.
 #[derive(Debug, Default)]
-pub(crate) struct Connections(BTreeMap<u32, u64>);
+pub(crate) struct Connections(BTreeMap<u32, Connection>);
+
+#[derive(Debug)]
+struct Connection {
+    /// Hashes of the local and the remote end. The peer finds the same two, exchanged.
+    ends: [u64; 2],
+    /// What it has carried, if it is active.
+    bytes: Option<u64>,
+}
 
 impl Connections {
     /// Empty if the kernel does not tell.
@@ -40,18 +55,27 @@ impl Connections {
         found
     }
 
-    /// The largest connections of a process.
-    pub(crate) fn of(&self, pid: i32) -> BTreeMap<u32, u64> {
+    /// The bytes of the largest active connections of a process, and its ends of all connections.
+    pub(crate) fn of(&self, pid: i32) -> (BTreeMap<u32, u64>, Vec<u64>) {
         let files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter();
         let own = files.flatten().filter_map(|file| {
-            let link = std::fs::read_link(file.ok()?.path()).ok()?;
-            let inode = link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?;
-            let inode = inode.parse().ok()?;
-            Some((inode, *self.0.get(&inode)?))
+            self.0
+                .get_key_value(&socket_inode(&file.ok()?.path().read_link().ok()?)?)
         });
-        let mut own: Vec<(u32, u64)> = own.collect();
-        own.sort_by_key(|(_, bytes)| Reverse(*bytes));
-        own.into_iter().take(CONNECTIONS_MAX).collect()
+        let mut own: Vec<(&u32, &Connection)> = own.collect();
+        own.sort_by_key(|(_, connection)| Reverse(connection.bytes));
+        let active = own
+            .iter()
+            .filter_map(|(inode, connection)| Some((**inode, connection.bytes?)));
+        let ends = own.iter().map(|(_, connection)| connection.ends[0]);
+        (
+            active.take(CONNECTIONS_MAX).collect(),
+            ends.take(ENDS_MAX).collect(),
+        )
+    }
+
+    pub(crate) fn remote_end(&self, inode: u32) -> Option<u64> {
+        Some(self.0.get(&inode)?.ends[1])
     }
 
     fn add(&mut self, family: AddressFamily) -> Option<()> {
@@ -85,15 +109,46 @@ impl Connections {
                 if field(message, 4).map(u16::from_ne_bytes)? != SOCK_DIAG_BY_FAMILY {
                     return Some(());
                 }
-                self.0.extend(active(message));
+                self.0.extend(connection(message));
                 rest = rest.get(message.len().next_multiple_of(4)..)?;
             }
         }
     }
 }
 
-/// The inode and the bytes of the connection in a response, if it is active.
-fn active(message: &[u8]) -> Option<(u32, u64)> {
+/// `link`: the target of a descriptor in `/proc`.
+pub(crate) fn socket_inode(link: &Path) -> Option<u32> {
+    link.to_str()?
+        .strip_prefix("socket:[")?
+        .strip_suffix(']')?
+        .parse()
+        .ok()
+}
+
+/// The connection in a response, with its inode.
+fn connection(message: &[u8]) -> Option<(u32, Connection)> {
+    let is_v4 = u16::from(*message.get(FAMILY)?) == AddressFamily::INET.as_raw();
+    let [local, remote] = ENDS.map(|(port, at)| {
+        let address = if is_v4 {
+            IpAddr::from(field::<4>(message, at)?)
+        } else {
+            Ipv6Addr::from(field::<16>(message, at)?).to_canonical()
+        };
+        Some((address, field::<2>(message, port)?))
+    });
+    let ends = [(local?, remote?), (remote?, local?)].map(|pair| {
+        let mut hasher = DefaultHasher::new();
+        pair.hash(&mut hasher);
+        hasher.finish()
+    });
+    let bytes = active_bytes(message);
+    Some((
+        field(message, INODE).map(u32::from_ne_bytes)?,
+        Connection { ends, bytes },
+    ))
+}
+
+fn active_bytes(message: &[u8]) -> Option<u64> {
     let mut attribute = message.get(ATTRIBUTES..)?;
     while field(attribute, 2).map(u16::from_ne_bytes)? != INET_DIAG_INFO {
         let length = usize::from(field(attribute, 0).map(u16::from_ne_bytes)?);
@@ -102,8 +157,7 @@ fn active(message: &[u8]) -> Option<(u32, u64)> {
     let info = attribute.get(4..)?;
     let [sent_ms, received_ms] = LAST_DATA.map(|at| field(info, at).map(u32::from_ne_bytes));
     let [sent, received] = BYTES.map(|at| field(info, at).map(u64::from_ne_bytes));
-    let inode = field(message, INODE).map(u32::from_ne_bytes)?;
-    (sent_ms?.min(received_ms?) < ACTIVE_MS).then_some((inode, sent?.saturating_add(received?)))
+    (sent_ms?.min(received_ms?) < ACTIVE_MS).then_some(sent?.saturating_add(received?))
 }
 
 fn field<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {

@@ -6,12 +6,11 @@
 //! process. See [`trainyard_shared::job::samples`] for its input and output.
 
 mod bash;
+mod blocked;
 mod connections;
 mod memory;
 mod objects;
 mod python;
-mod reach;
-mod unseen;
 mod waits;
 
 use std::io::{self, Write};
@@ -110,17 +109,16 @@ fn sample(target: &Target, connections: &Connections, following: Duration) -> Sa
     let spinning = waits::spinning(pid, &target.busy_threads);
     let computes = is_busy(target) && !spinning.contains_key(&pid);
     let following = if computes { following } else { Duration::ZERO };
-    let (python, other_is_pausing, error) = match target
-        .is_python
-        .then(|| python::read(pid, spinning.contains_key(&pid), following))
-    {
-        Some(Ok((python, is_pausing))) => (Some(python), is_pausing, String::new()),
-        Some(Err(error)) => (None, false, error),
-        None => (None, false, String::new()),
-    };
+    let (python, other_is_pausing, error) =
+        match target.is_python.then(|| python::read(pid, following)) {
+            Some(Ok((python, is_pausing))) => (Some(python), is_pausing, String::new()),
+            Some(Err(error)) => (None, false, error),
+            None => (None, false, String::new()),
+        };
     let is_pausing = python
         .as_ref()
         .is_some_and(|python| python::is_pausing(&python.frames));
+    let (transferred, sockets) = connections.of(pid);
     Sample {
         pid,
         python,
@@ -132,6 +130,8 @@ fn sample(target: &Target, connections: &Connections, following: Duration) -> Sa
         } else {
             Default::default()
         },
-        connections: connections.of(pid),
+        waits: blocked::threads(pid, connections),
+        sockets,
+        connections: transferred,
     }
 }

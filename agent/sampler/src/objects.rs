@@ -6,12 +6,9 @@
 
 use std::hash::{DefaultHasher, Hash};
 
-use trainyard_shared::job::samples::frame;
-use trainyard_shared::job::stall::is_user_frame;
-
 use crate::memory::Memory;
 
-/// The fields of every object, of a type, of a module, of a cell, of a method and of a dictionary.
+/// The fields of every object, of a type, of a module and of a dictionary.
 const TYPE: i64 = 8;
 const SIZE: i64 = 16;
 const ITEMS: i64 = 24;
@@ -19,49 +16,19 @@ const TYPE_NAME: i64 = 24;
 const TYPE_FLAGS: i64 = 168;
 const TYPE_DICT_OFFSET: i64 = 288;
 const MODULE_DICT: i64 = 16;
-const CELL_VALUE: i64 = 16;
-const METHOD_SELF: i64 = 24;
 const DICT_KEYS: i64 = 32;
 const DICT_VALUES: i64 = 40;
 /// Flags of a type.
 const INLINE_VALUES: u64 = 1 << 2;
 const MANAGED_DICT: u64 = 1 << 4;
-const HEAP_TYPE: u64 = 1 << 9;
 const INTEGER: u64 = 1 << 24;
 const LIST: u64 = 1 << 25;
 const TUPLE: u64 = 1 << 26;
 const STRING: u64 = 1 << 28;
 const DICT: u64 = 1 << 29;
-const CLASS: u64 = 1 << 31;
 /// Most variables of a script or an object, and most items of a container.
 const VARIABLES_MAX: u64 = 1_024;
 const ITEMS_MAX: u64 = 16;
-/// Most bytes of the path of a module.
-const PATH_MAX: u64 = 512;
-/// Starts of the names of types that cannot be read, but are constant, or show their use in their
-/// length or the kernel's counters.
-const PASSIVE: [&str; 7] = [
-    "_thread.",
-    "_io.",
-    "_abc.",
-    "collections.",
-    "socket\0",
-    "PosixPath\0",
-    "re.Pattern",
-];
-/// Starts of the names of built-in types that advance without a change in any variable.
-const ITERATORS: [&str; 10] = [
-    "generator",
-    "coroutine",
-    "itertools.",
-    "enumerate",
-    "zip\0",
-    "map\0",
-    "list_iter",
-    "tuple_iter",
-    "range_iter",
-    "dict_",
-];
 
 /// The objects of one interpreter.
 #[derive(Debug, Clone, Copy)]
@@ -153,66 +120,6 @@ impl Objects {
         Some(())
     }
 
-    /// The first items of a container, the attributes of an instance or a class, the closure of a
-    /// function, or the variables of a module. `None`: the object has a state that cannot be read.
-    pub(crate) fn parts(self, object: u64, most: u64) -> Option<Vec<u64>> {
-        // An attribute that is not set has no object.
-        let flags = self.flags(object).unwrap_or(0);
-        let field = |offset| Some(vec![self.memory.word(object, offset)?]);
-        if flags & DICT != 0
-            && let Some(variables) = self.module_variables(object)
-        {
-            Some(variables)
-        } else if flags & (LIST | TUPLE | DICT) != 0 {
-            self.items(object, flags, most)
-        } else if self.has_type(object, &["module\0"]) {
-            field(MODULE_DICT)
-        } else if self.has_type(object, &["function\0"]) {
-            let (closure, globals) = if self.minor >= 10 { (72, 16) } else { (48, 24) };
-            Some([field(closure)?, field(globals)?].concat())
-        } else if self.has_type(object, &["cell\0"]) {
-            field(CELL_VALUE)
-        } else if self.has_type(object, &["method\0"]) {
-            field(METHOD_SELF)
-        } else if flags & CLASS != 0 {
-            Some(self.attributes(object).unwrap_or_default())
-        } else if self.has_type(object, &ITERATORS) {
-            None
-        } else if flags & HEAP_TYPE == 0 || self.has_type(object, &PASSIVE) {
-            Some(Vec::new())
-        } else {
-            self.attributes(object)
-        }
-    }
-
-    /// The variables in the dictionary of a module that the user wrote. The script's are read
-    /// anyway, and a library's are shared with its monitoring threads, so both have none here.
-    /// `None`: the dictionary is not that of a module.
-    fn module_variables(self, dict: u64) -> Option<Vec<u64>> {
-        let first = self.entries(dict, ITEMS_MAX)?;
-        let (_, name) = first
-            .first()
-            .filter(|(key, _)| self.is_text(*key, "__name__"))?;
-        let file = first.iter().find(|(key, _)| self.is_text(*key, "__file__"));
-        let path = file.map(|(_, path)| self.text_start(*path, PATH_MAX));
-        if self.is_text(*name, "__main__")
-            || !path.is_some_and(|path| is_user_frame(&frame("", &path, 0)))
-        {
-            return Some(Vec::new());
-        }
-        let variables = self.entries(dict, VARIABLES_MAX)?.into_iter();
-        let own = variables.filter(|(key, _)| self.text_start(*key, 2) != "__");
-        Some(own.map(|(_, value)| value).collect())
-    }
-
-    /// The first bytes of an ASCII text.
-    fn text_start(self, object: u64, most: u64) -> String {
-        let start = if self.minor >= 12 { 40 } else { 48 };
-        let length = self.memory.word(object, SIZE).unwrap_or(0).min(most);
-        let bytes = (0..length.cast_signed()).map_while(|at| self.memory.byte(object, start + at));
-        bytes.map(char::from).collect()
-    }
-
     /// The values of the attributes of an instance.
     pub(crate) fn attributes(self, object: u64) -> Option<Vec<u64>> {
         let (memory, flags) = (self.memory, self.flags(object)?);
@@ -243,19 +150,6 @@ impl Objects {
             _ => return values_of(dict),
         };
         self.words(values, count?.into())
-    }
-
-    /// Whether the name of the object's type starts with one of these texts, of at most 12 bytes.
-    pub(crate) fn has_type(self, object: u64, names: &[&str]) -> bool {
-        self.type_name(object)
-            .is_some_and(|name| is_among(&name, names))
-    }
-
-    /// The value of a float.
-    pub(crate) fn float(self, object: u64) -> Option<f64> {
-        let bits = self.memory.word(object, SIZE)?;
-        self.has_type(object, &["float\0"])
-            .then(|| f64::from_bits(bits))
     }
 
     fn type_name(self, object: u64) -> Option<[u8; 12]> {

@@ -7,14 +7,10 @@ use std::time::{Duration, Instant};
 use py_spy::config::LockingStrategy;
 use py_spy::{Config, Frame, PythonSpy, StackTrace};
 use trainyard_shared::job::samples::{Python, frame};
-use trainyard_shared::job::stall::{
-    DATA_LOADER_FRAME, WORKER_FRAME, is_user_frame, library_frames,
-};
+use trainyard_shared::job::stall::{is_user_frame, library_frames};
 
 use crate::memory::Memory;
 use crate::objects::Objects;
-use crate::reach::Reach;
-use crate::unseen;
 
 /// The process is not paused, so a read can fail while it runs.
 const TRIES: usize = 5;
@@ -38,12 +34,12 @@ const WAITING: [&str; 7] = [
     "(python/multiprocessing/synchronize.py",
 ];
 
-/// `spins`: the main thread polls for a GPU or for other ranks. Keeps reading the main thread for
-/// at most `following`. Also returns whether another thread [pauses](is_pausing).
+/// Keeps reading the main thread for at most `following`. Also returns whether another thread
+/// [pauses](is_pausing).
 ///
 /// # Errors
 /// Why the process cannot be read.
-pub(crate) fn read(pid: i32, spins: bool, following: Duration) -> Result<(Python, bool), String> {
+pub(crate) fn read(pid: i32, following: Duration) -> Result<(Python, bool), String> {
     let config = Config {
         blocking: LockingStrategy::NonBlocking,
         dump_locals: 1,
@@ -74,26 +70,15 @@ pub(crate) fn read(pid: i32, spins: bool, following: Duration) -> Result<(Python
     for thread in threads.iter().take(THREADS_MAX) {
         let frames: Vec<String> = thread.frames.iter().take(FRAMES_MAX).map(shown).collect();
         other_is_pausing |= is_pausing(&frames);
-        hash_thread(objects, thread, &mut others);
+        if !awaits_event(&frames) {
+            hash_thread(objects, thread, &mut others);
+        }
     }
     let script = script.unwrap_or_default();
     let frames: Vec<String> = main.frames.iter().take(FRAMES_MAX).map(shown).collect();
-    // The objects matter only for a loop that sleeps, and a node can have a hundred workers.
-    let loads_data = frames
-        .iter()
-        .any(|frame| frame.contains(DATA_LOADER_FRAME) || frame.starts_with(WORKER_FRAME));
-    let reach = if spins || loads_data && !is_own_loop(&frames) {
-        Reach::default()
-    } else {
-        Reach::of(objects, variables(&main, &frames, &script))
-    };
     let python = Python {
-        unseen: is_own_loop(&frames)
-            .then(|| unseen::among(objects, &reach, &frames))
-            .flatten(),
         frames,
         main_state,
-        object_state: reach.state,
         other_state: others.finish(),
         rank: rank(objects, &main, &script),
         next_states: main_state.map_or_else(Vec::new, |_| follow(&mut spy, objects, following)),
@@ -133,31 +118,11 @@ pub(crate) fn is_pausing(frames: &[String]) -> bool {
     }
 }
 
-/// Whether the main thread is in the user's code or pauses for it, as opposed to waiting inside a
-/// library.
-fn is_own_loop(frames: &[String]) -> bool {
-    library_frames(frames).is_empty() || is_pausing(frames)
-}
-
-/// The variables of the user's code, innermost first, and the objects whose methods it has called.
-fn variables(main: &StackTrace, frames: &[String], script: &[(u64, u64)]) -> Vec<u64> {
-    let depth = library_frames(frames).len();
-    let locals = main
-        .frames
-        .iter()
-        .zip(frames)
-        .enumerate()
-        .flat_map(|(at, (frame, text))| {
-            let is_called = at < depth && !WAITING.iter().any(|file| text.contains(file));
-            let locals = frame.locals.iter().flatten();
-            locals
-                .filter(move |variable| is_user_frame(text) || is_called && variable.name == "self")
-        });
-    let globals = script.iter().map(|(_, value)| *value);
-    locals
-        .map(|variable| variable.addr as u64)
-        .chain(globals)
-        .collect()
+/// A monitor, such as tqdm's, notes the time whenever its event times out.
+fn awaits_event(frames: &[String]) -> bool {
+    frames
+        .get(1)
+        .is_some_and(|caller| caller.contains("wait (python/threading.py"))
 }
 
 fn shown(of: &Frame) -> String {

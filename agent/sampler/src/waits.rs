@@ -17,7 +17,7 @@ use crate::memory::Memory;
 /// interruptions.
 const LOOKS: usize = 12;
 const LOOK_INTERVAL: Duration = Duration::from_millis(3);
-const SEIZE_TRIES: usize = 50;
+const SEIZE_TRIES: usize = 5;
 /// Most threads of a process that are interrupted, and whose sleep is read.
 const THREADS_MAX: usize = 8;
 const SLEEPERS_MAX: usize = 512;
@@ -47,13 +47,6 @@ const SPINNING: [(&str, &[&str]); 3] = [
 ];
 /// Code that both spinning and computing threads call.
 const SHARED: [&str; 5] = ["libc.so", "libc-", "libpthread", "ld-", "[vdso]"];
-/// System calls by which a thread polls.
-const POLLS: &[libc::c_long] = &[
-    libc::SYS_sched_yield,
-    libc::SYS_ppoll,
-    #[cfg(target_arch = "x86_64")]
-    libc::SYS_poll,
-];
 const EPOLL: &[libc::c_long] = &[
     libc::SYS_epoll_pwait,
     #[cfg(target_arch = "x86_64")]
@@ -61,14 +54,14 @@ const EPOLL: &[libc::c_long] = &[
 ];
 
 /// What the kernel shows of a thread that does not run.
-struct Call {
+pub(crate) struct Call {
     /// -1: it is not in a system call.
-    number: libc::c_long,
+    pub(crate) number: libc::c_long,
     /// The arguments, the stack pointer and the instruction pointer.
-    registers: Vec<u64>,
+    pub(crate) registers: Vec<u64>,
 }
 
-fn call(pid: i32, thread: i32) -> Option<Call> {
+pub(crate) fn call(pid: i32, thread: i32) -> Option<Call> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/syscall")).ok()?;
     let mut words = text.split_whitespace();
     let number = words.next()?.parse().ok()?;
@@ -82,12 +75,8 @@ fn call(pid: i32, thread: i32) -> Option<Call> {
 /// The sleeps of the threads other than the main thread. `is_pausing` applies to all of them,
 /// because Python does not always know their IDs.
 pub(crate) fn other_sleeps(pid: i32, is_pausing: bool) -> BTreeMap<i32, Sleep> {
-    let entries = std::fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten();
-    let ids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let others = ids.filter(|id| *id != pid).take(SLEEPERS_MAX);
-    others
+    thread_ids(pid)
+        .filter(|id| *id != pid)
         .filter_map(|id| Some((id, sleep(pid, id, is_pausing)?)))
         .collect()
 }
@@ -137,7 +126,8 @@ pub(crate) fn sleep(pid: i32, thread: i32, is_pausing: bool) -> Option<Sleep> {
     length.map(Sleep::Length)
 }
 
-/// Those of the threads that spin, and where.
+/// Those of the threads that no look finds computing. A look in shared code shows nothing: a
+/// driver that spins spends much of its time reading the clock.
 pub(crate) fn spinning(pid: i32, threads: &[i32]) -> BTreeMap<i32, String> {
     // More busy threads than that compute.
     if threads.is_empty() || threads.len() > THREADS_MAX {
@@ -146,25 +136,26 @@ pub(crate) fn spinning(pid: i32, threads: &[i32]) -> BTreeMap<i32, String> {
     let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
     let libraries: Vec<_> = maps.lines().filter_map(library).collect();
     let spins_in = |thread: i32| {
-        let mut waits = Vec::new();
+        let mut found = None;
         for _ in 0..LOOKS {
-            let call = interrupt(pid, thread)?;
+            std::thread::sleep(LOOK_INTERVAL);
+            let Some(call) = interrupt(pid, thread) else {
+                continue;
+            };
             let address = call.registers.last()?;
             let (_, name) = libraries
                 .iter()
                 .find(|(range, _)| range.contains(address))?;
             let is_among = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
             if let Some((place, _)) = SPINNING.iter().find(|(_, starts)| is_among(starts)) {
-                waits.insert(0, *place);
-            } else if POLLS.contains(&call.number) || EPOLL.contains(&call.number) {
-                waits.push("a polling system call");
-            } else if !is_among(&SHARED) {
+                found = Some(*place);
+            } else if is_among(&SHARED) {
+                found.get_or_insert("");
+            } else {
                 return None;
             }
-            std::thread::sleep(LOOK_INTERVAL);
         }
-        let place = waits.first().filter(|_| waits.len() * 3 >= LOOKS)?;
-        Some((thread, (*place).to_owned()))
+        Some((thread, found?.to_owned()))
     };
     threads.iter().copied().filter_map(spins_in).collect()
 }
@@ -180,12 +171,12 @@ fn library(line: &str) -> Option<(Range<u64>, &str)> {
     Some((address(start)?..address(end)?, name))
 }
 
-fn state(pid: i32, thread: i32) -> Option<char> {
+pub(crate) fn state(pid: i32, thread: i32) -> Option<char> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next()
 }
 
-/// Where a running thread is. `None` if it sleeps, as a spinning thread never does.
+/// Where a running thread is. `None` if it sleeps.
 fn interrupt(pid: i32, thread: i32) -> Option<Call> {
     let id = Pid::from_raw(thread);
     // Another sampler may have the thread for a moment, as when a user asks for stacks.
@@ -215,4 +206,12 @@ fn interrupt(pid: i32, thread: i32) -> Option<Call> {
         Err(_) => std::process::exit(1),
     }
     found
+}
+
+pub(crate) fn thread_ids(pid: i32) -> impl Iterator<Item = i32> {
+    let entries = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten();
+    let ids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    ids.take(SLEEPERS_MAX)
 }

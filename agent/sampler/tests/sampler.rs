@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use trainyard_shared::job::samples::{Request, Sample, Sleep, Target, Unseen};
+use trainyard_shared::job::samples::{Request, Sample, Sleep, Target, Wait};
 
 /// A process that prints a line whenever it is ready for a sample.
 struct Script(Child);
@@ -226,48 +226,6 @@ fn a_limit_on_a_wait_is_no_sleep() {
 }
 
 #[test]
-fn the_attributes_of_other_objects_have_a_state_of_their_own() {
-    for python in pythons() {
-        let mut script = Script::start(&python, CHANGES);
-        let state = |script: &Script| {
-            script.settle();
-            script.sample().python.unwrap().object_state
-        };
-        let first = state(&script);
-        assert_eq!(state(&script), first, "{python}");
-        script.resume();
-        assert_ne!(state(&script), first, "{python}");
-    }
-}
-
-#[test]
-fn the_variables_of_the_users_modules_have_a_state_too() {
-    let directory = tempfile::tempdir().unwrap();
-    let module = "count = 1000\ndef step():\n    global count\n    count += 1\n";
-    std::fs::write(directory.path().join("work.py"), module).unwrap();
-    for python in pythons() {
-        for (import, call) in [
-            ("import work", "work.step"),
-            ("from work import step", "step"),
-        ] {
-            let path = directory.path();
-            let text = format!(
-                "import os, sys; sys.path.append({path:?}); {import}\nwhile os.write(1, b'\\n') and os.read(0, 1): {call}()"
-            );
-            let mut script = Script::start(&python, &text);
-            let state = |script: &Script| {
-                script.settle();
-                script.sample().python.unwrap().object_state
-            };
-            let first = state(&script);
-            assert_eq!(state(&script), first, "{python}, {import}");
-            script.resume();
-            assert_ne!(state(&script), first, "{python}, {import}");
-        }
-    }
-}
-
-#[test]
 fn the_pause_of_a_worker_thread_is_a_sleep() {
     for pause in [
         "threading.Event().wait(500)",
@@ -309,73 +267,6 @@ fn the_bytes_of_a_connection_are_counted() {
 }
 
 #[test]
-fn a_loop_may_advance_by_a_time_or_an_array() {
-    for (value, expected) in [
-        ("time.time() + 900", Some(Unseen::Deadline)),
-        ("time.monotonic() + 900", Some(Unseen::Deadline)),
-        ("time.time()", Some(Unseen::Time)),
-        ("datetime.datetime.now()", Some(Unseen::Time)),
-        ("bytearray(8)", Some(Unseen::Array)),
-        ("0.25", None),
-        ("__import__('socket').socketpair()", None),
-        ("__import__('threading').Thread()", None),
-        ("__import__('logging').getLogger('a')", None),
-        ("{'limits': [time.time() + 900]}", Some(Unseen::Deadline)),
-        ("(n for n in range(9))", Some(Unseen::Hidden)),
-        ("list(range(9999))", Some(Unseen::Hidden)),
-        (
-            "type('Native', (), {'__slots__': ['count']})()",
-            Some(Unseen::Hidden),
-        ),
-        ("__import__('threading').Event()", None),
-    ] {
-        let text = format!(
-            "import datetime, time\ndef wait(value): print(); time.sleep(500)\nwait({value})"
-        );
-        for python in pythons() {
-            let script = Script::start(&python, &text);
-            script.settle();
-            assert_eq!(
-                script.sample().python.unwrap().unseen,
-                expected,
-                "{python}: {value}"
-            );
-        }
-    }
-}
-
-#[test]
-fn a_change_deep_inside_an_object_is_seen() {
-    let text = "
-class Wrapper:
-    def __init__(self, inner): self.inner, self.own = inner, self
-    def step(self): self.inner.inner[0]['step'] += 1
-def counter():
-    count = 1000
-    def step(): nonlocal count; count += 1
-    return step
-def of_class(): Wrapper.count += 1
-Wrapper.count, steps = 1000, [Wrapper(Wrapper([{'step': 1000}])).step, counter(), of_class]
-while True:
-    print(); input(); steps[0]()
-    print(); input(); steps[1]()
-    print(); input(); steps[2]()";
-    for python in pythons() {
-        let mut script = Script::start(&python, text);
-        let states = (0..4).map(|_| {
-            script.resume();
-            script.settle();
-            script.sample().python.unwrap().object_state
-        });
-        assert_eq!(
-            states.collect::<std::collections::BTreeSet<_>>().len(),
-            4,
-            "{python}"
-        );
-    }
-}
-
-#[test]
 fn the_sleep_of_another_thread_is_read() {
     let text = "import threading, time; threading.Thread(target=time.sleep, args=[500]).start(); print(); input()";
     for python in pythons() {
@@ -388,5 +279,40 @@ fn the_sleep_of_another_thread_is_read() {
             ),
             "{python}: {sleep:?}"
         );
+    }
+}
+
+#[test]
+fn a_blocked_thread_shows_whether_it_may_wait_for_something_outside() {
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let outside = format!(
+        "create_connection(('127.0.0.1', {}), 500).recv(1)",
+        server.local_addr().unwrap().port()
+    );
+    for (wait, is_inside) in [
+        ("threading.Event().wait()", true),
+        ("threading.Event().wait(500)", true),
+        ("os.read(os.pipe()[0], 1)", true),
+        ("link.recv(1)", true),
+        ("link.settimeout(500); link.recv(1)", true),
+        (&outside, false),
+        ("own.accept()", false),
+        (
+            "file = tempfile.TemporaryFile(); fcntl.flock(file, 2); fcntl.flock(open(f'/dev/fd/{file.fileno()}'), 2)",
+            false,
+        ),
+    ] {
+        let text = format!(
+            "import fcntl, os, tempfile, threading\nfrom socket import *\nown = create_server(('127.0.0.1', 0))\n\
+             link = create_connection(own.getsockname()); peer = own.accept(); print(); {wait}"
+        );
+        let script = Script::start("/usr/bin/python3", &text);
+        script.settle();
+        let sample = script.sample();
+        let found = match &sample.waits[&sample.pid] {
+            Wait::Sockets(ends) => ends.iter().all(|end| sample.sockets.contains(end)),
+            other => *other != Wait::Outside,
+        };
+        assert_eq!(found, is_inside, "{wait}: {sample:?}");
     }
 }

@@ -4,18 +4,7 @@
 //! limit then throttles them all.
 
 use trainyard_proto::v1::{Assignment, JobSpec};
-
-/// Programs that start one process for each GPU.
-const LAUNCHERS: [&str; 8] = [
-    "torchrun",
-    "torch.distributed.run",
-    "torch.distributed.launch",
-    "accelerate",
-    "deepspeed",
-    "horovodrun",
-    "mpirun",
-    "mpiexec",
-];
+use trainyard_shared::job::programs::Program;
 
 /// Programs that do not run their arguments.
 const MENTIONING: [&str; 11] = [
@@ -81,7 +70,12 @@ fn runs_launcher(script: &str) -> bool {
         let words = command.split(|c: char| c.is_whitespace() || "'\"".contains(c));
         let names = words.filter_map(|word| word.rsplit('/').next());
         let mut run = names.take_while(|name| !MENTIONING.contains(name));
-        run.any(|name| LAUNCHERS.contains(&name))
+        run.any(|name| {
+            matches!(
+                Program::of(name),
+                Some(Program::Torchrun | Program::Deepspeed | Program::Mpirun)
+            )
+        })
     })
 }
 

@@ -21,6 +21,7 @@
 //! | 3 | `rules` | what is allowed and what fits: quotas, roles, node classes, leases |
 //! | 4 | `apply` | the commands of the log, which are the only way to change the state |
 //! | 5 | `query` | reads: lists, filters and usage reports |
+//! | 5 | `verdicts` | what follows from a failed attempt, for its job and its nodes |
 //! | 6 | `placement` | which nodes a cluster gets, and which job starts where |
 //! | 7 | `leader` | what the leader keeps in memory for one term: sessions, deadlines, fencing |
 //! | 8 | `explain` | why a job is waiting, and totals for monitoring |
@@ -42,6 +43,7 @@ pub mod placement;
 mod query;
 mod rules;
 mod state;
+mod verdicts;
 
 pub use apply::wrong_state;
 pub use explain::queues::MOST_QUEUED_JOBS;

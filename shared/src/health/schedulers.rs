@@ -60,6 +60,12 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
                 about(),
             );
         }
+        if has_other_state(member, members) {
+            add(Severity::Error,
+format!("the state of {who} differs from that of other schedulers at log index {}", member.digest_index),
+"save a backup, keep a copy of its data directory for a bug report, and rebuild it with `trainyard-scheduler rejoin`".into(),
+about());
+        }
         for notice in &member.notices {
             add(Severity::Notice, notice.clone(), String::new(), Vec::new());
         }
@@ -132,6 +138,18 @@ pub fn of_schedulers(members: &[Member], now: &Timestamp) -> Vec<Finding> {
         );
     }
     found
+}
+
+/// Whether no majority of the comparable digests agrees with this member's. Another release may
+/// compress the state differently.
+fn has_other_state(member: &Member, members: &[Member]) -> bool {
+    let comparable = members.iter().filter(|other| {
+        other.digest_index == member.digest_index && other.version == member.version
+    });
+    let equal = comparable
+        .clone()
+        .filter(|other| other.state_digest == member.state_digest);
+    2 * equal.count() <= comparable.count()
 }
 
 /// The median of these clocks, if more than half of them are within `tolerance_s` of it.

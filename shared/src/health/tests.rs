@@ -24,6 +24,27 @@ fn member(id: u64, role: MemberRole) -> Member {
 }
 
 #[test]
+fn a_scheduler_with_another_state_at_the_same_index_is_named() {
+    let named = |digests: [(u64, u64); 3]| {
+        let members: Vec<Member> = (1..)
+            .zip(digests)
+            .map(|(id, (digest_index, state_digest))| Member {
+                digest_index,
+                state_digest,
+                ..member(id, MemberRole::Leader)
+            })
+            .collect();
+        of_schedulers(&members, &NOW)
+            .into_iter()
+            .flat_map(|found| found.resources)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(named([(9, 1), (9, 2), (9, 1)]), ["members/2"]);
+    assert_eq!(named([(9, 1), (9, 2), (0, 0)]), ["members/1", "members/2"]);
+    assert!(named([(9, 1), (7, 2), (0, 0)]).is_empty());
+}
+
+#[test]
 fn a_healthy_group_has_no_findings() {
     let members = [
         member(1, MemberRole::Leader),

@@ -23,6 +23,7 @@ pub mod memory;
 pub mod mount_options;
 pub mod notifications;
 pub mod oom_kills;
+pub mod programs;
 pub mod progress_signal;
 pub mod remote_storage;
 pub mod samples;

@@ -45,8 +45,13 @@ pub struct Sample {
     pub python: Option<Python>,
     /// Why a Python process cannot be read.
     pub error: String,
-    /// The busy threads that only poll for other ranks or for a GPU, and where they do so.
+    /// The busy threads that were never seen computing, each with the library in which it polls for
+    /// other ranks or for a GPU. That is empty if it was seen only in the C library.
     pub spinning: BTreeMap<i32, String>,
+    /// The threads that are blocked.
+    pub waits: BTreeMap<i32, Wait>,
+    /// Hashes of its ends of TCP connections.
+    pub sockets: Vec<u64>,
     /// The timed sleep of the main thread.
     pub sleep: Option<Sleep>,
     /// The same for the other threads of a Python process, by their IDs.
@@ -67,28 +72,23 @@ pub struct Python {
     /// If the main thread computes: the different values of that hash in the next moments.
     #[serde(default)]
     pub next_states: Vec<u64>,
-    /// Hash of the objects to which the user's variables lead. A monitor may change them too.
-    pub object_state: u64,
-    /// Hash of the frames and variables of the other threads.
+    /// Hash of the frames and variables of the other threads, except those in `Event.wait`.
     pub other_state: u64,
-    /// What may advance a loop of the main thread without changing these hashes.
-    pub unseen: Option<Unseen>,
     /// The rank that the script has in a variable.
     pub rank: Option<u32>,
 }
 
-/// A variable by which a loop may end although its hash stays the same, in ascending order of
-/// weight.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Unseen {
-    /// An object or a module whose state has not been read.
-    Hidden,
-    /// An array, which may change in place.
-    Array,
-    /// A time, which the loop may compare with the clock.
-    Time,
-    /// A time in the future.
-    Deadline,
+/// What a blocked thread waits for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Wait {
+    /// A lock, a child, a pipe, a device, a disk or the end of a sleep.
+    Inside,
+    /// A lock with a timeout, as between two rounds of a monitor.
+    TimedLock,
+    /// TCP connections, by the hashes of their remote ends.
+    Sockets(Vec<u64>),
+    /// Anything else, such as a new client, a locked file or a named pipe.
+    Outside,
 }
 
 /// The time of a sleep, in milliseconds.

@@ -26,6 +26,19 @@ pub const SPINNING_FRAME: &str = "spinning: ";
 pub const DATA_LOADER_FRAME: &str = "(torch/utils/data/dataloader.py:";
 /// Start of the frame of the main loop of such a worker.
 pub const WORKER_FRAME: &str = "_worker_loop (";
+/// Parts of the frames in which a rank waits for other ranks. With NCCL, the wait shows in the next
+/// call that needs a result.
+pub const COLLECTIVES: [&str; 9] = [
+    "distributed_c10d.py",
+    "torch/nn/parallel/",
+    "torch/autograd/",
+    "torch/cuda/",
+    "torch/distributed/",
+    "deepspeed/comm/",
+    "horovod/",
+    "mpi4py/",
+    "multihost_utils.py",
+];
 
 /// Whether a frame such as `load (train.py:4)` is in the user's own code. Only the files of
 /// libraries are named with a directory.

@@ -36,7 +36,7 @@ impl Wish {
     /// Whether it makes something, which must be made once however often it is asked for.
     pub(crate) fn has_request_id(&self) -> bool {
         match self {
-            Wish::SetUp(step) => *step != Step::Level,
+            Wish::SetUp(step) => !matches!(step, Step::Level(_)),
             Wish::Create(..) | Wish::Register(Op::Create { .. }) => true,
             Wish::Read(_)
             | Wish::Terminate(_)

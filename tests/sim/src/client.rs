@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use trainyard_core::RefusalKind;
+use trainyard_core::levels::Level;
 use trainyard_history::records::{Answer as Told, Op};
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
@@ -302,7 +303,8 @@ impl Client {
             let name = format!("{experiment}/jobs/c{}-last", self.index);
             return Some(Wish::Create(name, Box::new(last_spec())));
         }
-        Some(match env.rng.u32(..30) {
+        Some(match env.rng.u32(..31) {
+            30 => Wish::SetUp(setup::Step::Level(Level::NEWEST.number())),
             20.. => Wish::Register(self.register_wish(env)),
             0..8 if self.made < JOBS_MAX => {
                 self.made += 1;

@@ -18,8 +18,8 @@ const WORKSPACES: [&str; 2] = ["workspaces/w", "workspaces/v"];
 /// One thing that is made.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Step {
-    /// The newest feature level.
-    Level,
+    /// A feature level.
+    Level(u32),
     /// A workspace, and what it is guaranteed.
     Workspace(&'static str, u32),
     /// An experiment of a workspace.
@@ -29,8 +29,8 @@ pub(crate) enum Step {
     Cluster(&'static str, u32, bool),
 }
 
-/// All steps, the first one last. `rises`: the history needs the newest feature level, as one with
-/// shared nodes does anyway.
+/// All steps, the first one last. `rises`: the history starts at the feature level of the previous
+/// release, as one with shared nodes does anyway. Clients raise it to the newest during the run.
 pub(crate) fn steps(nodes: u32, shared: bool, rises: bool) -> Vec<Step> {
     let [first, second] = WORKSPACES;
     let of = |workspace, guaranteed| {
@@ -45,7 +45,7 @@ pub(crate) fn steps(nodes: u32, shared: bool, rises: bool) -> Vec<Step> {
         steps.extend(of(second, 1));
     }
     steps.extend(of(first, 0));
-    steps.extend((shared || rises).then_some(Step::Level));
+    steps.extend((shared || rises).then_some(Step::Level(Level::NEWEST.number() - 1)));
     steps
 }
 
@@ -74,9 +74,9 @@ impl Step {
     /// The command for the log.
     pub(crate) fn command(&self, uid: String, request_id: String) -> Kind {
         match self {
-            Step::Level => Kind::RaiseFeatureLevel(store::RaiseFeatureLevel {
-                level: Level::NEWEST.number(),
-            }),
+            Step::Level(level) => {
+                Kind::RaiseFeatureLevel(store::RaiseFeatureLevel { level: *level })
+            }
             Step::Workspace(name, guaranteed_nodes) => {
                 Kind::CreateWorkspace(store::CreateWorkspace {
                     workspace: Some(Workspace {

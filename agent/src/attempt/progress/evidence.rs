@@ -5,14 +5,16 @@
 //! shown before and does not compute. Any other thread may work for it, unless that thread uses
 //! little CPU time and already ran beside the job's earlier work.
 //!
-//! Nothing here reads what a job prints. The names of frames can only speak against a hang.
+//! Nothing here reads what a job prints. A sample that fails is no evidence, because some rank of
+//! a large job always has one.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use trainyard_shared::job::samples::{Sample, Sleep, Target, Unseen};
-use trainyard_shared::job::stall::{DATA_LOADER_FRAME, WORKER_FRAME, library_frames};
+use trainyard_shared::job::samples::{Sample, Sleep, Target, Wait};
+use trainyard_shared::job::stall::{COLLECTIVES, DATA_LOADER_FRAME, WORKER_FRAME, library_frames};
 
-use super::frames::{DELEGATING, EVENT_LOOPS, JOINING, SERVING};
+use super::frames::{DELEGATING, JOINING, SERVING};
 use super::states::{Passed, States};
 use super::threads::{Thread, Threads};
 use super::work::READ_BYTES;
@@ -23,6 +25,8 @@ use crate::attempt::ranks::{Member, Role};
 const SLEEP_TIMEOUTS: u64 = 10;
 /// Bytes a second on one connection that are more than polls and heartbeats.
 const TRANSFER_BYTES: u64 = 4 << 10;
+/// Most connections in a report.
+const SOCKETS_MAX: usize = 1_024;
 
 /// What a sample shows, in ascending order, with words for the user.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +34,8 @@ pub(super) enum Evidence {
     /// Nothing moves.
     #[default]
     Still,
+    /// A thread may wait for something outside the job, such as a file or a server.
+    Waiting(String),
     /// Something that hung jobs also do, but that prevents a proof.
     Doubt(String),
     /// Something that is usually work, so that the job is reported later.
@@ -74,13 +80,12 @@ pub(super) struct Ranks {
 struct Sampled {
     last: Sample,
     main: States,
-    objects: States,
     others: States,
     passed: Passed,
     /// The most bytes that one of its connections has carried since the sample before.
     transferred: u64,
-    /// No other thread has run since then, so the main thread has made all changes.
-    has_run_alone: bool,
+    /// Rounds since the last sample that succeeded.
+    age: u32,
 }
 
 /// One process as the last sample shows it.
@@ -119,7 +124,10 @@ impl View<'_> {
 
     /// Whether the main thread wakes up to look for something other than a batch, a rank or a GPU.
     fn polls(&self, main: &Thread) -> bool {
-        main.has_run && !self.spins(main) && !self.is_in(&[DATA_LOADER_FRAME])
+        let place = self
+            .sampled
+            .and_then(|sampled| sampled.last.spinning.get(&main.id()));
+        main.has_run && place.is_none_or(String::is_empty) && !self.is_in(&[DATA_LOADER_FRAME])
     }
 
     /// Work, if the thread is in one sleep that will end soon enough.
@@ -149,6 +157,14 @@ impl View<'_> {
     fn spins(&self, thread: &Thread) -> bool {
         self.sampled
             .is_some_and(|sampled| sampled.last.spinning.contains_key(&thread.id()))
+    }
+
+    fn wait(&self, thread: &Thread) -> Option<&Wait> {
+        self.sampled?.last.waits.get(&thread.id())
+    }
+
+    fn waiting(&self) -> Evidence {
+        Evidence::Waiting(self.say("may wait for something outside the job"))
     }
 
     fn goes_in_circles(&self, thread: &Thread) -> bool {
@@ -295,8 +311,8 @@ impl Ranks {
         self.sampled.clear();
     }
 
-    /// The processes to sample, the ranks first. One that has not run since its last sample is
-    /// unchanged, unless the kernel transfers data for it.
+    /// The processes to sample, those with the oldest sample first. One that has not run since its
+    /// last sample is unchanged, unless the kernel transfers data for it.
     pub(super) fn targets(&self) -> Vec<Target> {
         let target = |member: &Member| {
             let threads = || self.threads.of(member.process.pid);
@@ -310,18 +326,23 @@ impl Ranks {
                 || !target.busy_threads.is_empty()
                 || self.is_awaited_by_script(member)
                 || matches!(member.role, Role::Rank | Role::Child);
-            let may_differ = self
-                .view(member)
-                .sampled
-                .is_none_or(|sampled| !sampled.last.connections.is_empty())
-                || threads().any(|thread| thread.has_run);
+            let may_differ = self.view(member).sampled.is_none_or(|sampled| {
+                sampled.last.waits.is_empty() || !sampled.last.connections.is_empty()
+            }) || threads().any(|thread| thread.has_run);
             (is_wanted && may_differ).then_some(target)
         };
-        let others = self
-            .members
-            .iter()
-            .filter(|member| member.role != Role::Rank);
-        self.ranks().chain(others).filter_map(target).collect()
+        let mut members: Vec<&Member> = self.members.iter().collect();
+        members.sort_by_key(|member| {
+            (
+                Reverse(
+                    self.view(member)
+                        .sampled
+                        .map_or(u32::MAX, |sampled| sampled.age),
+                ),
+                member.role != Role::Rank,
+            )
+        });
+        members.into_iter().filter_map(target).collect()
     }
 
     pub(super) fn add_samples(&mut self, mut samples: BTreeMap<i32, Sample>) {
@@ -329,6 +350,14 @@ impl Ranks {
         for member in &self.members {
             let key = (member.process.pid, member.process.start);
             let (earlier, new) = (known.remove(&key), samples.remove(&key.0));
+            let was_read = earlier.iter().any(|earlier| earlier.last.python.is_some());
+            // The sampler sets the ID in each sample that it takes in time.
+            let mut new = new.filter(|new| new.pid != 0 || !was_read);
+            if let Some((new, earlier)) = new.as_mut().zip(earlier.as_ref())
+                && new.python.is_none()
+            {
+                new.python.clone_from(&earlier.last.python);
+            }
             if earlier.is_none() && new.is_none() {
                 continue;
             }
@@ -336,13 +365,11 @@ impl Ranks {
             let transferred = both.map_or(0, |(earlier, new)| transferred(&earlier.last, new));
             let mut sampled = Sampled {
                 transferred,
-                has_run_alone: self
-                    .threads
-                    .of(key.0)
-                    .all(|thread| thread.is_main() || !thread.has_run),
                 ..earlier.unwrap_or_default()
             };
+            sampled.age = sampled.age.saturating_add(1);
             if let Some(mut sample) = new {
+                sampled.age = if sample.pid != 0 { 0 } else { u32::MAX };
                 // The first sample of a sleep shows all that remained of it.
                 let is_asleep = self.threads.main(key.0).is_some_and(|main| !main.has_run);
                 sample.sleep = sampled
@@ -364,11 +391,13 @@ impl Ranks {
                 sampled
                     .main
                     .add(python.and_then(|python| python.main_state));
-                sampled
-                    .objects
-                    .add(python.map(|python| python.object_state));
             }
-            if sampled.others.seen.is_empty() || !sampled.has_run_alone {
+            if sampled.others.seen.is_empty()
+                || self
+                    .threads
+                    .of(key.0)
+                    .any(|thread| !thread.is_main() && thread.has_run)
+            {
                 sampled.others.add(python.map(|python| python.other_state));
             }
             sampled
@@ -385,6 +414,38 @@ impl Ranks {
             }
             _ => sleep,
         }
+    }
+
+    /// Whether a rank waits in a collective or for a GPU.
+    pub(super) fn awaits_peers(&self) -> bool {
+        self.ranks().map(|rank| self.view(rank)).any(|view| {
+            let innermost = view.frames().and_then(<[String]>::first);
+            let mut places = view
+                .sampled
+                .iter()
+                .flat_map(|sampled| sampled.last.spinning.values());
+            places.any(|place| !place.is_empty())
+                || innermost
+                    .is_some_and(|frame| COLLECTIVES.iter().any(|part| frame.contains(part)))
+        })
+    }
+
+    /// The job's ends of connections, and the remote ends for which its threads wait. Only the
+    /// leader can tell whether those are on another node of the job.
+    pub(super) fn sockets(&self) -> (Vec<u64>, Vec<u64>) {
+        let samples = || self.sampled.values().map(|sampled| &sampled.last);
+        let awaited =
+            samples()
+                .flat_map(|sample| sample.waits.values())
+                .flat_map(|wait| match wait {
+                    Wait::Sockets(ends) => ends.as_slice(),
+                    _ => &[],
+                });
+        let own = samples().flat_map(|sample| &sample.sockets);
+        (
+            own.copied().take(SOCKETS_MAX).collect(),
+            awaited.copied().take(SOCKETS_MAX).collect(),
+        )
     }
 
     /// A sentence about a rank that is in another language.
@@ -436,7 +497,7 @@ impl Ranks {
                 if view.delegates() || is_unknown {
                     delegating.insert(process.pid);
                 }
-                let polls = |main| view.polls(main);
+                let polls = |main| view.polls(main) && !view.spins(main);
                 may_await |= is_unknown || view.delegates() || main(process.pid).is_some_and(polls);
             }
         }
@@ -476,13 +537,22 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
         };
     }
     let running = match view.has_moved(main) {
-        _ if !main.has_run => Evidence::Still,
+        _ if !main.has_run => match view.wait(main) {
+            Some(Wait::Outside) => view.waiting(),
+            None if !main.awaits_process()
+                && !main.awaits_lock()
+                && view.member.role != Role::Shell =>
+            {
+                view.waiting()
+            }
+            _ => Evidence::Still,
+        },
         Some(true) if view.goes_in_circles(main) => Evidence::Work(view.say("uses the CPU")),
         Some(true) if main.is_busy => Evidence::Progress("a change in the variables of a rank"),
         Some(true) => slow_movement(view, job),
         _ if main.is_busy && !view.spins(main) => Evidence::Work(view.say("uses the CPU")),
         Some(false) if main.has_read => Evidence::Doubt(view.say("still reads")),
-        Some(false) if view.polls(main) => unchanged_loop(view, job),
+        Some(false) if view.polls(main) => view.waiting(),
         Some(false) => Evidence::Still,
         None if main.is_busy || job.repeats || view.frames().is_some() => {
             Evidence::Doubt(view.say("runs, and is not watched closely"))
@@ -490,37 +560,6 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
         None => Evidence::Work(view.say("runs, and is not watched closely")),
     };
     view.pause(main, job).max(running)
-}
-
-/// A main thread runs with the same variables. That is a retry loop, unless something else may end
-/// the loop.
-fn unchanged_loop(view: &View<'_>, job: Circumstances) -> Evidence {
-    let has_transferred = view.sampled.is_some_and(|sampled| sampled.transferred > 0);
-    let objects_change = view
-        .sampled
-        .is_some_and(|sampled| sampled.objects.has_moved == Some(true));
-    match view
-        .sampled
-        .and_then(|sampled| sampled.last.python.as_ref()?.unseen)
-    {
-        _ if objects_change
-            && !job.repeats
-            && view.sampled.is_some_and(|sampled| sampled.has_run_alone) =>
-        {
-            Evidence::Work(view.say("mostly sleeps, but its objects change"))
-        }
-        Some(Unseen::Deadline) => Evidence::Work(view.say("runs a loop with a deadline")),
-        Some(Unseen::Time) => Evidence::Doubt(view.say("runs a loop that may wait for a time")),
-        Some(Unseen::Array) => Evidence::Doubt(view.say("runs a loop that may change an array")),
-        Some(Unseen::Hidden) => {
-            Evidence::Doubt(view.say("runs a loop whose state cannot all be read"))
-        }
-        None if view.is_in(&EVENT_LOOPS) => Evidence::Doubt(view.say("runs an event loop")),
-        // Before their first step, ranks poll their store for each other.
-        None if has_transferred && job.has_steps => Evidence::Doubt(view.say("polls a server")),
-        None if objects_change => Evidence::Doubt(view.say("runs, and its objects change")),
-        None => Evidence::Still,
-    }
 }
 
 /// A thread changes its variables, but mostly sleeps. That is slow work, or a loop that counts its
@@ -553,6 +592,19 @@ fn other_thread(
             Evidence::Work(view.say("has a thread that uses the CPU"))
         };
     }
+    // A thread that only wakes from a timed lock does no work, whatever its variables say.
+    let is_idle = view.wait(thread) == Some(&Wait::TimedLock)
+        && !thread.is_main()
+        && !thread.is_busy
+        && !thread.has_read
+        && !thread.has_written();
+    if is_idle && thread.wakes > 1 {
+        return if is_leading && view.is_in(&JOINING) {
+            view.waiting()
+        } else {
+            Evidence::Still
+        };
+    }
     let role = view.member.role;
     let is_starter = matches!(role, Role::Launcher | Role::Forwarder | Role::Shell);
     // A monitor may start a short program for each measurement.
@@ -564,14 +616,20 @@ fn other_thread(
     {
         return pause;
     }
+    if is_awaited && !thread.has_run && view.wait(thread) == Some(&Wait::Outside) {
+        return view.waiting();
+    }
     if !thread.has_run || is_starter || is_short {
         return Evidence::Still;
     }
     let moves = || view.say("has a thread that still runs");
     if has_moved == Some(false) {
-        // Only the local variables of other threads are read.
-        return if is_awaited && !thread.is_established() {
-            Evidence::Doubt(moves())
+        // A thread that sleeps between its tries may poll for a file on behalf of the rank.
+        let sleeps = view.sampled.is_some_and(|Sampled { last, .. }| {
+            last.other_sleeps.contains_key(&thread.id()) || thread.is_main() && last.sleep.is_some()
+        });
+        return if may_work && (sleeps || is_awaited && !thread.is_established()) {
+            view.waiting()
         } else {
             Evidence::Still
         };

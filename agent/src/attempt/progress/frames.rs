@@ -26,5 +26,3 @@ pub(super) const SERVING: [&str; 7] = [
     "(tornado/platform/",
     "(gunicorn/",
 ];
-/// Parts of the frames of event loops. The variables of their suspended tasks cannot be read.
-pub(super) const EVENT_LOOPS: [&str; 4] = ["(python/asyncio/", "(trio/", "(gevent/", "(twisted/"];

@@ -1,9 +1,10 @@
 //! Recognises a script whose last command only holds the job's nodes, such as `sleep infinity`
 //! after a few lines of setup.
 
+use trainyard_shared::job::programs;
+
 use crate::os::processes::Process;
 
-const SHELLS: [&str; 5] = ["sh", "bash", "dash", "zsh", "busybox"];
 /// A shorter sleep may be the pause of a retry loop.
 const HOLD_SECONDS: f64 = 3_600.0;
 
@@ -12,7 +13,9 @@ pub(super) fn only_holds(processes: &[Process]) -> bool {
     // The name of a process that runs a script is that of the script.
     let is_shell = |process: &Process| {
         let program = std::fs::read_link(format!("/proc/{}/exe", process.pid));
-        program.is_ok_and(|path| SHELLS.iter().any(|name| path.ends_with(name)))
+        let program = program.unwrap_or_default();
+        let name = program.file_name().unwrap_or_default().to_string_lossy();
+        programs::is_shell(&name) || name == "busybox"
     };
     last_command(processes, is_shell)
         .filter(|last| last.state == 'S' && ["sleep", "tail"].contains(&last.name.as_str()))

@@ -62,6 +62,10 @@ pub(super) struct Monitor {
     work_ms: Option<u64>,
     doubt: Option<(u64, String)>,
     still_samples: u32,
+    /// The last sign of a wait for something outside the job.
+    waiting: Option<(u64, String)>,
+    /// When a rank was last seen waiting in a collective or for a GPU.
+    peers_ms: u64,
 }
 
 impl Monitor {
@@ -187,9 +191,16 @@ impl Monitor {
             .ranks
             .unreadable()
             .or(self.unreadable.take().filter(|_| !is_quiet));
+        if self.ranks.awaits_peers() {
+            self.peers_ms = now_ms;
+        }
         match evidence {
             Evidence::Progress(cause) => self.note_progress(cause, now_ms),
             Evidence::Still => self.still_samples += u32::from(is_quiet),
+            Evidence::Waiting(why) => {
+                self.waiting = Some((now_ms, why)).filter(|_| is_quiet);
+                self.still_samples += u32::from(is_quiet);
+            }
             Evidence::Work(why) if is_quiet => {
                 (self.work_ms, self.doubt, self.still_samples) =
                     (Some(now_ms), Some((now_ms, why)), 0);
@@ -213,16 +224,22 @@ impl Monitor {
     /// it also uses its memory.
     fn weigh_gpus(&self, gpus: &[GpuLoad], watch: &ProgressWatch) -> Evidence {
         let is_alone = watch.is_single_node && self.ranks.ranks().count() <= 1;
-        match gpus {
-            [only] if is_alone && only.busy_percent >= GPU_PERCENT && !self.pace.has_steps => {
+        let is_own = |pid: u32| {
+            self.ranks
+                .members
+                .iter()
+                .any(|member| member.process.pid.cast_unsigned() == pid)
+        };
+        let loads: Vec<(u32, u32)> = gpus.iter().map(|gpu| gpu.of_processes(is_own)).collect();
+        match loads[..] {
+            [(GPU_PERCENT.., _)] if is_alone && !self.pace.has_steps => {
                 Evidence::Progress("work on its GPU")
             }
-            [only] if is_alone && only.busy_percent >= GPU_PERCENT => {
-                Evidence::Work("its only GPU is busy".to_owned())
-            }
-            _ if gpus
+            [(GPU_PERCENT.., _)] if is_alone => Evidence::Work("its only GPU is busy".to_owned()),
+            // A display reads the memory of a GPU that is not busy.
+            _ if loads
                 .iter()
-                .any(|gpu| gpu.memory_busy_percent >= GPU_PERCENT) =>
+                .any(|(busy, memory)| *busy.min(memory) >= GPU_PERCENT) =>
             {
                 Evidence::Work("a GPU uses its memory".to_owned())
             }
@@ -236,12 +253,12 @@ impl Monitor {
             .sampled_ms
             .saturating_sub(self.progress_ms().max(self.excused_ms.unwrap_or(0)));
         self.pace.longest_pause_ms = self.pace.longest_pause_ms.max(pause_ms);
-        self.progress = Some((now_ms, cause));
+        (self.progress, self.waiting) = (Some((now_ms, cause)), None);
         (self.repeats, self.work_ms, self.doubt, self.still_samples) = (false, None, None, 0);
         self.ranks.note_progress();
     }
 
-    /// How long all evidence has been consistent with a hang.
+    /// For how long nothing has shown work.
     pub(super) fn still_ms(&self) -> u64 {
         let doubt_ms = self.doubt.as_ref().map_or(0, |(at_ms, _)| *at_ms);
         self.sampled_ms - doubt_ms.max(self.progress_ms())
@@ -249,8 +266,17 @@ impl Monitor {
 
     pub(super) fn report(&self, watch: &ProgressWatch) -> AttemptProgress {
         let age = |at_ms: u64| self.sampled_ms - at_ms;
-        let (_, doubt) = self.doubt.clone().unwrap_or_default();
-        let is_proven = self.still_samples >= STILL_SAMPLES;
+        let (doubt_ms, doubt) = self
+            .doubt
+            .clone()
+            .max(self.waiting.clone())
+            .unwrap_or_default();
+        let waiting_ms = if self.still_samples >= STILL_SAMPLES {
+            self.still_ms()
+        } else {
+            0
+        };
+        let (own_sockets, awaited_sockets) = self.ranks.sockets();
         AttemptProgress {
             uid: watch.uid.clone(),
             watched_ms: self.sampled_ms,
@@ -265,7 +291,12 @@ impl Monitor {
             is_interactive: self.is_interactive,
             ranks: Some(RankActivity {
                 last_progress: self.progress.map_or("", |(_, cause)| cause).to_owned(),
-                still_ms: if is_proven { self.still_ms() } else { 0 },
+                still_ms: waiting_ms.min(age(doubt_ms)),
+                waiting_ms,
+                awaits_peers: self.peers_ms > self.progress_ms()
+                    && age(self.peers_ms) <= self.still_ms(),
+                own_sockets,
+                awaited_sockets,
                 doubt,
                 has_ranks: self.ranks.ranks().next().is_some(),
                 limitation: self

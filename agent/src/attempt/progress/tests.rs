@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use trainyard_proto::v1::ProgressWatch;
-use trainyard_shared::job::samples::{Python, Sample, Sleep, Unseen};
+use trainyard_shared::job::samples::{Python, Sample, Sleep, Wait};
 
 use super::lines::Shown;
 use super::monitor::{Monitor, Observation};
@@ -34,10 +34,12 @@ enum Does {
     Race,
     /// Ticks, but slept during the training.
     Wake,
-    /// Polls, and changes the attributes of an object.
-    Mutate,
-    /// Polls with such a variable.
-    Loop(Unseen),
+    /// Blocks until a client connects.
+    Listen,
+    /// Ticks whenever a lock times out.
+    Watch,
+    /// Spins. Some samples fail, and others see only the C library.
+    SpinUnseen,
     /// Ticks, and writes as much as a monitor with a database.
     Store,
     /// Polls, and sends this many bytes a second.
@@ -114,10 +116,18 @@ impl Scripted {
                 pid,
                 id,
                 awaits_process: *does == Reap,
-                ticks: 100 * seconds(matches!(does, Compute | Spin | Advance | Circle)),
+                awaits_lock: *does == Block,
+                ticks: 100
+                    * seconds(matches!(
+                        does,
+                        Compute | Spin | SpinUnseen | Advance | Circle
+                    )),
                 switches: trained * u64::from(*does != Wake)
                     + seconds(*does == Race) / 3
-                    + seconds(!matches!(does, Block | Reap | Race | Does::Sleep(_))),
+                    + seconds(!matches!(
+                        does,
+                        Block | Listen | Reap | Race | Does::Sleep(_)
+                    )),
                 written: trained * u64::from(is_trainer) + seconds(matches!(does, Print(_))),
                 ..Counters::default()
             }
@@ -129,12 +139,30 @@ impl Scripted {
         let state = |threads: &[(Does, bool)]| {
             second
                 * u64::from(threads.iter().any(|(does, _)| {
-                    matches!(does, Tick | Store | Wake | Print(_) | Advance | Circle)
+                    matches!(
+                        does,
+                        Tick | Watch | Store | Wake | Print(_) | Advance | Circle
+                    )
                 }))
         };
         let spinning = (pid..)
             .zip(&self.threads)
-            .filter(|(_, (does, _))| *does == Spin);
+            .filter(|(_, (does, _))| matches!(does, Spin | SpinUnseen));
+        let place = match (
+            self.threads[0].0,
+            (second + u64::from(pid.cast_unsigned()) / 100) % 7,
+        ) {
+            (SpinUnseen, 0) => return Sample::default(),
+            (SpinUnseen, 1..5) => "",
+            _ => "libcuda",
+        };
+        let waits = (pid..)
+            .zip(&self.threads)
+            .map(|(id, (does, _))| match does {
+                Listen => (id, Wait::Outside),
+                Watch => (id, Wait::TimedLock),
+                _ => (id, Wait::Inside),
+            });
         Sample {
             pid,
             python: self.is_python.then(|| Python {
@@ -148,15 +176,12 @@ impl Scripted {
                     Circle => vec![0, second],
                     _ => Vec::new(),
                 },
-                object_state: second * u64::from(self.threads[0].0 == Mutate),
-                unseen: match self.threads[0].0 {
-                    Loop(unseen) => Some(unseen),
-                    _ => None,
-                },
                 other_state: state(&self.threads[1..]),
                 rank: None,
             }),
-            spinning: spinning.map(|(id, _)| (id, "libcuda".to_owned())).collect(),
+            spinning: spinning.map(|(id, _)| (id, place.to_owned())).collect(),
+            waits: waits.collect(),
+            sockets: Vec::new(),
             sleep: match self.threads[0].0 {
                 Does::Sleep(seconds) => Some(Sleep::Length(seconds * 1_000)),
                 _ => None,
@@ -266,7 +291,7 @@ fn outcome_with(job: &[Scripted], gpus: &[GpuLoad], has_sampler: bool) -> Outcom
     let ranks = report.ranks.unwrap();
     match report.progress_age_ms.unwrap() {
         ..10_000 => Healthy,
-        _ if ranks.still_ms >= 20_000 => Proven,
+        _ if ranks.still_ms >= 20_000 || ranks.awaits_peers && ranks.waiting_ms >= 20_000 => Proven,
         _ if ranks.still_ms > 0 || ranks.doubt.is_empty() => panic!("{ranks:?}"),
         _ if report.is_computing => Patient,
         _ => Suspected,
@@ -281,13 +306,66 @@ fn outcome(job: &[Scripted]) -> Outcome {
 fn a_hang_is_proven_when_every_rank_waits() {
     assert_eq!(outcome(&[rank(Block), rank(Block)]), Proven);
     assert_eq!(outcome(&[rank(Spin).with(Spin, true), rank(Block)]), Proven);
-    assert_eq!(outcome(&[rank(Poll)]), Proven);
     assert_eq!(outcome(&[rank(Does::Sleep(1_000))]), Proven);
     assert_eq!(outcome(&[rank(Block).native()]), Proven);
     assert_eq!(
         outcome(&[python(Role::Launcher, Tick), rank(Block)]),
         Proven
     );
+}
+
+#[test]
+fn a_wait_for_something_outside_is_a_hang_only_if_other_ranks_wait_too() {
+    let barrier = || rank(Block).at("barrier (torch/distributed/distributed_c10d.py:1)");
+    for waits in [Poll, Listen] {
+        assert_eq!(outcome(&[rank(waits)]), Suspected);
+        assert_eq!(outcome(&[rank(waits), rank(Block)]), Suspected);
+        assert_eq!(outcome(&[rank(waits), rank(Spin)]), Proven);
+        assert_eq!(outcome(&[rank(waits), barrier()]), Proven);
+    }
+}
+
+#[test]
+fn poor_samples_of_64_ranks_hide_neither_a_hang_nor_work() {
+    for (last, expected) in [(Block, Proven), (Compute, Patient), (Advance, Healthy)] {
+        let mut job: Vec<Scripted> = (1..64)
+            .map(|_| rank(SpinUnseen).with(Spin, true).with(Tick, true))
+            .collect();
+        job.push(rank(last));
+        assert_eq!(outcome(&job), expected);
+    }
+}
+
+#[test]
+fn a_thread_that_wakes_from_a_timed_lock_is_no_work() {
+    for is_old in [true, false] {
+        let queue = "Queue.get (python/queue.py:1)";
+        assert_eq!(
+            outcome(&[rank(Block).at(queue).with(Watch, is_old)]),
+            Proven
+        );
+        assert_eq!(
+            outcome(&[rank(Block).at(JOIN).with(Watch, is_old)]),
+            Suspected
+        );
+    }
+}
+
+#[test]
+fn the_load_of_a_display_or_a_neighbour_is_not_the_jobs() {
+    for (busy_percent, processes, expected) in [
+        (0, vec![], Proven),
+        (90, vec![(7, 90, 37)], Proven),
+        (90, vec![(7, 40, 20), (100, 50, 17)], Patient),
+    ] {
+        let gpu = GpuLoad {
+            busy_percent,
+            memory_busy_percent: 37,
+            processes,
+            ..GpuLoad::default()
+        };
+        assert_eq!(outcome_with(&[rank(Block)], &[gpu], true), expected);
+    }
 }
 
 #[test]
@@ -390,10 +468,6 @@ fn slow_work_outside_the_variables_of_a_rank_prevents_a_proof() {
     assert_eq!(outcome(&[rank(Poll).at(LOADER), worker(Poll)]), Proven);
     assert_eq!(outcome(&[rank(Block).with(Wake, true)]), Patient);
     assert_eq!(outcome(&[rank(Block).with(Store, true)]), Patient);
-    assert_eq!(outcome(&[rank(Loop(Unseen::Deadline))]), Patient);
-    assert_eq!(outcome(&[rank(Loop(Unseen::Time))]), Suspected);
-    assert_eq!(outcome(&[rank(Loop(Unseen::Array))]), Suspected);
-    assert_eq!(outcome(&[rank(Loop(Unseen::Hidden))]), Suspected);
     assert_eq!(
         outcome(&[rank(Poll).at("run (python/asyncio/runners.py:1)")]),
         Suspected
@@ -417,9 +491,6 @@ fn slow_work_outside_the_variables_of_a_rank_prevents_a_proof() {
         outcome(&[rank(Poll).at(LOADER), worker(Does::Sleep(60))]),
         Patient
     );
-    assert_eq!(outcome(&[rank(Mutate)]), Patient);
-    assert_eq!(outcome(&[rank(Mutate).with(Poll, true)]), Suspected);
-    assert_eq!(outcome(&[rank(Mutate).at(LOADER)]), Proven);
 }
 
 #[test]

@@ -21,6 +21,8 @@ pub(super) struct Counters {
     pub(super) is_runnable: bool,
     /// It is a main thread, and waits for the exit of a child or on a pipe.
     pub(super) awaits_process: bool,
+    /// It is a main thread, and waits for a lock. This is known without a sample.
+    pub(super) awaits_lock: bool,
     pub(super) ticks: u64,
     pub(super) switches: u64,
     pub(super) read: u64,
@@ -44,13 +46,17 @@ pub(super) fn read(pid: i32) -> Vec<Counters> {
                 .and_then(|value| value.trim().parse::<u64>().ok())
                 .unwrap_or(0)
         };
+        let channel = (id == pid)
+            .then(|| file("wchan"))
+            .flatten()
+            .unwrap_or_default();
         Some(Counters {
             pid,
             id,
             start: field(22)?,
             is_runnable: fields.first() == Some(&"R"),
-            awaits_process: id == pid
-                && file("wchan").is_some_and(|name| name == "do_wait" || name.contains("pipe_")),
+            awaits_process: channel == "do_wait" || channel.contains("pipe_"),
+            awaits_lock: channel.contains("futex"),
             ticks: field(14)? + field(15)?,
             switches: count("voluntary_ctxt_switches:") + count("nonvoluntary_ctxt_switches:"),
             read: count("rchar:"),
@@ -74,6 +80,8 @@ pub(super) struct Thread {
     runs: u32,
     /// In how many samples in a row it has run.
     streak: u8,
+    /// In how many samples it has run since the ranks last worked.
+    pub(super) wakes: u8,
     /// The time between the two samples.
     pub(super) elapsed_ms: u64,
     pub(super) is_new: bool,
@@ -100,6 +108,10 @@ impl Thread {
 
     pub(super) fn awaits_process(&self) -> bool {
         self.counters.awaits_process
+    }
+
+    pub(super) fn awaits_lock(&self) -> bool {
+        self.counters.awaits_lock
     }
 
     pub(super) fn has_written(&self) -> bool {
@@ -136,6 +148,7 @@ impl Threads {
                 counters: now,
                 age: before.age,
                 runs: before.runs,
+                wakes: before.wakes.saturating_add(has_run.into()),
                 streak: if has_run {
                     before.streak.saturating_add(1)
                 } else {
@@ -166,6 +179,7 @@ impl Threads {
     /// The ranks have worked beside all present threads.
     pub(super) fn age(&mut self) {
         for thread in self.0.values_mut() {
+            thread.wakes = 0;
             thread.age = thread.age.saturating_add(1);
             thread.runs = thread.runs.saturating_add(thread.has_run.into());
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::process::Command;
 use trainyard_runtime::daemon::program::{self, Keep};
+use trainyard_shared::job::programs::is_mpi_launcher;
 
 use crate::os::processes::{self, Process};
 use crate::process::shim;
@@ -34,16 +35,6 @@ const PMI_SIZE_VARIABLE: &str = "PMI_SIZE";
 /// Lightning sets this for the ranks that the first rank of a node starts.
 const LOCAL_VARIABLES: [&str; 2] = ["LOCAL_RANK", "WORLD_SIZE"];
 const PIPE_VARIABLE: &str = "TORCH_NCCL_DEBUG_INFO_PIPE_FILE";
-/// Processes that only start ranks.
-const LAUNCHERS: [&str; 7] = [
-    "srun",
-    "mpirun",
-    "mpiexec",
-    "orted",
-    "prted",
-    "hydra_pmi",
-    "trainyard",
-];
 /// Most processes that are examined, and most ranks of one node.
 const PROCESSES_MAX: usize = 4_096;
 const RANKS_MAX: usize = 128;
@@ -190,9 +181,8 @@ fn classify(processes: &[(Process, String)], variables: &Variables<'_>) -> Vec<M
         variables.get(&(process.pid, name))?.parse::<u32>().ok()
     };
     let member = |(process, program): &(Process, String)| {
-        let is_forwarder = LAUNCHERS
-            .iter()
-            .any(|name| process.name.as_str().starts_with(name));
+        let name = process.name.as_str();
+        let is_forwarder = is_mpi_launcher(name) || name.starts_with("trainyard");
         Member {
             process: *process,
             role: if is_forwarder {

@@ -174,7 +174,14 @@ fn stack(member: &Member, rank: Option<u32>, samples: &BTreeMap<i32, Sample>) ->
     let pid = member.process.pid;
     let spinning = samples
         .get(&pid)
-        .and_then(|sample| sample.spinning.get(&pid));
+        .and_then(|sample| sample.spinning.get(&pid))
+        .map(|place| {
+            if place.is_empty() {
+                "the C library"
+            } else {
+                place
+            }
+        });
     let first =
         blocked(&member.process).or(spinning.map(|place| format!("{SPINNING_FRAME}{place}")));
     let python = python(samples, pid)

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use tokio::process::Command;
 use trainyard_runtime::daemon::program::{self, Keep};
+use trainyard_shared::job::programs::is_mpi_launcher;
 
 use crate::os::processes::{self, descendants};
-use crate::process::mpi::detect::is_launcher;
 use crate::process::shim;
 
 pub(super) const WARNING: &str = "task 0 has loaded MPICH, in which each task of this step is rank 0 of 1; --mpi=pmi2 connects them";
@@ -52,7 +52,9 @@ fn memory_maps(tasks: &Path, name: &str) -> Option<Vec<String>> {
         .into_iter()
         .find(|task| task.name == name)?;
     let all = descendants(&processes::all(), task.shim, None);
-    let has_launcher = all.iter().any(|process| is_launcher(process.name.as_str()));
+    let has_launcher = all
+        .iter()
+        .any(|process| is_mpi_launcher(process.name.as_str()));
     let files = all
         .iter()
         .take(PROCESSES_MAX)

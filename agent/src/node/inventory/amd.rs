@@ -274,6 +274,7 @@ impl Node {
             .ok()?,
             memory_bytes: self.number("mem_info_vram_used").unwrap_or(0),
             temperature: millidegrees.map(|it| it / 1000),
+            processes: Vec::new(),
         })
     }
 }

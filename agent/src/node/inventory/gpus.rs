@@ -275,6 +275,23 @@ pub struct GpuLoad {
     /// Degrees Celsius, if it tells.
     #[serde(default)]
     pub temperature: Option<u32>,
+    /// The IDs of the processes that have used it lately, each with its part of the two percentages.
+    #[serde(default)]
+    pub processes: Vec<(u32, u32, u32)>,
+}
+
+impl GpuLoad {
+    /// The highest two percentages among these processes. They are the whole card's only if the
+    /// driver names no process.
+    pub(crate) fn of_processes(&self, is_wanted: impl Fn(u32) -> bool) -> (u32, u32) {
+        if self.processes.is_empty() {
+            return (self.busy_percent, self.memory_busy_percent);
+        }
+        let wanted = self.processes.iter().filter(|(pid, ..)| is_wanted(*pid));
+        wanted.fold((0, 0), |most, (_, busy, memory)| {
+            (most.0.max(*busy), most.1.max(*memory))
+        })
+    }
 }
 
 fn title(index: u32, model: &str, uuid: &str) -> String {

@@ -172,7 +172,12 @@ fn look<'n>(
 
 fn load(gpu: &FoundGpu, device: &Device<'_>) -> Option<GpuLoad> {
     let rates = device.utilization_rates().ok()?;
+    let processes = device.process_utilization_stats(None).unwrap_or_default();
     Some(GpuLoad {
+        processes: processes
+            .iter()
+            .map(|used| (used.pid, used.sm_util, used.mem_util))
+            .collect(),
         uuid: gpu.uuid.clone(),
         busy_percent: rates.gpu,
         memory_busy_percent: rates.memory,

@@ -11,21 +11,13 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use trainyard_shared::job::programs::is_mpi_launcher;
+
 /// Words that are looked up. Each costs a request to a file server for every directory of the
 /// `PATH`.
 const WORDS_MAX: usize = 64;
 /// How much of a file is read. A program names its libraries near its start.
 const READ_MAX: u64 = 1 << 20;
-/// Starts of the names of programs that give ranks to their children.
-const LAUNCHERS: [&str; 7] = [
-    "mpirun",
-    "mpiexec",
-    "srun",
-    "orted",
-    "prted",
-    "hydra_",
-    "horovodrun",
-];
 
 /// The word that names an MPI program. `variable` returns the value of one of the task's
 /// environment variables.
@@ -41,7 +33,7 @@ pub(crate) fn mpi_program(
         for word in words(&text) {
             let word = expand(word, &variable);
             let name = word.rsplit('/').next().unwrap_or_default();
-            if seen.len() == WORDS_MAX || is_launcher(name) {
+            if seen.len() == WORDS_MAX || is_mpi_launcher(name) {
                 return None;
             }
             if word.split('.').next() == Some("mpi4py") {
@@ -66,10 +58,6 @@ pub(crate) fn mpi_program(
         }
     }
     None
-}
-
-pub(crate) fn is_launcher(program: &str) -> bool {
-    LAUNCHERS.iter().any(|start| program.starts_with(start))
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {

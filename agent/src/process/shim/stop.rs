@@ -18,41 +18,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nix::sys::signal::Signal;
+use trainyard_shared::job::programs::Program::{
+    self, Daemon, Mpirun, Shell, Srun, Torchrun, Wrapper,
+};
 
 use crate::os::processes::{Name, Process, descendants};
 
 /// Hand SIGTERM on to all that they started, data loaders included, or end it soon after. Their
 /// programs are asked instead.
-const LAUNCHERS: &[&str] = &[
-    "dumb-init",
-    "horovodrun",
-    "mpiexec",
-    "mpirun",
-    "orterun",
-    "prterun",
-    "prun",
-    "srun",
-    "timeout",
-];
-/// The launchers that start only one program.
-const SINGLE_LAUNCHERS: &[&str] = &["dumb-init", "timeout"];
-/// The daemons of launchers, and their connections to other nodes. MPI aborts a job that loses one.
-const DAEMONS: &[&str] = &[
-    "hydra_bstrap_pr",
-    "hydra_pmi_proxy",
-    "orted",
-    "pmi_proxy",
-    "prted",
-    super::protocol::CALL_NAME,
-];
+const RELAYS: &[Program] = &[Mpirun, Srun, Wrapper];
 /// End with their input, and hold the last lines of those before them.
 const FILTERS: &[&str] = &[
     "awk", "cat", "gawk", "grep", "logger", "mawk", "sed", "tee", "tr", "ts",
 ];
-/// Programs that run PyTorch's elastic agent, which forwards the signal to its workers and kills
-/// them 30 seconds later. Newer releases rename themselves to `pt_elastic`.
-const TORCHRUNS: &[&str] = &["accelerate", "pt_elastic", "torchrun"];
-const SHELLS: &[&str] = &["ash", "bash", "dash", "ksh", "sh", "zsh"];
 
 /// The processes to signal next. `open`: whether a process existed when the stop started and has
 /// not been signalled. `reads_pipe`: whether its stdin is a pipe within the task. Empty: all
@@ -78,16 +56,16 @@ pub(super) fn next(
 
 /// Whether the process only passes on the output of others, and exits at its end.
 pub(super) fn is_filter(process: &Process, reads_pipe: impl Fn(&Process) -> bool) -> bool {
-    is(process, FILTERS) && reads_pipe(process)
+    FILTERS.contains(&process.name.as_str()) && reads_pipe(process)
 }
 
 /// Whether a signal that is no request to end is for this process: it catches it, and is none of
 /// those that hand it on.
 pub(super) fn heeds(process: &Process, signal: Signal) -> bool {
     has(process.caught, signal)
-        && !is(process, LAUNCHERS)
-        && !is(process, TORCHRUNS)
-        && !is(process, DAEMONS)
+        && !is(process, RELAYS)
+        && !is(process, &[Torchrun])
+        && !is(process, &[Daemon])
         && !is_data_loader(process)
 }
 
@@ -104,13 +82,13 @@ pub(super) fn name_torchrun(mut task: Vec<Process>, launcher: Option<i32>) -> Ve
 pub(super) fn name_script(process: &mut Process, program: &str) {
     // Of busybox's commands, only the shell catches SIGCHLD in a job.
     let is_busybox = program == "busybox" && has(process.caught, Signal::SIGCHLD);
-    if (SHELLS.contains(&program) || is_busybox) && !is_helper(process) {
+    if (Program::of(program) == Some(Shell) || is_busybox) && !is_helper(process) {
         process.name = Name::new("sh");
     }
 }
 
 pub(super) fn is_shell(process: &Process) -> bool {
-    is(process, SHELLS)
+    is(process, &[Shell])
 }
 
 /// Whether the process is a shell that catches the signal.
@@ -120,20 +98,18 @@ pub(super) fn has_trap(process: &Process, signal: Signal) -> bool {
 
 /// Whether only torchrun itself is left, which has nothing to save.
 pub(super) fn is_only_torchrun(task: &[Process]) -> bool {
-    matches!(task, [only] if is(only, TORCHRUNS))
+    matches!(task, [only] if is(only, &[Torchrun]))
 }
 
 /// The torchrun processes that are not in this round themselves, but have descendants in it.
 pub(super) fn torchruns_above(task: &[Process], turn: &[Process]) -> Vec<Process> {
-    above(task, turn, |process| is(process, TORCHRUNS))
+    above(task, turn, |process| is(process, &[Torchrun]))
 }
 
 /// The same for shells. A rank's shell without a trap is left out: if the signal killed it, its
 /// launcher would abort the ranks that are still saving.
 pub(super) fn shells_above(task: &[Process], turn: &[Process], signal: Signal) -> Vec<Process> {
-    let starts_ranks = |it: &&Process| {
-        (is(it, LAUNCHERS) || is(it, TORCHRUNS) || is(it, DAEMONS)) && !is(it, SINGLE_LAUNCHERS)
-    };
+    let starts_ranks = |it: &&Process| is(it, &[Mpirun, Srun, Torchrun, Daemon]);
     let ranks: BTreeSet<i32> = (task.iter().filter(starts_ranks))
         .flat_map(|launcher| descendants(task, launcher.pid, None))
         .map(|it| it.pid)
@@ -220,7 +196,7 @@ impl<'a> Tree<'a> {
         let mut found = Vec::new();
         let mut queue = self.roots.clone();
         while let Some(process) = queue.pop() {
-            if is(process, SHELLS) && catches(process) {
+            if is(process, &[Shell]) && catches(process) {
                 let children = self.children(process);
                 let waited = children.filter(|child| !is_background(child, process));
                 if busy.contains(&process.pid) {
@@ -249,7 +225,7 @@ impl<'a> Tree<'a> {
         let mut queue: Vec<(&Process, Option<i32>)> =
             self.roots.iter().map(|root| (*root, None)).collect();
         while let Some((process, launcher)) = queue.pop() {
-            if is(process, DAEMONS) {
+            if is(process, &[Daemon]) {
                 // What reaches another node for a script alone may end with that.
                 if launcher.is_some() || process.name.as_str() != super::protocol::CALL_NAME {
                     kept.insert(process.pid);
@@ -257,13 +233,13 @@ impl<'a> Tree<'a> {
                 // Several launchers may stand above each other.
                 let mut above = launcher.and_then(|pid| self.by_pid.get(&pid));
                 while let Some(process) = above.filter(|process| seen.insert(process.pid)) {
-                    if is(process, LAUNCHERS) {
+                    if is(process, RELAYS) {
                         kept.insert(process.pid);
                     }
                     above = self.by_pid.get(&process.parent);
                 }
             }
-            let launcher = match is(process, LAUNCHERS) {
+            let launcher = match is(process, RELAYS) {
                 true => Some(process.pid),
                 false => launcher,
             };
@@ -273,11 +249,8 @@ impl<'a> Tree<'a> {
     }
 }
 
-fn is(process: &Process, names: &[&str]) -> bool {
-    let name = process.name.as_str();
-    // `mpirun.openmpi`, `mpiexec.hydra`.
-    let stem = name.split_once('.').map_or(name, |(stem, _)| stem);
-    names.contains(&name) || names.contains(&stem)
+fn is(process: &Process, kinds: &[Program]) -> bool {
+    Program::of(process.name.as_str()).is_some_and(|kind| kinds.contains(&kind))
 }
 
 pub(super) fn has(signals: u32, signal: Signal) -> bool {
@@ -286,8 +259,7 @@ pub(super) fn has(signals: u32, signal: Signal) -> bool {
 
 /// Whether it catches the signal for another purpose than to finish its work.
 fn is_helper(process: &Process) -> bool {
-    let helpers = [LAUNCHERS, TORCHRUNS, DAEMONS, SHELLS];
-    helpers.iter().any(|names| is(process, names)) || is_data_loader(process)
+    is(process, &[Mpirun, Srun, Wrapper, Torchrun, Daemon, Shell]) || is_data_loader(process)
 }
 
 /// A worker of PyTorch's `DataLoader` says by its handlers why it died; without them its trainer
@@ -302,7 +274,7 @@ fn is_data_loader(process: &Process) -> bool {
 /// Whether a shell started the process with `&`, so that it ignores SIGINT and SIGQUIT. Unknowable
 /// if the shell is itself in the background.
 fn is_background(child: &Process, parent: &Process) -> bool {
-    is(parent, SHELLS)
+    is(parent, &[Shell])
         && has(child.ignored, Signal::SIGQUIT)
         // Bash always ignores SIGQUIT.
         && (!is_shell(child) || has(child.ignored, Signal::SIGINT))

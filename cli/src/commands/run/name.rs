@@ -3,6 +3,7 @@
 use tonic::{Code, Status};
 use trainyard_proto::v1::ListJobsRequest;
 use trainyard_runtime::client::new_request_id;
+use trainyard_shared::job::programs::Program;
 
 use crate::api::Api;
 use crate::output::text::last_segment;
@@ -13,16 +14,6 @@ const STEM: usize = 40;
 const LOOK: u32 = 20;
 /// Numbers that are tried: others may submit at the same time.
 const TRIES: u32 = 20;
-/// Interpreters and launchers, which do not make useful job names.
-const LAUNCHERS: [&str; 7] = [
-    "python",
-    "bash",
-    "sh",
-    "env",
-    "torchrun",
-    "mpirun",
-    "accelerate",
-];
 
 /// The base of the job's name: `train` for `python /srv/train.py --lr 1`.
 pub(super) fn stem(command: &[String]) -> String {
@@ -35,7 +26,11 @@ pub(super) fn stem(command: &[String]) -> String {
         found = stem.chars().map(allowed).take(STEM).collect();
         found = found.trim_matches('-').to_owned();
         let launcher = found.trim_end_matches(|c: char| c.is_ascii_digit());
-        if !found.is_empty() && !LAUNCHERS.contains(&launcher) {
+        let runs_script = matches!(
+            Program::of(launcher),
+            Some(Program::Shell | Program::Torchrun | Program::Mpirun)
+        );
+        if !found.is_empty() && !runs_script && !["python", "env"].contains(&launcher) {
             break;
         }
     }

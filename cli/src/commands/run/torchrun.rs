@@ -1,36 +1,13 @@
 //! Turns the command of `trainyard run --torchrun` into torchrun settings. Pure.
 
 use trainyard_proto::v1::TorchrunSettings;
+use trainyard_shared::job::programs::Program;
 use trainyard_shared::job::shell::quote;
 
 use super::python::{Python, Target, file_name, is_python};
 use crate::commands::job::create::literal;
 use crate::error::Error;
 
-/// Programs and modules that start other programs. torchrun would take them for the training
-/// script.
-const LAUNCHERS: [&str; 20] = [
-    "torchrun",
-    "torch.distributed.run",
-    "torch.distributed.launch",
-    "accelerate",
-    "accelerate.commands.launch",
-    "deepspeed",
-    "horovodrun",
-    "mpirun",
-    "mpiexec",
-    "srun",
-    "uv",
-    "poetry",
-    "pipenv",
-    "pixi",
-    "conda",
-    "mamba",
-    "micromamba",
-    "env",
-    "bash",
-    "sh",
-];
 const EXAMPLE: &str = "trainyard run --torchrun -- python train.py --lr 0.1";
 
 /// Accepts `[python] [OPTIONS] SCRIPT ARGS` and `[python] [OPTIONS] -m MODULE ARGS`.
@@ -56,7 +33,7 @@ pub(super) fn settings(words: &[String]) -> Result<TorchrunSettings, Error> {
     } else {
         module
     };
-    if LAUNCHERS.contains(&name) || name.ends_with(".sh") {
+    if Program::of(name).is_some() || name.ends_with(".sh") {
         return Err(Error::usage(format!(
             "--torchrun starts torchrun itself and needs a Python script, not `{name}`; name only the script ({EXAMPLE}), or use \
              --each-node instead to run this command on every node"

@@ -7,14 +7,13 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use trainyard_shared::job::programs;
 use trainyard_shared::text::file::script_problem;
 
 /// The warning for `./SCRIPT` or `bash SCRIPT`.
 pub(super) fn warning(words: &[OsString]) -> Option<String> {
     let program = Path::new(words.first()?);
-    let is_shell = ["sh", "bash", "zsh"]
-        .iter()
-        .any(|shell| program.ends_with(shell));
+    let is_shell = programs::is_shell(&program.file_name()?.to_string_lossy());
     let script = if is_shell {
         Path::new(words.get(1)?)
     } else {

@@ -6,7 +6,7 @@
 //!   allocate a GPU twice.
 //! - Nothing here may panic: an invalid command is refused in the same way on every scheduler.
 //! - Messages that are stored in the state must not change at an existing feature level: see
-//!   [`crate::model::wording`].
+//!   [`crate::model::replay::wording`].
 
 pub(crate) mod access;
 mod clusters;
@@ -24,9 +24,11 @@ mod plan;
 mod quotas;
 mod recovery;
 mod repeats;
+mod replay;
 mod sharing;
 mod slurm_config;
 mod suspension;
+mod verdicts;
 mod workspaces;
 
 use trainyard_store::v1::Command;
@@ -197,6 +199,9 @@ impl State {
                 let before = self.level;
                 self.level = self.level.max(Level::new(c.level));
                 self.reclassify_checks(context, before);
+                if !before.has(Feature::VERDICTS) && self.level.has(Feature::VERDICTS) {
+                    self.rise_to_20(context);
+                }
                 if !before.has(Feature::SLURM) && self.level.has(Feature::SLURM) {
                     self.number_unfinished_jobs(context);
                 }

@@ -39,6 +39,12 @@ impl State {
         for verdict in &command.verdicts {
             self.apply_verdict(context, verdict);
         }
+        for verdict in &command.attempt_verdicts {
+            self.apply_attempt_verdict(context, verdict);
+        }
+        for effect in &command.node_effects {
+            self.apply_node_effect(context, effect);
+        }
         for target in &command.targets {
             self.set_target(context, target);
         }
@@ -189,9 +195,7 @@ impl State {
             .jobs
             .get_mut(&preemption.job)
             .and_then(|job| job.attempts.last_mut());
-        if attempt
-            .is_some_and(|attempt| stops::preempt_for(attempt, preemption, level, &context.now))
-        {
+        if attempt.is_some_and(|attempt| stops::preempt_for(attempt, preemption, level)) {
             self.job_changed(context, &preemption.job);
         }
     }

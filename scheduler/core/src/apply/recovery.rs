@@ -87,7 +87,7 @@ impl State {
             }
         }
         if changed {
-            advance(attempt, &context.now);
+            advance(attempt);
             self.job_changed(context, name);
         }
     }

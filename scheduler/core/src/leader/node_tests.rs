@@ -8,6 +8,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health;
 
+use crate::apply::nodes::health::JOBS_FAIL_IN_A_ROW;
 use crate::model::job::{NODE_TEST_CLUSTER, is_automatic_test, is_node_test};
 use crate::model::levels::Feature;
 use crate::rules::node_tests::{is_held, is_newly_quarantined};
@@ -115,7 +116,13 @@ fn due_time(node: &Node, policy: Policy, now: &Timestamp) -> Option<i64> {
         .map(|it| it.seconds)
         .filter(|at| *at <= now.seconds);
     let condition = node.conditions.iter().find(|it| it.name == NODE_TEST_FAILS);
+    let warned = node
+        .conditions
+        .iter()
+        .find(|it| it.name == JOBS_FAIL_IN_A_ROW)
+        .and_then(|it| it.time);
     let pause = match condition {
+        None if warned.map(|at| at.seconds) > tested => 0,
         None => policy.interval_s?,
         Some(_) if last.is_some_and(|it| it.result() == NodeTestResult::Pending) => 0,
         Some(condition) => {

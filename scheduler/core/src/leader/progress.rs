@@ -1,6 +1,8 @@
 //! Combines what the nodes report of an attempt: for how long the whole job has been quiet, and
 //! whether its hang is proven.
 
+use std::collections::BTreeSet;
+
 use trainyard_proto::v1::{AttemptProgress, RankActivity};
 
 /// A stall is reported after this multiple of the longest earlier pause.
@@ -26,6 +28,10 @@ pub(super) struct Progress<'a> {
     pub(super) longest_pause_ms: u64,
     /// Whether the job's own signal has replaced all other evidence.
     pub(super) has_signal: bool,
+    /// A rank waits in a collective or for a GPU, so a wait for something outside holds up the job.
+    awaits_peers: bool,
+    /// A thread waits on a connection that leaves the job.
+    awaits_server: bool,
     reports: &'a [AttemptProgress],
 }
 
@@ -63,14 +69,24 @@ impl<'a> Progress<'a> {
         let stepping = reports
             .iter()
             .filter(|report| report.has_steps == has_steps);
-        let still =
-            |report: &AttemptProgress| report.ranks.as_ref().map_or(0, |ranks| ranks.still_ms);
+        let awaits_peers = activities(reports).any(|ranks| ranks.awaits_peers);
+        let own: BTreeSet<&u64> = activities(reports)
+            .flat_map(|ranks| &ranks.own_sockets)
+            .collect();
+        let mut awaited = activities(reports).flat_map(|ranks| &ranks.awaited_sockets);
+        let awaits_server = !awaits_peers && awaited.any(|end| !own.contains(end));
+        let still = |report: &AttemptProgress| {
+            report
+                .ranks
+                .as_ref()
+                .map_or(0, |ranks| still_ms(ranks, awaits_peers))
+        };
         let has_ranks = activities(reports).any(|ranks| ranks.has_ranks);
         let still_ms = reports
             .iter()
             .map(still)
             .min()
-            .filter(|_| has_ranks)
+            .filter(|_| has_ranks && !awaits_server)
             .unwrap_or(0);
         Self {
             last: reports.iter().filter_map(last).min(),
@@ -82,6 +98,8 @@ impl<'a> Progress<'a> {
                 .filter(|_| !has_signal)
                 .unwrap_or(0),
             has_signal,
+            awaits_peers,
+            awaits_server,
             reports,
         }
     }
@@ -116,8 +134,9 @@ impl<'a> Progress<'a> {
     /// mentioned.
     pub(super) fn doubt(&self) -> &'a str {
         let of_node = |report: &'a AttemptProgress| match &report.ranks {
-            Some(ranks) => Some(ranks.doubt.as_str())
-                .filter(|doubt| !doubt.is_empty() && ranks.still_ms < self.quiet_ms / 2),
+            Some(ranks) => Some(ranks.doubt.as_str()).filter(|doubt| {
+                !doubt.is_empty() && still_ms(ranks, self.awaits_peers) < self.quiet_ms / 2
+            }),
             None => Some(OLDER_AGENT),
         };
         let has_ranks = activities(self.reports).any(|ranks| ranks.has_ranks);
@@ -125,6 +144,9 @@ impl<'a> Progress<'a> {
             .reports
             .iter()
             .find_map(of_node)
+            .or(self
+                .awaits_server
+                .then_some("it waits for a server outside the job"))
             .or((!has_ranks).then_some("no rank was found"));
         found.filter(|_| !self.has_signal).unwrap_or_default()
     }
@@ -146,4 +168,11 @@ impl<'a> Progress<'a> {
 
 fn activities(reports: &[AttemptProgress]) -> impl Iterator<Item = &RankActivity> {
     reports.iter().filter_map(|report| report.ranks.as_ref())
+}
+
+fn still_ms(ranks: &RankActivity, awaits_peers: bool) -> u64 {
+    // Older agents report no `waiting_ms`.
+    ranks
+        .still_ms
+        .max(if awaits_peers { ranks.waiting_ms } else { 0 })
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use trainyard_proto::v1::{JobStacks, NodeStacks, RankProcess, StackGroup};
 use trainyard_shared::job::stall::{
-    BLOCKED_FRAME as BLOCKED, DATA_LOADER_FRAME, KERNEL_FRAME as KERNEL, SPINNING_FRAME,
-    WORKER_FRAME, WORKERS_MAX, library_frames, name_ranks,
+    BLOCKED_FRAME as BLOCKED, COLLECTIVES, DATA_LOADER_FRAME, KERNEL_FRAME as KERNEL,
+    SPINNING_FRAME, WORKER_FRAME, WORKERS_MAX, library_frames, name_ranks,
 };
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::{escape, plural};
@@ -14,19 +14,6 @@ use trainyard_shared::text::{escape, plural};
 /// Most groups whose frames are kept, and most warnings.
 const GROUPS_MAX: usize = 64;
 const WARNINGS_MAX: usize = 32;
-/// Parts of the frames in which a rank waits for other ranks. With NCCL, the wait shows in the next
-/// call that needs a result.
-const COLLECTIVES: [&str; 9] = [
-    "distributed_c10d.py",
-    "torch/nn/parallel/",
-    "torch/autograd/",
-    "torch/cuda/",
-    "torch/distributed/",
-    "deepspeed/comm/",
-    "horovod/",
-    "mpi4py/",
-    "multihost_utils.py",
-];
 /// Parts of the kernel functions in which a process may wait for other ranks, or spin.
 const KERNEL_WAITS: [&str; 6] = [
     "futex",

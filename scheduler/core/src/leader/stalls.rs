@@ -347,6 +347,12 @@ pub fn timed_out(
         let ranks = escape::bounded(&stall::name_ranks(&odd, 8), 500);
         details.push(detail("oddRanks", ranks));
     }
+    if let Some(first) = odd
+        .first()
+        .filter(|first| odd.iter().all(|rank| rank.node == first.node))
+    {
+        details.push(detail("node", first.node.as_str()));
+    }
     if is_saved {
         let file = stall::stacks_file(stacks.attempt);
         message.push_str(&format!(

@@ -7,6 +7,8 @@
 //!    └──── any FAILED, non-zero exit, LOST, or a request to terminate ────► STOP(why)
 //! ```
 //!
+//! A failed attempt stays in STOP, without its nodes, until the leader's verdict: see `verdicts`.
+//!
 //! An elastic attempt (`min_nodes`, torchrun's elastic range) continues after losing nodes, as long
 //! as its first node and enough others remain. It may also start with empty slots, which placement
 //! fills later: see [`joins`].
@@ -23,6 +25,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptNodeStatus, AttemptOutcome, AttemptPhase,
     BatchAiError,
 };
+use trainyard_shared::job::accessors::is_held;
 use trainyard_shared::job::accessors::{detail, failed_to_join};
 use trainyard_shared::job::error_code::ErrorCode;
 
@@ -74,7 +77,7 @@ pub(crate) fn mark_lost(node: &mut AttemptNode) {
 }
 
 /// Moves the attempt on as far as its nodes' reports allow.
-pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
+pub(crate) fn advance(attempt: &mut Attempt) {
     let has_left = |part: &AttemptNode| failed_to_join(part) && is_released(part);
     while let Some(position) = attempt.nodes.iter().position(has_left) {
         joins::replace(attempt, position, vacancy());
@@ -113,13 +116,21 @@ pub(crate) fn advance(attempt: &mut Attempt, now: &Timestamp) {
         AttemptPhase::Stop => blame_lost_node(attempt),
         AttemptPhase::Unspecified | AttemptPhase::Ended => {}
     }
-    if attempt.phase() == AttemptPhase::Stop && attempt.nodes.iter().all(is_released) {
+    if is_cleaned(attempt) {
         revoke_unsaved_success(attempt);
-        attempt.set_phase(AttemptPhase::Ended);
-        let measured = measured_end(attempt).filter(|end| !time::are_near(end, now, REPORT_MS));
-        attempt.end_time = Some(measured.unwrap_or(*now));
-        attempt.release_time = measured.and(Some(*now));
     }
+}
+
+/// Whether the attempt has left all its nodes, and has yet to [`end`].
+pub(crate) fn is_cleaned(attempt: &Attempt) -> bool {
+    attempt.phase() == AttemptPhase::Stop && attempt.nodes.iter().all(is_released)
+}
+
+pub(crate) fn end(attempt: &mut Attempt, now: &Timestamp) {
+    attempt.set_phase(AttemptPhase::Ended);
+    let measured = measured_end(attempt).filter(|end| !time::are_near(end, now, REPORT_MS));
+    attempt.end_time = Some(measured.unwrap_or(*now));
+    attempt.release_time = measured.and(Some(*now));
 }
 
 /// Whether this node has just failed, and the attempt has enough other nodes to continue.
@@ -471,4 +482,20 @@ fn node_lost(node: &str) -> BatchAiError {
         message: format!("{node} was lost while the job ran; the job is queued again."),
         details: vec![detail("node", node)],
     }
+}
+
+/// Whether the tasks have started on all nodes, and some still run.
+pub(crate) fn is_running(attempt: &Attempt) -> bool {
+    // An elastic attempt waits neither for a node that joins nor for one that it has lost.
+    let is_awaited = |node: &&AttemptNode| match attempt.elastic {
+        Some(_) => node.join.is_none() && is_held(attempt, node),
+        None => !is_vacant(node),
+    };
+    let phases = || {
+        let taken = attempt.nodes.iter().filter(is_awaited);
+        taken.map(phase_of)
+    };
+    attempt.phase() == AttemptPhase::Run
+        && phases().any(|phase| phase == AttemptNodePhase::Running)
+        && phases().all(|it| matches!(it, AttemptNodePhase::Running | AttemptNodePhase::Exited))
 }

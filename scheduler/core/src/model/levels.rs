@@ -12,35 +12,28 @@
 //! and use it in `kinds`, `fields` or `new_jobs`, or with [`Level::has`]. The meaning of a level
 //! must never change.
 
-mod credentials;
 mod features;
 mod fields;
-mod inventory;
 mod kinds;
 mod members;
 mod new_jobs;
 mod paths;
-mod requests;
-mod slurm;
-mod stalls;
-mod steps;
-mod storage;
-mod usage;
+mod replay;
 mod user_limits;
 
 use std::fmt;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::Job;
+use trainyard_proto::v1::{Hello, Job};
 use trainyard_store::v1::command::Kind;
 use trainyard_store::v1::{Caller, Command};
 
 pub use self::features::Feature;
-pub use self::inventory::{has_labels, has_level_13_fields, strip_level_13_fields};
 pub use self::members::{MemberRelease, admit, next, older_member};
-pub(crate) use self::new_jobs::asks_for_notifications;
 pub(crate) use self::paths::{COMMENT, DISPLAY_NAME, POLICY};
 pub use self::paths::{IDLE_POLICY_PATHS, JOB_LIMIT_PATHS, STALL_PATHS};
+pub(crate) use self::replay::new_jobs::asks_for_notifications;
+pub(crate) use self::replay::reports::strip_status;
 pub use self::user_limits::{SUBMISSION_LIMIT_PATHS, USER_LIMIT_PATHS};
 
 /// A feature level. It has no `<` or `>`, so that code names the feature that it depends on: see
@@ -107,7 +100,7 @@ pub fn level_of(kind: &Kind) -> Level {
     let features = kinds::feature_of(kind)
         .into_iter()
         .chain(fields::features_of(kind));
-    let level = highest(features).max(of_job(new_jobs::created_by(kind)));
+    let level = highest(features).max(of_job(replay::new_jobs::created_by(kind)));
     match kind {
         // A scheduler that applies this must understand the commands that follow.
         Kind::RaiseFeatureLevel(raise) => level.max(Level(raise.level)),
@@ -122,6 +115,16 @@ fn of_job(job: Option<&Job>) -> Level {
 
 fn highest(features: impl Iterator<Item = Feature>) -> Level {
     features.map(Feature::level).fold(Level::LOWEST, Level::max)
+}
+
+/// Takes out of a node's inventory what the site cannot store yet. Returns whether there was any.
+pub fn strip_inventory(hello: &mut Hello, level: Level) -> bool {
+    let before = hello.inventory.clone();
+    replay::inventory::strip(hello, |feature| level.has(feature));
+    if let Some(inventory) = &mut hello.inventory {
+        inventory.unpacks_contexts &= level.has(Feature::JOB_CONTEXTS);
+    }
+    hello.inventory != before
 }
 
 /// A command as it is written to the log.

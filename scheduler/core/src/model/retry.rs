@@ -7,15 +7,9 @@ use trainyard_proto::v1::{
     Attempt, AttemptOutcome, AttemptPhase, BatchAiError, Job, JobConstraints, ProvisioningState,
     RetryCause,
 };
-use trainyard_shared::job::accessors::forbids_requeue;
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 
 use crate::model::attempt::ran_too_long;
-use crate::model::job::is_batch_job;
-use crate::model::levels::{Feature, Level};
-
-/// Retries that a Slurm job gets after stalls, unless it forbids requeues.
-const STALL_REQUEUES: u32 = 3;
 
 /// Makes an exit after the warning signal a timeout, if the job then runs again. Otherwise the exit
 /// status decides.
@@ -51,26 +45,20 @@ pub(crate) fn time_out_warned_exit(job: &mut Job) {
     attempt.errors.insert(0, error);
 }
 
-/// Whether the job, whose latest attempt has ended like this, runs again.
-pub(crate) fn is_due(job: &Job, attempt: &Attempt, level: Level) -> bool {
-    let Some((spec, cause)) = job.spec.as_ref().zip(cause_of(attempt)) else {
-        return false;
-    };
-    let is_requested = spec.constraints.as_ref().is_some_and(|constraints| {
-        job.retry_count < constraints.max_retry_count
-            && covers(constraints, cause, attempt.exit_code)
-    });
-    // `sbatch` has no option for retries, and `--requeue` is its default.
-    let is_requeued = level.has(Feature::SLURM_RETRIES)
-        && cause == RetryCause::Stall
-        && is_batch_job(job)
-        && !forbids_requeue(spec)
-        && job.retry_count < STALL_REQUEUES;
-    job.provisioning_state() != ProvisioningState::Deleting && (is_requested || is_requeued)
+/// Whether the job's constraints ask for a retry after this attempt.
+pub(crate) fn is_requested(job: &Job, attempt: &Attempt) -> bool {
+    let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
+    job.provisioning_state() != ProvisioningState::Deleting
+        && constraints
+            .zip(cause_of(attempt))
+            .is_some_and(|(constraints, cause)| {
+                job.retry_count < constraints.max_retry_count
+                    && covers(constraints, cause, attempt.exit_code)
+            })
 }
 
 /// What kind of failure this is; `None`: one that is never retried.
-fn cause_of(attempt: &Attempt) -> Option<RetryCause> {
+pub(crate) fn cause_of(attempt: &Attempt) -> Option<RetryCause> {
     match attempt.outcome() {
         AttemptOutcome::Failed => {
             let code = attempt.errors.first().map_or("", |e| e.code.as_str());

@@ -1,7 +1,6 @@
 //! Stops an attempt for a cause outside its nodes: a cancellation, a time limit, a preemption or a
 //! requeue. [`super::attempt`] handles what the nodes report.
 
-use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, AttemptOutcome, AttemptPhase, BatchAiError};
 use trainyard_shared::job::accessors::detail;
 use trainyard_shared::job::error_code::ErrorCode;
@@ -10,16 +9,11 @@ use trainyard_store::v1::{NodeRelease, Preemption, ReleaseCause, TerminateCause}
 use crate::model::attempt::{advance, ran_too_long, stop, unsaved};
 use crate::model::job::workspace_of;
 use crate::model::levels::Level;
-use crate::model::wording;
+use crate::model::replay::wording;
 
 /// Cancels the attempt, unless it has succeeded. An attempt that is still stopping after a failure
 /// or its time limit also counts as cancelled, so that the job is not queued again.
-pub(crate) fn terminate(
-    attempt: &mut Attempt,
-    cause: TerminateCause,
-    error: BatchAiError,
-    now: &Timestamp,
-) -> bool {
+pub(crate) fn terminate(attempt: &mut Attempt, cause: TerminateCause, error: BatchAiError) -> bool {
     let undecided = match attempt.outcome() {
         AttemptOutcome::Unspecified
         | AttemptOutcome::NodeLost
@@ -36,14 +30,14 @@ pub(crate) fn terminate(
     let mut errors = vec![error];
     errors.append(&mut attempt.errors);
     stop(attempt, AttemptOutcome::Terminated, None, errors);
-    advance(attempt, now);
+    advance(attempt);
     true
 }
 
 /// Fails a running attempt for a reason that the leader found.
-pub(crate) fn fail(attempt: &mut Attempt, error: BatchAiError, now: &Timestamp) {
+pub(crate) fn fail(attempt: &mut Attempt, error: BatchAiError) {
     stop(attempt, AttemptOutcome::Failed, None, vec![error]);
-    advance(attempt, now);
+    advance(attempt);
 }
 
 /// The error of a job that was ended on request.
@@ -92,7 +86,7 @@ pub(crate) fn dependency_failed(dependency: &str) -> BatchAiError {
 
 /// Takes the attempt's nodes away because one of them leaves its cluster: the job is queued again.
 /// Without effect once the attempt is being ended for another cause.
-pub(crate) fn preempt(attempt: &mut Attempt, release: &NodeRelease, now: &Timestamp) -> bool {
+pub(crate) fn preempt(attempt: &mut Attempt, release: &NodeRelease) -> bool {
     if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
         return false;
     }
@@ -123,18 +117,13 @@ pub(crate) fn preempt(attempt: &mut Attempt, release: &NodeRelease, now: &Timest
         details,
     };
     stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
-    advance(attempt, now);
+    advance(attempt);
     true
 }
 
 /// Preempts the attempt for a job of higher priority, a guarantee or a reservation. Has no effect
 /// once the attempt is stopping.
-pub(crate) fn preempt_for(
-    attempt: &mut Attempt,
-    preemption: &Preemption,
-    level: Level,
-    now: &Timestamp,
-) -> bool {
+pub(crate) fn preempt_for(attempt: &mut Attempt, preemption: &Preemption, level: Level) -> bool {
     if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
         return false;
     }
@@ -166,17 +155,17 @@ pub(crate) fn preempt_for(
         details: vec![detail],
     };
     stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
-    advance(attempt, now);
+    advance(attempt);
     true
 }
 
 /// Stops a running attempt at the request of `user`, so that its job is queued again.
-pub(crate) fn requeue(attempt: &mut Attempt, user: &str, now: &Timestamp) {
+pub(crate) fn requeue(attempt: &mut Attempt, user: &str) {
     let error = BatchAiError {
         code: ErrorCode::JobRequeued.into(),
         message: "The attempt was stopped on request; the job is queued again.".to_owned(),
         details: Vec::from_iter((!user.is_empty()).then(|| detail("user", user))),
     };
     stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
-    advance(attempt, now);
+    advance(attempt);
 }

@@ -44,7 +44,8 @@ pub fn start_with(
     let cluster = state.cluster_meant(&name.workspace(), reference).ok()?;
     let cluster = state.clusters.get(&cluster)?;
     let fleet = state.indexes.fleets.get(&cluster.name)?;
-    if fleet.fleet_nodes().len() > NODES_MAX {
+    // An undecided job may be queued again, ahead of this one.
+    if fleet.fleet_nodes().len() > NODES_MAX || !state.indexes.undecided.is_empty() {
         return None;
     }
     let queues = &state.indexes.queues;

@@ -1,7 +1,7 @@
 //! Layer 6: decides which nodes clusters take from the pool, and which jobs start on which nodes.
 //! May use the layers from `model` to `query`.
 //!
-//! [`plan`] runs these stages in order:
+//! [`plan`] first asks `verdicts` about finished attempts, and then runs these stages in order:
 //!
 //! | stage | file | decides |
 //! |---|---|---|
@@ -15,7 +15,7 @@
 //! | | `queue/quota_claims` | for which waiting jobs quota is reserved |
 //! | 3, 4 | `nodes/fit` | which nodes have capacity for a job, and which of them it gets: all or none |
 //! | | `nodes/selection` | which nodes meet a job's hardware requirements |
-//! | | `nodes/suspects` | which nodes a job avoids after failures, and which nodes are suspected |
+//! | | `nodes/suspects` | which nodes a job avoids after failures |
 //! | | `nodes/team_nodes` | which nodes are reserved for one workspace |
 //! | 5 | `queue/walk` | which jobs start, which wait with a reservation, and which are backfilled |
 //! | | `queue/cluster_choice` | in which of its clusters a job starts |
@@ -60,6 +60,7 @@ use crate::placement::queue::walk::{Decision, Walk};
 use crate::placement::replacements::replacements;
 use crate::rules::{node_reservations, scaling};
 use crate::state::State;
+use crate::verdicts;
 
 pub use immediate_start::start_with;
 
@@ -73,6 +74,11 @@ const ASKING: u32 = 16;
 
 /// What to do now. `unresponsive` nodes (by the leases) get nothing new.
 pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> ApplyPlan {
+    // Verdicts change who waits and where jobs may start, so the freed nodes wait for them.
+    let verdicts = verdicts::decide(state, now);
+    if !is_empty(&verdicts) {
+        return verdicts;
+    }
     let mut admission = admission(state, |node| unresponsive.contains(node), now);
     let targets = targets::targets(state, now, &admission);
     let Growth {
@@ -99,18 +105,14 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         .take_while(|(begin, _)| *begin <= now.seconds);
     let mut plan = ApplyPlan {
         assignments,
-        starts: Vec::new(),
         releases,
         targets,
-        replacements: Vec::new(),
         preemptions: evictions(state, now),
-        verdicts: nodes::suspects::verdicts(state, now),
-        queue_reservations: Vec::new(),
-        idle_stops: Vec::new(),
         due_jobs: due
             .take(MAX_STARTS)
             .map(|(_, job)| job.to_string())
             .collect(),
+        ..ApplyPlan::default()
     };
     state.remove_suspended(&mut plan);
     if state.pause().is_some() {
@@ -145,8 +147,13 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         let mut users = queue::quota_claims::Users::new(state, cluster, &walk);
         let mut queue = walk.queue(now);
         let stopped = plan.preemptions.len() + plan.idle_stops.len();
+        // A retry waits for the next plan, which may have another node for it.
+        let may_grow = plan.targets.iter().any(|it| it.cluster == *name)
+            || plan.assignments.iter().any(|it| it.cluster == *name);
         while let Some(waits) = queue.next() {
-            if plan.starts.len() >= MAX_STARTS || parts >= MAX_PARTS {
+            let awaits_node =
+                may_grow && !verdicts::retries::suspects(waits.job.model()).is_empty();
+            if awaits_node || plan.starts.len() >= MAX_STARTS || parts >= MAX_PARTS {
                 break;
             }
             let may_stop = asking > 0 || idle.is_searching();
@@ -210,6 +217,8 @@ pub fn is_empty(plan: &ApplyPlan) -> bool {
         && plan.preemptions.is_empty()
         && plan.idle_stops.is_empty()
         && plan.verdicts.is_empty()
+        && plan.attempt_verdicts.is_empty()
+        && plan.node_effects.is_empty()
         && plan.due_jobs.is_empty()
 }
 
@@ -263,7 +272,7 @@ pub fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
         replacements::next_change(state, now),
         state.next_quota_period(now),
         node_reservations::next_change(state, now),
-        nodes::suspects::next_change(state, now),
+        verdicts::next_change(state, now),
         queue::idle_gpus::next_change(state, now),
         queue::preemption::next_change(state, now.seconds)
             .map(|seconds| Timestamp { seconds, nanos: 0 }),

@@ -109,9 +109,7 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
         let one = Shape::new(Part::of(spec), 1);
         let cluster = cluster_of(job);
         closed.extend(joins::excluded(job));
-        let suspected: Vec<&str> = Suspects::new(state, cluster, now.seconds)
-            .closed(job)
-            .collect();
+        let suspected: Vec<&str> = Suspects::new(state, now.seconds).closed(job).collect();
         let room = (self.rooms.entry(cluster))
             .or_insert_with(|| FreeCapacity::new(state, cluster, now, self.absent));
         // The GPUs of a lost node still count against the quotas, so only a vacancy needs more.
@@ -149,7 +147,7 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
                     && !lacking.contains(&node)
                     && !claimed.contains(node)
             };
-            let nodes = room.place(&job.name, &one, gpus, now.seconds, length, allowed)?;
+            let nodes = room.place(&job.name, &one, (gpus, &[]), now.seconds, length, allowed)?;
             Some((lost, nodes.into_iter().next()?))
         });
         let (lost, node) = found.ok_or(Obstacle::NoNode(closed))?;

@@ -6,8 +6,6 @@
 
 pub mod access;
 pub(crate) mod admission;
-pub(crate) mod chance;
-pub(crate) mod common_node;
 pub(crate) mod exports;
 pub mod idle_gpus;
 pub(crate) mod job_admission;
@@ -15,9 +13,9 @@ pub(crate) mod job_defaults;
 pub mod job_limits;
 pub mod lease;
 pub(crate) mod node_class;
-pub(crate) mod node_failures;
 pub(crate) mod node_reservations;
 pub(crate) mod node_tests;
+mod node_use;
 pub(crate) mod notifications;
 pub(crate) mod power;
 pub(crate) mod quota;

@@ -10,7 +10,7 @@ use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::job::hardware::{Requirement, lacking_gpus};
 
-use crate::model::attempt::missing_nodes;
+use crate::model::attempt::{is_cleaned, missing_nodes};
 use crate::model::capacity::Holding;
 use crate::model::file_server::managed;
 use crate::model::job::{
@@ -175,6 +175,11 @@ impl State {
             }
         }
         if let Some(attempt) = job.attempts.last() {
+            if is_cleaned(attempt) {
+                self.indexes.undecided.insert(Arc::clone(name));
+            } else {
+                self.indexes.undecided.remove(name);
+            }
             if missing_nodes(attempt) > 0 {
                 self.indexes.short.insert(name.to_string());
             } else {
@@ -240,6 +245,7 @@ impl State {
     /// Takes a job out of the state and all indexes.
     pub(crate) fn remove_job(&mut self, name: &str) {
         self.indexes.short.remove(name);
+        self.indexes.undecided.remove(name);
         if self.indexes.runs.contains(name) {
             self.record_usage(name);
         }

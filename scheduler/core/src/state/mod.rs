@@ -16,12 +16,10 @@ pub(crate) mod index;
 pub(crate) mod indexing;
 pub(crate) mod jobs;
 pub(crate) mod ledger;
-pub(crate) mod node_failures;
 pub(crate) mod nodes;
 pub(crate) mod notifications;
 pub(crate) mod requests;
 pub(crate) mod scripts;
-pub(crate) mod similar_failures;
 pub(crate) mod snapshot;
 pub(crate) mod usage;
 pub(crate) mod users;
@@ -34,19 +32,19 @@ use imbl::OrdMap;
 use trainyard_proto::v1::{
     Cluster, Experiment, FileServer, Job, Node, NodeClass, Quota, SiteSettings, Workspace,
 };
+use trainyard_store::v1::NodeRecord;
 use trainyard_store::v1::{QueueReservations, Recovery};
 
 use crate::model::levels::{Feature, Level};
+use crate::model::replay::tables::{FailureTable, SimilarTable};
 use crate::state::certificates::Certificates;
 use crate::state::history::History;
 use crate::state::index::Indexes;
 use crate::state::jobs::JobTable;
 use crate::state::ledger::Ledger;
-use crate::state::node_failures::FailureTable;
 use crate::state::nodes::NodeTable;
 use crate::state::notifications::Notifications;
 use crate::state::requests::Requests;
-use crate::state::similar_failures::SimilarTable;
 use crate::state::users::Access;
 
 /// The state at one index of the log.
@@ -70,6 +68,9 @@ pub struct State {
     /// Sealed secrets by resource name, of clusters, of subscriptions, of jobs that are not over,
     /// and see [`scripts`].
     pub(crate) secrets: OrdMap<String, Arc<[u8]>>,
+    /// By node. Only the leader interprets them.
+    pub(crate) node_records: OrdMap<String, NodeRecord>,
+    /// This table and the next are empty from feature level 20 on.
     pub(crate) similar: SimilarTable,
     pub(crate) failures: FailureTable,
     pub(crate) access: Access,
@@ -122,6 +123,7 @@ impl State {
             history: self.history.clone(),
             requests: self.requests.capture(),
             secrets: self.secrets.clone(),
+            node_records: self.node_records.clone(),
             similar: self.similar.clone(),
             failures: self.failures.clone(),
             access: self.access.clone(),

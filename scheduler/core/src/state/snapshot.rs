@@ -82,7 +82,8 @@ impl State {
             history: self.history.to_snapshot(),
             secrets: self.secrets_of_snapshot(),
             last_job_number: self.last_job_number,
-            similar_jobs: self.similar.all().cloned().collect(),
+            node_records: self.node_records.values().cloned().collect(),
+            similar_jobs: self.similar.0.values().cloned().collect(),
             node_failures: self.failures.values().cloned().collect(),
             users: self.access.users.values().cloned().collect(),
             tokens: self.access.tokens().cloned().collect(),
@@ -211,6 +212,8 @@ impl State {
         state.queue_reservations = queues.map(|it| (it.cluster.clone(), it)).collect();
         state.notifications =
             Notifications::from_snapshot(snapshot.notifications.unwrap_or_default());
+        let records = snapshot.node_records.into_iter();
+        state.node_records = records.map(|it| (it.node.clone(), it)).collect();
         state.similar = snapshot.similar_jobs.into_iter().collect();
         let failures = snapshot.node_failures.into_iter();
         state.failures = failures.map(|it| (it.node.clone(), it)).collect();

@@ -50,6 +50,57 @@ fn commands_of_earlier_releases_give_the_same_state() {
     same_state("level-19", Feature::COMMON_NODES.level(), 69);
 }
 
+/// Random commands seldom lead to a quarantine, so these histories have faulty nodes.
+#[test]
+fn blame_before_level_20_passes_through_the_same_states() {
+    let files: Vec<_> = folder()
+        .join("level-19/blame")
+        .read_dir()
+        .unwrap()
+        .collect();
+    assert_eq!(files.len(), 27);
+    for path in files.into_iter().map(|file| file.unwrap().path()) {
+        let bytes = std::fs::read(&path).unwrap();
+        let log = lz4_flex::decompress_size_prepended(&bytes[8..]).unwrap();
+        let (mut commands, mut state, mut hash) = (log.as_slice(), State::default(), 0_u64);
+        while !commands.is_empty() {
+            state.apply(
+                state.index() + 1,
+                &Command::decode_length_delimited(&mut commands).unwrap(),
+            );
+            for byte in state.to_snapshot() {
+                hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+            }
+        }
+        assert_eq!(hash.to_le_bytes(), bytes[..8], "{}", path.display());
+
+        let mut nodes = state.nodes("", usize::MAX);
+        let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level: 20 });
+        state.apply(
+            state.index() + 1,
+            &levels::command(raise, Default::default()),
+        );
+        for (before, after) in nodes.iter().zip(state.nodes("", usize::MAX)) {
+            assert_eq!(before.quarantine, after.quarantine);
+        }
+        for seconds in [100_000, 200_000] {
+            let now = prost_types::Timestamp { seconds, nanos: 0 };
+            let plan = trainyard_core::placement::plan(&state, &Default::default(), &now);
+            state.apply(
+                state.index() + 1,
+                &levels::command(Kind::ApplyPlan(plan), now),
+            );
+        }
+        nodes = state.nodes("", usize::MAX);
+        assert!(
+            nodes
+                .iter()
+                .all(|node| node.conditions.is_empty() && node.gpu_quarantines.is_empty()),
+            "{nodes:?}"
+        );
+    }
+}
+
 /// Applies what a release wrote that knew commands of so many kinds, up to this level.
 fn same_state(release: &str, newest: Level, known: usize) {
     let bytes = read(release, "commands");

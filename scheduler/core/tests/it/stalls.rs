@@ -430,3 +430,38 @@ fn a_nan_in_an_event_file_must_last() {
         assert_eq!(written.len(), stops, "until {until_s}");
     }
 }
+
+#[test]
+fn a_wait_for_something_outside_is_stopped_only_while_a_rank_waits_for_its_peers() {
+    for (polls, socket, awaits_peers, is_stopped) in [
+        (true, None, false, false),
+        (true, None, true, true),
+        (false, Some(1_u64), false, true),
+        (false, Some(2), false, false),
+        (false, Some(2), true, true),
+    ] {
+        let mut site = Site::new(timeout(10));
+        site.run(60, |now_s| {
+            let [mut first, mut second] = [silent(now_s), silent(now_s)];
+            let (one, other) = (
+                first.ranks.as_mut().unwrap(),
+                second.ranks.as_mut().unwrap(),
+            );
+            one.waiting_ms = if polls {
+                std::mem::take(&mut one.still_ms)
+            } else {
+                one.still_ms
+            };
+            one.awaited_sockets.extend(socket);
+            (other.own_sockets, other.awaits_peers) = (vec![1], awaits_peers);
+            vec![first, second]
+        });
+        let attempt = site.w.attempt("j");
+        assert!(attempt.stall.is_some());
+        assert_eq!(
+            attempt.phase() == AttemptPhase::Stop,
+            is_stopped,
+            "{polls} {socket:?} {awaits_peers}"
+        );
+    }
+}

@@ -215,15 +215,18 @@ fn run_with_outage(w: &mut World, jobs: &[String], affected: &[&str], seconds: i
 /// nodes of four.
 fn quarantined_by_outage(affected: &[&str]) -> Vec<String> {
     let mut w = site(4);
-    let jobs: Vec<String> = (0..64).map(|index| format!("j{index}")).collect();
-    for id in &jobs {
-        w.submit_gpus(id, 1, 1);
-    }
+    let mut jobs = Vec::new();
     for node in affected {
         report_conditions(&mut w, node, &["UserLookupFails"]);
     }
     let mut quarantined = std::collections::BTreeSet::new();
     for round in 0..60 {
+        // A quarantine needs a failure after the first success elsewhere.
+        for index in (0..32).filter(|_| round == 0 || round == 20) {
+            let id = format!("j{round}-{index}");
+            w.submit_gpus(&id, 1, 1);
+            jobs.push(id);
+        }
         let affected = if round < 30 { affected } else { &[] };
         if round == 30 {
             for node in ["n1", "n2", "n3", "n4"] {

@@ -263,6 +263,7 @@ impl Daemon {
         spawn::spawn(certificates::run(Arc::clone(&context)));
         spawn::spawn(super::old_exports::run(Arc::clone(&context)));
         spawn::spawn(remember_addresses(Arc::clone(&context), known_hosts));
+        spawn::spawn(crate::peers::hash_states(Arc::clone(&context)));
         spawn::spawn(crate::peers::settle_clock(Arc::clone(&context)));
         spawn::spawn(authority::follow(Arc::clone(&context)));
         spawn::spawn(check_provider(Arc::clone(&context)));

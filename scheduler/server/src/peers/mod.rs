@@ -123,6 +123,16 @@ pub async fn settle_clock(context: Arc<Context>) {
     }
 }
 
+/// Keeps the digest of the state up to date. Runs until the daemon stops.
+pub async fn hash_states(context: Arc<Context>) {
+    loop {
+        tokio::select! {
+            () = context.changes.digests.update(|| !voters(&context).is_empty()) => {}
+            () = context.stopping.cancelled() => return,
+        }
+    }
+}
+
 /// What another scheduler reports about itself.
 #[derive(Debug)]
 pub struct PeerReport {

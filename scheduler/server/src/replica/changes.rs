@@ -64,6 +64,8 @@ pub struct Changes {
     pub state_bytes: AtomicUsize,
     /// Counts the starts and outcomes of attempts since this scheduler started.
     pub attempts: Attempts,
+    /// Hashes of the state, which schedulers compare.
+    pub digests: super::digest::Digests,
     /// Feature level of the group.
     pub level: watch::Sender<Level>,
     /// Why this member can apply nothing any more.

@@ -82,6 +82,9 @@ impl StateMachine for Machine {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
             for (entry, command) in entries.iter().zip(&commands) {
                 let outcome = state.apply(entry.index, command);
+                self.changes
+                    .digests
+                    .note(&state, command.time.unwrap_or_default().seconds);
                 let user = command
                     .caller
                     .as_ref()

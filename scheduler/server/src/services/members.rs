@@ -168,7 +168,14 @@ impl Members {
                 },
             };
             let release = log.releases.get(&member.id);
+            let (digest_index, state_digest) = if own {
+                *self.0.changes.digests.latest.borrow()
+            } else {
+                (0, 0)
+            };
             Ok(Member {
+                digest_index,
+                state_digest,
                 name: MemberName::new(member.id)
                     .map_err(|e| status::internal(e.to_string()))?
                     .to_string(),
@@ -303,6 +310,8 @@ impl Members {
                 .and_then(|this| site_settings::difference(&self.0, this, &answer.member));
             member.disk_bytes = answer.member.disk_bytes;
             member.time = answer.member.time;
+            member.digest_index = answer.member.digest_index;
+            member.state_digest = answer.member.state_digest;
             member.free_disk_bytes = answer.member.free_disk_bytes;
             member.certificate_expire_time = answer.member.certificate_expire_time;
             member.last_backup_time = answer.member.last_backup_time;

@@ -38,13 +38,13 @@ async fn a_job_runs_on_an_agent_to_its_end() {
     );
     assert_eq!(assignment.stop_grace_ms, 10_000);
     agent.drive(assignment, 0).await;
-    let ended = get_job(&admin, &job.name).await.unwrap();
+    let ended = finished_job(&admin, &job.name).await;
     assert_eq!(ended.execution_state(), ExecutionState::Succeeded);
 
     let job = create_job(&admin, "k").await;
     let desired = agent.desired(|d| !d.assignments.is_empty()).await;
     agent.drive(&desired.assignments[0], 3).await;
-    let ended = get_job(&admin, &job.name).await.unwrap();
+    let ended = finished_job(&admin, &job.name).await;
     assert_eq!(ended.execution_state(), ExecutionState::Failed);
     assert_eq!(ended.execution_info.unwrap().exit_code, Some(3));
     group.stop().await;
@@ -128,7 +128,7 @@ async fn a_hello_whose_sender_does_not_answer_changes_nothing() {
     drop(held_back.await.unwrap());
     agent.heartbeat(1).await.unwrap();
     agent.drive(&desired.assignments[0], 0).await;
-    let ended = get_job(&admin, &job.name).await.unwrap();
+    let ended = finished_job(&admin, &job.name).await;
     assert_eq!(ended.execution_state(), ExecutionState::Succeeded);
     assert_eq!(ended.attempts.len(), 1);
     group.stop().await;
@@ -174,7 +174,7 @@ async fn a_silent_node_is_lost_and_its_job_runs_elsewhere() {
         "no heartbeat of a lost node is acknowledged"
     );
     other.drive(&desired.assignments[0], 0).await;
-    let ended = get_job(&admin, &job.name).await.unwrap();
+    let ended = finished_job(&admin, &job.name).await;
     assert_eq!(ended.execution_state(), ExecutionState::Succeeded);
     assert_eq!(ended.attempts[0].outcome(), AttemptOutcome::NodeLost);
     let error = JobServiceClient::new(admin)
@@ -267,4 +267,17 @@ async fn heartbeats_are_answered_while_the_state_is_busy() {
     }
     applying.join().unwrap();
     group.stop().await;
+}
+
+/// The leader's verdict follows the node's last report.
+async fn finished_job(admin: &tonic::transport::Channel, name: &str) -> Job {
+    let finished = async {
+        loop {
+            let job = get_job(admin, name).await.unwrap();
+            if job.execution_state() != ExecutionState::Running {
+                return job;
+            }
+        }
+    };
+    within("the verdict", finished).await
 }

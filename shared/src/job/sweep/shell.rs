@@ -15,6 +15,7 @@
 use std::collections::BTreeSet;
 
 use super::values::PREFIX;
+use crate::job::programs::is_shell;
 use crate::job::variables::reference;
 
 /// Deeper nesting is treated as plain text.
@@ -399,7 +400,6 @@ impl Words {
     /// Whether a word that begins here is a script for another shell: `bash -lc`, `eval`,
     /// `ssh HOST`.
     fn is_script(&self) -> bool {
-        const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ksh", "zsh"];
         const CALLERS: [&str; 4] = ["eval", "ssh", "trainyard-run", "trap"];
         let program = |word: &String| word.rsplit('/').next().unwrap_or_default().to_owned();
         if !self.word.is_empty() {
@@ -424,7 +424,7 @@ impl Words {
                 .peek()
                 .is_some_and(|option| option.starts_with(['-', '+']) && option.ends_with('o'));
             if !word.starts_with(['-', '+']) && !of_option {
-                return SHELLS.contains(&program(word).as_str());
+                return is_shell(&program(word));
             }
         }
         false

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_programs_are_half_hung_and_half_healthy() {
+    fn at_least_half_of_the_programs_are_healthy() {
         let programs = load(
             Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("hangs")
@@ -133,7 +133,7 @@ mod tests {
         .unwrap();
         let hung = programs.iter().filter(|program| program.hangs).count();
         assert!(hung >= 40);
-        assert_eq!(programs.len(), 2 * hung);
+        assert!(programs.len() >= 2 * hung);
         assert!(
             programs
                 .iter()

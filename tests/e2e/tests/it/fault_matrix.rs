@@ -210,7 +210,7 @@ fn check_job_files(cluster: &mut Cluster, row: &Row, job: &JobFile) {
 
         let failed = finish(cluster);
         let most = match row.fails_programs && retries == 0 {
-            true => 2 * GPUS as usize,
+            true => GPUS as usize + 4,
             false => 0,
         };
         println!(
@@ -224,8 +224,8 @@ fn check_job_files(cluster: &mut Cluster, row: &Row, job: &JobFile) {
             failed[0]
         );
         for job in &failed {
-            let advice = text(job, "/executionInfo/errors/1/message");
-            assert!(advice.contains("job retry --blamed-node node-2"), "{job:#}");
+            let errors = job["executionInfo"]["errors"].to_string();
+            assert!(errors.contains("suspectedNode"), "{job:#}");
         }
         drop(repair);
         if !failed.is_empty() {

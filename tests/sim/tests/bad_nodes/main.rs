@@ -47,7 +47,7 @@ fn missed(situation: &Situation, seen: &Seen) -> Vec<&'static str> {
 }
 
 #[test]
-fn twenty_situations_meet_the_goals() {
+fn every_situation_meets_the_goals() {
     let mut failed = Vec::new();
     println!("{:46} lost  named  quarantined  seconds", "worst run of");
     for situation in table::all() {
@@ -63,5 +63,5 @@ fn twenty_situations_meet_the_goals() {
         );
         failed.extend((!missed.is_empty()).then_some(name));
     }
-    assert_eq!(failed.len(), 28, "{failed:?}");
+    assert_eq!(failed, [""; 0]);
 }

@@ -10,8 +10,8 @@ use crate::apply::access::revocation::is_issuer;
 use crate::apply::context::{Applied, Context, incomplete};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
+use crate::model::replay::wording;
 use crate::model::time;
-use crate::model::wording;
 use crate::state::State;
 use crate::state::nodes::is_live;
 

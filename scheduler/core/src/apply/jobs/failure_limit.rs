@@ -4,11 +4,11 @@
 //! counts. A job that has started may have work to lose, even while it is queued again, and is
 //! cancelled only with `cancelRunningJobs`.
 
-use trainyard_proto::v1::{BatchAiError, ExecutionState, FailureCause, Job};
+use trainyard_proto::v1::{AttemptOutcome, BatchAiError, ExecutionState, FailureCause, Job};
 use trainyard_shared::job::accessors::{array_name, has_ended};
 use trainyard_shared::job::error_code::ErrorCode;
 
-use crate::model::cause::{Failure, failure};
+use crate::model::levels::Feature;
 use crate::model::restarts::may_have_run;
 use crate::state::State;
 
@@ -74,19 +74,12 @@ impl State {
         {
             return false;
         }
-        match (attempt.cause(), failure(attempt)) {
-            (FailureCause::TimeLimit | FailureCause::Stall | FailureCause::Nan, _)
-            | (FailureCause::User, Some((Failure::Job, ..))) => true,
-            // The failures that first raised the suspicion against a node are still recorded as the
-            // job's.
-            (FailureCause::User, Some((Failure::QuickExit | Failure::Start, ..))) => {
-                !attempt.nodes.iter().any(|part| {
-                    self.nodes
-                        .get(&part.node)
-                        .is_some_and(|node| node.quarantine.is_some())
-                        || !self.quarantined_among(&part.node, &part.gpus).is_empty()
-                })
-            }
+        if !self.level.has(Feature::VERDICTS) {
+            return self.is_own_failure_before_20(attempt);
+        }
+        match attempt.cause() {
+            FailureCause::TimeLimit | FailureCause::Stall | FailureCause::Nan => true,
+            FailureCause::User => attempt.outcome() == AttemptOutcome::Failed,
             _ => false,
         }
     }

@@ -1,17 +1,13 @@
 //! Applies the reports of a node that was added to a running elastic attempt: see `model::joins`.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{AttemptOutcome, AvoidedNode, Job};
-use trainyard_shared::job::error_code::ErrorCode;
+use trainyard_proto::v1::{AvoidedNode, Job};
 
 use crate::apply::nodes::health::avoid;
 use crate::model::attempt::can_drop;
 use crate::model::joins::{
     first_error, is_join_failure, may_close_rendezvous, note_launch, rendezvous_closer,
 };
-
-/// Times that a job is queued again because its rendezvous may have been closed.
-const MAX_REQUEUES: usize = 3;
 
 /// Call after the node's status has changed, and before the attempt advances.
 pub(in crate::apply) fn follow_report(job: &mut Job, node: &str, now: &Timestamp) {
@@ -46,29 +42,4 @@ pub(in crate::apply) fn follow_report(job: &mut Job, node: &str, now: &Timestamp
         job.avoided_nodes.retain(|earlier| earlier.node != node);
         avoid(job, avoided);
     }
-}
-
-/// Whether the failure of the job's program is not held against it, because an added node may have
-/// kept torchrun from restarting. Adds that to the attempt's error.
-pub(super) fn excuse_failure(job: &mut Job) -> bool {
-    let failed = job
-        .attempts
-        .iter()
-        .filter(|attempt| attempt.outcome() == AttemptOutcome::Failed);
-    let may_requeue = failed.filter_map(rendezvous_closer).count() <= MAX_REQUEUES;
-    let Some(attempt) = job.attempts.last_mut().filter(|_| may_requeue) else {
-        return false;
-    };
-    let closer = rendezvous_closer(attempt).map(str::to_owned);
-    let error = attempt
-        .errors
-        .first_mut()
-        .filter(|error| error.code == ErrorCode::JobFailed);
-    let Some((node, error)) = closer.zip(error) else {
-        return false;
-    };
-    error.message.push_str(&format!(
-        " The earlier failure of the added node {node} may have kept torchrun from restarting, so this uses no retry."
-    ));
-    true
 }

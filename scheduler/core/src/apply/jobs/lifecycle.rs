@@ -2,7 +2,7 @@
 //!
 //! | the job | event | result |
 //! |---|---|---|
-//! | is running | a node's fault prevents it from running | queued again for another node, `retryCount` unchanged: see [`super::blame`] |
+//! | is running | a node's fault prevents it from running | queued again for another node, `retryCount` unchanged: see `verdicts` |
 //! | is running | a GPU fails | the same, unless this happens immediately wherever it runs |
 //! | is running | fails for a cause in `retryOn`, with retries left | queued again once its nodes are clean, `retryCount` + 1 |
 //! | is a running Slurm job without `noRequeue` | stalls | the same, up to three times |
@@ -27,12 +27,9 @@
 use std::collections::VecDeque;
 
 use trainyard_proto::v1::{
-    AttemptOutcome, AttemptPhase, BatchAiError, ExecutionInfo, ExecutionState, Job, JobSpec,
-    ProvisioningState, ResourceId,
+    AttemptPhase, BatchAiError, ExecutionState, Job, JobSpec, ProvisioningState, ResourceId,
 };
-use trainyard_shared::job::accessors::{
-    all_parts, forbids_requeue, has_ended, is_final, set_clusters,
-};
+use trainyard_shared::job::accessors::{all_parts, has_ended, is_final, set_clusters};
 use trainyard_shared::job::shapes;
 use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::names::{ExperimentName, JobName};
@@ -47,11 +44,11 @@ use crate::apply::context::{
 };
 use crate::apply::jobs::dependencies::Waits;
 use crate::apply::jobs::failure_limit;
-use crate::apply::nodes::health;
-use crate::model::job::{cluster_of, is_early, is_node_test, is_over};
-use crate::model::levels::{Feature, Level};
+use crate::model::job::{cluster_of, is_early, is_over};
+use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, Reply};
-use crate::model::{attempt, cause, goodput, restarts, retry, stops, subtasks, wording};
+use crate::model::replay::wording;
+use crate::model::{attempt, goodput, stops};
 use crate::rules::job_admission::Request;
 use crate::rules::scaling::is_deleting;
 use crate::rules::{job_limits, resolve};
@@ -348,7 +345,7 @@ impl State {
         else {
             return false;
         };
-        let changed = stops::preempt(attempt, release, &context.now);
+        let changed = stops::preempt(attempt, release);
         if changed {
             self.job_changed(context, name);
         }
@@ -390,32 +387,16 @@ impl State {
     fn settle_job(&mut self, context: &mut Context, name: &str) -> Option<ExecutionState> {
         self.hide_preemptor(name);
         let last = self.jobs.open(name).and_then(|job| job.attempts.last());
-        if last.is_some_and(subtasks::is_due) {
-            self.jobs.edit(name, subtasks::settle);
-        } else if last.is_some_and(|attempt| attempt.elastic.is_some()) {
+        if last.is_some_and(|attempt| attempt.elastic.is_some()) {
             self.record_allocation(name, &context.now);
         }
-        self.update_idle_warning(context, name);
-        let rules = Rules {
-            names_killed: self.level.has(Feature::STOP_GRACE),
-            leaves_nodes: self.level.has(Feature::NODE_CONDITIONS),
-            level: self.level,
-            nodes: self.nodes_to_choose(name),
-            is_excused: self.assign_blame(context, name),
-        };
+        if self.level.has(Feature::VERDICTS) {
+            self.conclude(context, name);
+        } else {
+            self.conclude_before_20(context, name);
+        }
         let is_measured = self.level.has(Feature::GOODPUT) && self.indexes.runs.contains(name);
         let (state, nodes, gone, cluster) = self.jobs.edit(name, |job| {
-            if rules.level.has(Feature::WARNED_EXITS) {
-                retry::time_out_warned_exit(job);
-            }
-            if rules.leaves_nodes
-                && let Some(attempt) = job.attempts.last_mut()
-                && attempt.phase() == AttemptPhase::Ended
-            {
-                let cause = cause::of(attempt, rules.level);
-                attempt.set_cause(cause);
-            }
-            conclude(job, context, &rules);
             if is_measured {
                 goodput::settle(job, &context.now);
             }
@@ -469,7 +450,7 @@ fn terminate(job: &mut Job, cause: TerminateCause, error: BatchAiError, context:
         .filter(|a| a.phase() != AttemptPhase::Ended);
     match live {
         Some(attempt) => {
-            if !stops::terminate(attempt, cause, error, &context.now) {
+            if !stops::terminate(attempt, cause, error) {
                 return false;
             }
             set_state(job, ExecutionState::Terminating, context);
@@ -484,88 +465,4 @@ fn terminate(job: &mut Job, cause: TerminateCause, error: BatchAiError, context:
         job.ended_by.clone_from(&context.user);
     }
     true
-}
-
-/// What the end of an attempt means, by the group's level.
-struct Rules {
-    /// A job's errors also say which tasks did not end in time.
-    names_killed: bool,
-    /// Attempts have causes, and a job that a node could not run is queued again.
-    leaves_nodes: bool,
-    /// Nodes of its cluster then.
-    nodes: usize,
-    /// The attempt that has just failed is not held against the job.
-    is_excused: bool,
-    /// The group's level itself.
-    level: Level,
-}
-
-/// What the latest attempt means for the job: nothing while it runs; a result, or the queue again,
-/// once it ended.
-fn conclude(job: &mut Job, context: &Context, rules: &Rules) {
-    let Some(attempt) = job.attempts.last() else {
-        return;
-    };
-    let (outcome, ended) = (attempt.outcome(), attempt.phase() == AttemptPhase::Ended);
-    let queued_again = matches!(
-        outcome,
-        AttemptOutcome::NodeLost | AttemptOutcome::Preempted
-    );
-    // A job that was retried by hand is queued although its latest attempt was its last.
-    let is_last = job.execution_state() != ExecutionState::Queued
-        && job.spec.as_ref().is_some_and(forbids_requeue);
-    let has_run = restarts::may_have_run(attempt);
-    let may_requeue = !is_last && !is_node_test(job);
-    if queued_again && job.execution_state() == ExecutionState::Running && may_requeue {
-        set_state(job, ExecutionState::Queued, context);
-    }
-    if !ended || has_ended(job) {
-        return;
-    }
-    let state = match outcome {
-        AttemptOutcome::Succeeded => ExecutionState::Succeeded,
-        _ if is_node_test(job) => ExecutionState::Failed,
-        AttemptOutcome::NodeLost | AttemptOutcome::Preempted if is_last => ExecutionState::Failed,
-        AttemptOutcome::Failed | AttemptOutcome::Terminated => {
-            // The attempt of a job that waits to run again has been looked at before.
-            if job.execution_state() == ExecutionState::Queued {
-                return;
-            }
-            let by_code = rules.leaves_nodes && !rules.level.has(Feature::QUARANTINE);
-            let is_excused = rules.is_excused && !(is_last && has_run);
-            if is_excused || by_code && health::is_queued_again(job, rules.nodes) {
-                set_state(job, ExecutionState::Queued, context);
-                return;
-            }
-            if job
-                .attempts
-                .last()
-                .is_some_and(|attempt| retry::is_due(job, attempt, rules.level))
-            {
-                job.retry_count = job.retry_count.saturating_add(1);
-                set_state(job, ExecutionState::Queued, context);
-                return;
-            }
-            ExecutionState::Failed
-        }
-        AttemptOutcome::NodeLost | AttemptOutcome::Preempted | AttemptOutcome::Unspecified => {
-            return;
-        }
-    };
-    if let Some(attempt) = job.attempts.last_mut() {
-        if is_last {
-            restarts::deny_requeue(attempt);
-        }
-        let mut errors = attempt.errors.clone();
-        if rules.names_killed && state == ExecutionState::Failed {
-            errors.extend(attempt::killed(attempt).cloned());
-        }
-        job.execution_info = Some(ExecutionInfo {
-            start_time: attempt.start_time,
-            end_time: attempt.end_time,
-            exit_code: attempt.exit_code,
-            errors,
-        });
-    }
-    set_state(job, state, context);
 }

@@ -4,11 +4,10 @@
 pub(crate) mod array_dependencies;
 pub(crate) mod array_members;
 pub(crate) mod arrays;
-pub(crate) mod blame;
 pub(crate) mod bulk_changes;
 pub(crate) mod changes;
 pub(crate) mod clusters;
-mod common_node;
+mod conclusion;
 pub(crate) mod dependencies;
 mod failure_limit;
 pub(crate) mod idle_gpus;

@@ -1,16 +1,14 @@
 //! Gives each job a number from one counter. The counter wraps only after 67 million jobs, and then
 //! skips the numbers of stored jobs.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use trainyard_shared::job::accessors::array_name;
 use trainyard_shared::names::JobName;
 
-use crate::apply::context::{Context, parse};
-use crate::model::job::is_over;
+use crate::apply::context::parse;
 use crate::model::levels::Feature;
-use crate::model::outcome::{Change, Refusal};
+use crate::model::outcome::Refusal;
 use crate::state::State;
 
 /// Training frameworks derive a port from the last four digits, which gives privileged ports for
@@ -121,27 +119,6 @@ impl State {
         if self.level.has(Feature::SLURM) {
             self.last_job_number =
                 self.last_job_number.max(FIRST).saturating_add(RESTORE_GAP) % END;
-        }
-    }
-
-    /// Numbers the unfinished jobs in order of creation, when the level reaches [`Feature::SLURM`].
-    pub(in crate::apply) fn number_unfinished_jobs(&mut self, context: &mut Context) {
-        let mut creates: BTreeMap<u64, (u32, Vec<String>)> = BTreeMap::new();
-        for (name, job) in self.jobs.all_models().filter(|(_, job)| !is_over(job)) {
-            let size = job.array.as_ref().map_or(1, |array| array.size);
-            let (_, names) = creates.entry(job.sequence).or_insert((size, Vec::new()));
-            names.push(name.to_string());
-        }
-        for (size, names) in creates.into_values() {
-            let first = self.take_numbers(size);
-            for name in names {
-                if let Some(job) = self.jobs.get_mut(&name) {
-                    job.number = first + job.array.as_ref().map_or(0, |array| array.index);
-                    job.etag = context.etag();
-                }
-                self.index_job(&name);
-                context.changed(Change::Job(name));
-            }
         }
     }
 }

@@ -56,7 +56,7 @@ impl State {
         // A preemption stays one.
         let attempt = self.last_attempt_mut(name);
         if let Some(attempt) = attempt.filter(|it| it.outcome() != AttemptOutcome::Preempted) {
-            stops::requeue(attempt, &context.user, &context.now);
+            stops::requeue(attempt, &context.user);
         }
         self.job_changed(context, name);
         Ok(())

@@ -32,7 +32,7 @@ impl State {
         };
         attempt.stall.clone_from(&command.stall);
         if let Some(error) = &command.error {
-            stops::fail(attempt, error.clone(), &context.now);
+            stops::fail(attempt, error.clone());
         }
         self.job_changed(context, &command.job);
         Ok(Reply::None)

@@ -125,6 +125,7 @@ impl State {
         }
         self.nodes.remove(name);
         self.failures.remove(name);
+        self.node_records.remove(name);
         self.settle_cluster(context, &cluster);
         context.changed(Change::Node(name.to_owned()));
         context.changed(Change::Desired(name.to_owned()));

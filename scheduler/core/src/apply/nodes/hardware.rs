@@ -52,7 +52,7 @@ fn listed(node: &Node) -> impl Iterator<Item = &Gpu> {
 }
 
 /// Moves the drained and the quarantined GPUs out of the inventory, and the others back.
-pub(super) fn withhold_gpus(node: &mut Node) {
+pub(in crate::apply) fn withhold_gpus(node: &mut Node) {
     use WithheldGpuCause::{Drained, Quarantined};
     let Some(inventory) = &mut node.inventory else {
         return;

@@ -20,7 +20,7 @@ use crate::apply::nodes::witnesses::NOT_RESPONDING;
 use crate::model::attempt::{advance, blame_first, epoch_of, mark_lost, merge_status, phase_of};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
-use crate::model::wording;
+use crate::model::replay::wording;
 use crate::state::State;
 use crate::state::nodes::is_lost_by_shutdown;
 
@@ -248,7 +248,7 @@ impl State {
                 } else {
                     mark_lost(mine);
                 }
-                advance(attempt, &context.now);
+                advance(attempt);
                 self.job_changed(context, &job_name);
             }
         }
@@ -290,7 +290,7 @@ impl State {
             if merge_status(mine, status) {
                 joins::follow_report(job, node, &context.now);
                 if let Some(attempt) = job.attempts.last_mut() {
-                    advance(attempt, &context.now);
+                    advance(attempt);
                     if level.has(Feature::STOP_GRACE) {
                         blame_first(attempt);
                     }

@@ -29,7 +29,7 @@ use trainyard_shared::validate::stop_grace_ms;
 use trainyard_store::v1::{LostNode, ReportAttempts};
 
 use crate::leader::identity::{self, Doubt, Twin};
-use crate::model::levels::{Feature, Level};
+use crate::model::levels::{Feature, Level, strip_status};
 use crate::rules::lease::{LeaseTable, LeaseTimes, Silence};
 use crate::state::State;
 use crate::state::nodes::is_live;
@@ -512,60 +512,14 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
     for status in statuses.filter_map(|attempt| attempt.status.as_mut()) {
         status
             .usage
-            .take_if(|it| !group.has(Feature::GOODPUT) || !crate::model::goodput::is_valid(it));
-        if !group.has(Feature::NAN_AND_OOM_KILLS) {
-            status.oom_kills = 0;
-            for metric in &mut status.metrics {
-                metric.last_is_nan = false;
-            }
-        }
-        if !group.has(Feature::PREPARATION_TIMES) {
-            status.preparation_seconds = 0;
-        }
+            .take_if(|usage| !crate::model::goodput::is_valid(usage));
         steps::bound(status);
         crate::model::subtasks::prepare_report(status, group);
         // Linux limits the name of an account to 256 bytes.
-        if !group.has(Feature::JOB_ACCOUNTS) || status.account.len() > 256 {
+        if status.account.len() > 256 {
             status.account.clear();
         }
-        if !group.has(Feature::STEP_TIMEOUTS) {
-            status
-                .steps
-                .iter_mut()
-                .for_each(|step| step.timed_out = false);
-        }
-        if !group.has(Feature::STEP_USAGE) {
-            status.task_totals = None;
-            status.steps.iter_mut().for_each(|step| step.usage = None);
-        }
-        if !group.has(Feature::SLURM) {
-            (status.steps, status.exit_signal) = (Vec::new(), 0);
-        }
-        if !group.has(Feature::IDLE_GPUS) {
-            status.gpus_idle_seconds = 0;
-        }
-        if !group.has(Feature::PARTLY_IDLE_GPUS) {
-            status.idle_gpu_count = 0;
-        }
-        if let Some(usage) = status
-            .usage
-            .as_mut()
-            .filter(|_| !group.has(Feature::UNKNOWN_GOODPUT))
-        {
-            usage.possible_checkpoint_seconds = 0;
-        }
-        if !group.has(Feature::NODE_CLOCKS) {
-            (status.run_time, status.time_limit_reached) = (None, None);
-        }
-        if !group.has(Feature::BULK_CHANGES) {
-            status.time_limit_seconds = None;
-        }
-        if !group.has(Feature::PRINTED_METRICS) {
-            status.metrics.clear();
-        }
-        if !group.has(Feature::PEAK_MEMORY) {
-            status.peak_memory_bytes = 0;
-        }
+        strip_status(status, |feature| group.has(feature));
     }
 }
 

@@ -256,4 +256,6 @@ impl Feature {
     pub const DEFAULT_STORAGE: Self = Self(20);
     /// The refusal of a managed file server names both packages.
     pub const EXPORT_REMEDY: Self = Self(20);
+    /// The leader decides what follows from a failed attempt: see `verdicts`.
+    pub const VERDICTS: Self = Self(20);
 }

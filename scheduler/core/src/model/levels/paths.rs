@@ -1,6 +1,6 @@
 //! The paths of update masks that need a feature.
 
-use super::slurm;
+use super::replay::slurm;
 
 /// Paths of the job limits in an update of a cluster.
 pub const JOB_LIMIT_PATHS: [&str; 4] = [

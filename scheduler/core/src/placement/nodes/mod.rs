@@ -5,6 +5,5 @@ pub(crate) mod availability;
 pub(crate) mod cluster_size;
 pub(crate) mod fit;
 pub(crate) mod selection;
-mod shared_outage;
 pub(crate) mod suspects;
 pub(crate) mod team_nodes;

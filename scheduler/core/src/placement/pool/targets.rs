@@ -13,6 +13,7 @@ use crate::rules::admission::Admission;
 use crate::rules::node_reservations;
 use crate::rules::scaling::{auto, is_deleting, is_usable};
 use crate::state::State;
+use crate::verdicts::retries;
 
 /// How long a node is idle before auto-scale lets it go, where the cluster does not say.
 const DEFAULT_IDLE: Duration = Duration {
@@ -179,7 +180,12 @@ pub(crate) fn needed(
         let more = budget.map_or(more, |own| own.take(more, count));
         if total.saturating_add(more) <= maximum {
             total += more;
-            widest = widest.max(count);
+            // A retry takes free nodes of the pool, instead of those on which it has failed.
+            let failed = retries::suspects(job.model())
+                .len()
+                .min(job.model().attempts.len());
+            let spare = capacity::count(failed) * u32::from(!state.indexes.pool.is_empty());
+            widest = widest.max(count.saturating_add(spare).min(maximum));
         }
         if total >= maximum {
             break;

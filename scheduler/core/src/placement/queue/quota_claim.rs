@@ -7,11 +7,11 @@ use trainyard_shared::job::hardware::Requirements;
 use crate::model::capacity::{self, Shape};
 use crate::model::job::{QueueKey, workspace_of};
 use crate::placement::nodes::cluster_size::ClusterSize;
-use crate::placement::nodes::suspects::storage_pause;
 use crate::placement::queue::order::Waiting;
 use crate::rules::admission::Admission;
 use crate::rules::{node_reservations, scaling};
 use crate::state::State;
+use crate::verdicts::retries::storage_pause;
 
 /// Keeps quota for a job that does not start, unless it is kept for an earlier one.
 pub(crate) fn claim(state: &State, cluster: &str, waits: &Waiting<'_>, admission: &mut Admission) {

@@ -10,7 +10,7 @@
 //! A job with several shapes starts in the first that fits now. Its reservation, quota claim and
 //! preemptions are for its smallest shape.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::blocker::Reason;
@@ -24,7 +24,7 @@ use crate::model::joins;
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::nodes::fit::FreeCapacity;
 use crate::placement::nodes::selection::Selection;
-use crate::placement::nodes::suspects::{Suspects, storage_pause};
+use crate::placement::nodes::suspects::Suspects;
 use crate::placement::nodes::team_nodes::TeamNodes;
 use crate::placement::policy::Policy;
 use crate::placement::queue::order::{Hardware, QueueIter, Waiting};
@@ -34,6 +34,7 @@ use crate::placement::run_time::ExpectedRunTime;
 use crate::rules::admission::Admission;
 use crate::state::State;
 use crate::state::index::queue::QueueIndex;
+use crate::verdicts::retries::storage_pause;
 
 /// Jobs before the one in question whose reservations an estimate counts in one by one.
 pub(super) const LOOKED_AT: usize = 256;
@@ -113,7 +114,7 @@ impl<'a> Walk<'a> {
             policy: Policy::of(cluster),
             bounds: ClusterSize::of(state, cluster),
             room: FreeCapacity::new(state, &cluster.name, now, absent),
-            suspects: Suspects::new(state, &cluster.name, now.seconds),
+            suspects: Suspects::new(state, now.seconds),
             reserved: TeamNodes::new(state, &cluster.name, now),
             selection: Selection::new(state, cluster),
             blocked: Vec::new(),
@@ -253,6 +254,7 @@ impl<'a> Walk<'a> {
         match placed {
             Some((started, nodes)) => {
                 admission.take_queued(started.job, started.gpus);
+                self.suspects.note_start(started.job.model(), &nodes);
                 self.started.push(started);
                 Decision::Starts(nodes)
             }
@@ -308,7 +310,7 @@ impl<'a> Walk<'a> {
         }
         let job = waits.job.model();
         // A shape must not be a reason to use nodes that have failed the job.
-        let suspects = self.suspects.avoided(job);
+        let suspects = self.suspect_groups(waits).concat();
         let avoided = if suspects.is_empty() {
             Vec::new()
         } else {
@@ -351,28 +353,33 @@ impl<'a> Walk<'a> {
             let name = waits.job.name();
             let mut avoided = self.avoided(waits);
             avoided.extend(self.rival_claims(waits));
-            let required = avoided.len();
-            avoided.extend(joins::unproven(waits.job.model()));
-            let preferred = avoided.len();
-            avoided.extend(self.suspects.last_choices(waits.job.model(), &waits.shape));
-            let mut place = |avoided: &[&str]| {
-                let allowed = |node: &str| !avoided.contains(&node);
-                (self.room).place(
-                    name,
-                    &waits.shape,
-                    wanted_gpus(waits),
-                    self.now,
-                    waits.length,
-                    allowed,
-                )
-            };
-            let mut placed = place(&avoided);
-            for kept in [preferred, required] {
-                if placed.is_none() && avoided.len() > kept {
-                    avoided.truncate(kept);
-                    placed = place(&avoided);
-                }
-            }
+            let (job, shape) = (waits.job.model(), &waits.shape);
+            let mut last: Vec<&str> = joins::unproven(job).collect();
+            last.extend(self.suspects.last_choices(job, shape));
+            // As many as possible of the last choices are left out.
+            let counts: Vec<usize> = (1..=last.len()).collect();
+            let count = counts.partition_point(|count| {
+                let without: BTreeSet<&str> =
+                    avoided.iter().chain(&last[..*count]).copied().collect();
+                let size = |without: &dyn Fn(&str) -> bool| {
+                    self.room
+                        .choose(shape, self.now, waits.length, |node| !without(node))
+                        .map(|nodes| nodes.len())
+                };
+                // An elastic job gives up a node only for the first of them.
+                let found = size(&|node| without.contains(node));
+                found.is_some()
+                    && (*count <= joins::unproven(job).count().max(1)
+                        || found == size(&|node| avoided.contains(&node)))
+            });
+            let last: BTreeSet<&str> = last.into_iter().take(count).collect();
+            let allowed = |node: &str| !avoided.contains(&node) && !last.contains(node);
+            let mut shunned = self.suspects.paused(job);
+            shunned.extend(self.suspects.left(job));
+            let gpus = (wanted_gpus(waits), &shunned[..]);
+            let placed = self
+                .room
+                .place(name, shape, gpus, self.now, waits.length, allowed);
             if placed.is_some() || avoided.len() > unsuitable {
                 return placed;
             }
@@ -389,12 +396,49 @@ impl<'a> Walk<'a> {
         avoided.extend(self.suspects.closed(waits.job.model()));
         let reserved = self.reserved.against(waits.job.name(), waits.length.limit);
         avoided.extend(reserved.map(|(node, _)| node));
-        let closed = avoided.len();
-        avoided.extend(self.suspects.avoided(waits.job.model()));
-        if avoided.len() > closed && !self.has_others(&waits.shape, &avoided) {
-            avoided.truncate(closed);
+        for group in self
+            .suspect_groups(waits)
+            .into_iter()
+            .filter(|group| !group.is_empty())
+        {
+            let closed = avoided.len();
+            avoided.extend(group);
+            if !self.has_others(&waits.shape, &avoided) {
+                avoided.truncate(closed);
+            }
         }
+        // On a node that it does not avoid as a whole, the job waits for the other GPUs.
+        let job = waits.job.model();
+        let places = self
+            .suspects
+            .paused(job)
+            .into_iter()
+            .chain(self.suspects.left(job));
+        let full =
+            places.filter(|place| self.room.fits_beside(place, waits.shape.part) == Some(false));
+        avoided.extend(full.map(|(node, _)| node));
         avoided
+    }
+
+    /// The nodes that could not start the job or its user's jobs, the node that its retry leaves,
+    /// and the nodes on which its user has a pause.
+    fn suspect_groups(&self, waits: &Waiting<'a>) -> [Vec<&'a str>; 4] {
+        let job = waits.job.model();
+        let mut paused = self.suspects.paused(job);
+        paused.retain(|place| self.room.fits_beside(place, waits.shape.part).is_none());
+        [
+            job.avoided_nodes
+                .iter()
+                .map(|avoided| &*avoided.node)
+                .collect(),
+            self.suspects.failed_starts(job),
+            self.suspects
+                .left(job)
+                .iter()
+                .map(|(node, _)| *node)
+                .collect(),
+            paused.iter().map(|(node, _)| *node).collect(),
+        ]
     }
 
     /// Whether enough nodes other than the `avoided` ones could take such a job once their running

@@ -32,7 +32,7 @@ use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::names::{ids, last_segment};
 use trainyard_shared::text::short_names::{self, spelled_out};
 
-use crate::model::cause::blamed_node;
+use crate::model::cause::blamed_nodes;
 use crate::model::job::{cluster_of, clusters_of};
 use crate::query::filter::parser::{Reader, at, shorten};
 use crate::rules::node_reservations::is_drain;
@@ -419,9 +419,10 @@ impl Filter {
                     .array
                     .as_ref()
                     .map_or(Actual::Absent, |array| Actual::Text(&array.uid)),
-                Field::BlamedNode => (job.attempts.last())
-                    .and_then(blamed_node)
-                    .map_or(Actual::Absent, Actual::Text),
+                Field::BlamedNode => {
+                    return term
+                        .matches_one_of(job.attempts.last().into_iter().flat_map(blamed_nodes));
+                }
                 _ => Actual::Absent,
             })
         })

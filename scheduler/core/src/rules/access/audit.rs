@@ -14,7 +14,7 @@ use trainyard_store::v1::{Caller, Command};
 
 use crate::model::levels::Feature;
 use crate::model::outcome::{Refusal, RefusalKind, Reply};
-use crate::model::wording;
+use crate::model::replay::wording;
 use crate::state::State;
 use crate::state::audit::MAX_TEXT;
 

@@ -11,8 +11,8 @@ use trainyard_shared::text;
 use trainyard_store::v1::{LoginPermit, ProviderAccount};
 
 use crate::model::outcome::Refusal;
+use crate::model::replay::wording;
 use crate::model::time;
-use crate::model::wording;
 use crate::state::State;
 
 /// Whether an invitation or a sign-in has expired.

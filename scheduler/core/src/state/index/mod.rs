@@ -67,6 +67,8 @@ pub(crate) struct Indexes {
     pub(crate) pool: BTreeSet<String>,
     /// Jobs whose latest attempt has not ended, and what they hold.
     pub(crate) runs: RunningJobs,
+    /// Jobs whose attempt awaits the leader's verdict.
+    pub(crate) undecided: BTreeSet<Arc<str>>,
     /// Jobs that run without some of the nodes that they asked for, and would take others.
     pub(crate) short: BTreeSet<String>,
     /// Jobs of each cluster that have not ended. A queued job belongs to all of its clusters.

@@ -26,6 +26,8 @@ impl Chaos {
                 })
                 .collect(),
             starts,
+            attempt_verdicts: Vec::new(),
+            node_effects: Vec::new(),
             due_jobs: jobs.iter().map(|job| job.name.clone()).collect(),
             idle_stops: Vec::from_iter(jobs.iter().map(|j| store::Preemption {
                 job: j.name.clone(),

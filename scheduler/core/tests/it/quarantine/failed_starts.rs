@@ -27,19 +27,6 @@ fn an_input_that_appears_late_quarantines_no_node() {
 }
 
 #[test]
-fn jobs_that_cannot_start_while_similar_ones_do_quarantine_their_node() {
-    for run_s in [2, 100] {
-        let mut site = Site::new(3, 4);
-        site.submit("sweep", "ann", 8, 0);
-        site.run_for(40, |_, node| match node {
-            "n1" => End::NoStart("LaunchError"),
-            _ => End::Exit(run_s, 0),
-        });
-        assert!(site.node("n1").quarantine.is_some(), "{run_s} s");
-    }
-}
-
-#[test]
 fn unrelated_jobs_that_cannot_start_one_after_another_quarantine_their_node() {
     let mut site = Site::new(2, 4);
     for name in ["train", "evaluate", "convert"] {

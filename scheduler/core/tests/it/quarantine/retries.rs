@@ -1,9 +1,9 @@
-//! Where the retry of a quick failure starts, and how long it waits for another node.
+//! Where the retry of a failure starts, and how long it waits for another node.
 
 use super::*;
 
 #[test]
-fn a_retry_waits_briefly_for_another_node_and_says_so() {
+fn a_retry_waits_ten_minutes_for_another_node_and_says_so() {
     let mut site = Site::new(2, 1);
     site.submit("long", "bob", 1, 0);
     site.submit("again", "ann", 1, 1);
@@ -11,8 +11,8 @@ fn a_retry_waits_briefly_for_another_node_and_says_so() {
     site.run_for(20, end);
     let summary = site.w.explain("again-0").summary;
     assert!(summary.contains("1 busy, 1 avoided"), "{summary}");
-    let next = placement::next_change(&site.w.state, &site.w.time());
-    assert!(next.is_some_and(|time| time.seconds <= site.w.now + 10));
+    site.run_for(570, end);
+    assert_eq!(site.w.execution("again-0"), ExecutionState::Queued);
     site.run_for(12, end);
     assert_eq!(site.w.execution("again-0"), ExecutionState::Failed);
 }

@@ -342,6 +342,17 @@ impl World {
             ..store::ReportAttempts::default()
         }));
         self.check();
+        self.judge();
+    }
+
+    /// Applies the verdicts that attempts await, without advancing the clock.
+    pub fn judge(&mut self) {
+        let plan = placement::plan(&self.state, &self.unresponsive, &self.time());
+        if !plan.attempt_verdicts.is_empty() {
+            self.now -= 1;
+            self.ok(Kind::ApplyPlan(plan));
+            self.check();
+        }
     }
 
     /// One node reports one phase of a job's latest attempt.

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 use trainyard_core::identity::{self, Doubt};
-use trainyard_core::levels::{Feature, has_labels, has_level_13_fields, strip_level_13_fields};
+use trainyard_core::levels::{Level, strip_inventory};
 use trainyard_core::load::return_window;
 use trainyard_core::{Reply, State, sessions};
 use trainyard_grpc::agent_service_server::AgentService;
@@ -176,34 +176,8 @@ async fn serve(
     if let Some(observed) = &mut hello.observed {
         sessions::leave_out_news(observed, context.state().feature_level());
     }
-    let labels_withheld =
-        has_labels(&hello) && !context.state().has_feature(Feature::HARDWARE_CHOICE);
-    if let Some(inventory) = hello.inventory.as_mut().filter(|_| labels_withheld) {
-        inventory.labels.clear();
-    }
-    let (level, mut hardware_withheld) = (context.state().feature_level(), None);
-    if let Some(inventory) = &mut hello.inventory
-        && !level.has(Feature::JOB_CONTEXTS)
-        && std::mem::take(&mut inventory.unpacks_contexts)
-    {
-        hardware_withheld = Some(Feature::JOB_CONTEXTS);
-    }
-    if let Some(inventory) = &mut hello.inventory
-        && !level.has(Feature::ARRAY_NUMBERS)
-        && std::mem::take(&mut inventory.reads_array_numbers)
-    {
-        hardware_withheld = Some(Feature::ARRAY_NUMBERS);
-    }
-    if let Some(inventory) = &mut hello.inventory
-        && !level.has(Feature::ARCHITECTURES)
-        && !std::mem::take(&mut inventory.architecture).is_empty()
-    {
-        hardware_withheld = Some(Feature::ARCHITECTURES);
-    }
-    if has_level_13_fields(&hello) && !level.has(Feature::NODE_HARDWARE) {
-        strip_level_13_fields(&mut hello);
-        hardware_withheld = Some(Feature::NODE_HARDWARE);
-    }
+    let level = context.state().feature_level();
+    let stripped_at = strip_inventory(&mut hello, level).then_some(level);
     let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
     let epoch = match context.propose(register).await? {
         Reply::Node(node) => node.session_epoch,
@@ -230,8 +204,7 @@ async fn serve(
         view: sessions::Session::new(&node, epoch),
         ended,
         granted_ms,
-        labels_withheld,
-        hardware_withheld,
+        stripped_at,
         trust,
         owes_trust: true,
         named: Vec::new(),
@@ -297,11 +270,8 @@ struct Session<'a> {
     ended: CancellationToken,
     /// How long its lease lasts at least.
     granted_ms: u64,
-    /// Whether the node was registered without its labels, which schedulers of an older release
-    /// would not keep.
-    labels_withheld: bool,
-    /// The feature with which more of the node's inventory can be stored.
-    hardware_withheld: Option<Feature>,
+    /// The feature level at which a part of the node's inventory could not be stored.
+    stripped_at: Option<Level>,
     /// Changes of what counts of certificates.
     trust: watch::Receiver<u64>,
     /// Whether the agent is still to be told of it.
@@ -367,16 +337,9 @@ impl Session<'_> {
                         "leases last longer now that all schedulers are upgraded: connect again";
                     return Err(status::unavailable("LEASE_GROWS", why));
                 }
-                if self.labels_withheld
-                    && self.context.state().has_feature(Feature::HARDWARE_CHOICE)
-                {
-                    let why =
-                        "nodes can have labels now that all schedulers are upgraded: connect again";
-                    return Err(status::unavailable("LABELS_KNOWN", why));
-                }
                 if self
-                    .hardware_withheld
-                    .is_some_and(|feature| self.context.state().has_feature(feature))
+                    .stripped_at
+                    .is_some_and(|level| !level.supports(*self.context.changes.level.borrow()))
                 {
                     let why = "nodes can report more of their hardware now that all schedulers are upgraded: connect again";
                     return Err(status::unavailable("LABELS_KNOWN", why));

@@ -102,7 +102,7 @@ pub(super) fn check(cluster: &mut Cluster, row: &Row, job: &JobFile) {
     let failed = jobs(cluster, "state = failed");
     println!("{} of {JOBS} jobs failed", failed.len());
     let most = if row.fails_programs {
-        2 * GPUS as usize
+        GPUS as usize + 4
     } else {
         0
     };
@@ -113,8 +113,8 @@ pub(super) fn check(cluster: &mut Cluster, row: &Row, job: &JobFile) {
         failed[0]
     );
     for job in &failed {
-        let advice = text(job, "/executionInfo/errors/1/message");
-        assert!(advice.contains("job retry --blamed-node node-2"), "{job:#}");
+        let errors = job["executionInfo"]["errors"].to_string();
+        assert!(errors.contains("suspectedNode"), "{job:#}");
     }
 
     cluster.wait_node(BAD, "ready").unwrap();

@@ -24,6 +24,7 @@ use trainyard_store::v1::StartNode;
 use crate::model::capacity::{self, Free, Part, Shape};
 use crate::model::job::workspace_of;
 use crate::placement::nodes::availability::{Availability, End, NEVER};
+use crate::placement::nodes::suspects::NodeGpus;
 use crate::placement::run_time::ExpectedRunTime;
 use crate::rules::node_reservations;
 use crate::state::State;
@@ -319,12 +320,12 @@ impl<'a> FreeCapacity<'a> {
 
     /// Takes the room for a whole gang, or for as much of it as there is and the job can start
     /// with, or nothing. Only `allowed` nodes count, and none that is kept for others before this
-    /// job ends.
+    /// job ends. The `shunned` GPUs are taken only if their node has too few others.
     pub(crate) fn place(
         &mut self,
         job: &'a str,
         shape: &Shape,
-        gpus: WantedGpus<'_>,
+        (gpus, shunned): (WantedGpus<'_>, &[NodeGpus<'_>]),
         now: i64,
         length: ExpectedRunTime,
         allowed: impl Fn(&str) -> bool,
@@ -340,7 +341,7 @@ impl<'a> FreeCapacity<'a> {
         };
         let taken = chosen
             .into_iter()
-            .filter_map(|index| self.take(index, taken, gpus));
+            .filter_map(|index| self.take(index, taken, gpus, shunned));
         Some(taken.collect())
     }
 
@@ -389,13 +390,35 @@ impl<'a> FreeCapacity<'a> {
     }
 
     /// Takes a part of a node out of its room.
-    fn take(&mut self, index: usize, taken: Use<'a>, gpus: WantedGpus<'_>) -> Option<StartNode> {
+    fn take(
+        &mut self,
+        index: usize,
+        taken: Use<'a>,
+        gpus: WantedGpus<'_>,
+        shunned: &[NodeGpus<'_>],
+    ) -> Option<StartNode> {
         let node = self.node(index)?;
         let free = self
             .taken
             .entry(index)
             .or_insert_with(|| capacity::free(node, self.state.indexes.holdings.get(&node.name)));
+        let shunned = shunned
+            .iter()
+            .filter(|(name, _)| *name == node.name && !taken.part.whole_node);
+        let mut set_aside = Vec::new();
+        for (_, shunned) in shunned {
+            let mut others = free.clone();
+            others.gpus.retain(|gpu| !shunned.contains(gpu));
+            if capacity::take(taken.part, gpus, node, &mut others)
+                .gpus
+                .len()
+                == taken.part.gpus as usize
+            {
+                set_aside.extend(free.gpus.extract_if(.., |gpu| shunned.contains(gpu)));
+            }
+        }
         let part = capacity::take(taken.part, gpus, node, free);
+        free.gpus.extend(set_aside);
         let left = free.left();
         self.set_free(index, left);
         self.plan_use(index, taken);

@@ -1,0 +1,4 @@
+//! The part of `apply::replay` that lower layers need. It is frozen too.
+
+pub(crate) mod tables;
+pub(crate) mod wording;

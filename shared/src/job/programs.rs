@@ -1,0 +1,66 @@
+//! The launchers and shells that Trainyard knows by name.
+
+/// What a known program does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Program {
+    /// Runs a script or a command line.
+    Shell,
+    /// Runs one program in another environment.
+    Environment,
+    /// Runs one program, and passes signals on to its process group.
+    Wrapper,
+    /// Starts MPI ranks, and prints their output.
+    Mpirun,
+    /// Starts the tasks of a step, and prints their output.
+    Srun,
+    /// Starts a launcher's ranks on one node, or connects to it. MPI aborts a job that loses one.
+    Daemon,
+    /// Runs PyTorch's elastic agent, which forwards a signal to its workers and kills them 30
+    /// seconds later.
+    Torchrun,
+    /// Starts one rank for each GPU, without that agent.
+    Deepspeed,
+}
+
+impl Program {
+    /// `name`: a file name, a Python module, or the name of a process, which has at most 15 bytes.
+    #[must_use]
+    pub fn of(name: &str) -> Option<Self> {
+        Some(match name {
+            "ash" | "bash" | "dash" | "ksh" | "sh" | "zsh" => Self::Shell,
+            "conda" | "env" | "mamba" | "micromamba" | "pipenv" | "pixi" | "poetry" | "uv" => {
+                Self::Environment
+            }
+            "dumb-init" | "timeout" => Self::Wrapper,
+            "horovodrun" | "mpiexec" | "mpirun" | "orterun" | "prterun" | "prun" => Self::Mpirun,
+            // As in `mpirun.openmpi` and `mpiexec.hydra`.
+            _ if name.starts_with("mpirun.") || name.starts_with("mpiexec.") => Self::Mpirun,
+            "srun" => Self::Srun,
+            "hydra_bstrap_pr" | "hydra_pmi_proxy" | "orted" | "pmi_proxy" | "prted"
+            | "trainyard-run" => Self::Daemon,
+            "accelerate"
+            | "accelerate.commands.launch"
+            | "pt_elastic"
+            | "torch.distributed.launch"
+            | "torch.distributed.run"
+            | "torchrun" => Self::Torchrun,
+            "deepspeed" => Self::Deepspeed,
+            _ => return None,
+        })
+    }
+}
+
+/// Whether the program is a shell.
+#[must_use]
+pub fn is_shell(name: &str) -> bool {
+    Program::of(name) == Some(Program::Shell)
+}
+
+/// Whether the program gives MPI ranks to its children, and prints their output.
+#[must_use]
+pub fn is_mpi_launcher(name: &str) -> bool {
+    matches!(
+        Program::of(name),
+        Some(Program::Mpirun | Program::Srun | Program::Daemon)
+    )
+}

@@ -52,15 +52,7 @@ impl State {
         if !self.level.has(Feature::PAUSES) {
             return;
         }
-        // The outage explains the failures. A quarantine has its own end, and needs them for the
-        // probation.
-        let is_in_service = self
-            .nodes
-            .get(node)
-            .is_some_and(|it| it.quarantine.is_none());
-        if has_ended && is_in_service {
-            self.similar.forget_node(node);
-        }
+        self.forget_outage_before_20(node, has_ended);
         let held = self.indexes.holdings.get(node).into_iter();
         self.suspension_changed(
             context,

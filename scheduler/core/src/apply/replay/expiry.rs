@@ -39,6 +39,18 @@ impl State {
         .collect()
     }
 
+    pub(in crate::apply) fn forget_outage_before_20(&mut self, node: &str, has_ended: bool) {
+        // The outage explains the failures. A quarantine has its own end, and needs them for the
+        // probation.
+        let is_in_service = self
+            .nodes
+            .get(node)
+            .is_some_and(|it| it.quarantine.is_none());
+        if has_ended && is_in_service {
+            self.similar.forget_node(node);
+        }
+    }
+
     /// Drops the old evidence, and hands the quarantines of whole nodes to the leader.
     pub(in crate::apply) fn rise_to_20(&mut self, context: &mut Context) {
         self.similar.0.clear();

@@ -13,8 +13,6 @@ impl Feature {
 
     /// A job can set its grace time, and its errors name the tasks that were killed after it.
     pub const STOP_GRACE: Self = Self(4);
-    /// A job can request CPUs, memory and zero GPUs. Older releases read zero as all GPUs.
-    pub const PARTS_OF_NODES: Self = Self(4);
     /// A cluster may say in which order its waiting jobs start.
     pub const SCHEDULING_POLICY: Self = Self(4);
     /// A cluster releases idle nodes that another cluster needs to complete a gang.
@@ -31,16 +29,10 @@ impl Feature {
     /// Workspaces have a weight and a guarantee, and give borrowed nodes back to each other.
     pub const SHARED_POOL: Self = Self(5);
 
-    /// A job whose GPU failed is queued again.
-    pub const GPU_FAULTS: Self = Self(6);
     /// Checks that may be wrong take at most half of a cluster's nodes out of service.
     pub const DOUBTFUL_CHECKS: Self = Self(6);
     /// A reserved node can also be drained.
     pub const DRAINS_APART: Self = Self(6);
-    /// A job whose user is missing on one node goes to another.
-    pub const JOB_USERS: Self = Self(6);
-    /// The state records the peak memory of jobs.
-    pub const PEAK_MEMORY: Self = Self(6);
     /// Nodes whose agents are connected can be deleted.
     pub const NODE_DELETION: Self = Self(6);
     /// A snapshot stores the fields that the jobs of an array share only once.
@@ -52,16 +44,10 @@ impl Feature {
     pub const JOINING: Self = Self(7);
     /// Jobs that wait can be changed and held, and jobs that have failed can be queued again.
     pub const JOB_CHANGES: Self = Self(7);
-    /// A job may choose where its commands start, and which signals they get.
-    pub const RUN_SETTINGS: Self = Self(7);
-    /// The state knows the metrics that jobs print.
-    pub const PRINTED_METRICS: Self = Self(7);
     /// The certificate authority can be replaced.
     pub const AUTHORITIES: Self = Self(7);
     /// A snapshot stores the queued jobs of an array as differences from another job.
     pub const ALIKE_JOBS: Self = Self(7);
-    /// Clusters and file servers can have annotations.
-    pub const ANNOTATIONS: Self = Self(7);
 
     /// While roles are not enforced, a user's first role does not reduce their rights.
     pub const ROLES_ADD: Self = Self(8);
@@ -72,17 +58,12 @@ impl Feature {
 
     /// The jobs of a large snapshot are compressed.
     pub const JOB_BLOCKS: Self = Self(9);
-    /// A cluster may say how far its large jobs are set back.
-    pub const MAX_SET_BACK: Self = Self(9);
     /// A node that no longer reports a stopping attempt has cleaned up, and was not lost.
     pub const CLEANED_UNSEEN: Self = Self(9);
 
     /// Deleting a user, revoking a role and revoking a certificate also stop the jobs, tokens and
     /// exports that depend on them.
     pub const REVOCATION: Self = Self(10);
-    /// A job that succeeds before its node has reported it running also blames the nodes that could
-    /// not run it.
-    pub const SHORT_JOBS_BLAME: Self = Self(10);
     /// Jobs that fail on a node are not counted against it while its agent reports an error itself.
     pub const KNOWN_FAULTS: Self = Self(10);
 
@@ -110,25 +91,12 @@ impl Feature {
     pub const RECOVERY: Self = Self(11);
     /// A job that never started is not retried if a job whose success it needs no longer exists.
     pub const MISSING_DEPENDENCIES: Self = Self(11);
-    /// Quotas have limits for users, and clusters have defaults and limits for jobs.
-    pub const LIMITS: Self = Self(11);
     /// Failures are blamed by evidence from other nodes, and a quarantine ends automatically.
     pub const QUARANTINE: Self = Self(11);
     /// A cluster can be shared with other workspaces.
     pub const SHARED_CLUSTERS: Self = Self(11);
     /// Nodes have labels, and a job can choose its hardware and wait in several clusters.
     pub const HARDWARE_CHOICE: Self = Self(11);
-
-    /// Messages are stored in today's wording: see `wording`.
-    pub const PLAIN_MESSAGES: Self = Self(12);
-    /// A command can run on every node, torchrun can run a module, and an input directory can have
-    /// a mount path.
-    pub const LAUNCH_OPTIONS: Self = Self(12);
-    /// An exit after the warning signal counts as a timeout for a job that is retried after one.
-    pub const WARNED_EXITS: Self = Self(12);
-    /// The state knows which metrics are NaN, and how many processes were killed for lack of
-    /// memory.
-    pub const NAN_AND_OOM_KILLS: Self = Self(12);
 
     /// Users have subscriptions, and jobs can ask for notifications.
     pub const NOTIFICATIONS: Self = Self(13);
@@ -140,8 +108,6 @@ impl Feature {
     pub const NODE_TESTS: Self = Self(13);
     /// Users sign in with invitations and with OpenID Connect.
     pub const LOGIN: Self = Self(13);
-    /// A cluster can warn about jobs whose GPUs are idle, and stop them.
-    pub const IDLE_GPUS: Self = Self(13);
     /// The state knows which GPUs a node withholds, single GPUs can be drained, and a node's
     /// hardware can be accepted.
     pub const NODE_HARDWARE: Self = Self(13);
@@ -154,17 +120,9 @@ impl Feature {
     /// The site has aliases and defaults for Slurm's commands.
     pub const SLURM_CONFIG: Self = Self(13);
 
-    /// Nodes report the account that runs an attempt.
-    pub const JOB_ACCOUNTS: Self = Self(14);
     /// Nodes report the failures of steps and commands, and a node without a task of its own is
     /// shown as running.
     pub const SUBTASKS: Self = Self(14);
-    /// Nodes report the CPU time and memory of scripts and steps.
-    pub const STEP_USAGE: Self = Self(14);
-    /// The site has a default for `srun --mpi`.
-    pub const MPI_DEFAULT: Self = Self(14);
-    /// Failures in a row of unrelated jobs are evidence against a node or a single GPU.
-    pub const FAILURE_SERIES: Self = Self(14);
     /// A full queue of notifications makes room with a summary.
     pub const NOTIFICATION_SUMMARIES: Self = Self(14);
     /// Owners can give roles to a limited number of groups.
@@ -173,9 +131,6 @@ impl Feature {
     pub const REBOOT_ALERTS: Self = Self(14);
     /// The state knows in which order clusters were shared with a workspace.
     pub const SHARE_ORDER: Self = Self(14);
-    /// Workspaces can bind GlusterFS, Lustre and object stores, and attempts wait for their
-    /// uploads.
-    pub const REMOTE_STORAGE: Self = Self(14);
     /// Jobs have a size, users have limits on queued jobs and stored bytes, and workspaces have one
     /// on experiments.
     pub const SUBMISSION_LIMITS: Self = Self(14);
@@ -192,22 +147,12 @@ impl Feature {
     pub const CREDENTIALS: Self = Self(14);
     /// A job gets a warning if only some of its GPUs are idle.
     pub const PARTLY_IDLE_GPUS: Self = Self(14);
-    /// Goodput has a part for work that a checkpoint may or may not have saved.
-    pub const UNKNOWN_GOODPUT: Self = Self(14);
     /// Nodes whose GPUs need a reset or a reboot can be repaired automatically.
     pub const REPAIRS: Self = Self(14);
     /// A Slurm array has a number that none of its jobs has.
     pub const ARRAY_NUMBERS: Self = Self(14);
-    /// Nodes report their architecture, and a gang never mixes architectures.
-    pub const ARCHITECTURES: Self = Self(14);
-    /// An array can have a limit on failures.
-    pub const FAILURE_LIMITS: Self = Self(14);
     /// A job can have several shapes, and request memory in MiB or all of it.
     pub const JOB_SHAPES: Self = Self(14);
-    /// A job can wait for a begin time, and what a queued job waits for can be changed.
-    pub const WAITING_JOBS: Self = Self(14);
-    /// The site has aliases for reservations, licences and generic resources.
-    pub const RESOURCE_ALIASES: Self = Self(14);
     /// Witnesses let nodes keep their leases while no scheduler leads.
     pub const WITNESSES: Self = Self(14);
     /// A stall has its evidence, and a job can have a progress signal.
@@ -218,33 +163,15 @@ impl Feature {
     pub const INTERRUPTED_RUNS: Self = Self(15);
     /// A request that deletes a resource or cancels a job is applied only once for its ID.
     pub const REMOVAL_IDS: Self = Self(15);
-    /// A gang's time limit does not count the time that all its nodes wait for the schedulers.
-    pub const PREPARATION_TIMES: Self = Self(15);
     /// A failing disk, a fabric that is not ready and a shutdown exclude any number of nodes.
     pub const HOST_FAULTS: Self = Self(15);
 
     /// Elastic attempts record their sizes and former nodes, and continue if a node cannot join.
     pub const ELASTIC_HISTORY: Self = Self(16);
-    /// Jobs that could not start on a node at the same time count as one fault.
-    pub const SIMULTANEOUS_FAULTS: Self = Self(16);
     /// A check that failed in a manual node test is remembered until it passes.
     pub const UNRESOLVED_CHECKS: Self = Self(16);
     /// Stored messages name `--time`, drains, and the user who marked a node as lost.
     pub const PRECISE_REASONS: Self = Self(16);
-
-    /// Programs that failed on a node at the same time count as one fault.
-    pub const SIMULTANEOUS_EXITS: Self = Self(17);
-    /// A step records that it reached its time limit.
-    pub const STEP_TIMEOUTS: Self = Self(17);
-
-    /// A GPU is not blamed for a series that the jobs' own rate of failure explains.
-    pub const FAILURE_RATES: Self = Self(18);
-    /// The error of a job that forbids a requeue does not announce one when it blames a node.
-    pub const BLAME_WITHOUT_REQUEUE: Self = Self(18);
-
-    /// The failures of multi-node jobs count against the node that they have in common, whichever
-    /// node exits first.
-    pub const COMMON_NODES: Self = Self(19);
 
     /// Changes, releases and retries are admitted like new jobs, and an operator's decisions last.
     pub const JOB_ADMISSION: Self = Self(20);

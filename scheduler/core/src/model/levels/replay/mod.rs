@@ -1,7 +1,8 @@
-//! Which of the levels up to 19 a field needs. Only a site below that level refuses such a field, and
-//! old logs carry these answers, so this module is frozen like `apply::replay`.
+//! Which of the levels up to 19 a field needs. Only a site below that level refuses such a field,
+//! and old logs carry these answers, so this module is frozen like `apply::replay`.
 
 mod credentials;
+mod features;
 pub(super) mod fields;
 pub(super) mod inventory;
 pub(super) mod new_jobs;

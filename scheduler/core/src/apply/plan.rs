@@ -145,13 +145,7 @@ impl State {
         if !holds {
             return;
         }
-        let jobs: Vec<String> = self
-            .indexes
-            .holdings
-            .get(&release.node)
-            .into_iter()
-            .flat_map(|held| held.keys().cloned())
-            .collect();
+        let jobs = self.jobs_on(&release.node);
         // First the mark: what ends from here on must not start on the node again.
         self.set_leaving(&release.node, true);
         for job in jobs {
@@ -191,10 +185,7 @@ impl State {
             return;
         }
         let level = self.level;
-        let attempt = self
-            .jobs
-            .get_mut(&preemption.job)
-            .and_then(|job| job.attempts.last_mut());
+        let attempt = self.jobs.attempt_mut(&preemption.job);
         if attempt.is_some_and(|attempt| stops::preempt_for(attempt, preemption, level)) {
             self.job_changed(context, &preemption.job);
         }
@@ -275,10 +266,8 @@ impl State {
         start: &Start,
         admission: &mut Option<Admission>,
     ) -> bool {
-        let Some(job) = self.jobs.open(&start.job) else {
-            return false;
-        };
-        let Some(spec) = job.spec.as_ref() else {
+        let job = self.jobs.open(&start.job);
+        let Some((job, Some(spec))) = job.map(|job| (job, &job.spec)) else {
             return false;
         };
         #[cfg(feature = "planted")]
@@ -357,11 +346,7 @@ impl State {
             epoch: context.index,
             ..self.attempt_node(part)
         };
-        let Some(attempt) = self
-            .jobs
-            .get_mut(&replacement.job)
-            .and_then(|job| job.attempts.last_mut())
-        else {
+        let Some(attempt) = self.jobs.attempt_mut(&replacement.job) else {
             return;
         };
         let mut nodes = attempt.nodes.iter();

@@ -175,7 +175,7 @@ impl State {
     /// Removes the name of another team's job from the reason why an attempt was preempted, since
     /// the job's readers see that reason.
     pub(super) fn hide_preemptor(&mut self, name: &str) {
-        let last = self.jobs.open(name).and_then(|job| job.attempts.last());
+        let last = self.jobs.attempt(name);
         let Some(attempt) = last.filter(|it| it.outcome() == AttemptOutcome::Preempted) else {
             return;
         };

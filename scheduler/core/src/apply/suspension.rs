@@ -53,17 +53,13 @@ impl State {
             return;
         }
         self.forget_outage_before_20(node, has_ended);
-        let held = self.indexes.holdings.get(node).into_iter();
-        self.suspension_changed(
-            context,
-            held.flat_map(|jobs| jobs.keys().cloned()).collect(),
-        );
+        self.suspension_changed(context, self.jobs_on(node));
     }
 
     fn suspension_changed(&mut self, context: &mut Context, jobs: Vec<String>) {
         context.changed(Change::Placement);
         for name in jobs {
-            let attempt = self.jobs.open(&name).and_then(|job| job.attempts.last());
+            let attempt = self.jobs.attempt(&name);
             let parts = attempt.iter().flat_map(|attempt| &attempt.nodes);
             for part in parts.filter(|part| !part.node.is_empty()) {
                 context.changed(Change::Desired(part.node.clone()));

@@ -70,10 +70,7 @@ pub struct Watched {
     /// Whether all schedulers can store the evidence of a stall.
     stores_evidence: bool,
     stall: Option<Stall>,
-    timeout_ms: Option<u64>,
-    warning_ms: u64,
-    interval_ms: u64,
-    fails_on_nan: bool,
+    settings: Settings,
     /// A loss among the stored metrics that is not finite. These include TensorBoard scalars, which
     /// polls do not.
     stored_nan: Option<String>,
@@ -184,7 +181,7 @@ impl Stalls {
         let counted_ms = if reports.iter().any(|report| report.has_outage) {
             0
         } else {
-            passed_ms.min(watched.interval_ms + LATE_MS)
+            passed_ms.min(watched.settings.interval_ms() + LATE_MS)
         };
         poll.quiet_ms = if std::mem::take(&mut poll.was_suspended) {
             0
@@ -209,7 +206,7 @@ impl Stalls {
         if let Some(loss) = nan_loss(watched, reports, has_lasted) {
             return Verdict::Write(write(None, Some(nan_error(loss))));
         }
-        let limits = progress.limits(watched.warning_ms, watched.timeout_ms);
+        let limits = progress.limits(watched.settings.warning_ms, watched.settings.timeout_ms);
         let has_resumed = progress
             .last
             .is_some_and(|(age_ms, _)| age_ms < limits.recent_ms);
@@ -378,7 +375,7 @@ pub fn timed_out(
     }
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 struct Settings {
     timeout_ms: Option<u64>,
     warning_ms: u64,
@@ -442,10 +439,7 @@ fn watched(
         epoch: attempt.epoch,
         stores_evidence: state.has_feature(Feature::PROVEN_HANGS),
         stall: attempt.stall.clone(),
-        timeout_ms: settings.timeout_ms,
-        warning_ms: settings.warning_ms,
-        interval_ms: settings.interval_ms(),
-        fails_on_nan: settings.fails_on_nan,
+        settings,
         stored_nan: stored_nan.map(|metric| metric.name.clone()),
     }
 }
@@ -493,7 +487,7 @@ fn summary(watched: &Watched, progress: &Progress<'_>) -> JobProgress {
     JobProgress {
         cause: sentence(cause),
         age_seconds: seconds(age_ms),
-        stall_timeout_seconds: seconds(watched.timeout_ms.unwrap_or(0)),
+        stall_timeout_seconds: seconds(watched.settings.timeout_ms.unwrap_or(0)),
         limitation: signal
             .into_iter()
             .chain(limitation)
@@ -516,7 +510,7 @@ fn nan_loss<'a>(
     let stored = watched.stored_nan.as_deref();
     let stored = stored.filter(|_| has_lasted && !reports.iter().any(|it| it.has_loss));
     let found = printed.find(|name| !name.is_empty()).or(stored);
-    found.filter(|_| watched.fails_on_nan)
+    found.filter(|_| watched.settings.fails_on_nan)
 }
 
 fn nan_error(loss: &str) -> BatchAiError {

@@ -236,10 +236,7 @@ fn is_gone(node: &AttemptNode) -> bool {
 }
 
 fn says_lost(node: &AttemptNode) -> bool {
-    let status = node.status.as_ref();
-    status
-        .and_then(|status| status.errors.first())
-        .is_some_and(|error| error.code == ErrorCode::NodeLost)
+    joins::first_error(node).is_some_and(|error| error.code == ErrorCode::NodeLost)
 }
 
 /// The phase to send to a node. A node that the attempt continues without cleans up at once, so

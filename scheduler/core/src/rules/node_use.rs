@@ -6,6 +6,12 @@ use crate::model::job::is_node_test;
 use crate::state::State;
 
 impl State {
+    /// Resource names of the jobs that hold a part of the node.
+    pub(crate) fn jobs_on(&self, node: &str) -> Vec<String> {
+        let held = self.indexes.holdings.get(node).into_iter();
+        held.flat_map(|jobs| jobs.keys().cloned()).collect()
+    }
+
     /// The attempts that are starting or running on a node.
     pub(crate) fn running_on(
         &self,

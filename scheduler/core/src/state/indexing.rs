@@ -1,10 +1,10 @@
 //! Updates the indexes when jobs, nodes and file servers change, and rebuilds them after a snapshot
 //! is loaded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trainyard_proto::v1::{ExecutionState, Job, ProvisioningState};
+use trainyard_proto::v1::{ExecutionState, Job, Node, ProvisioningState};
 use trainyard_shared::job::accessors::{all_parts, has_ended};
 use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing;
@@ -44,11 +44,7 @@ impl State {
             if node.cluster.is_empty() {
                 self.indexes.pool.insert(name.clone());
             } else {
-                self.indexes
-                    .cluster_nodes
-                    .entry(node.cluster.clone())
-                    .or_default()
-                    .insert(name.clone());
+                set_member(&mut self.indexes.cluster_nodes, &node.cluster, name, true);
             }
         }
         let going = |state: ProvisioningState| state == ProvisioningState::Deleting;
@@ -316,41 +312,23 @@ impl State {
 
     /// Takes note of the nodes that have changed: to be called once a command has been applied.
     pub(crate) fn update_fleets(&mut self) {
+        use Requirement::{ContextAgent, SlurmAgent};
         for name in self.nodes.take_touched() {
             let node = self.nodes.get(&name);
-            if node.is_some_and(|node| !node.reservations.is_empty()) {
-                self.indexes.reserved.insert(name.clone());
-            } else {
-                self.indexes.reserved.remove(&name);
-            }
-            if node.is_some_and(|node| lacking_gpus(node).next().is_some()) {
-                self.indexes.incomplete.insert(name.clone());
-            } else {
-                self.indexes.incomplete.remove(&name);
-            }
-            if node.is_some_and(|node| node.quarantine.is_some()) {
-                self.indexes.quarantined.insert(name.clone());
-            } else {
-                self.indexes.quarantined.remove(&name);
-            }
-            if node.and_then(gpu_sharing::divided).is_some() {
-                self.indexes.divided.insert(name.clone());
-            } else {
-                self.indexes.divided.remove(&name);
-            }
-            for (requirement, lacking) in [
-                (Requirement::SlurmAgent, &mut self.indexes.without_slurm),
-                (
-                    Requirement::ContextAgent,
-                    &mut self.indexes.without_contexts,
-                ),
-            ] {
-                if node.is_some_and(|node| !requirement.is_met_by(node)) {
-                    lacking.insert(name.clone());
+            let mark = |set: &mut BTreeSet<String>, belongs: fn(&Node) -> bool| {
+                if node.is_some_and(belongs) {
+                    set.insert(name.clone());
                 } else {
-                    lacking.remove(&name);
+                    set.remove(&name);
                 }
-            }
+            };
+            let sets = &mut self.indexes;
+            mark(&mut sets.reserved, |node| !node.reservations.is_empty());
+            mark(&mut sets.incomplete, |it| lacking_gpus(it).next().is_some());
+            mark(&mut sets.quarantined, |node| node.quarantine.is_some());
+            mark(&mut sets.divided, |it| gpu_sharing::divided(it).is_some());
+            mark(&mut sets.without_slurm, |it| !SlurmAgent.is_met_by(it));
+            mark(&mut sets.without_contexts, |it| !ContextAgent.is_met_by(it));
             self.indexes
                 .architectures
                 .set(&name, node.map(Architecture::of));
@@ -433,14 +411,6 @@ impl State {
         else {
             return;
         };
-        let exports: &mut BTreeMap<String, BTreeSet<String>> = &mut self.indexes.exports;
-        if present {
-            exports.entry(node).or_default().insert(name.to_owned());
-        } else if let Some(names) = exports.get_mut(&node) {
-            names.remove(name);
-            if names.is_empty() {
-                exports.remove(&node);
-            }
-        }
+        set_member(&mut self.indexes.exports, &node, name, present);
     }
 }

@@ -170,37 +170,13 @@ impl State {
             last_job_number: snapshot.last_job_number,
             ..Self::default()
         };
-        state.workspaces = snapshot
-            .workspaces
-            .into_iter()
-            .map(|w| (w.name.clone(), w))
-            .collect();
-        state.clusters = snapshot
-            .clusters
-            .into_iter()
-            .map(|c| (c.name.clone(), c))
-            .collect();
-        state.file_servers = snapshot
-            .file_servers
-            .into_iter()
-            .map(|f| (f.name.clone(), f))
-            .collect();
-        state.experiments = snapshot
-            .experiments
-            .into_iter()
-            .map(|e| (e.name.clone(), e))
-            .collect();
+        state.workspaces = keyed(snapshot.workspaces, |it| &it.name);
+        state.clusters = keyed(snapshot.clusters, |it| &it.name);
+        state.file_servers = keyed(snapshot.file_servers, |it| &it.name);
+        state.experiments = keyed(snapshot.experiments, |it| &it.name);
         state.nodes = snapshot.nodes.into_iter().collect();
-        state.quotas = snapshot
-            .quotas
-            .into_iter()
-            .map(|q| (q.name.clone(), q))
-            .collect();
-        state.node_classes = snapshot
-            .node_classes
-            .into_iter()
-            .map(|c| (c.name.clone(), c))
-            .collect();
+        state.quotas = keyed(snapshot.quotas, |it| &it.name);
+        state.node_classes = keyed(snapshot.node_classes, |it| &it.name);
         let mut previous: Arc<[u8]> = Arc::default();
         for SealedSecrets { resource, sealed } in snapshot.secrets {
             if !sealed.is_empty() {
@@ -208,23 +184,17 @@ impl State {
             }
             state.secrets.insert(resource, Arc::clone(&previous));
         }
-        let queues = snapshot.queue_reservations.into_iter();
-        state.queue_reservations = queues.map(|it| (it.cluster.clone(), it)).collect();
+        state.queue_reservations = keyed(snapshot.queue_reservations, |it| &it.cluster);
         state.notifications =
             Notifications::from_snapshot(snapshot.notifications.unwrap_or_default());
-        let records = snapshot.node_records.into_iter();
-        state.node_records = records.map(|it| (it.node.clone(), it)).collect();
+        state.node_records = keyed(snapshot.node_records, |it| &it.node);
         state.similar = snapshot.similar_jobs.into_iter().collect();
-        let failures = snapshot.node_failures.into_iter();
-        state.failures = failures.map(|it| (it.node.clone(), it)).collect();
+        state.failures = keyed(snapshot.node_failures, |it| &it.node);
         state.access = Access::new(snapshot.users, snapshot.tokens, snapshot.roles_enforced);
         state.access.audit = Audit::new(snapshot.audit);
-        let groups = snapshot.groups.into_iter();
-        state.access.groups = groups.map(|it| (it.name.clone(), it)).collect();
-        let hosts = snapshot.trusted_hosts.into_iter();
-        state.access.trusted_hosts = hosts.map(|it| (it.name.clone(), it)).collect();
-        let permits = snapshot.login_permits.into_iter();
-        state.access.permits = permits.map(|it| (it.id.clone(), it)).collect();
+        state.access.groups = keyed(snapshot.groups, |it| &it.name);
+        state.access.trusted_hosts = keyed(snapshot.trusted_hosts, |it| &it.name);
+        state.access.permits = keyed(snapshot.login_permits, |it| &it.id);
         state.access.limited = snapshot.limited_users.into_iter().collect();
         state.access.unlimited = snapshot.unlimited_users.into_iter().collect();
         let deleted = snapshot.deleted_users.into_iter();
@@ -300,6 +270,10 @@ impl State {
             self.arrive(job, variables, arrivals);
         }
     }
+}
+
+fn keyed<T, M: FromIterator<(String, T)>>(items: Vec<T>, key: fn(&T) -> &String) -> M {
+    items.into_iter().map(|it| (key(&it).clone(), it)).collect()
 }
 
 /// What one thread decodes.

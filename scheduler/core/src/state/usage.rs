@@ -113,7 +113,7 @@ impl State {
     /// Records what a job's elastic attempt holds from now on. Like any attempt, it is charged for
     /// all its nodes while it stops.
     pub(crate) fn record_allocation(&mut self, name: &str, now: &Timestamp) {
-        let attempt = self.jobs.open(name).and_then(|job| job.attempts.last());
+        let attempt = self.jobs.attempt(name);
         let is_live = |attempt: &&Attempt| {
             matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run)
         };
@@ -125,11 +125,7 @@ impl State {
             gpus: self.models(parts.clone()),
             milli_nodes: self.held(parts).1,
         };
-        if let Some(attempt) = self
-            .jobs
-            .get_mut(name)
-            .and_then(|job| job.attempts.last_mut())
-        {
+        if let Some(attempt) = self.jobs.attempt_mut(name) {
             allocation_periods::change(attempt, allocation, now);
         }
     }

@@ -156,7 +156,6 @@ impl Members {
             .iter()
             .map(|member| (member.id, member))
             .collect();
-        let data_dir = &self.0.config.data_dir;
         let describe = |member: &MemberProgress| {
             let own = member.raft_id == log.raft_id;
             let role = match member.part {
@@ -168,14 +167,8 @@ impl Members {
                 },
             };
             let release = log.releases.get(&member.id);
-            let (digest_index, state_digest) = if own {
-                *self.0.changes.digests.latest.borrow()
-            } else {
-                (0, 0)
-            };
+            let own_part = own.then(|| self.own_part());
             Ok(Member {
-                digest_index,
-                state_digest,
                 name: MemberName::new(member.id)
                     .map_err(|e| status::internal(e.to_string()))?
                     .to_string(),
@@ -191,43 +184,33 @@ impl Members {
                 version: release.map_or_else(String::new, |release| release.version.clone()),
                 feature_level: release.map_or(0, |release| release.feature_level),
                 disk_bytes: if own { log.disk_bytes } else { 0 },
-                time: own.then(|| std::time::SystemTime::now().into()),
-                warnings: if own {
-                    warnings::current(&self.0)
-                } else {
-                    Vec::new()
-                },
-                notices: if own {
-                    [warnings::notices(&self.0), warnings::user_notices(&self.0)].concat()
-                } else {
-                    Vec::new()
-                },
-                free_disk_bytes: match own {
-                    true => warnings::free_disk(data_dir).unwrap_or_default(),
-                    false => 0,
-                },
-                certificate_expire_time: match own {
-                    true => Some(warnings::certificate_expiry(&self.0)),
-                    false => None,
-                },
-                last_backup_time: match own {
-                    true => self
-                        .0
-                        .meters
-                        .last_backup()
-                        .map(|seconds| Timestamp { seconds, nanos: 0 }),
-                    false => None,
-                },
-                dashboard_url: match own {
-                    true => self.0.dashboard_url.get().cloned().unwrap_or_default(),
-                    false => String::new(),
-                },
-                // Hashes of commands with passwords in them are not for users.
-                settings: (own && auth::caller().is_none())
-                    .then(|| site_settings::describe(&self.0)),
+                ..own_part.unwrap_or_default()
             })
         };
         newest.into_values().map(describe).collect()
+    }
+
+    /// What only this scheduler knows of itself.
+    fn own_part(&self) -> Member {
+        let context = &self.0;
+        let (digest_index, state_digest) = *context.changes.digests.latest.borrow();
+        let backup = context.meters.last_backup();
+        Member {
+            digest_index,
+            state_digest,
+            time: Some(std::time::SystemTime::now().into()),
+            warnings: warnings::current(context),
+            notices: [warnings::notices(context), warnings::user_notices(context)].concat(),
+            free_disk_bytes: warnings::free_disk(&context.config.data_dir).unwrap_or_default(),
+            certificate_expire_time: Some(warnings::certificate_expiry(context)),
+            last_backup_time: backup.map(|seconds| Timestamp { seconds, nanos: 0 }),
+            dashboard_url: context.dashboard_url.get().cloned().unwrap_or_default(),
+            // Hashes of commands with passwords in them are not for users.
+            settings: auth::caller()
+                .is_none()
+                .then(|| site_settings::describe(context)),
+            ..Member::default()
+        }
     }
 
     fn member(&self, id: u64) -> Result<Member, Status> {

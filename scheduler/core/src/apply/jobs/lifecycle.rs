@@ -338,11 +338,7 @@ impl State {
         name: &str,
         release: &NodeRelease,
     ) -> bool {
-        let Some(attempt) = self
-            .jobs
-            .get_mut(name)
-            .and_then(|job| job.attempts.last_mut())
-        else {
+        let Some(attempt) = self.jobs.attempt_mut(name) else {
             return false;
         };
         let changed = stops::preempt(attempt, release);
@@ -386,7 +382,7 @@ impl State {
     /// The state of the job if it has ended.
     fn settle_job(&mut self, context: &mut Context, name: &str) -> Option<ExecutionState> {
         self.hide_preemptor(name);
-        let last = self.jobs.open(name).and_then(|job| job.attempts.last());
+        let last = self.jobs.attempt(name);
         if last.is_some_and(|attempt| attempt.elastic.is_some()) {
             self.record_allocation(name, &context.now);
         }

@@ -18,9 +18,8 @@ impl State {
         context: &mut Context,
         command: &ReportProgress,
     ) -> Applied {
-        let job = self.jobs.open(&command.job);
         let is_stall = (command.error.iter()).any(|error| error.code == ErrorCode::JobStalled);
-        let applies = job.and_then(|job| job.attempts.last()).is_some_and(|it| {
+        let applies = self.jobs.attempt(&command.job).is_some_and(|it| {
             it.epoch == command.epoch
                 && it.phase() == AttemptPhase::Run
                 && !(is_stall && self.is_suspended(it))

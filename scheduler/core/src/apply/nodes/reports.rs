@@ -6,8 +6,8 @@
 //! information.
 
 use trainyard_proto::v1::{
-    Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Hello, Node, NodeState, ObservedAttempt,
-    PowerState,
+    Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Hello, Node, NodeState, Observed,
+    ObservedAttempt, PowerState,
 };
 use trainyard_shared::names::NodeName;
 use trainyard_store::v1::{MarkNodesLost, RegisterNode, ReportAttempts};
@@ -32,11 +32,9 @@ impl State {
     ) -> Applied {
         let hello = command.hello.as_ref().ok_or_else(|| incomplete("hello"))?;
         let name = parse::<NodeName>(&format!("nodes/{}", hello.node))?.to_string();
-        let observed = hello
-            .observed
-            .as_ref()
-            .map(|o| o.attempts.as_slice())
-            .unwrap_or_default();
+        let nothing = Observed::default();
+        let seen = hello.observed.as_ref().unwrap_or(&nothing);
+        let observed = &seen.attempts;
         let rebooted = self
             .nodes
             .get(&name)
@@ -66,21 +64,13 @@ impl State {
         if resolved.cluster.is_empty() {
             self.indexes.pool.insert(name.clone());
         }
-        self.take_exports(
-            &name,
-            hello
-                .observed
-                .as_ref()
-                .map(|o| o.exports.as_slice())
-                .unwrap_or_default(),
-        );
+        self.take_exports(&name, &seen.exports);
         self.merge_report(context, &name, observed);
         if rebooted {
             self.forgive(context, &name);
         }
-        let conditions = hello.observed.as_ref().map(|o| o.conditions.as_slice());
-        self.merge_conditions(context, &name, conditions.unwrap_or_default());
-        let setup = hello.observed.as_ref().and_then(|o| o.setup.as_ref());
+        self.merge_conditions(context, &name, &seen.conditions);
+        let setup = seen.setup.as_ref();
         self.overtake_setup(context, &name, setup);
         self.merge_setup(context, &name, setup);
         self.settle_node(context, &name, observed, true);
@@ -217,14 +207,7 @@ impl State {
         observed: &[ObservedAttempt],
         everything: bool,
     ) {
-        let held: Vec<String> = self
-            .indexes
-            .holdings
-            .get(node)
-            .into_iter()
-            .flat_map(|h| h.keys().cloned())
-            .collect();
-        for job_name in held {
+        for job_name in self.jobs_on(node) {
             let Some(job) = self.jobs.get_mut(&job_name) else {
                 continue;
             };
@@ -258,7 +241,7 @@ impl State {
     fn tell_companions(&self, context: &mut Context, node: &str) {
         let held = self.indexes.holdings.get(node);
         for job in held.into_iter().flat_map(|held| held.keys()) {
-            let attempt = self.jobs.open(job).and_then(|job| job.attempts.last());
+            let attempt = self.jobs.attempt(job);
             for companion in attempt.into_iter().flat_map(|attempt| &attempt.nodes) {
                 context.changed(Change::Desired(companion.node.clone()));
             }

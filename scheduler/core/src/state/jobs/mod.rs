@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use prost::Message;
-use trainyard_proto::v1::{ExecutionState, Job, JobSpec};
+use trainyard_proto::v1::{Attempt, ExecutionState, Job, JobSpec};
 
 use crate::model::iterators::{interleave, is_empty, merge};
 use crate::model::job::{OrderKey, is_derived, is_over, order_key};
@@ -134,6 +134,15 @@ impl JobTable {
     /// As [`JobTable::open`], to change it.
     pub(crate) fn get_mut(&mut self, name: &str) -> Option<&mut Job> {
         self.open.get_mut(name).map(|(job, _)| job.make_mut())
+    }
+
+    /// The latest attempt of a job that is not sealed.
+    pub(crate) fn attempt(&self, name: &str) -> Option<&Attempt> {
+        self.open(name)?.attempts.last()
+    }
+
+    pub(crate) fn attempt_mut(&mut self, name: &str) -> Option<&mut Attempt> {
+        self.get_mut(name)?.attempts.last_mut()
     }
 
     /// Changes a job, sealed or not. Name and sequence must stay.

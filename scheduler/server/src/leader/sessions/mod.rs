@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status, Streaming};
 use trainyard_core::identity::{self, Doubt};
 use trainyard_core::levels::{Level, strip_inventory};
 use trainyard_core::load::return_window;
-use trainyard_core::{Reply, State, sessions};
+use trainyard_core::{Reply, sessions};
 use trainyard_grpc::agent_service_server::AgentService;
 use trainyard_proto::v1::{
     AgentMessage, Hello, SchedulerMessage, Welcome, agent_message, scheduler_message,
@@ -163,6 +163,7 @@ async fn serve(
     let trust = context.changes.trust.subscribe();
     let version = hello.agent_version.clone();
     leadership.hello_received(&node);
+    let level = context.state().feature_level();
     let granted_ms = lease_ms(context, leadership);
     // Welcome gives a lease, which a leader that was deposed meanwhile must not.
     context.catch_up(&MetadataMap::new()).await?;
@@ -176,8 +177,8 @@ async fn serve(
     if let Some(observed) = &mut hello.observed {
         sessions::leave_out_news(observed, context.state().feature_level());
     }
-    let level = context.state().feature_level();
-    let stripped_at = strip_inventory(&mut hello, level).then_some(level);
+    let is_limited = strip_inventory(&mut hello, level) || granted_ms < leadership.lease.lease_ms;
+    let limited_at = is_limited.then_some(level);
     let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
     let epoch = match context.propose(register).await? {
         Reply::Node(node) => node.session_epoch,
@@ -203,8 +204,7 @@ async fn serve(
         leadership,
         view: sessions::Session::new(&node, epoch),
         ended,
-        granted_ms,
-        stripped_at,
+        limited_at,
         trust,
         owes_trust: true,
         named: Vec::new(),
@@ -268,10 +268,8 @@ struct Session<'a> {
     view: sessions::Session,
     /// Cancelled when the term is over, a newer session has started, or the lease has expired.
     ended: CancellationToken,
-    /// How long its lease lasts at least.
-    granted_ms: u64,
-    /// The feature level at which a part of the node's inventory could not be stored.
-    stripped_at: Option<Level>,
+    /// The feature level at which the node got a short lease, or had inventory that was not stored.
+    limited_at: Option<Level>,
     /// Changes of what counts of certificates.
     trust: watch::Receiver<u64>,
     /// Whether the agent is still to be told of it.
@@ -332,16 +330,11 @@ impl Session<'_> {
     fn take(&mut self, received: AgentMessage) -> Result<(), Status> {
         match received.kind {
             Some(agent_message::Kind::Heartbeat(heartbeat)) => {
-                if self.lease_grows() {
-                    let why =
-                        "leases last longer now that all schedulers are upgraded: connect again";
-                    return Err(status::unavailable("LEASE_GROWS", why));
-                }
                 if self
-                    .stripped_at
+                    .limited_at
                     .is_some_and(|level| !level.supports(*self.context.changes.level.borrow()))
                 {
-                    let why = "nodes can report more of their hardware now that all schedulers are upgraded: connect again";
+                    let why = "the feature level has risen: connect again";
                     return Err(status::unavailable("LABELS_KNOWN", why));
                 }
                 self.owes_trust |= self.named != self.context.addresses();
@@ -380,19 +373,6 @@ impl Session<'_> {
             None => {}
         }
         Ok(())
-    }
-
-    /// Whether the agent would get a longer lease now. Must not wait for the state: heartbeats are
-    /// answered while it is busy.
-    fn lease_grows(&self) -> bool {
-        let (config, lease) = (&self.context.config, &self.leadership.lease);
-        let grown = |state: &State| self.granted_ms < config.lease_ms(lease, state.feature_level());
-        self.granted_ms < lease.lease_ms
-            && self
-                .context
-                .state
-                .try_read()
-                .is_ok_and(|state| grown(&state))
     }
 
     fn next_message(&mut self) -> SchedulerMessage {

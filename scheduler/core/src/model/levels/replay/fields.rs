@@ -10,7 +10,7 @@ use crate::model::levels::features::Feature;
 use crate::model::levels::paths::{
     IDLE_POLICY_PATHS, JOB_LIMIT_PATHS, POLICY, SHARING, STALL_PATHS,
 };
-use crate::model::levels::user_limits::{self, USER_LIMIT_PATHS};
+use crate::model::levels::user_limits::USER_LIMIT_PATHS;
 
 pub(crate) type Rule = (Feature, fn(&Kind) -> bool);
 
@@ -159,7 +159,7 @@ pub(crate) const RULES: &[Rule] = &[
         usage::reports(kind, usage::may_have_saved)
     }),
     (Feature::SLURM_RETRIES, slurm::retries_on_hold),
-    (Feature::SUBMISSION_LIMITS, user_limits::limits_submissions),
+    (Feature::SUBMISSION_LIMITS, requests::limits_submissions),
     (Feature::WITNESSES, |kind| match kind {
         Kind::SetSiteSettings(set) => set.settings.is_some_and(|site| site.lease_witnesses),
         _ => false,

@@ -4,6 +4,8 @@
 use trainyard_proto::v1::JobSpec;
 use trainyard_store::v1::command::Kind;
 
+use crate::model::levels::user_limits::SUBMISSION_LIMIT_PATHS;
+
 fn spec_of(kind: &Kind) -> Option<&JobSpec> {
     let job = match kind {
         Kind::CreateJob(create) => &create.job,
@@ -61,4 +63,18 @@ pub(super) fn has_aliases(kind: &Kind) -> bool {
         return false;
     };
     !(config.reservations.is_empty() && config.licenses.is_empty() && config.gres.is_empty())
+}
+
+/// Whether the command sets a limit on a user's queued jobs or stored bytes.
+pub(super) fn limits_submissions(kind: &Kind) -> bool {
+    match kind {
+        Kind::UpdateQuota(update) => {
+            let mut paths = update.update_mask.iter().flat_map(|mask| &mask.paths);
+            paths.any(|path| SUBMISSION_LIMIT_PATHS.contains(&path.as_str()))
+        }
+        Kind::SetSiteSettings(set) => set
+            .settings
+            .is_some_and(|site| site.user_queued_jobs > 0 || site.user_stored_mib > 0),
+        _ => false,
+    }
 }

@@ -33,6 +33,7 @@ use trainyard_runtime::rpc::overload;
 use trainyard_runtime::tls::{self, Live, Server};
 use trainyard_shared::rpc::leader_term::{HEADER, OldTerm};
 use trainyard_shared::rpc::reason::{IDENTITY_IN_USE, NODE_DELETED};
+use trainyard_shared::rpc::session;
 
 use crate::node::health::clock::ClockWatch;
 use crate::observed::ObservedState;
@@ -141,11 +142,11 @@ pub async fn run(mut context: Context) {
     let mut complained: Option<Instant> = None;
     let known = context.trusted.as_ref().map(|trusted| trusted.renewal());
     while !context.events.is_closed() {
-        let server = next.server;
+        let server = next.server.clone();
         let mut window = None;
         let ended = match open(&context, &server, &mut kept).await {
             Ok(channel) => {
-                let ended = attempt(&mut context, &server, &channel, &mut window).await;
+                let ended = attempt(&mut context, &next, &channel, &mut window).await;
                 kept = matches!(ended, Ended::Busy { .. }).then_some(channel);
                 ended
             }
@@ -204,7 +205,7 @@ async fn open(
 /// One attempt at a session. `window` is set when it was accepted.
 async fn attempt(
     context: &mut Context,
-    server: &str,
+    next: &search::Next,
     channel: &Channel,
     window: &mut Option<Duration>,
 ) -> Ended {
@@ -227,6 +228,9 @@ async fn attempt(
     let mut request = tonic::Request::new(ReceiverStream::new(outgoing_stream));
     let highest = context.term.highest();
     request.metadata_mut().insert(HEADER, highest.into());
+    if let Some(leader) = next.unreachable.as_ref().and_then(|it| it.parse().ok()) {
+        request.metadata_mut().insert(session::UNREACHABLE, leader);
+    }
     let opening = async {
         let mut incoming = client.session(request).await?.into_inner();
         let first = incoming.message().await?;
@@ -256,7 +260,11 @@ async fn attempt(
     place.send(Event::Welcomed);
     context.lease.welcomed(hello_sent_ns, &welcome);
     *window = Some(Duration::from_millis(welcome.return_window_ms));
-    info!(server, term = welcome.term, "session accepted");
+    info!(
+        server = next.server,
+        term = welcome.term,
+        "session accepted"
+    );
     let mut session = Session {
         context,
         incoming,

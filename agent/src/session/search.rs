@@ -48,6 +48,8 @@ pub struct Next {
     pub server: String,
     /// To wait before.
     pub pause: Duration,
+    /// A leader that this agent could not reach. If it still leads, `server` relays the session.
+    pub unreachable: Option<String>,
 }
 
 /// The search for a scheduler that accepts a session.
@@ -58,6 +60,8 @@ pub struct Search {
     configured: usize,
     next: usize,
     redirects: u32,
+    /// The scheduler that named the leader which is being asked.
+    referrer: Option<String>,
     backoff: Backoff,
     copied: Backoff,
     /// Over how long a time the agents of this group spread when they lose their leader.
@@ -75,12 +79,14 @@ impl Search {
         let first = Next {
             server: servers.get(next)?.clone(),
             pause: Duration::ZERO,
+            unreachable: None,
         };
         let search = Search {
             configured: servers.len(),
             servers,
             next,
             redirects: 0,
+            referrer: None,
             backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             copied: Backoff::new(COPIED_PAUSES.0, COPIED_PAUSES.1),
             window: Duration::ZERO,
@@ -110,32 +116,34 @@ impl Search {
     /// What to do after an attempt at `server`.
     pub fn after(&mut self, server: &str, outcome: Outcome, chance: f64) -> Next {
         let redirects = std::mem::take(&mut self.redirects);
-        match outcome {
-            Outcome::Lost(leader) => Next {
-                server: leader.unwrap_or_else(|| self.other_than(server)),
-                pause: spread(self.window.max(PAUSE_MIN), chance),
-            },
-            Outcome::Redirected { leader, after } if redirects < REDIRECTS_MAX => {
+        let mut unreachable = None;
+        let (server, pause) = match (outcome, self.referrer.take()) {
+            (Outcome::Lost(leader), _) => (
+                leader.unwrap_or_else(|| self.other_than(server)),
+                spread(self.window.max(PAUSE_MIN), chance),
+            ),
+            (Outcome::Redirected { leader, after }, _) if redirects < REDIRECTS_MAX => {
                 self.redirects = redirects + 1;
-                Next {
-                    server: leader,
-                    // As many as came in that time were held up with this agent: they need as long
-                    // again.
-                    pause: spread(after.min(self.window), chance),
-                }
+                self.referrer = Some(server.to_owned());
+                // The agents that arrived during an election spread over as long a time again.
+                (leader, spread(after.min(self.window), chance))
             }
-            Outcome::Busy(asked) => Next {
-                server: server.to_owned(),
-                pause: self.backoff.next(Some(asked), chance),
-            },
-            Outcome::Copied => Next {
-                server: server.to_owned(),
-                pause: self.copied.next(None, chance),
-            },
-            Outcome::Redirected { .. } | Outcome::Failed => Next {
-                server: self.other_than(server),
-                pause: self.backoff.next(None, chance),
-            },
+            (Outcome::Busy(asked), _) => {
+                (server.to_owned(), self.backoff.next(Some(asked), chance))
+            }
+            (Outcome::Copied, _) => (server.to_owned(), self.copied.next(None, chance)),
+            (Outcome::Failed, Some(referrer)) => {
+                unreachable = Some(server.to_owned());
+                (referrer, self.backoff.next(None, chance))
+            }
+            (Outcome::Redirected { .. } | Outcome::Failed, _) => {
+                (self.other_than(server), self.backoff.next(None, chance))
+            }
+        };
+        Next {
+            server,
+            pause,
+            unreachable,
         }
     }
 
@@ -164,6 +172,7 @@ mod tests {
 
     fn next(server: &str, pause: Duration) -> Next {
         Next {
+            unreachable: None,
             server: server.to_owned(),
             pause,
         }
@@ -275,5 +284,22 @@ mod tests {
         assert_eq!(pauses[6], PAUSE_MAX);
         let mut alone = Search::new(vec!["a".to_owned()], 0.5).unwrap().0;
         assert_eq!(alone.after("a", Outcome::Failed, 0.0).server, "a");
+    }
+
+    #[test]
+    fn a_scheduler_that_named_an_unreachable_leader_is_asked_to_relay() {
+        let (mut search, _) = Search::new(["a", "b", "c"].map(str::to_owned).into(), 0.0).unwrap();
+        let redirected = Outcome::Redirected {
+            leader: "b".to_owned(),
+            after: Duration::ZERO,
+        };
+        assert_eq!(search.after("a", redirected, 0.0).unreachable, None);
+        let next = search.after("b", Outcome::Failed, 0.0);
+        assert_eq!(
+            (&*next.server, next.unreachable.as_deref()),
+            ("a", Some("b"))
+        );
+        let next = search.after("a", Outcome::Failed, 0.0);
+        assert!(next.server != "a" && next.unreachable.is_none());
     }
 }

@@ -6,5 +6,6 @@ pub mod field_mask;
 pub mod leader_term;
 pub mod reason;
 pub mod redact;
+pub mod session;
 pub mod unknown_fields;
 pub mod wire_field;

@@ -30,6 +30,8 @@ pub(crate) struct SessionState {
     search: Search,
     /// Whom to ask next.
     server: String,
+    /// The leader to which that scheduler is asked to relay.
+    unreachable: Option<u64>,
     /// Whom its configuration names.
     servers: BTreeSet<u64>,
 }
@@ -59,6 +61,7 @@ impl SessionState {
             link: None,
             search,
             server: first.server,
+            unreachable: None,
             servers,
         })
     }
@@ -101,7 +104,15 @@ impl Host {
         let Some(listening) = env.listening.get(&member).copied() else {
             return self.search(env, &server, Outcome::Failed, MS);
         };
-        let link = env.connect((index, life), (member, listening));
+        let asked = (member, listening);
+        let leader = session
+            .unreachable
+            .and_then(|id| Some((id, *env.listening.get(&id)?)));
+        let link = env.connect(
+            (index, life),
+            leader.unwrap_or(asked),
+            leader.map(|_| member),
+        );
         session.link = Some(Connection {
             link,
             server,
@@ -157,6 +168,7 @@ impl Host {
         };
         let next = agent.session.search.after(server, outcome, chance);
         agent.session.server = next.server;
+        agent.session.unreachable = next.unreachable.and_then(|leader| leader.parse().ok());
         let pause = u64::try_from(next.pause.as_nanos()).unwrap_or(0);
         self.later(env, took + pause.max(MS), AgentStep::Connect);
     }

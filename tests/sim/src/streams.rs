@@ -17,6 +17,8 @@ pub(crate) struct Link {
     pub(crate) host: (usize, u64),
     /// The scheduler, and its life.
     pub(crate) member: (u64, u64),
+    /// The scheduler that relays the connection.
+    relay: Option<u64>,
     up: Lane,
     down: Lane,
 }
@@ -45,11 +47,17 @@ pub(crate) enum Arrival {
 
 impl Env {
     /// Opens a connection.
-    pub(crate) fn connect(&mut self, host: (usize, u64), member: (u64, u64)) -> u64 {
+    pub(crate) fn connect(
+        &mut self,
+        host: (usize, u64),
+        member: (u64, u64),
+        relay: Option<u64>,
+    ) -> u64 {
         self.streams.next += 1;
         let link = Link {
             host,
             member,
+            relay,
             up: Lane::default(),
             down: Lane::default(),
         };
@@ -84,7 +92,13 @@ impl Env {
         let (host, member) = (Place::Host(known.host.0), Place::Member(known.member.0));
         let (from, to) = if up { (host, member) } else { (member, host) };
         let loss = self.conditions.loss;
-        if !self.is_open(from, to) || self.chance(loss) {
+        let is_open = match known.relay {
+            Some(id) => {
+                self.is_open(from, Place::Member(id)) && self.is_open(Place::Member(id), to)
+            }
+            None => self.is_open(from, to),
+        };
+        if !is_open || self.chance(loss) {
             // It is sent again.
             let delay = self.between(200 * MS, 400 * MS);
             self.after(delay, Event::Stream { link, up });
@@ -111,10 +125,11 @@ impl Env {
             .streams
             .links
             .iter()
-            .filter_map(|(link, known)| match place {
-                Place::Member(id) if known.member.0 == id => Some((*link, false)),
-                Place::Host(index) if known.host.0 == index => Some((*link, true)),
-                _ => None,
+            .flat_map(|(link, known)| match place {
+                Place::Member(id) if known.relay == Some(id) => vec![(*link, false), (*link, true)],
+                Place::Member(id) if known.member.0 == id => vec![(*link, false)],
+                Place::Host(index) if known.host.0 == index => vec![(*link, true)],
+                _ => Vec::new(),
             })
             .collect();
         for (link, up) in ends {

@@ -28,6 +28,7 @@ use trainyard_replication::VotingStatus;
 use trainyard_replication::transport::CallerMember;
 use trainyard_runtime::client::{AUTHORITIES, SCHEDULERS, TIME};
 use trainyard_runtime::tls::{Certified, Role};
+use trainyard_shared::rpc::session;
 use trainyard_store::v1::Caller as Asker;
 
 use crate::auth;
@@ -87,7 +88,7 @@ fn audited_caller(request: &Request<Body>) -> Asker {
     if let Some(node @ Role::Node(_)) = role {
         asker.user = node.to_string();
     }
-    if matches!(role, Some(Role::Member(_))) && is_vouching(request) {
+    if matches!(role, Some(Role::Member(_))) && is_for_nodes(request) {
         let certified = request.headers().get(CERTIFIED);
         if let Some(node) = certified.and_then(|role| role.to_str().ok()) {
             node.clone_into(&mut asker.user);
@@ -96,9 +97,11 @@ fn audited_caller(request: &Request<Body>) -> Asker {
     asker
 }
 
-fn is_vouching(request: &Request<Body>) -> bool {
+/// Whether the method needs the name of the node that called it.
+fn is_for_nodes(request: &Request<Body>) -> bool {
     let path = request.uri().path();
     path.starts_with("/trainyard.v1.VouchService/")
+        || path.starts_with("/trainyard.v1.AgentService/")
 }
 
 fn name_of(extensions: &Extensions, passed_on: Option<&str>) -> String {
@@ -274,7 +277,10 @@ impl Router {
         };
         let role = caller.as_ref().map(|caller| &*caller.0);
         name_credential(request, role)?;
-        if let Some(role) = role.filter(|role| !method.callers.include(role)) {
+        let forwarded =
+            request.headers().contains_key(FORWARDED) && matches!(role, Some(Role::Member(_)));
+        let is_relayed = forwarded && method.callers == Callers::Agents;
+        if let Some(role) = role.filter(|role| !is_relayed && !method.callers.include(role)) {
             let status = Status::permission_denied(format!(
                 "{} is for {}, but the certificate of this connection is for {}",
                 request.uri().path(),
@@ -293,8 +299,6 @@ impl Router {
             );
             return Err(status);
         }
-        let forwarded =
-            request.headers().contains_key(FORWARDED) && matches!(role, Some(Role::Member(_)));
         if let Some(Role::Member(id)) = role {
             request.extensions_mut().insert(CallerMember(*id));
         } else {
@@ -323,7 +327,15 @@ impl Router {
             AnsweredBy::Asked => Route::Here,
             AnsweredBy::LeaderOrStale if stale(request) => Route::Here,
             AnsweredBy::LeaderOrStale | AnsweredBy::Leader => self.route(!forwarded).await?,
-            AnsweredBy::LeaderItself => self.route(false).await?,
+            AnsweredBy::LeaderItself => {
+                let unreachable = request.headers().get(session::UNREACHABLE).cloned();
+                match self.route(!forwarded).await? {
+                    Route::Leader(_, address) if unreachable.is_none_or(|it| it != address) => {
+                        return Err(status::not_leader(Some(&address)));
+                    }
+                    route => route,
+                }
+            }
         };
         Ok((place, route))
     }
@@ -428,7 +440,7 @@ impl Router {
         if let Some(user) = client_of(&request) {
             request.headers_mut().insert(USER, user);
         }
-        if request.uri().path().ends_with("/RenewCertificate") || is_vouching(&request) {
+        if request.uri().path().ends_with("/RenewCertificate") || is_for_nodes(&request) {
             let connection = request.extensions().get::<TlsConnectInfo<Arc<Owner>>>();
             let shown = connection.and_then(TlsConnectInfo::peer_certs);
             let shown = shown.and_then(|shown| Certified::read(&shown).ok());

@@ -70,7 +70,7 @@ pub enum AnsweredBy {
     Leader,
     /// The leader, or the member that was asked if the client takes an answer that may be stale.
     LeaderOrStale,
-    /// The leader, to which the caller must connect.
+    /// The leader, to which the caller must connect if it can.
     LeaderItself,
     /// The scheduler that received the request, which may be a follower. The service must catch up
     /// through [`crate::peers`].

@@ -45,6 +45,7 @@ use crate::context::Context;
 use crate::context::term::{Heard, Leadership, Superseded};
 use crate::pki::authority;
 use crate::replica::changes::Subscription;
+use crate::router::certified_role;
 use crate::rpc::backpressure::Permit;
 use crate::rpc::connections::Caller;
 use crate::rpc::status;
@@ -71,18 +72,8 @@ impl AgentService for Sessions {
         &self,
         request: Request<Streaming<AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let certified = match request
-            .extensions()
-            .get::<Caller>()
-            .map(|caller| Arc::clone(&caller.0))
-        {
-            Some(role) => match &*role {
-                Role::Node(name) => name.clone(),
-                Role::Member(_) | Role::Client(_) => {
-                    return Err(Status::permission_denied("only agents can open sessions"));
-                }
-            },
-            None => return Err(Status::unauthenticated("a client certificate is required")),
+        let Some(Role::Node(certified)) = certified_role(&request) else {
+            return Err(Status::permission_denied("only agents can open sessions"));
         };
         let leadership = self.0.leading()?;
         let arrival = self.0.load.arrive(&certified)?;

@@ -1,0 +1,5 @@
+//! Request metadata of an agent's session. Older agents send none of it.
+
+/// The address of a leader that the agent could not reach. A follower of that leader relays the
+/// session.
+pub const UNREACHABLE: &str = "trainyard-unreachable";

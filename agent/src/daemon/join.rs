@@ -18,6 +18,7 @@ use crate::config::{Settings, host_name};
 use crate::daemon::PROGRAM;
 use crate::node::inventory;
 use crate::process::helper::Helper;
+use crate::session::call_back;
 use crate::sign_in::write_site_file;
 
 /// Where the unit expects the files of the agent.
@@ -97,21 +98,25 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
             .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
     }
     publish(&args.dir, &file, &answer)?;
-    let check = if args.no_jobs {
+    if args.no_jobs {
         outln!(
             "this host is login node {node}; its users can sign in once an administrator has run `trainyard trusted-host add -n {node}`"
         );
-        ""
     } else {
         let helper = Helper::new(PathBuf::from(PROGRAM), Duration::from_secs(30));
         outln!(
             "this host is node {node} and offers {}",
             inventory::summary(&helper).await
         );
-        "; check the node with `trainyard node list`"
-    };
+    }
+    let config = Settings::read(&file).and_then(Settings::finish).ok();
+    let data_dir = config.filter(|it| it.accept_jobs).map(|it| it.data_dir);
+    data_dir.as_deref().inspect(|dir| call_back::clear(dir));
     if args.dir == Path::new(DIR) && join::start_unit(UNIT) {
-        outln!("{UNIT} is running and will start at boot{check}");
+        if let Some(data_dir) = data_dir {
+            check_reachable(&data_dir).await?;
+        }
+        outln!("{UNIT} is running and will start at boot");
     } else {
         if is_new {
             // Without the unit, the data directory is in here, and jobs and users must reach it.
@@ -123,6 +128,21 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
             "start the agent with: trainyard-agent run --config {}",
             file.display()
         );
+    }
+    Ok(())
+}
+
+async fn check_reachable(data_dir: &Path) -> Result<(), String> {
+    match call_back::wait(data_dir).await.as_deref() {
+        Some("") => outln!("the leader can reach this node"),
+        Some(problem) => {
+            return Err(format!(
+                "this host has joined, and need not join again, but it is not usable yet: {problem}"
+            ));
+        }
+        None => outln!(
+            "the leader has not confirmed that it can reach this node; see `trainyard node list` and `journalctl -u {UNIT}`"
+        ),
     }
     Ok(())
 }

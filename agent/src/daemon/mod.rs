@@ -62,7 +62,7 @@ use crate::rpc::tasks::TaskService;
 use crate::rpc::witness::WitnessService;
 use crate::session::keeper::Keeper;
 use crate::session::outage::Asker;
-use crate::session::{self, Context, TermFile};
+use crate::session::{self, Context, TermFile, call_back};
 use crate::sign_in;
 use crate::supervisor::{Limits, Supervisor};
 
@@ -207,7 +207,14 @@ async fn serve(
     recovered: Recovered,
     lease: Arc<Keeper>,
 ) -> Result<StopSignal, DaemonError> {
-    let (listen, serving) = start_services(&config, &node, &lease).await?;
+    let data_dir = &node.host.dirs.data;
+    let started = start_services(&config, &node, &lease).await;
+    let (listen, serving) =
+        started.inspect_err(|error| call_back::write(data_dir, &error.to_string()))?;
+    spawn::spawn(call_back::publish(
+        node.host.observed.clone(),
+        data_dir.clone(),
+    ));
     let monitoring = match &config.http {
         Some(port) => Some(monitoring::Port::open(port, &config.tls_dir).await?),
         None => None,
@@ -251,6 +258,7 @@ async fn serve(
         observed: host.observed.clone(),
         events: event_sender,
         lease,
+        wants_call_back: true,
         term: TermFile::open(host.dirs.data.join("term"), identity.cluster_id())
             .map_err(data(&host.dirs.data))?,
         trusted: Some(Arc::clone(&node.trusted)),

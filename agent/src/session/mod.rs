@@ -7,6 +7,7 @@
 //! [`search`] decides which scheduler to try and when. The session makes no decisions about
 //! attempts and never stops on its own.
 
+pub(crate) mod call_back;
 pub mod keeper;
 pub mod lease;
 pub(crate) mod names;
@@ -79,6 +80,8 @@ pub struct Context {
     pub events: mpsc::Sender<Event>,
     /// The lease that the session renews.
     pub lease: Arc<Keeper>,
+    /// Whether the leader should check that it can connect to the agent.
+    pub wants_call_back: bool,
     /// The highest term.
     pub term: TermFile,
     /// Takes what the leader says of certificates and schedulers.
@@ -228,6 +231,9 @@ async fn attempt(
     let mut request = tonic::Request::new(ReceiverStream::new(outgoing_stream));
     let highest = context.term.highest();
     request.metadata_mut().insert(HEADER, highest.into());
+    if context.wants_call_back {
+        request.metadata_mut().insert(session::CALL_BACK, 1.into());
+    }
     if let Some(leader) = next.unreachable.as_ref().and_then(|it| it.parse().ok()) {
         request.metadata_mut().insert(session::UNREACHABLE, leader);
     }
@@ -442,6 +448,10 @@ impl Session<'_> {
                 if let Some(trusted) = &self.context.trusted {
                     trusted.take(&trust);
                 }
+                Ok(())
+            }
+            Some(scheduler_message::Kind::CallBack(result)) => {
+                call_back::report(&self.context.observed, result);
                 Ok(())
             }
             // A second Welcome means nothing; an unknown kind is from a newer scheduler.

@@ -47,6 +47,7 @@ impl Node {
             lease,
             term: TermFile::open(dir.path().join("term"), identity.cluster_id()).unwrap(),
             trusted: None,
+            wants_call_back: false,
         };
         Node {
             observed,

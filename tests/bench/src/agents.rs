@@ -222,6 +222,7 @@ impl Agents {
                 term: TermFile::open(terms.path().join(node), identity.cluster_id())
                     .cannot("make a file")?,
                 trusted: None,
+                wants_call_back: false,
             };
             pace.tick().await;
             tasks.spawn(session::run(context));

@@ -337,7 +337,8 @@ impl Host {
                         }
                     }
                 }
-                Some(scheduler_message::Kind::Trust(_)) | None => {}
+                Some(scheduler_message::Kind::Trust(_) | scheduler_message::Kind::CallBack(_))
+                | None => {}
             },
             Frame::Hello(_) | Frame::Up(_) => {}
         }

@@ -486,7 +486,7 @@ impl Follow {
         self.unread.extend(open.clone().map(|(key, _)| key.clone()));
         let open: Vec<&str> = open.map(|((_, file), _)| file.as_str()).collect();
         self.say(&format!(
-            "timed out waiting for the end of {}; try again with: trainyard job logs {}",
+            "timed out waiting for the end of {}; `trainyard status` shows whether the node can be reached; try again with: trainyard job logs {}",
             open.join(", "),
             flags(&self.name)
         ));

@@ -14,6 +14,7 @@
 //! Two hosts may have the same identity. The second host is refused before anything else happens:
 //! it must neither get a lease nor renew the first host's lease.
 
+mod call_back;
 mod check;
 
 use std::pin::Pin;
@@ -31,13 +32,14 @@ use trainyard_core::load::return_window;
 use trainyard_core::{Reply, sessions};
 use trainyard_grpc::agent_service_server::AgentService;
 use trainyard_proto::v1::{
-    AgentMessage, Hello, SchedulerMessage, Welcome, agent_message, scheduler_message,
+    AgentMessage, CallBack, Hello, SchedulerMessage, Welcome, agent_message, scheduler_message,
 };
 use trainyard_replication::ProposeError;
 use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::tls::Role;
 use trainyard_shared::rpc::leader_term::{self, OldTerm};
 use trainyard_shared::rpc::reason::{IDENTITY_IN_USE, NODE_DELETED};
+use trainyard_shared::rpc::session::CALL_BACK;
 use trainyard_store::v1::{RegisterNode, ReportAttempts, command::Kind};
 
 use self::check::{check_hello, check_observed};
@@ -79,6 +81,14 @@ impl AgentService for Sessions {
         let arrival = self.0.load.arrive(&certified)?;
         check_term(&self.0, &leadership, &certified, request.metadata()).await?;
         let context = Arc::clone(&self.0);
+        let caller = request.extensions().get::<Caller>();
+        let call_back = request
+            .metadata()
+            .contains_key(CALL_BACK)
+            .then(|| CallBack {
+                is_relayed: caller.is_some_and(|caller| matches!(*caller.0, Role::Member(_))),
+                ..CallBack::default()
+            });
         let inbound = request.into_inner();
         let (outbound, stream) = mpsc::channel(OUTBOUND);
         // In a task of its own: some clients send Hello only after the answer's headers have come.
@@ -88,6 +98,7 @@ impl AgentService for Sessions {
                 &leadership,
                 &certified,
                 arrival,
+                call_back,
                 inbound,
                 &outbound,
             )
@@ -131,6 +142,7 @@ async fn serve(
     leadership: &Arc<Leadership>,
     certified: &str,
     arrival: Permit,
+    call_back: Option<CallBack>,
     mut inbound: Streaming<AgentMessage>,
     outbound: &Outbound,
 ) -> Result<(), Status> {
@@ -152,7 +164,7 @@ async fn serve(
         .desired(&node)
         .map_err(|e| status::too_many(&e))?;
     let trust = context.changes.trust.subscribe();
-    let version = hello.agent_version.clone();
+    let (version, address) = (hello.agent_version.clone(), hello.agent_address.clone());
     leadership.hello_received(&node);
     let level = context.state().feature_level();
     let granted_ms = lease_ms(context, leadership);
@@ -202,7 +214,10 @@ async fn serve(
         outbound,
     };
     let result = match session.take(answer) {
-        Ok(()) => session.run(inbound, desired).await,
+        Ok(()) => tokio::select! {
+            ended = session.run(inbound, desired) => ended,
+            never = call_back::run(call_back, &address, outbound) => match never {},
+        },
         Err(status) => Err(status),
     };
     leadership.close(&node, epoch);

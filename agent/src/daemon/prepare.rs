@@ -166,6 +166,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         traces: traces.ratio(),
         site: Site {
             login_path: None,
+            has_nccl_interface: false,
             environment,
             job_socket: config.job_credentials.then(|| dirs.job_socket()),
             inherited: allocation::environment(),

@@ -73,6 +73,8 @@ pub struct NodeFacts {
 pub struct Site {
     /// The `PATH` of the account's login shell, once it was asked.
     pub login_path: Option<String>,
+    /// Whether the host's `/etc/nccl.conf` names an interface.
+    pub has_nccl_interface: bool,
     /// The setting `environment`, before expansion.
     pub environment: Environment,
     /// In a private site: the variables of its batch script, for jobs without a container.

@@ -20,9 +20,10 @@ fn network(assignment: &Assignment, facts: &NodeFacts) -> Vec<(&'static str, Str
     let wanted = assignment.interconnect.as_ref();
     let mut found = Vec::new();
     let chosen = wanted.map(|wanted| wanted.interface.clone());
-    let interface = chosen
-        .filter(|name| !name.is_empty())
-        .or_else(|| facts.interface.clone());
+    let chosen = chosen.filter(|name| !name.is_empty());
+    // NCCL ignores its file for a variable that is set. A container does not see the file.
+    let uses_nccl_file = chosen.is_none() && facts.image.is_none() && facts.site.has_nccl_interface;
+    let interface = chosen.or_else(|| facts.interface.clone());
     let rdma = wanted.and_then(|wanted| wanted.infiniband);
     if let Some(interface) = interface {
         for name in ["GLOO_SOCKET_IFNAME", "FI_TCP_IFACE"] {
@@ -33,7 +34,9 @@ fn network(assignment: &Assignment, facts: &NodeFacts) -> Vec<(&'static str, Str
         let others = facts.interfaces.iter().filter(|name| **name != interface);
         let is_beginning = others.into_iter().any(|name| name.starts_with(&interface));
         let exactly = if is_beginning { "=" } else { "" };
-        found.push(("NCCL_SOCKET_IFNAME", format!("{exactly}{interface}")));
+        if !uses_nccl_file {
+            found.push(("NCCL_SOCKET_IFNAME", format!("{exactly}{interface}")));
+        }
         if !rdma.unwrap_or(facts.has_fabric) {
             // Else UCX may take the bridge of containers, or the loopback.
             found.push(("UCX_NET_DEVICES", interface));

@@ -471,7 +471,7 @@ fn log_name(assignment: &Assignment) -> String {
 
 /// The node's facts with the attempt's original user, and with its container if that is running.
 fn facts_of(host: &Host, progress: &Progress) -> NodeFacts {
-    let facts = NodeFacts {
+    let mut facts = NodeFacts {
         isolation: Isolation {
             private: progress.private,
             ..host.facts.isolation
@@ -481,6 +481,10 @@ fn facts_of(host: &Host, progress: &Progress) -> NodeFacts {
             .or_else(|| progress.gpu_access.order.clone()),
         ..host.facts.clone()
     };
+    let nccl = std::fs::read_to_string("/etc/nccl.conf").unwrap_or_default();
+    facts.site.has_nccl_interface = nccl
+        .lines()
+        .any(|line| line.starts_with("NCCL_SOCKET_IFNAME="));
     let inside = progress
         .container
         .filter(Container::is_running)

@@ -8,7 +8,7 @@
  *   busy I*1000+N      utilisation in percent
  *   spinning 1         the GPUs do not access their memory, however busy they are
  *   used I*1000+N      used memory in percent
- *   process INDEX      process 1 computes on it
+ *   process INDEX      process 1 computes on it, and has the used memory
  *   replaced INDEX     another card, with another UUID, is in its slot
  *   slowdown INDEX     its hardware lowers its clocks
  *   nvlinks I*1000+N   so many of its 18 NVLinks are down
@@ -122,7 +122,7 @@ int nvmlDeviceGetComputeRunningProcesses_v3(void *handle, unsigned *length, stru
   unsigned room = *length;
   *length = process[index_of(handle) % MAX];
   if (room < *length) return 7;
-  if (*length) list[0] = (struct process){1, 1 << 30, -1, -1};
+  if (*length) list[0] = (struct process){1, 800000000ULL * used[index_of(handle) % MAX], -1, -1};
   return SUCCESS;
 }
 

@@ -121,7 +121,7 @@ pub struct Occupant {
 pub struct Occupancy {
     /// As for [`FoundGpu`].
     pub uuid: String,
-    /// In use.
+    /// The memory of all compute processes.
     pub memory_bytes: u64,
     /// As far as the driver lists them.
     pub processes: Vec<Occupant>,
@@ -275,7 +275,8 @@ pub struct GpuLoad {
     /// Degrees Celsius, if it tells.
     #[serde(default)]
     pub temperature: Option<u32>,
-    /// The IDs of the processes that have used it lately, each with its part of the two percentages.
+    /// The IDs of the processes that have used it lately, each with its part of the two
+    /// percentages.
     #[serde(default)]
     pub processes: Vec<(u32, u32, u32)>,
 }

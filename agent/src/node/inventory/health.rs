@@ -9,6 +9,7 @@ use nvml_wrapper::Device;
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
 use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError};
 use nvml_wrapper::enums::device::{SampleValue, UsedGpuMemory};
+use nvml_wrapper::struct_wrappers::device::ProcessInfo;
 use nvml_wrapper::structs::device::FieldId;
 use nvml_wrapper::sys_exports::field_id::{
     NVML_FI_DEV_GET_GPU_RECOVERY_ACTION, NVML_FI_DEV_NVLINK_GET_STATE, NVML_FI_DEV_REMAPPED_FAILURE,
@@ -152,6 +153,11 @@ pub(super) fn used_memory(device: &Device<'_>) -> u64 {
     }
     let mut processes = device.running_compute_processes().unwrap_or_default();
     processes.extend(device.running_graphics_processes().unwrap_or_default());
+    memory_of(processes)
+}
+
+/// The memory of these processes, each counted once.
+pub(super) fn memory_of(mut processes: Vec<ProcessInfo>) -> u64 {
     processes.sort_by_key(|process| process.pid);
     processes.dedup_by_key(|process| process.pid);
     let sizes = processes

@@ -117,7 +117,7 @@ fn ask(nvml: &Nvml, count: u32) -> Answer {
         answer.links.push(query::read(gpu, device));
         answer.occupancies.push(Occupancy {
             uuid: gpu.uuid.clone(),
-            memory_bytes: health::used_memory(device),
+            memory_bytes: health::memory_of(device.running_compute_processes().unwrap_or_default()),
             processes: health::occupants(device),
         });
     }

@@ -10,10 +10,8 @@ use super::kernel_log::Report;
 use super::xid::{CONTAINED, OFF_THE_BUS, RECOVERY_ACTION};
 use crate::config::GpuName;
 
-/// Percentage of its memory from which a GPU without a job is occupied: with a compute process, and
-/// without one, as under a desktop.
-const FILLED_BY_PROCESS: u64 = 10;
-const FILLED: u64 = 30;
+/// A GPU without a job is occupied if compute processes use this percentage of its memory.
+const OCCUPIED_PERCENT: u64 = 10;
 
 /// What is known besides the driver's list.
 #[derive(Debug, Clone, Copy)]
@@ -214,11 +212,8 @@ fn occupied(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
     });
     let names: Vec<String> = names.collect();
     // The amount is left out: each change of the reason registers the node again.
-    let (least, culprit) = match names.is_empty() {
-        true => (FILLED, "see `nvidia-smi`".to_owned()),
-        false => (FILLED_BY_PROCESS, names.join("; ")),
-    };
-    (percent >= least).then(|| {
+    let culprit = names.join("; ");
+    (percent >= OCCUPIED_PERCENT).then(|| {
         let reason = format!(
             "a process that belongs to no job is using its memory ({culprit}); it is offered again when that process exits"
         );

@@ -148,7 +148,7 @@ fn degraded_links_are_warnings_and_neither_power_saving_nor_the_page_cache_is_a_
         3,
         &[
             "16 of 18 NVLinks",
-            "x8 instead of x16 and generation 1",
+            "x8 instead of x16;",
             "hardware slowdown",
             "degraded bandwidth",
             "IMEX",

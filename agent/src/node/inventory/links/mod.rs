@@ -99,6 +99,11 @@ impl GpuLinks {
         } else {
             self.nvlinks.forget_measurement();
         }
+        // A virtual machine or a riser can limit a link by design, so the maximum is no evidence.
+        let best = |link: fn(&Reading) -> Option<(u32, u32)>| {
+            let current = peers.iter().filter_map(|peer| Some(link(peer)?.0));
+            current.max().unwrap_or(0)
+        };
         let state = reading.performance_state;
         let is_awake = state.map_or(reading.is_busy, |state| state <= COMPUTE_STATE);
         if let Some((lanes, most)) = reading.width {
@@ -110,13 +115,14 @@ impl GpuLinks {
                         .is_some_and(|(other, _)| other > lanes && other >= most)
             };
             if lanes >= most || is_awake || peers.iter().any(is_wider) {
-                self.width.record(lanes, most);
+                self.width.record(lanes, most.min(best(|peer| peer.width)));
             }
         }
         if let Some((generation, highest)) = reading.generation
             && (generation >= highest || is_awake && reading.is_busy)
         {
-            self.generation.record(generation, highest);
+            self.generation
+                .record(generation, highest.min(best(|peer| peer.generation)));
         }
     }
 

@@ -78,3 +78,17 @@ fn only_lasting_faults_of_the_fabric_are_reported() {
     assert_eq!([0, 0x1aa, 0x166].map(is_reported), [false; 3]);
     assert_eq!([0x1a9, 0x19a, 0x5aa].map(is_reported), [true; 3]);
 }
+
+#[test]
+fn a_pcie_link_is_compared_with_its_past_and_its_peers() {
+    let history = &mut History::default();
+    assert_eq!(messages(history, "T4", &[pcie(8, 3, true)]), "");
+    history.enter_boot();
+    assert!(messages(history, "T4", &[pcie(4, 3, true)]).contains("x4 instead of x8;"));
+    let found = messages(
+        &mut History::default(),
+        "T4",
+        &[pcie(8, 2, true), pcie(8, 3, true)],
+    );
+    assert!(found.contains("has generation 2 instead of 3"), "{found}");
+}

@@ -287,9 +287,7 @@ fn a_gpu_is_occupied_only_while_no_job_holds_it() {
         }
     };
     let mut node = node("a");
-    node.expects(using(20, &[]), 1, 0, "");
     node.expects(using(2, &[7]), 1, 0, "");
-    node.expects(using(90, &[]), 0, 1, "GpuOccupied");
     node.expects(using(20, &[7]), 0, 1, "GpuOccupied");
     assert!(node.message().contains("(python, PID 7)"));
     node.held.insert(0);

@@ -17,11 +17,13 @@ const P2P: &str = "p2p";
 const COLLECTIVE: &str = "collective";
 const SHM: &str = "shm";
 const HANG: &str = super::specs::HANG;
-/// A node passes only if all of these pass.
+/// A node passes only if all of these pass or are not applicable.
 const REQUIRED: [&str; 7] = ["cuda", "container", FILTER, P2P, COLLECTIVE, SHM, HANG];
 /// The other checks that depend on the GPU driver.
 const OPTIONAL: [&str; 3] = ["dcgm", "nccl", "transport"];
 
+/// Starts the message of a skipped check that the node's hardware cannot have.
+const NOT_APPLICABLE: &str = "not applicable: ";
 const NEEDS_TWO: &str = "this needs two whole GPUs";
 const NEEDS_NCCL: &str =
     "NCCL needs two whole GPUs, and PyTorch for GPUs (see --image and --python)";
@@ -160,6 +162,11 @@ pub(super) fn add(node: &mut TestedNode, job: FullJob, ran: Ran) {
     } else {
         (outcome, message)
     };
+    let has_one_gpu = node.inventory.as_ref().is_some_and(|it| it.gpus.len() == 1);
+    let message = match outcome == Skipped && job.check != FILTER && has_one_gpu {
+        true => format!("{NOT_APPLICABLE}the node has one GPU; {message}"),
+        false => message,
+    };
     node.checks
         .push(check(job.check, &job.subject(), outcome, &message));
 }
@@ -238,7 +245,11 @@ pub(super) fn conclude(node: &mut TestedNode) {
             }
         }
     }
-    let is_complete = |name: &&str| has(node, name, Passed) && !has(node, name, Skipped);
+    let is_complete = |name: &&str| {
+        let mut results = node.checks.iter().filter(|it| it.name == *name).peekable();
+        results.peek().is_some()
+            && results.all(|it| it.outcome() != Skipped || it.message.starts_with(NOT_APPLICABLE))
+    };
     let result = match findings::result(node) {
         NodeTestResult::Passed if !REQUIRED.iter().all(is_complete) => NodeTestResult::Incomplete,
         result => result,

@@ -82,7 +82,7 @@ def copy_between_peers(gpus: "list[Gpu]") -> int:
     pairs = list(itertools.permutations(gpus, 2))
     peers = [(source, target) for source, target in pairs if source.reaches(target)]
     if not peers:
-        print("the driver offers no peer access between these GPUs; see nvidia-smi topo -p2p r")
+        print("not applicable: the driver offers no peer access between these GPUs")
         return 3
     for source, target in peers:
         try:

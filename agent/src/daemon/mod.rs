@@ -52,7 +52,7 @@ use crate::node::host::Host;
 use crate::node::nfs_server::{self, Exports};
 use crate::node::setup::{self, Setup};
 use crate::node::{health, hooks};
-use crate::os::{clock, delegation, network, systemd};
+use crate::os::{clock, delegation, network};
 use crate::rpc::files::FileService;
 use crate::rpc::inside::InsideService;
 use crate::rpc::maintenance::Maintenance;
@@ -256,7 +256,7 @@ async fn serve(
         tls: node.tls.clone(),
         hello,
         observed: host.observed.clone(),
-        events: event_sender,
+        events: event_sender.clone(),
         lease,
         wants_call_back: true,
         term: TermFile::open(host.dirs.data.join("term"), identity.cluster_id())
@@ -275,8 +275,12 @@ async fn serve(
     let on_ready = move || {
         info!("trainyard-agent ready node={} listen={listen}", config.node);
     };
-    let mut asked = StopSignal::Terminate;
-    let until_stopped = async { asked = stop.asked().await };
+    let (mut asked, mut is_leaving) = (StopSignal::Terminate, false);
+    let until_stopped = async {
+        asked = stop.asked().await;
+        is_leaving =
+            shutdown::stop_attempts(host, &event_sender, config.allocation.is_some()).await;
+    };
     let events = tokio::select! {
         events = recovered.supervisor.run(events, deadline, on_ready, until_stopped) => Some(events),
         served = serving => {
@@ -285,19 +289,8 @@ async fn serve(
         }
     };
     match events {
-        Some(events) if config.allocation.is_some() => {
-            info!(
-                "{}: the allocation is ending; stopping its tasks",
-                asked.name()
-            );
-            shutdown::leave_allocation(host, events).await;
-        }
-        Some(events) if systemd::host_goes_down().await => {
-            info!(
-                "{}: the host is shutting down; stopping its tasks",
-                asked.name()
-            );
-            shutdown::leave(host, events, shutdown::STOP_MAX).await;
+        Some(events) if is_leaving => {
+            shutdown::leave(host, events).await;
             delegation::release(host.controllers.as_ref()).await;
         }
         _ => info!(

@@ -4,9 +4,9 @@
 //! only after the network and all mounts are gone, which is too late to save anything and delays
 //! the shutdown. The agent therefore stops them first, and waits for their uploads.
 //!
-//! The schedulers requeue the jobs as soon as they are notified, so they are notified only if every
-//! task is known to be dead. Otherwise the lease or the next boot ID proves it. The supervisor has
-//! stopped by now, and this module changes no record.
+//! The supervisor stops them as it does for a drain, so steps, logs and epilogs still work. The
+//! schedulers requeue the jobs as soon as they are notified, so they are notified only if every
+//! task is known to be dead. Otherwise the lease or the next boot ID proves it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,13 +20,14 @@ use trainyard_runtime::daemon::spawn;
 use crate::layout::Dirs;
 use crate::node::host::Host;
 use crate::observed::condition::error;
-use crate::process::shim::{self, Adopted, ExitRecord, Handle, Leftover};
+use crate::os::systemd;
+use crate::process::shim::{self, Adopted, ExitRecord, Leftover};
 use crate::storage::volumes::remote::uploads;
 use crate::supervisor::Event;
 
 /// Longest waits for tasks to stop, for them to be killed, and for the schedulers. The unit's
 /// `TimeoutStopSec` is more than their sum.
-pub(super) const STOP_MAX: Duration = Duration::from_secs(40);
+const STOP_MAX: Duration = Duration::from_secs(40);
 const KILL_MAX: Duration = Duration::from_secs(5);
 const TELL_MAX: Duration = Duration::from_secs(4);
 /// How long after the longest wait for tasks their uploads may continue. Includes `KILL_MAX`.
@@ -34,15 +35,39 @@ const UPLOAD_MAX: Duration = Duration::from_secs(10);
 /// The longest grace time of a job. Slurm enforces its own limit.
 const GRACE_MAX: Duration = Duration::from_secs(3_600);
 
-/// As [`leave`], at the end of a Slurm allocation.
-pub(super) async fn leave_allocation(host: &Host, events: mpsc::Receiver<Event>) {
-    // A shim that gets Slurm's SIGTERM first knows that its task has the signal already.
-    tokio::time::sleep(shim::SLURM_SIGNAL_SPREAD).await;
-    leave(host, events, GRACE_MAX).await;
+/// If the host or its Slurm allocation ends, has the supervisor stop all attempts and waits for
+/// them. Returns whether it did.
+pub(super) async fn stop_attempts(
+    host: &Host,
+    supervisor: &mpsc::Sender<Event>,
+    is_allocated: bool,
+) -> bool {
+    host.observed.freeze();
+    if !is_allocated && !systemd::host_goes_down().await {
+        return false;
+    }
+    if !host.observed.attempts().is_empty() {
+        let condition = error("ShuttingDown", "the host is shutting down".to_owned());
+        host.observed.set_conditions("shutdown", vec![condition]);
+    }
+    if is_allocated {
+        info!("the allocation is ending; stopping its tasks");
+        // A shim that gets Slurm's SIGTERM first knows that its task has the signal already.
+        tokio::time::sleep(shim::SLURM_SIGNAL_SPREAD).await;
+    } else {
+        info!("the host is shutting down; stopping its tasks");
+    }
+    let mut changes = host.observed.changes();
+    let _ = supervisor.send(Event::Leave).await;
+    let cleaned =
+        async { while host.observed.uncleaned() > 0 && changes.changed().await.is_ok() {} };
+    let _ = timeout(if is_allocated { GRACE_MAX } else { STOP_MAX }, cleaned).await;
+    true
 }
 
-/// Stops all tasks and reports the shutdown over the session whose events these are.
-pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>, stop_max: Duration) {
+/// Kills what the supervisor could not stop in time, and reports the shutdown over the session
+/// whose events these are.
+pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>) {
     let (lost, mut is_lost) = watch::channel(false);
     // The session renews the lease only while its events are taken.
     spawn::spawn(async move {
@@ -52,13 +77,8 @@ pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>, stop_m
             }
         }
     });
-    if !host.observed.attempts().is_empty() {
-        let condition = error("ShuttingDown", "the host is shutting down".to_owned());
-        host.observed.set_conditions("shutdown", vec![condition]);
-    }
-    let deadline = Instant::now() + stop_max + UPLOAD_MAX;
-    let _ = timeout(stop_max, end_tasks(&host.dirs, Handle::stop)).await;
-    let killed = timeout(KILL_MAX, end_tasks(&host.dirs, Handle::kill)).await;
+    let deadline = Instant::now() + UPLOAD_MAX;
+    let killed = timeout(KILL_MAX, kill_tasks(&host.dirs)).await;
     finish_uploads(host, deadline).await;
     if killed != Ok(true) {
         warn!(
@@ -87,15 +107,15 @@ async fn finish_uploads(host: &Host, deadline: Instant) {
     }
 }
 
-/// Signals the tasks of all attempts and waits for them. Returns whether all are dead.
-async fn end_tasks(dirs: &Dirs, signal: fn(&Handle)) -> bool {
+/// Kills the tasks of all attempts and waits for them. Returns whether all are dead.
+async fn kill_tasks(dirs: &Dirs) -> bool {
     let is_dead = |record: ExitRecord| !record.leftover.iter().any(Leftover::is_alive);
     let mut all_dead = true;
     let mut ending = JoinSet::new();
     for task in tasks(dirs) {
         match shim::adopt(&task).await {
             Ok(Adopted::Running(mut handle)) => {
-                signal(&handle);
+                handle.kill();
                 ending.spawn(async move { handle.wait().await.ok().is_none_or(is_dead) });
             }
             Ok(Adopted::Ended(record)) => all_dead &= is_dead(record),

@@ -128,6 +128,8 @@ struct NodeWideState {
     /// Whether the schedulers want no more of the node.
     dismissed: bool,
     shut_down: bool,
+    /// The attempts that the view shows, whatever becomes of them.
+    frozen: Option<Vec<ObservedAttempt>>,
     kept: Vec<KeptResults>,
 }
 
@@ -425,6 +427,24 @@ impl ObservedState {
         }
     }
 
+    /// Reports no further change of any attempt. A task that exits with 0 because its host shuts
+    /// down has not succeeded.
+    pub(crate) fn freeze(&self) {
+        let attempts = self.attempts();
+        self.of_node().frozen = Some(attempts);
+    }
+
+    /// The number of attempts that have anything but logs on the host.
+    pub(crate) fn uncleaned(&self) -> usize {
+        let phases = self
+            .attempts()
+            .into_iter()
+            .map(|it| it.status.unwrap_or_default().phase());
+        phases
+            .filter(|phase| *phase != AttemptNodePhase::Cleaned)
+            .count()
+    }
+
     /// Says that the host is shutting down and that all its tasks are dead.
     pub(crate) fn set_shut_down(&self) {
         self.of_node().shut_down = true;
@@ -466,13 +486,18 @@ impl ObservedState {
     /// The whole observed view.
     #[must_use]
     pub fn view(&self, sequence: u64) -> Observed {
-        let (dismissed, shut_down, kept) = {
+        let (dismissed, shut_down, kept, frozen) = {
             let node = self.of_node();
-            (node.dismissed, node.shut_down, node.kept.clone())
+            (
+                node.dismissed,
+                node.shut_down,
+                node.kept.clone(),
+                node.frozen.clone(),
+            )
         };
         Observed {
             sequence,
-            attempts: self.attempts(),
+            attempts: frozen.unwrap_or_else(|| self.attempts()),
             setup: self.setup(),
             exports: self.exports(),
             conditions: self.conditions(),

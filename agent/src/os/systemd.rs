@@ -14,6 +14,8 @@ use trainyard_runtime::daemon::program::{self, Keep};
 const OUR_UNIT: &str = "trainyard-agent.service";
 /// Longest that systemd may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// The same when the agent stops: a shutdown keeps systemd busy.
+const SHUTDOWN_ANSWER_MAX: Duration = Duration::from_secs(60);
 /// Most bytes of its response.
 const OUTPUT_MAX: usize = 64 << 10;
 
@@ -44,7 +46,11 @@ pub async fn shortcomings() -> Vec<String> {
 
 /// Whether the host is being shut down or started again.
 pub async fn host_goes_down() -> bool {
-    runs_systemd() && systemctl(&["is-system-running"]).await.trim_end() == "stopping"
+    runs_systemd()
+        && systemctl_within(&["is-system-running"], SHUTDOWN_ANSWER_MAX)
+            .await
+            .trim_end()
+            == "stopping"
 }
 
 /// Whether a unit of the system's manager is active.
@@ -65,8 +71,12 @@ pub(crate) fn runs_systemd() -> bool {
 
 /// What systemd says; nothing, if it does not answer.
 async fn systemctl(arguments: &[&str]) -> String {
+    systemctl_within(arguments, ANSWER_MAX).await
+}
+
+async fn systemctl_within(arguments: &[&str], limit: Duration) -> String {
     let mut command = Command::new("systemctl");
-    let finished = program::run(command.args(arguments), ANSWER_MAX, Keep::First(OUTPUT_MAX)).await;
+    let finished = program::run(command.args(arguments), limit, Keep::First(OUTPUT_MAX)).await;
     let finished = finished.ok().filter(|finished| finished.status.is_some());
     finished.map_or_else(String::new, |finished| finished.stdout)
 }

@@ -47,6 +47,8 @@ pub enum Event {
     Desired(Box<Desired>),
     /// The session is over; another is being sought.
     Closed,
+    /// The host shuts down: stop all attempts, and start no more.
+    Leave,
 }
 
 /// Runs attempts.
@@ -67,6 +69,8 @@ pub struct Supervisor {
     removals: Vec<JoinHandle<()>>,
     /// The caches were removed since the disk became full.
     cleared_caches: bool,
+    /// See [`Event::Leave`].
+    is_leaving: bool,
 }
 
 /// An attempt that the node holds.
@@ -129,6 +133,7 @@ impl Supervisor {
             exports,
             removals: Vec::new(),
             cleared_caches: false,
+            is_leaving: false,
         };
         for found in found {
             let key = AttemptKey::of(&found.assignment);
@@ -190,6 +195,10 @@ impl Supervisor {
                         self.registry.metrics.set_connected(false);
                         false
                     }
+                    Some(Event::Leave) => {
+                        self.is_leaving = true;
+                        true
+                    }
                     // The session ends with the runtime only.
                     None => return events,
                 },
@@ -249,7 +258,7 @@ impl Supervisor {
 
     fn reconcile(&mut self, lease_deadline_ns: u64) {
         self.waits_for_lease = false;
-        let desired = self.desired.take();
+        let desired = self.is_leaving.then(Box::default).or(self.desired.take());
         let held = self
             .slots
             .iter()

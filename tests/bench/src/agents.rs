@@ -289,7 +289,7 @@ async fn count(
     while let Some(event) = events.recv().await {
         match event {
             Event::Welcomed => seen.send_modify(|seen| seen.0.push(Instant::now())),
-            Event::Closed => seen.send_modify(|seen| seen.1 += 1),
+            Event::Closed | Event::Leave => seen.send_modify(|seen| seen.1 += 1),
             Event::Desired(desired) if finishes.load(Ordering::Relaxed) => {
                 finish(&observed, &desired.assignments);
             }

@@ -14,10 +14,9 @@ use std::sync::Arc;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
-use trainyard_proto::v1::{
-    AttemptNodePhase, NodeConditionSeverity, RebootHereRequest, RebootHereResponse,
-};
+use trainyard_proto::v1::{NodeConditionSeverity, RebootHereRequest, RebootHereResponse};
 use trainyard_runtime::daemon::spawn;
+use trainyard_shared::health::reboot::stuck_attempts;
 
 use crate::config::Check;
 use crate::layout::environment::on_one_line;
@@ -70,7 +69,7 @@ impl Reboots {
         let (id, data) = (order.id, &self.host.dirs.data);
         let (record, line) = (data.join(RECORD), format!("{} {id}", order.boot_id));
         if fs::read_to_string(&record).is_ok_and(|done| done.trim_end() == line)
-            || !is_idle(&self.host)
+            || self.host.observed.uncleaned() > stuck_attempts(&self.host.observed.conditions())
         {
             return Ok(());
         }
@@ -129,13 +128,6 @@ impl Reboots {
             is_checked,
         }
     }
-}
-
-/// Whether no attempt has anything left on the host.
-pub(super) fn is_idle(host: &Host) -> bool {
-    let attempts = host.observed.attempts();
-    let mut statuses = attempts.iter().map(|attempt| attempt.status.as_ref());
-    statuses.all(|status| status.is_some_and(|status| status.phase() == AttemptNodePhase::Cleaned))
 }
 
 /// `: TEXT`, or nothing if the file is empty.

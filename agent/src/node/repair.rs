@@ -12,15 +12,15 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
-use trainyard_proto::v1::{RepairHereRequest, RepairHereResponse};
+use trainyard_proto::v1::{RepairHereRequest, RepairHereResponse, RepairableFault};
 use trainyard_runtime::daemon::program::{self, Keep};
 use trainyard_runtime::daemon::spawn;
+use trainyard_shared::health::reboot::stuck_attempts;
 use trainyard_shared::text::escape;
 
 use crate::layout::environment::on_one_line;
 use crate::node::host::Host;
 use crate::node::inventory::remedy;
-use crate::node::reboot::is_idle;
 
 /// Used if `gpu_reset_command` is not set.
 const DEFAULT_COMMAND: [&str; 3] = ["nvidia-smi", "--gpu-reset", "-i"];
@@ -59,8 +59,17 @@ impl Repairs {
     /// has responded.
     pub(crate) async fn obey(&self, order: RepairHereRequest) -> Option<RepairHereResponse> {
         let (id, mut last) = (order.reset_id, self.last.lock().await);
+        let stuck =
+            (stuck_attempts(&self.host.observed.conditions()) > 0).then(|| RepairableFault {
+                gpu: String::new(),
+                description: "killed processes do not exit".to_owned(),
+                needs_reboot: true,
+            });
         let Some(offer) = self.host.driver.offer() else {
-            return Some(RepairHereResponse::default());
+            return Some(RepairHereResponse {
+                faults: Vec::from_iter(stuck),
+                ..RepairHereResponse::default()
+            });
         };
         let offer = offer.borrow().clone()?;
         let mut foreign = self.host.driver.foreign_process();
@@ -90,12 +99,16 @@ impl Repairs {
         }
         let result = last.result.clone().filter(|_| last.id == id);
         Some(RepairHereResponse {
-            faults: remedy::faults(&offer),
+            faults: remedy::faults(&offer).into_iter().chain(stuck).collect(),
             reset_finished: result.is_some(),
             problem: result.and_then(Result::err).unwrap_or_default(),
             foreign_process: foreign.map(describe).unwrap_or_default(),
         })
     }
+}
+
+fn is_idle(host: &Host) -> bool {
+    host.observed.uncleaned() == 0
 }
 
 /// The ID of a process that has this file open.

@@ -1,6 +1,18 @@
 //! The phases of a node's reboot, as the schedulers and clients group them.
 
-use trainyard_proto::v1::{Node, NodeRebootPhase};
+use trainyard_proto::v1::{Node, NodeCondition, NodeRebootPhase};
+
+/// A node has this condition once for each attempt whose killed processes do not exit.
+pub const PROCESSES_STUCK: &str = "ProcessesStuck";
+
+/// The number of attempts that a reboot does not wait for, because only a reboot ends them.
+#[must_use]
+pub fn stuck_attempts(conditions: &[NodeCondition]) -> usize {
+    conditions
+        .iter()
+        .filter(|it| it.name == PROCESSES_STUCK)
+        .count()
+}
 
 /// The phase of the node's latest reboot.
 #[must_use]

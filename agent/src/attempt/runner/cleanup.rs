@@ -63,7 +63,7 @@ impl Runner {
         self.forget_unwritten_files();
         let (host, key) = (Arc::clone(&self.host), self.key.clone());
         let job = self.assignment.job.clone();
-        stuck::reported(&host, &key, &job, self.outlast()).await;
+        stuck::processes(&host, &key, &job, self.outlast()).await;
         if self.layout.is_none() {
             // Stopped before the first step, or resumed only to be ended.
             self.use_first_layout();

@@ -146,7 +146,7 @@ impl Rebooter {
                     after_order(node, reboot, seen, schedulers, now_s)?
                 }
                 _ if paused.contains(&reboot.id) => return None,
-                Phase::Draining if state.is_busy(&node.name) => (Phase::Draining, String::new()),
+                Phase::Draining if state.delays_reboot(node) => (Phase::Draining, String::new()),
                 Phase::Draining => match schedulers.objection(reboot) {
                     Some(why) => (Phase::Draining, why.to_owned()),
                     None => (Phase::Rebooting, String::new()),

@@ -22,6 +22,7 @@ use crate::model::levels::Feature;
 use crate::rules::power::serves_files;
 pub use crate::rules::repairs::REMEDY_TIMEOUT_S;
 use crate::rules::repairs::{DAY_S, has_own_drain, is_within, revision};
+use crate::rules::scaling;
 use crate::state::State;
 use crate::state::nodes::is_live;
 
@@ -122,7 +123,7 @@ pub fn orders(state: &State, policy: &Policy) -> Vec<Order> {
                         .collect(),
                 }
             }),
-            is_busy: state.is_busy(&node.name),
+            is_busy: state.delays_reboot(node),
             is_test_due: repair::phase(node) == Phase::Testing && remaining_fault(node).is_none(),
         }
     };
@@ -130,7 +131,7 @@ pub fn orders(state: &State, policy: &Policy) -> Vec<Order> {
 }
 
 /// The UUID and the reason of each faulty GPU that no operator has drained or written off. A fault
-/// of the driver has no UUID.
+/// of the driver, or a process that cannot be killed, has no UUID.
 fn broken(node: &Node) -> impl Iterator<Item = (&str, &str)> {
     fn describe(withheld: &WithheldGpu) -> Option<(&str, &str)> {
         let is_faulty = matches!(
@@ -150,7 +151,7 @@ fn broken(node: &Node) -> impl Iterator<Item = (&str, &str)> {
     let driver = node
         .conditions
         .iter()
-        .filter(|condition| condition.name == DRIVER_FAULT);
+        .filter(|condition| [DRIVER_FAULT, reboot::PROCESSES_STUCK].contains(&&*condition.name));
     gpus.chain(driver.map(|condition| ("", condition.message.as_str())))
 }
 
@@ -352,6 +353,10 @@ impl Case<'_> {
             "the node is lost or powered off"
         } else if self.state.pause().is_some() {
             "the site is paused"
+        } else if reboot::stuck_attempts(&node.conditions) > 0
+            && health::outage::among(&node.conditions).is_some()
+        {
+            "the killed processes may only be waiting for the end of an outage"
         } else if reboot::is_pending(node) {
             "the node is part of a rolling reboot"
         } else if node.deletion_time.is_some()
@@ -401,7 +406,8 @@ impl Case<'_> {
                 "running or failed repairs keep as many nodes drained as max_at_once in [repair] allows",
             )
         } else {
-            (today >= self.policy.max_per_day)
+            // The budget limits the loss of working capacity.
+            (today >= self.policy.max_per_day && scaling::is_usable(self.node))
                 .then_some("the site had as many repairs in the last 24 hours as max_per_day in [repair] allows")
         }
     }
@@ -413,7 +419,7 @@ impl Case<'_> {
         let holdings = self.state.indexes.holdings.get(&self.node.name);
         let names = holdings.into_iter().flat_map(BTreeMap::keys);
         let mut attempts = names.filter_map(|job| self.state.jobs.open(job)?.attempts.last());
-        attempts.any(|attempt| attempt.epoch < drained)
+        self.state.delays_reboot(self.node) && attempts.any(|attempt| attempt.epoch < drained)
     }
 
     fn after_drain(&self) -> Option<AdvanceRepair> {

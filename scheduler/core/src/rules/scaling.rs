@@ -10,8 +10,10 @@ use trainyard_proto::v1::{
     AutoScaleSettings, Cluster, Node, NodeDeallocationOption, NodeState, ProvisioningState,
     VmPriority,
 };
+use trainyard_shared::health::reboot::stuck_attempts;
 use trainyard_store::v1::{NodeRelease, ReleaseCause};
 
+use crate::model::levels::Feature;
 use crate::state::{State, nodes_of};
 
 /// Nodes that the cluster wants now.
@@ -77,6 +79,16 @@ impl State {
     /// Nodes that the cluster holds and keeps.
     pub(crate) fn staying<'a>(&'a self, cluster: &str) -> impl Iterator<Item = &'a Node> {
         nodes_of(self, cluster).filter(|node| !node.leaving)
+    }
+
+    /// Whether the node has an attempt that can end without a reboot.
+    pub(crate) fn delays_reboot(&self, node: &Node) -> bool {
+        let stuck = match self.has_feature(Feature::STUCK_PROCESSES) {
+            true => stuck_attempts(&node.conditions),
+            false => 0,
+        };
+        let held = self.indexes.holdings.get(&node.name);
+        held.is_some_and(|attempts| attempts.len() > stuck)
     }
 
     /// Whether an attempt holds any part of the node.

@@ -1,7 +1,7 @@
 //! Rolling reboots: requests, cancellations, and the steps of each node. [`crate::leader::reboots`]
 //! decides on the steps.
 //!
-//! A host must never be ordered to reboot while a job has resources on it, and the node stays
+//! A host must never be ordered to reboot while a job can still run on it, and the node stays
 //! drained until its checks have passed. A reboot removes only the drain that it created.
 
 use prost_types::Timestamp;
@@ -117,7 +117,7 @@ impl State {
         let is_allowed = reboot.is_some_and(|reboot| match (reboot.phase(), command.phase()) {
             (Phase::Waiting, Phase::Draining) => self.has_reboot_slot(reboot),
             (Phase::Draining, Phase::Rebooting) => {
-                !self.is_busy(name) && has_drain(&node.reservations, &context.now)
+                !self.delays_reboot(node) && has_drain(&node.reservations, &context.now)
             }
             (Phase::Rebooting | Phase::Checking, Phase::Checking | Phase::Done) => {
                 node.boot_id != reboot.boot_id

@@ -1,7 +1,7 @@
 //! Records the steps of automatic repairs, and keeps their drains. [`crate::leader::repairs`]
 //! decides on the steps.
 //!
-//! A remedy must never start while a job has resources on the node, or while the node accepts jobs.
+//! A remedy must never start while a job can still run on the node, or while the node accepts jobs.
 //! A repair removes only its own drain.
 
 use prost_types::Timestamp;
@@ -36,9 +36,9 @@ impl State {
             (_, Phase::Draining) => {
                 !repair::is_active(from) && !has_drain(&node.reservations, &context.now)
             }
-            (Phase::Draining, Phase::Resetting)
-            | (Phase::Draining | Phase::Resetting, Phase::Rebooting) => {
-                !self.is_busy(name) && has_own_drain(node)
+            (Phase::Draining, Phase::Resetting) => !self.is_busy(name) && has_own_drain(node),
+            (Phase::Draining | Phase::Resetting, Phase::Rebooting) => {
+                !self.delays_reboot(node) && has_own_drain(node)
             }
             (Phase::Resetting | Phase::Rebooting, Phase::Testing)
             | (Phase::Testing, Phase::Done) => true,

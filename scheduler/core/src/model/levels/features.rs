@@ -185,4 +185,6 @@ impl Feature {
     pub const EXPORT_REMEDY: Self = Self(20);
     /// The leader decides what follows from a failed attempt: see `verdicts`.
     pub const VERDICTS: Self = Self(20);
+    /// A reboot does not wait for attempts whose killed processes do not exit.
+    pub const STUCK_PROCESSES: Self = Self(20);
 }

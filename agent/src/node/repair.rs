@@ -23,7 +23,7 @@ use crate::node::host::Host;
 use crate::node::inventory::remedy;
 
 /// Used if `gpu_reset_command` is not set.
-const DEFAULT_COMMAND: [&str; 3] = ["nvidia-smi", "--gpu-reset", "-i"];
+const DEFAULT_COMMAND: [&str; 4] = ["/bin/sh", "-c", include_str!("reset-gpus.sh"), "sh"];
 /// Every CUDA program has this device open.
 const CUDA_DEVICE: &str = "/dev/nvidia-uvm";
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -141,16 +141,19 @@ async fn run(host: &Host, gpus: String) -> Result<(), String> {
         return Err("a job started before the reset".to_owned());
     }
     let mut words = host.hooks.config().gpu_reset;
+    let name = words
+        .first()
+        .map_or("nvidia-smi", String::as_str)
+        .to_owned();
     if words.is_empty() {
         words.extend(DEFAULT_COMMAND.map(str::to_owned));
     }
-    let name = words.remove(0);
     info!(
         gpus,
         program = name,
         "resetting GPUs on the schedulers' order"
     );
-    let mut command = Command::new(&name);
+    let mut command = Command::new(words.remove(0));
     command
         .args(words)
         .arg(gpus)

@@ -10,9 +10,11 @@ use prost_types::Timestamp;
 use serde_json::{Value, json};
 use tonic::Code;
 use trainyard_proto::v1::{
-    GetSitePauseRequest, ListMembersRequest, Member, MemberRole, Node, NodeState, SitePause,
+    GetSitePauseRequest, ListMembersRequest, ListMembersResponse, Member, MemberRole, Node,
+    NodeState, SitePause,
 };
 use trainyard_shared::health::{self, Finding, Severity, last_backup};
+use trainyard_shared::names::last_segment;
 
 use crate::api::Api;
 use crate::args::Format;
@@ -39,6 +41,7 @@ pub(crate) struct StatusArgs {}
 /// What was found.
 struct Site {
     members: Vec<Member>,
+    witnesses: Vec<String>,
     /// Absent without a leader, who alone knows them.
     rest: Option<(Vec<Node>, Vec<Queue>)>,
     pause: Option<SitePause>,
@@ -46,7 +49,9 @@ struct Site {
 
 /// Asks the leader.
 async fn ask(api: &Api) -> Result<Site, Error> {
-    let members = api.list_members(ListMembersRequest {}).await?.members;
+    let ListMembersResponse {
+        members, witnesses, ..
+    } = api.list_members(ListMembersRequest {}).await?;
     let rest = match members.iter().any(|m| m.role() == MemberRole::Leader) {
         true => Some((api.all_nodes("").await?, queues::ask(api).await?)),
         false => None,
@@ -58,6 +63,7 @@ async fn ask(api: &Api) -> Result<Site, Error> {
     };
     Ok(Site {
         members,
+        witnesses,
         rest,
         pause,
     })
@@ -78,6 +84,7 @@ pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> 
     let api = context.api()?;
     let without_leader = |members| Site {
         members,
+        witnesses: Vec::new(),
         rest: None,
         pause: None,
     };
@@ -176,6 +183,8 @@ fn summary(site: &Site, now: &Timestamp) -> String {
     if let Some((nodes, _)) = &site.rest {
         details.add("Nodes", nodes_text(nodes, now));
     }
+    let witnesses: Vec<&str> = site.witnesses.iter().map(|it| last_segment(it)).collect();
+    details.add("Witnesses", witnesses.join(", "));
     details.render()
 }
 
@@ -239,6 +248,7 @@ fn value(site: &Site, found: &[Finding], notices: &[Finding], now: &Timestamp) -
         "findings": found.iter().map(finding).collect::<Vec<_>>(),
         "notices": notices.iter().map(finding).collect::<Vec<_>>(),
         "members": resources(&site.members),
+        "witnesses": site.witnesses,
         "lastBackupTime": time(last_backup(&site.members).as_ref()),
     });
     if let Some(pause) = &site.pause {
@@ -286,6 +296,7 @@ mod tests {
             ..Node::default()
         };
         let site = Site {
+            witnesses: Vec::new(),
             members: vec![member],
             rest: Some((vec![node], Vec::new())),
             pause: None,

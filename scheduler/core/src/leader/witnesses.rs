@@ -5,25 +5,31 @@
 //! says otherwise. The state therefore keeps every set that a live node may still use, and a silent
 //! node is lost only when all of its possible sets agree.
 
-use std::collections::BTreeSet;
-
 use trainyard_proto::v1::{Node, PowerState, Witness, WitnessSet};
+use trainyard_shared::names::last_segment;
 use trainyard_store::v1::{LostNode, MarkNodesLost, SetWitnesses, command::Kind};
 
 use crate::apply::nodes::witnesses::{MAX_SETS, NOT_RESPONDING};
 use crate::model::levels::Feature;
 use crate::rules::lease::{LeaseTable, live_nodes};
 use crate::state::State;
+use crate::state::index::topology::label_of;
 
 /// The sizes of a set, by preference. Five witnesses tolerate the loss of two.
 const SIZES: [usize; 2] = [5, 3];
 
-/// The command that is due, if any. `now_ms` is a time of the leader's monotonic clock.
-pub fn next_command(state: &State, leases: &LeaseTable, now_ms: u64) -> Option<Kind> {
+/// The command that is due, if any. `now_ms` is a time of the leader's monotonic clock, and
+/// `schedulers` are the addresses of all schedulers.
+pub fn next_command(
+    state: &State,
+    leases: &LeaseTable,
+    schedulers: &[String],
+    now_ms: u64,
+) -> Option<Kind> {
     if !state.has_feature(Feature::WITNESSES) {
         return None;
     }
-    let change = change(state, leases, now_ms).map(Kind::SetWitnesses);
+    let change = change(state, leases, schedulers, now_ms).map(Kind::SetWitnesses);
     change.or_else(|| unconfirmed(state, leases, now_ms).map(Kind::MarkNodesUnconfirmed))
 }
 
@@ -36,7 +42,12 @@ pub fn outdated_nodes<'a>(
     names.filter(|name| leases.reports().is_supported(name) == Some(false))
 }
 
-fn change(state: &State, leases: &LeaseTable, now_ms: u64) -> Option<SetWitnesses> {
+fn change(
+    state: &State,
+    leases: &LeaseTable,
+    schedulers: &[String],
+    now_ms: u64,
+) -> Option<SetWitnesses> {
     let sets = state.witness_sets();
     let newest = sets.last();
     let in_use = live_nodes(state).map(|node| leases.reports().generation(&node.name));
@@ -54,7 +65,7 @@ fn change(state: &State, leases: &LeaseTable, now_ms: u64) -> Option<SetWitnesse
         generation: 0,
         ..newest.cloned().unwrap_or_default()
     };
-    let add = wanted(state, leases, &current, now_ms);
+    let add = wanted(state, leases, schedulers, &current, now_ms);
     let add = add.filter(|wanted| *wanted != current && kept < MAX_SETS);
     (add.is_some() || kept < sets.len()).then_some(SetWitnesses { retire_before, add })
 }
@@ -63,6 +74,7 @@ fn change(state: &State, leases: &LeaseTable, now_ms: u64) -> Option<SetWitnesse
 fn wanted(
     state: &State,
     leases: &LeaseTable,
+    schedulers: &[String],
     current: &WitnessSet,
     now_ms: u64,
 ) -> Option<WitnessSet> {
@@ -93,11 +105,18 @@ fn wanted(
     if size.is_none() && !nodes.iter().all(|node| responds(node)) {
         return None;
     }
-    let kept = (0..usable.len()).filter(|at| stays(usable[*at]));
-    let chosen = spread(usable.len(), kept, size.unwrap_or(0));
-    let witnesses = chosen.into_iter().map(|at| Witness {
-        node: usable[at].name.clone(),
-        address: usable[at].agent_address.clone(),
+    let kept: Vec<&Node> = usable.iter().copied().filter(|node| stays(node)).collect();
+    // Each new set must also agree before a silent node is lost, so a complete one stays meanwhile.
+    let is_any_silent = nodes
+        .iter()
+        .any(|node| unresponsive.contains(&node.name) || supported(node).is_none());
+    let chosen = match is_any_silent && size == Some(kept.len()) {
+        true => kept,
+        false => spread(usable, schedulers, size.unwrap_or(0)),
+    };
+    let witnesses = chosen.into_iter().map(|node| Witness {
+        node: node.name.clone(),
+        address: node.agent_address.clone(),
     });
     Some(WitnessSet {
         generation: 0,
@@ -107,16 +126,30 @@ fn wanted(
     })
 }
 
-/// Completes `kept` to `size` positions below `count`, each as far from the others as possible. The
-/// nodes are sorted by name, and neighbours usually share a rack.
-fn spread(count: usize, kept: impl Iterator<Item = usize>, size: usize) -> BTreeSet<usize> {
-    let mut chosen: BTreeSet<usize> = kept.take(size).collect();
-    for _ in chosen.len()..size {
-        let distance = |at: &usize| chosen.iter().map(|other| other.abs_diff(*at)).min();
-        let farthest = (0..count).max_by_key(distance);
-        chosen.extend(farthest);
-    }
+/// Sorts the nodes by topology and name, because neighbours usually share a rack, and takes one of
+/// each of `size` equal parts. It avoids the hosts of schedulers, which are down when witnesses
+/// matter. The choice by hash seldom changes when nodes come and go.
+fn spread<'a>(mut nodes: Vec<&'a Node>, schedulers: &[String], size: usize) -> Vec<&'a Node> {
+    nodes.sort_by_key(|node| (label_of(node), &node.name));
+    let rank = |node: &&Node| {
+        let hash = node.name.bytes().fold(0_u32, |hash, byte| {
+            (hash ^ u32::from(byte)).wrapping_mul(0x9e37_79b1)
+        });
+        (schedulers.iter().any(|address| is_on(node, address)), hash)
+    };
+    let part = |at: usize| &nodes[at * nodes.len() / size..(at + 1) * nodes.len() / size];
+    let mut chosen: Vec<&Node> = (0..size)
+        .filter_map(|at| part(at).iter().copied().min_by_key(rank))
+        .collect();
+    chosen.sort_by_key(|node| &node.name);
     chosen
+}
+
+/// Whether `HOST:PORT` has the node's name or address.
+fn is_on(node: &Node, address: &str) -> bool {
+    let host = address.rsplit_once(':').map(|(host, _)| host);
+    host == node.agent_address.rsplit_once(':').map(|(own, _)| own)
+        || host.and_then(|host| host.split('.').next()) == Some(last_segment(&node.name))
 }
 
 /// Nodes that are overdue and will not be declared lost automatically, unless the state says so
@@ -140,14 +173,40 @@ fn unconfirmed(state: &State, leases: &LeaseTable, now_ms: u64) -> Option<MarkNo
 mod tests {
     use super::*;
 
+    fn node(number: usize, rack: &str) -> Node {
+        let mut node = Node {
+            name: format!("nodes/n{number:03}"),
+            agent_address: format!("10.0.0.{number}:7422"),
+            ..Node::default()
+        };
+        node.inventory.get_or_insert_default().topology = rack.to_owned();
+        node
+    }
+
     #[test]
-    fn witnesses_are_spread_over_the_names_and_those_that_work_stay() {
-        let chosen =
-            |count, kept: &[usize], size| Vec::from_iter(spread(count, kept.iter().copied(), size));
-        assert_eq!(chosen(41, &[], 5), [0, 10, 20, 30, 40]);
-        assert_eq!(chosen(41, &[0, 10, 30, 40], 5), [0, 10, 20, 30, 40]);
-        assert_eq!(chosen(3, &[1], 3), [0, 1, 2]);
-        assert_eq!(chosen(4, &[0, 1, 2, 3], 3), [0, 1, 2]);
-        assert!(chosen(2, &[0, 1], 0).is_empty());
+    fn none_of_four_equal_racks_has_a_majority() {
+        for count in (8..200).step_by(4) {
+            let nodes: Vec<Node> = (0..count)
+                .map(|at| node(at, ["a", "b", "c", "d"][at % 4]))
+                .collect();
+            let chosen = spread(nodes.iter().collect(), &[], 5);
+            assert_eq!(chosen, spread(nodes.iter().rev().collect(), &[], 5));
+            for rack in ["a", "b", "c", "d"] {
+                assert!(
+                    chosen.iter().filter(|it| label_of(it) == rack).count() < 3,
+                    "{count}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_hosts_of_schedulers_are_avoided() {
+        let nodes: Vec<Node> = (0..6).map(|at| node(at, "")).collect();
+        let schedulers = ["n000:7400", "n003.example.org:7400", "10.0.0.4:7400"].map(str::to_owned);
+        assert_eq!(
+            spread(nodes.iter().collect(), &schedulers, 3),
+            [1, 2, 5].map(|at| &nodes[at])
+        );
     }
 }

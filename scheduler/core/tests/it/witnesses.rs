@@ -86,7 +86,7 @@ impl Leader {
             for lost in self.leases.lost(&self.w.state, self.now_ms) {
                 self.w.lose(lost.node.trim_start_matches("nodes/"));
             }
-            if let Some(command) = next_command(&self.w.state, &self.leases, self.now_ms) {
+            if let Some(command) = next_command(&self.w.state, &self.leases, &[], self.now_ms) {
                 self.w.ok(command);
             }
         }
@@ -134,8 +134,8 @@ impl Leader {
 
 #[test]
 fn a_site_has_five_witnesses_or_three_or_none() {
-    assert_eq!(Leader::new(9).sets(), ["n1 n3 n5 n7 n9"]);
-    assert_eq!(Leader::new(4).sets(), ["n1 n3 n4"]);
+    assert_eq!(Leader::new(9).sets(), ["n1 n2 n5 n7 n8"]);
+    assert_eq!(Leader::new(4).sets(), ["n1 n2 n3"]);
     assert_eq!(Leader::new(2).sets(), [""]);
 }
 
@@ -147,7 +147,7 @@ fn a_dead_host_is_lost_after_its_lease_and_replaced_as_a_witness() {
     assert_eq!(leader.lost_in_s(3), Some(325));
     leader.pass(324);
     assert!(!leader.is_lost(3));
-    assert_eq!(leader.sets(), ["n1 n3 n4"], "a silent witness stays");
+    assert_eq!(leader.sets(), ["n1 n2 n3"], "a silent witness stays");
     leader.pass(8);
     assert!(leader.is_lost(3));
     assert_eq!(leader.sets(), ["n1 n2 n4"]);
@@ -158,13 +158,13 @@ fn a_dead_host_is_lost_after_its_lease_and_replaced_as_a_witness() {
 fn a_confirmed_outage_starts_the_wait_again_unless_a_majority_has_confirmed_none() {
     for (confirming, is_lost) in [(&[1][..], true), (&[1, 3], false)] {
         let mut leader = Leader::new(4);
-        leader.silence(&[2]);
+        leader.silence(&[4]);
         leader.pass(200);
         leader.confirm_outage(confirming);
         leader.pass(200);
-        assert_eq!(leader.is_lost(2), is_lost, "{confirming:?}");
+        assert_eq!(leader.is_lost(4), is_lost, "{confirming:?}");
         leader.pass(152);
-        assert!(leader.is_lost(2));
+        assert!(leader.is_lost(4));
     }
 }
 
@@ -178,12 +178,12 @@ fn witnesses_must_be_without_confirmations_at_the_same_time() {
     leader.pass(300);
     leader.confirm_outage(&[1]);
     leader.pass(300);
-    assert!(!leader.is_lost(2));
+    assert!(!leader.is_lost(4));
 }
 
 #[test]
 fn without_a_majority_of_witnesses_the_jobs_wait_for_an_administrator() {
-    for (nodes, silent) in [(2, &[1][..]), (3, &[1, 2]), (9, &[1, 3, 5])] {
+    for (nodes, silent) in [(2, &[1][..]), (3, &[1, 2]), (9, &[1, 2, 5])] {
         let mut leader = Leader::new(nodes);
         leader.silence(silent);
         leader.pass(20);
@@ -223,11 +223,11 @@ fn a_silent_node_keeps_the_set_that_it_may_know_also_for_the_next_leader() {
     let mut leader = Leader::new(9);
     leader.silence(&[1, 2, 3, 5]);
     leader.pass(400);
-    assert_eq!(leader.sets()[0], "n1 n3 n5 n7 n9");
+    assert_eq!(leader.sets()[0], "n1 n2 n5 n7 n8");
     assert_eq!(leader.sets().len(), 2, "the others have new witnesses");
     leader.elect();
     leader.pass(1_000);
-    assert!(!leader.is_lost(2), "n1, n3 and n5 may extend its lease");
+    assert!(!leader.is_lost(3), "n1, n2 and n5 may extend its lease");
     leader.silence(&[6]);
     leader.pass(352);
     assert!(leader.is_lost(6), "it knew the new witnesses");

@@ -51,7 +51,15 @@ impl MemberService for Members {
         } else if request.metadata().contains_key(PROBE) {
             self.probe_others(&mut members).await;
         }
+        let set = self
+            .0
+            .state()
+            .witness_sets()
+            .last()
+            .cloned()
+            .unwrap_or_default();
         Ok(Response::new(ListMembersResponse {
+            witnesses: set.witnesses.into_iter().map(|it| it.node).collect(),
             members,
             cluster_id: self.0.cluster_id.clone(),
             term: log.term,

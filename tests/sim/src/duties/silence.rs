@@ -62,7 +62,7 @@ impl Duties {
             }));
         }
         let (leases, now_ms) = (self.table.leases(), desk.now_ms);
-        desk.state(|state| witnesses::next_command(state, leases, now_ms))
+        desk.state(|state| witnesses::next_command(state, leases, &[], now_ms))
     }
 
     fn fence(&mut self, desk: &mut Desk<'_>, member: u64) {

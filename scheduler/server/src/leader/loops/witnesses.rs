@@ -16,8 +16,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
     loop {
         let command = {
-            let state = context.state();
-            leadership.read(|table, now_ms| next_command(&state, table.leases(), now_ms))
+            let (schedulers, state) = (context.addresses(), context.state());
+            leadership
+                .read(|table, now_ms| next_command(&state, table.leases(), &schedulers, now_ms))
         };
         if let Some(command) = command {
             match context.decide(command).await {

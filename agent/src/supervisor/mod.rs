@@ -9,6 +9,7 @@ mod ended;
 mod reclaim;
 pub mod reconcile;
 mod retention;
+mod saved_view;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -37,6 +38,7 @@ use ended::EndedAttempts;
 pub use retention::Limits;
 pub(crate) use retention::spooled_bytes;
 use retention::{Ended, Trigger};
+use saved_view::SavedView;
 
 /// What a session tells the supervisor.
 #[derive(Debug)]
@@ -58,6 +60,7 @@ pub struct Supervisor {
     slots: BTreeMap<AttemptKey, Slot>,
     ended: EndedAttempts,
     desired: Option<Box<Desired>>,
+    saved: Option<SavedView>,
     /// Revision of the newest view of this session.
     revision: u64,
     keep: Limits,
@@ -109,8 +112,7 @@ impl Slot {
 }
 
 impl Supervisor {
-    /// Takes stock of what was found on the disk; nothing is touched before a session brings a
-    /// view.
+    /// Takes stock of what was found on the disk.
     #[must_use]
     pub fn new(
         host: Arc<Host>,
@@ -121,6 +123,7 @@ impl Supervisor {
         exports: Exports,
     ) -> Supervisor {
         let mut supervisor = Supervisor {
+            saved: SavedView::of(&host.dirs.data),
             host,
             registry,
             slots: BTreeMap::new(),
@@ -169,6 +172,10 @@ impl Supervisor {
         let mut progress = self.host.observed.changes();
         let mut on_ready = Some(on_ready);
         tokio::pin!(stop);
+        if let Some(saved) = self.saved.as_ref().and_then(SavedView::read) {
+            let lease = *deadline.borrow();
+            self.act(lease, |node| reconcile::resume(&saved, node));
+        }
         loop {
             let lease = *deadline.borrow_and_update();
             let woken = tokio::select! {
@@ -239,6 +246,9 @@ impl Supervisor {
         self.exports.tell(&desired.exports);
         let orders = desired.hardware_orders.unwrap_or_default();
         self.host.driver.tell(orders);
+        if let Some(saved) = &self.saved {
+            saved.write(&desired);
+        }
         self.desired = Some(desired);
         true
     }
@@ -259,6 +269,17 @@ impl Supervisor {
     fn reconcile(&mut self, lease_deadline_ns: u64) {
         self.waits_for_lease = false;
         let desired = self.is_leaving.then(Box::default).or(self.desired.take());
+        self.act(lease_deadline_ns, |node| {
+            reconcile(desired.as_deref(), node)
+        });
+        self.desired = desired;
+    }
+
+    fn act<'a>(
+        &mut self,
+        lease_deadline_ns: u64,
+        decide: impl FnOnce(Node<'_>) -> Vec<Action<'a>>,
+    ) {
         let held = self
             .slots
             .iter()
@@ -270,10 +291,9 @@ impl Supervisor {
             now_ns: clock::boottime_ns(),
             lease_deadline_ns,
         };
-        for action in reconcile(desired.as_deref(), node) {
+        for action in decide(node) {
             self.carry_out(action);
         }
-        self.desired = desired;
     }
 
     fn carry_out(&mut self, action: Action<'_>) {

@@ -133,6 +133,18 @@ pub fn reconcile<'a>(desired: Option<&'a Desired>, node: Node<'_>) -> Vec<Action
     actions
 }
 
+/// Decides at the agent's start, from the view that its predecessor saved. That view may be out of
+/// date, so nothing is started or ended for it: only running attempts with a lease are resumed.
+#[must_use]
+pub fn resume<'a>(saved: &'a Desired, node: Node<'_>) -> Vec<Action<'a>> {
+    let mut actions = reconcile(Some(saved), node);
+    actions.retain(|action| {
+        node.now_ns < node.lease_deadline_ns
+            && matches!(action, Action::Adopt(it) if it.phase() == AttemptPhase::Run)
+    });
+    actions
+}
+
 /// The order for one assignment, if it takes one.
 fn decide<'a>(
     key: &AttemptKey,

@@ -330,6 +330,7 @@ impl Host {
                         self.disk.witnesses.clone_from(&desired.witnesses);
                         let news = agent.dismissed != desired.dismissed;
                         agent.dismissed = desired.dismissed;
+                        self.disk.view.clone_from(&desired);
                         agent.desired = Some(desired);
                         self.reconcile(env);
                         if news {

@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use trainyard_agent::layout::AttemptKey;
 use trainyard_agent::session::lease::Lease;
 use trainyard_agent::session::witness::Witness;
-use trainyard_agent::supervisor::reconcile::{Action, Held, Holding, Node, Reason, reconcile};
+use trainyard_agent::supervisor::reconcile::{
+    Action, Held, Holding, Node, Reason, reconcile, resume,
+};
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, Desired, Observed, ObservedAttempt, WitnessSet,
 };
@@ -45,6 +47,8 @@ pub(crate) struct Disk {
     /// End of the lease.
     pub(crate) lease_ns: u64,
     pub(crate) witnesses: Option<WitnessSet>,
+    /// The latest desired view of this boot.
+    pub(crate) view: Desired,
     pub(crate) records: BTreeMap<AttemptKey, Record>,
 }
 
@@ -179,6 +183,7 @@ impl Host {
             // The lease clock restarts at each boot.
             self.disk.lease_ns = 0;
             self.disk.witnesses = None;
+            self.disk.view = Desired::default();
             self.disk.boot = self.boot;
         }
         let Some(session) = SessionState::new(env) else {
@@ -207,6 +212,8 @@ impl Host {
         env.note(|| format!("agent n{index} starts, finds {found} attempts"));
         agent.lease.adopt(self.disk.witnesses.clone());
         self.agent = Some(agent);
+        let saved = self.disk.view.clone();
+        self.act(env, |node| resume(&saved, node));
         self.soon(env, AgentStep::Connect);
         if env.conditions.witnesses {
             self.soon(env, AgentStep::AskWitnesses);
@@ -285,12 +292,19 @@ impl Host {
 
     /// Acts on the differences between the desired and the observed state.
     pub(crate) fn reconcile(&mut self, env: &mut Env) {
+        let desired = self.agent.as_mut().and_then(|agent| agent.desired.take());
+        self.act(env, |node| reconcile(desired.as_ref(), node));
+        if let Some(agent) = &mut self.agent {
+            agent.desired = desired;
+        }
+    }
+
+    fn act<'a>(&mut self, env: &mut Env, decide: impl FnOnce(Node<'_>) -> Vec<Action<'a>>) {
         let (now_ns, lease_deadline_ns) = (self.now_ns(env), self.disk.lease_ns);
         let Some(agent) = &mut self.agent else {
             return;
         };
         agent.waits_for_lease = false;
-        let desired = agent.desired.take();
         let mut ended: BTreeMap<String, u64> = BTreeMap::new();
         for (key, epoch) in &agent.retained {
             let highest = ended.entry(key.uid.clone()).or_default();
@@ -323,11 +337,8 @@ impl Host {
             now_ns,
             lease_deadline_ns,
         };
-        for action in reconcile(desired.as_ref(), node) {
+        for action in decide(node) {
             self.carry_out(env, action);
-        }
-        if let Some(agent) = &mut self.agent {
-            agent.desired = desired;
         }
         self.watch_lease(env);
     }

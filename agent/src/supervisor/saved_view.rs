@@ -1,0 +1,42 @@
+//! Keeps the latest desired view for the next agent, which may start while no scheduler leads.
+//!
+//! The view contains secrets, so it is saved only in memory: in `/run`, or without root in
+//! `XDG_RUNTIME_DIR`. No other user can write to either.
+
+use std::path::{Path, PathBuf};
+
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use prost::Message;
+use ring::digest::{SHA256, digest};
+use trainyard_proto::v1::Desired;
+use trainyard_runtime::daemon::atomic_file;
+use trainyard_shared::text::hex;
+
+/// The file of one agent.
+pub(super) struct SavedView(PathBuf);
+
+impl SavedView {
+    /// `None` if the host has no such directory in memory.
+    pub(super) fn of(data_dir: &Path) -> Option<Self> {
+        let dir = match nix::unistd::geteuid().is_root() {
+            true => PathBuf::from("/run"),
+            false => std::env::var_os("XDG_RUNTIME_DIR")?.into(),
+        };
+        let hash = digest(&SHA256, data_dir.as_os_str().as_encoded_bytes());
+        let name = format!("trainyard-view-{}", hex::encode(&hash.as_ref()[..8]));
+        (statfs(&dir).ok()?.filesystem_type() == TMPFS_MAGIC).then(|| Self(dir.join(name)))
+    }
+
+    pub(super) fn read(&self) -> Option<Desired> {
+        Desired::decode(&*std::fs::read(&self.0).ok()?).ok()
+    }
+
+    /// If the view cannot be saved, the next agent waits for a leader.
+    pub(super) fn write(&self, view: &Desired) {
+        if view.assignments.is_empty()
+            || atomic_file::replace(&self.0, &view.encode_to_vec(), 0o600).is_err()
+        {
+            let _ = std::fs::remove_file(&self.0);
+        }
+    }
+}

@@ -116,7 +116,7 @@ pub fn reconcile<'a>(desired: Option<&'a Desired>, node: Node<'_>) -> Vec<Action
     let wanted = latest(desired);
     // Ends come first, so that what they free is free for what starts.
     for (key, held) in node.held {
-        if wanted.contains_key(key) {
+        if wanted.contains_key(key) || desired.spared_jobs.contains(&key.uid) {
             continue;
         }
         match held.holding {

@@ -144,7 +144,7 @@ pub(crate) enum Noun {
     Status(status::StatusArgs),
     /// Suspend starts and automatic stops on the whole site, for planned work
     Pause(pause::PauseArgs),
-    /// End the pause of the site
+    /// End the pause of the site. After a restore, also stop the jobs that the backup does not know
     Resume,
     /// Manage nodes, the hosts that run jobs: list, drain, reserve, add and delete them
     #[command(subcommand)]

@@ -7,6 +7,7 @@ use trainyard_shared::text::json::to_json;
 use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::table::one_line;
 use crate::output::write;
 
 /// The arguments of `pause`.
@@ -34,12 +35,17 @@ pub(crate) async fn pause(context: &Context, args: PauseArgs) -> Result<u8, Erro
 /// Ends the pause.
 pub(crate) async fn resume(context: &Context) -> Result<u8, Error> {
     let response = context.api()?.resume_site(ResumeSiteRequest {}).await?;
-    let text = if response.was_paused {
+    let text = if response.was_paused || !response.stopped_jobs.is_empty() {
         "resumed the site\n"
     } else {
         "the site is not paused\n"
     };
-    print(context, text, &to_json(&response))
+    let stopped: String = response
+        .stopped_jobs
+        .iter()
+        .map(|job| format!("stopping {}\n", one_line(job)))
+        .collect();
+    print(context, &(stopped + text), &to_json(&response))
 }
 
 fn print(context: &Context, text: &str, value: &serde_json::Value) -> Result<u8, Error> {

@@ -44,6 +44,7 @@ impl State {
             witnesses: self.witness_sets().last().cloned(),
             // Only the session knows what the node keeps.
             deleted_jobs: Vec::new(),
+            spared_jobs: Vec::new(),
         }
     }
 

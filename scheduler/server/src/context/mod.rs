@@ -7,6 +7,7 @@
 pub(crate) mod audit_buffer;
 pub(crate) mod current_request;
 pub(crate) mod recovery;
+mod spared;
 pub mod term;
 pub mod token_uses;
 pub mod usage;

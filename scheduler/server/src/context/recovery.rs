@@ -8,6 +8,14 @@ use super::term::Leadership;
 
 /// What jobs from a restored backup still wait for. `None`: nothing.
 pub(crate) fn waits_for(state: &State, leadership: &Leadership) -> Option<String> {
+    state.recovery()?;
+    let spared = leadership.spared.names();
+    if !spared.is_empty() {
+        return Some(format!(
+            "for running jobs that it does not know ({}): let them finish, or stop them with `trainyard resume`",
+            spared.join(", ")
+        ));
+    }
     if let Some(node) = state
         .nodes_unseen_since_restore()
         .next()

@@ -19,6 +19,7 @@ use trainyard_core::stalls::Stalls;
 use trainyard_proto::v1::{Hello, WitnessReport};
 use trainyard_store::v1::LostNode;
 
+use super::spared::SparedJobs;
 use crate::context::usage::LiveUsage;
 
 /// The sessions, leases and samples of one term as the leader.
@@ -32,6 +33,8 @@ pub struct Leadership {
     pub lease: LeaseTimes,
     /// What the fencing loop wants administrators to know.
     pub fence_warnings: watch::Sender<Vec<String>>,
+    /// Running jobs that a restored backup does not know.
+    pub spared: SparedJobs,
     /// Samples of usage.
     pub usage: LiveUsage,
     began: Instant,
@@ -47,6 +50,7 @@ impl Leadership {
             ended: CancellationToken::new(),
             lease,
             fence_warnings: watch::Sender::default(),
+            spared: SparedJobs::default(),
             usage: LiveUsage::default(),
             began: Instant::now(),
             stalls: Mutex::default(),

@@ -186,7 +186,11 @@ impl NodeService for Nodes {
             .propose(Kind::ResumeSite(request.into_inner()))
             .await?;
         let was_paused = reply == trainyard_core::Reply::Count(1);
-        Ok(Response::new(ResumeSiteResponse { was_paused }))
+        let stopped_jobs = self.0.leading()?.spared.stop();
+        Ok(Response::new(ResumeSiteResponse {
+            was_paused,
+            stopped_jobs,
+        }))
     }
 
     async fn get_site_pause(

@@ -22,8 +22,8 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::{
-    Assignment, HeartbeatAck, Hello, KeptResults, Observed, SchedulerMessage, WitnessReport,
-    scheduler_message,
+    Assignment, AttemptNodePhase, HeartbeatAck, Hello, KeptResults, Observed, SchedulerMessage,
+    WitnessReport, scheduler_message,
 };
 use trainyard_shared::validate::stop_grace_ms;
 use trainyard_store::v1::{LostNode, ReportAttempts};
@@ -370,6 +370,8 @@ pub struct Session {
     observed: Option<Observed>,
     /// UUIDs of the deleted jobs whose working directories the node keeps.
     deleted_jobs: Vec<String>,
+    /// See [`Session::spared_jobs`], by UUID. `None` once an operator has had them stopped.
+    spared: Option<BTreeMap<String, String>>,
     /// Reports of steps alone since the last heartbeat, and the view that waits for the next one.
     step_reports: u8,
     postponed: Option<Observed>,
@@ -386,6 +388,7 @@ impl Session {
             push: true,
             observed: None,
             deleted_jobs: Vec::new(),
+            spared: Some(BTreeMap::new()),
             step_reports: 0,
             postponed: None,
         }
@@ -450,6 +453,12 @@ impl Session {
         self.push = false;
         let mut desired = state.desired(&self.node);
         desired.deleted_jobs.clone_from(&self.deleted_jobs);
+        desired.spared_jobs = self
+            .spared
+            .iter()
+            .flat_map(BTreeMap::keys)
+            .cloned()
+            .collect();
         for assignment in &mut desired.assignments {
             assignment.stop_grace_ms = own_grace_ms(assignment).unwrap_or(usual_grace_ms);
             if state.is_user_suspended(&assignment.user) {
@@ -471,6 +480,7 @@ impl Session {
         let mut observed = self.observed.take()?;
         leave_out_news(&mut observed, state.feature_level());
         self.note_deleted_jobs(state, &observed.kept);
+        self.note_spared_jobs(state, &observed);
         if !state.report_differs(&self.node, self.epoch, &observed) {
             return None;
         }
@@ -491,6 +501,39 @@ impl Session {
             dismissed: observed.dismissed,
             shut_down: observed.shut_down,
         })
+    }
+
+    /// The names of the jobs that the lost schedulers started here after the restored backup, and
+    /// that still run. No job from that backup starts meanwhile, so none can run twice.
+    pub fn spared_jobs(&self) -> Vec<String> {
+        self.spared
+            .iter()
+            .flat_map(BTreeMap::values)
+            .cloned()
+            .collect()
+    }
+
+    /// Has the agent stop the spared jobs.
+    pub fn stop_spared_jobs(&mut self) {
+        self.push |= self.spared.take().is_some_and(|jobs| !jobs.is_empty());
+    }
+
+    fn note_spared_jobs(&mut self, state: &State, observed: &Observed) {
+        let Some(spared) = &mut self.spared else {
+            return;
+        };
+        let restored_at = state.recovery().map_or(0, |recovery| recovery.index);
+        let unknown = observed.attempts.iter().filter(|it| {
+            it.epoch < restored_at
+                && it
+                    .status
+                    .as_ref()
+                    .is_some_and(|status| status.phase() == AttemptNodePhase::Running)
+                && !state.is_clean(&self.node, std::slice::from_ref(it))
+        });
+        let unknown: BTreeMap<_, _> = unknown.map(|it| (it.uid.clone(), it.job.clone())).collect();
+        self.push |= unknown != *spared;
+        *spared = unknown;
     }
 
     fn note_deleted_jobs(&mut self, state: &State, kept: &[KeptResults]) {

@@ -297,6 +297,7 @@ impl Session<'_> {
         let outbound = self.outbound.clone();
         let ended = self.ended.clone();
         let mut report: Option<Report> = None;
+        let mut stops = self.leadership.spared.stops();
         loop {
             if report.is_none() {
                 report = self.next_report();
@@ -319,6 +320,7 @@ impl Session<'_> {
                     }
                     self.view.desired_changed();
                 }
+                Ok(()) = stops.changed() => self.view.stop_spared_jobs(),
                 Ok(()) = self.trust.changed() => self.owes_trust = true,
                 permit = outbound.reserve(), if sending => match permit {
                     Ok(permit) => permit.send(Ok(self.next_message())),
@@ -406,7 +408,11 @@ impl Session<'_> {
         if !self.view.has_view() {
             return None;
         }
-        let report = self.view.next_report(&self.context.state())?;
+        let report = self.view.next_report(&self.context.state());
+        self.leadership
+            .spared
+            .set(self.view.node(), self.view.spared_jobs());
+        let report = report?;
         let context = Arc::clone(self.context);
         Some(Box::pin(
             async move { propose_report(&context, report).await },

@@ -65,7 +65,7 @@ pub enum RunError {
     /// An initial scheduler has run before, and its data is gone.
     #[error(
         "data_dir: {} has no data, but this scheduler has run before, according to {witness}; mount its disk or, if the data is \
-         lost, run `trainyard-scheduler rejoin --config FILE`", .dir.display()
+         lost, run `trainyard-scheduler rejoin --config FILE`, or `restore` if it was the only scheduler", .dir.display()
     )]
     LostData {
         /// The data directory.

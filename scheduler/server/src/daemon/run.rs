@@ -192,14 +192,14 @@ impl Daemon {
         let listener = match listener {
             Some(listener) => listener,
             None => {
-                // First, so that schedulers which start together do not wait for each other.
-                lost_data::check(&config, identity.cluster_id(), &live).await?;
-                TcpListener::bind(&config.listen)
-                    .await
-                    .map_err(|source| RunError::Listen {
-                        address: config.listen.clone(),
-                        source,
-                    })?
+                let bound =
+                    TcpListener::bind(&config.listen)
+                        .await
+                        .map_err(|source| RunError::Listen {
+                            address: config.listen.clone(),
+                            source,
+                        })?;
+                lost_data::check(&config, identity.cluster_id(), &live, bound).await?
             }
         };
         let address = listener.local_addr()?;

@@ -192,12 +192,21 @@ pub async fn members_from_leader(context: &Context) -> Option<Vec<Member>> {
     Some(answer.ok()?.ok()?.into_inner().members)
 }
 
-/// The members as the one behind the channel sees them.
+/// The members as the one behind the channel sees them, if it responds in time.
 pub(crate) async fn own_view(channel: Channel, wait: Duration) -> Option<ListMembersResponse> {
+    tokio::time::timeout(wait, list_stale(channel))
+        .await
+        .ok()?
+        .ok()
+}
+
+/// As [`own_view`], with the reason of a failure.
+pub(crate) async fn list_stale(channel: Channel) -> Result<ListMembersResponse, Status> {
     let mut request = Request::new(ListMembersRequest {});
     let stale = MetadataValue::from_static("stale");
     request.metadata_mut().insert(CONSISTENCY_METADATA, stale);
-    let mut client = MemberServiceClient::new(channel);
-    let answer = tokio::time::timeout(wait, client.list_members(request)).await;
-    Some(answer.ok()?.ok()?.into_inner())
+    Ok(MemberServiceClient::new(channel)
+        .list_members(request)
+        .await?
+        .into_inner())
 }

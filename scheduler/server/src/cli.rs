@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand};
+use trainyard_core::levels::Level;
 use trainyard_runtime::daemon::logging;
 use trainyard_runtime::daemon::man_pages::{DAEMONS, ManualArgs};
 use trainyard_runtime::daemon::stop_signals::StopSignal;
@@ -228,6 +229,13 @@ struct ConfigArgs {
     /// Directory with ca.pem, cert.pem and key.pem; overrides the configuration file
     #[arg(long, value_name = "DIR", env = "TRAINYARD_SCHEDULER_TLS_DIR")]
     tls_dir: Option<PathBuf>,
+    /// Keep the installation at this feature level, so that an upgrade can be undone
+    #[arg(
+        long,
+        value_name = "LEVEL",
+        env = "TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL"
+    )]
+    max_feature_level: Option<u32>,
     /// For tests of rolling upgrades: support only this feature level, as an older release would
     #[arg(
         long,
@@ -244,7 +252,9 @@ impl ConfigArgs {
             listen: self.listen.clone(),
             data_dir: self.data_dir.clone(),
             tls_dir: self.tls_dir.clone(),
-            feature_level: self.test_feature_level,
+            feature_level: self.test_feature_level.or(self
+                .max_feature_level
+                .map(|level| level.min(Level::NEWEST.number()))),
         };
         Config::load(&self.config, &overrides).map_err(|e| e.to_string())
     }

@@ -110,8 +110,7 @@ pub struct Config {
     pub batchai: BatchAiConfig,
     /// What is logged, as `TRAINYARD_LOG`, which comes first; empty: the usual.
     pub log: String,
-    /// The newest feature level that this member knows: that of its release, unless a test has it
-    /// stand in for an older one.
+    /// The highest feature level that this scheduler supports or allows.
     pub feature_level: Level,
     /// The file as it was read.
     pub source: Source,
@@ -209,7 +208,7 @@ pub struct Overrides {
     pub data_dir: Option<PathBuf>,
     /// In place of `tls_dir`.
     pub tls_dir: Option<PathBuf>,
-    /// Only for tests: see [`Config::feature_level`].
+    /// See [`Config::feature_level`].
     pub feature_level: Option<u32>,
 }
 

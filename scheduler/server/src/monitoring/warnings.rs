@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use nix::sys::statvfs::statvfs;
 use prost_types::Timestamp;
+use trainyard_core::levels::Level;
 use trainyard_core::witnesses;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::size;
@@ -60,6 +61,10 @@ pub fn user_notices(context: &Context) -> Vec<String> {
 pub fn notices(context: &Context) -> Vec<String> {
     let mut notices = of_outages(context);
     notices.extend(token_lifetime::notice(context));
+    let allowed = context.config.feature_level;
+    if !allowed.supports(Level::NEWEST) {
+        notices.push(format!("it holds the site at {allowed}: to finish the upgrade, remove TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL and restart it"));
+    }
     notices
 }
 

@@ -23,7 +23,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the installation has reached {group}, but this release ({VERSION}) supports only up to level {}: start the release that this scheduler \
-     ran before ({version}), or a newer one. The feature level cannot be lowered; nothing was changed",
+     ran before ({version}), or a newer one, without TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL. The feature level cannot be lowered; nothing was changed",
     .known.number()
 )]
 pub struct TooOld {

@@ -13,10 +13,9 @@ use trainyard_core::State;
 use trainyard_core::access::Need;
 use trainyard_grpc::backup_service_server::BackupService;
 use trainyard_proto::v1::{Backup, BackupChunk, Role, StreamBackupRequest};
-use trainyard_store::v1::BackupHeader;
 
 use crate::auth::open_streams;
-use crate::backup::{file, keys};
+use crate::backup::{capture, file};
 use crate::context::Context;
 use crate::peers;
 use crate::replica::feature_level;
@@ -97,21 +96,12 @@ fn send(
     chunks: &mpsc::Sender<Result<BackupChunk, Status>>,
     _turn: OwnedSemaphorePermit,
 ) -> bool {
-    let bytes = state.to_snapshot();
-    let sealed_site = keys::seal(context, &bytes);
-    if sealed_site.is_some() {
+    let (header, bytes) = capture::encode(context, state, backup.time);
+    if !header.sealed_site.is_empty() {
         let key = context.config.tls_dir.join(KEY_FILE);
         let key = std::path::absolute(&key).unwrap_or(key);
         backup.key_file = key.display().to_string();
     }
-    let header = BackupHeader {
-        sealed_site: sealed_site.unwrap_or_default(),
-        cluster_id: backup.cluster_id.clone(),
-        index: backup.revision,
-        time: backup.time,
-        release: backup.release.clone(),
-        ..BackupHeader::default()
-    };
     let head = file::head(header, &bytes);
     backup.total_bytes = (head.len() + bytes.len()) as u64;
     let mut backup = Some(backup);

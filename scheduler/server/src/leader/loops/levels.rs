@@ -12,6 +12,7 @@ use trainyard_core::levels::{self, Level};
 use trainyard_store::v1::{RaiseFeatureLevel, command::Kind};
 
 use super::retry::{NextStep, after};
+use crate::backup::capture;
 use crate::context::Context;
 
 /// Pause after the log was overloaded or a member went away at the wrong moment.
@@ -30,6 +31,11 @@ pub(super) async fn run(context: Arc<Context>) {
             return;
         }
         if let Some(next) = levels::next(group, &context.releases()) {
+            if let Err(error) = save_backup(&context).await {
+                tracing::error!(%error, "the feature level stays until a backup can be saved in data_dir");
+                tokio::time::sleep(WARNING_INTERVAL).await;
+                continue;
+            }
             let level = next.number();
             let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level });
             match context.decide(raise).await {
@@ -55,4 +61,19 @@ pub(super) async fn run(context: Arc<Context>) {
             }
         }
     }
+}
+
+/// The way back from a higher level. A new site has nothing to save.
+async fn save_backup(context: &Arc<Context>) -> std::io::Result<()> {
+    let is_first = context.state().feature_level() == Level::LOWEST;
+    if is_first && context.state().workspaces("", 1).is_empty() {
+        return Ok(());
+    }
+    let context = Arc::clone(context);
+    let path = tokio::task::spawn_blocking(move || capture::save_level(&context)).await??;
+    tracing::info!(
+        "saved {}, which the older release can restore",
+        path.display()
+    );
+    Ok(())
 }

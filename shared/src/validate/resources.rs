@@ -296,6 +296,9 @@ fn scale_settings(c: &mut Checker, settings: &ScaleSettings) {
         (None, Some(auto)) => c.within("autoScale", |c| auto_scale(c, auto)),
         (Some(manual), None) => {
             node_count(c, "manual.targetNodeCount", manual.target_node_count);
+            if manual.all_nodes && manual.target_node_count > 0 {
+                c.wrong("manual.allNodes", "cannot be used together with targetNodeCount; keep one of the two");
+            }
             if NodeDeallocationOption::try_from(manual.node_deallocation_option).is_err() {
                 c.wrong(
                     "manual.nodeDeallocationOption",

@@ -27,6 +27,9 @@ pub(crate) struct CreateArgs {
     /// Number of nodes [default: the value in the cluster file, or 0]
     #[arg(short, long, value_name = "COUNT")]
     target: Option<u32>,
+    /// Take every free node, also those that join later
+    #[arg(long, conflicts_with_all = ["target", "min", "max"])]
+    all_nodes: bool,
     /// Minimum number of nodes for auto-scaling; requires --max
     #[arg(long, value_name = "COUNT", requires = "max")]
     min: Option<u32>,
@@ -210,12 +213,13 @@ fn scale(cluster: &Cluster, args: &CreateArgs) -> Result<Option<ScaleSettings>, 
             manual: Some(ManualScaleSettings {
                 target_node_count,
                 node_deallocation_option,
+                all_nodes: args.all_nodes,
             }),
             auto_scale: None,
         })
     };
     let (Some(min), Some(max)) = (args.min, args.max) else {
-        return Ok(args.target.and_then(fixed));
+        return Ok(args.target.or(args.all_nodes.then_some(0)).and_then(fixed));
     };
     if min > max {
         return Err(Error::usage(format!(

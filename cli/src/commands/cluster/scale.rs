@@ -19,8 +19,16 @@ pub(crate) struct ResizeArgs {
     #[command(flatten)]
     name: NameArg,
     /// Number of nodes
-    #[arg(short, long, value_name = "COUNT")]
-    target: u32,
+    #[arg(
+        short,
+        long,
+        value_name = "COUNT",
+        required_unless_present = "all_nodes"
+    )]
+    target: Option<u32>,
+    /// Take every free node, also those that join later
+    #[arg(long, conflicts_with = "target")]
+    all_nodes: bool,
     /// What happens to jobs on nodes that are removed: they are requeued, cancelled, or allowed to
     /// finish
     #[arg(long, value_enum, default_value_t)]
@@ -64,7 +72,8 @@ pub(super) async fn resize(context: &Context, args: &ResizeArgs) -> Result<(), E
     };
     let settings = ScaleSettings {
         manual: Some(ManualScaleSettings {
-            target_node_count: args.target,
+            target_node_count: args.target.unwrap_or(0),
+            all_nodes: args.all_nodes,
             node_deallocation_option: option.into(),
         }),
         auto_scale: None,

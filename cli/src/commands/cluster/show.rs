@@ -28,6 +28,7 @@ fn target(cluster: &Cluster) -> String {
             "{} of {}-{}",
             cluster.target_node_count, auto.minimum_node_count, auto.maximum_node_count
         ),
+        (Some(manual), None) if manual.all_nodes => "all".to_owned(),
         (Some(manual), None) => manual.target_node_count.to_string(),
         (None, None) => "0".to_owned(),
     }

@@ -1,5 +1,6 @@
 //! `trainyard workspace`: create, show, list, update, binding, delete.
 
+mod first_use;
 mod shares;
 mod update;
 
@@ -99,6 +100,8 @@ pub(crate) struct CreateArgs {
     name: NameArg,
     #[command(flatten)]
     settings: SettingsArgs,
+    #[command(flatten)]
+    first_use: first_use::FirstUseArgs,
     /// Free text, kept for compatibility
     #[arg(
         short,
@@ -306,6 +309,7 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
     };
     let created = context.api()?.create_workspace(request).await?;
     shares::warn(&created);
+    args.first_use.apply(&context.api()?, &created.name).await?;
     context.output().done("created", &created)
 }
 

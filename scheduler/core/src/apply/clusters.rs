@@ -175,6 +175,9 @@ impl State {
                 cluster.scale_settings = changed.scale_settings;
                 cluster.target_node_count = goal;
                 cluster.follows_jobs = true;
+                if scaling::takes_all(cluster) && cluster.vm_size.is_empty() {
+                    cluster.node_class.clear();
+                }
             }
             if paths.iter().any(|path| path == POLICY) {
                 cluster.scheduling_policy = wanted.scheduling_policy;

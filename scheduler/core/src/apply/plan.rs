@@ -90,16 +90,17 @@ impl State {
         Ok(Reply::None)
     }
 
-    /// Sets the target of an auto-scaling cluster.
+    /// Sets the target of a cluster that scales automatically or takes all nodes.
     fn set_target(&mut self, context: &mut Context, target: &ClusterTarget) {
         let Some(cluster) = self.clusters.get_mut(&target.cluster) else {
             return;
         };
-        let Some(auto) = scaling::auto(cluster).filter(|_| !scaling::is_deleting(cluster)) else {
+        if scaling::is_deleting(cluster)
+            || scaling::auto(cluster).is_none() && !scaling::takes_all(cluster)
+        {
             return;
-        };
-        let maximum = auto.maximum_node_count.max(auto.minimum_node_count);
-        cluster.target_node_count = target.target.clamp(auto.minimum_node_count, maximum);
+        }
+        cluster.target_node_count = scaling::first_goal(cluster, target.target);
         cluster.follows_jobs = true;
         cluster.etag = context.etag();
         self.settle_cluster(context, &target.cluster);
@@ -234,6 +235,7 @@ impl State {
         let class = node.node_class.clone();
         if let Some(cluster) = self.clusters.get_mut(&assignment.cluster)
             && cluster.node_class.is_empty()
+            && !scaling::takes_all(cluster)
         {
             cluster.node_class = class;
         }

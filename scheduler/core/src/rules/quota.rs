@@ -223,6 +223,7 @@ pub(crate) fn most_nodes(cluster: &Cluster) -> u32 {
     };
     match (settings.manual.as_ref(), settings.auto_scale.as_ref()) {
         (_, Some(auto)) => auto.maximum_node_count,
+        (Some(manual), None) if manual.all_nodes => cluster.target_node_count,
         (Some(manual), None) => manual.target_node_count,
         (None, None) => 0,
     }

@@ -23,6 +23,7 @@ pub(crate) fn goal(cluster: &Cluster) -> u32 {
     }
     let settings = cluster.scale_settings.as_ref();
     match settings.and_then(|s| s.manual.as_ref()) {
+        Some(manual) if manual.all_nodes => cluster.target_node_count,
         Some(manual) => manual.target_node_count,
         None if auto(cluster).is_some() => cluster.target_node_count,
         None => 0,
@@ -42,6 +43,14 @@ pub(crate) fn auto(cluster: &Cluster) -> Option<&AutoScaleSettings> {
     cluster.scale_settings.as_ref()?.auto_scale.as_ref()
 }
 
+/// Whether the cluster takes every free node. The leader keeps its goal up to date.
+pub(crate) fn takes_all(cluster: &Cluster) -> bool {
+    cluster
+        .scale_settings
+        .and_then(|it| it.manual)
+        .is_some_and(|manual| manual.all_nodes)
+}
+
 /// Goal of a new cluster, or of one whose settings were changed.
 pub(crate) fn first_goal(cluster: &Cluster, now: u32) -> u32 {
     match auto(cluster) {
@@ -49,6 +58,7 @@ pub(crate) fn first_goal(cluster: &Cluster, now: u32) -> u32 {
             auto.minimum_node_count,
             auto.maximum_node_count.max(auto.minimum_node_count),
         ),
+        None if takes_all(cluster) => now,
         None => goal(cluster),
     }
 }

@@ -17,6 +17,15 @@ const RULES: &[Rule] = &[
         _ => false,
     }),
     (Feature::DEFAULT_STORAGE, names_default),
+    (Feature::ALL_NODES, |kind| {
+        let cluster = match kind {
+            Kind::CreateCluster(create) => &create.cluster,
+            Kind::UpdateCluster(update) => &update.cluster,
+            _ => return false,
+        };
+        let manual = cluster.as_ref().and_then(|it| it.scale_settings?.manual);
+        manual.is_some_and(|manual| manual.all_nodes)
+    }),
     (Feature::VERDICTS, |kind| match kind {
         Kind::ApplyPlan(plan) => !plan.attempt_verdicts.is_empty() || !plan.node_effects.is_empty(),
         _ => false,

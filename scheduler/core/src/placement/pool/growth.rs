@@ -197,7 +197,7 @@ impl<'a> Pool<'a, '_> {
             let same = short.class.is_empty() || self.state.is_of_class(node, &short.class);
             let open = !node_reservations::is_useless(self.state, cluster, node, self.now);
             if same && open && short.intake.accepts(node) {
-                if short.class.is_empty() {
+                if short.class.is_empty() && !scaling::takes_all(cluster) {
                     short.class.clone_from(&node.node_class);
                 }
                 fitting.push(*node);

@@ -11,7 +11,7 @@ use crate::model::time;
 use crate::placement::pool::suitable_nodes::Budgets;
 use crate::rules::admission::Admission;
 use crate::rules::node_reservations;
-use crate::rules::scaling::{auto, is_deleting, is_usable};
+use crate::rules::scaling::{auto, is_deleting, is_usable, takes_all};
 use crate::state::State;
 use crate::verdicts::retries;
 
@@ -27,7 +27,8 @@ pub(crate) fn targets(state: &State, now: &Timestamp, admission: &Admission) -> 
         .clusters
         .values()
         .filter_map(|cluster| {
-            let target = wanted(state, cluster, now, admission)?;
+            let target = all_nodes(state, cluster, now)
+                .or_else(|| wanted(state, cluster, now, admission))?;
             let begins = !cluster.follows_jobs;
             (begins || target != cluster.target_node_count).then(|| ClusterTarget {
                 cluster: cluster.name.clone(),
@@ -35,6 +36,29 @@ pub(crate) fn targets(state: &State, now: &Timestamp, admission: &Admission) -> 
             })
         })
         .collect()
+}
+
+/// The target of a cluster that takes all nodes: its own, and the free ones that quotas allow.
+fn all_nodes(state: &State, cluster: &Cluster, now: &Timestamp) -> Option<u32> {
+    if !takes_all(cluster) || is_deleting(cluster) {
+        return None;
+    }
+    let pool = state
+        .indexes
+        .pool
+        .iter()
+        .filter_map(|name| state.nodes.get(name));
+    let free = pool.filter(|node| {
+        capacity::is_ready(node)
+            && state.fit(cluster, node).is_ok()
+            && !node_reservations::is_useless(state, cluster, node, now)
+    });
+    let most = capacity::count(state.node_counts(&cluster.name).0 + free.count());
+    (0..=most).rfind(|target| {
+        state
+            .admit_nodes(&cluster.name, cluster.target_node_count, *target)
+            .is_ok()
+    })
 }
 
 /// The target of an auto-scaling cluster; `None` for other clusters, and before its first job.

@@ -90,16 +90,16 @@ int nvmlDeviceGetNvLinkState(void *handle, unsigned link, unsigned *is_active) {
   return has_nvlinks && link < 18 ? SUCCESS : NOT_SUPPORTED;
 }
 
-#define PCIE(name, expression) \
+#define PCIE(name, figure, expression) \
   int nvmlDeviceGet##name(void *handle, unsigned *value) { \
     (void)handle; \
-    *value = expression; \
-    return has_lanes ? SUCCESS : NOT_SUPPORTED; \
+    *value = card ? card->figure : expression; \
+    return has_lanes || (card && card->lanes) ? SUCCESS : NOT_SUPPORTED; \
   }
-PCIE(CurrPcieLinkWidth, lanes[index_of(handle) % MAX] ? lanes[index_of(handle) % MAX] : 16)
-PCIE(MaxPcieLinkWidth, 16)
-PCIE(CurrPcieLinkGeneration, 1)
-PCIE(MaxPcieLinkGeneration, 4)
+PCIE(CurrPcieLinkWidth, lanes, lanes[index_of(handle) % MAX] ? lanes[index_of(handle) % MAX] : 16)
+PCIE(MaxPcieLinkWidth, max_lanes, 16)
+PCIE(CurrPcieLinkGeneration, generation, 1)
+PCIE(MaxPcieLinkGeneration, max_generation, 4)
 
 int nvmlDeviceGetNumaNodeId(void *handle, unsigned *node) {
   *node = 1;
@@ -109,7 +109,8 @@ int nvmlDeviceGetNumaNodeId(void *handle, unsigned *node) {
 int nvmlDeviceGetUtilizationRates(void *handle, unsigned *rates) {
   rates[0] = rates[1] = busy[index_of(handle) % MAX];
   if (spinning) rates[1] = 0;
-  return has_busy ? SUCCESS : NOT_SUPPORTED;
+  if (card) rates[1] = card->memory_load;
+  return has_busy || card ? SUCCESS : NOT_SUPPORTED;
 }
 
 struct process {
@@ -120,9 +121,9 @@ struct process {
 
 int nvmlDeviceGetComputeRunningProcesses_v3(void *handle, unsigned *length, struct process *list) {
   unsigned room = *length;
-  *length = process[index_of(handle) % MAX];
+  *length = card ? card->compute_mib > 0 : process[index_of(handle) % MAX];
   if (room < *length) return 7;
-  if (*length) list[0] = (struct process){1, 800000000ULL * used[index_of(handle) % MAX], -1, -1};
+  if (*length) list[0] = (struct process){1, card ? card->compute_mib << 20 : 800000000ULL * used[index_of(handle) % MAX], -1, -1};
   return SUCCESS;
 }
 
@@ -134,7 +135,8 @@ struct memory {
 int nvmlDeviceGetMemoryInfo_v2(void *handle, struct memory *memory) {
   memory->total = is_mig(handle) ? mig_memory(handle) : 80000000000;
   memory->used = memory->total / 100 * used[index_of(handle) % MAX];
+  if (card) memory->total = card->total_mib << 20, memory->used = card->used_mib << 20;
   memory->free = memory->total - memory->used;
   memory->reserved = 0;
-  return has_used || is_mig(handle) ? SUCCESS : NOT_SUPPORTED;
+  return has_used || card || is_mig(handle) ? SUCCESS : NOT_SUPPORTED;
 }

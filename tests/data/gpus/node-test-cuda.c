@@ -1,6 +1,7 @@
 /* An imitation of the calls of libcuda.so.1 that `trainyard node test` makes.
  * cuInit fails with error 802 if BROKEN_GPU equals CUDA_VISIBLE_DEVICES.
- * With BROKEN_GPU=peers, copies between GPUs are lost; with BROKEN_GPU=filter, the device filter hides no GPU. */
+ * With BROKEN_GPU=peers, copies between GPUs are lost; with BROKEN_GPU=filter, the device filter hides no GPU.
+ * With BROKEN_GPU=desktop, nothing is broken, but no GPU has peer access. */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -40,7 +41,7 @@ int cuDeviceGetCount(int *count) {
 int cuDeviceGetUuid(char *uuid, int device) { memset(uuid, 0, 16); uuid[15] = minors[device]; return 0; }
 
 static int has_peer;
-int cuDeviceCanAccessPeer(int *can, int device, int peer) { *can = device / 2 == peer / 2; return 0; }
+int cuDeviceCanAccessPeer(int *can, int device, int peer) { *can = !is_broken("desktop") && device / 2 == peer / 2; return 0; }
 int cuCtxEnablePeerAccess(void *peer, unsigned flags) { return has_peer++ ? 704 : 0; }
 int cuCtxDisablePeerAccess(void *peer) { return has_peer-- ? 0 : 705; }
 int cuMemcpyPeer(void *to, void *to_context, void *from, void *from_context, size_t size) {

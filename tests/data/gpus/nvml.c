@@ -10,7 +10,7 @@
  *   joined N     NVLink joins each N GPUs in a row
  *   minors N     GPU i has the minor number (i + N) % count; without this line the driver reports none
  *   uuids 1      UUIDs have their real length, as those of node-test-cuda.c
- * health.c and mig.c add further words.
+ * cards.c, health.c and mig.c add further words.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -49,8 +49,9 @@ static FILE *open_driver(void) {
   return fopen(path, "r");
 }
 
+#include "cards.c"
 #include "mig.c"
-/* After mig.c, which it uses. */
+/* After those, which it uses. */
 #include "health.c"
 
 int nvmlInit_v2(void) {
@@ -60,6 +61,7 @@ int nvmlInit_v2(void) {
   while (driver && fscanf(driver, "%31s %u", word, &number) == 2) {
     read_health(word, number);
     if (!strcmp(word, "uuids")) long_uuids = 1;
+    if (!strcmp(word, "card")) card = &cards[(number - 1) % (sizeof cards / sizeof *cards)];
     if (!strcmp(word, "count")) count = number;
     if (!strcmp(word, "slow")) slow_ms = number;
     if (!strcmp(word, "silent")) for (;;) pause();
@@ -102,7 +104,7 @@ int nvmlDeviceGetUUID(void *handle, char *text, unsigned length) {
 }
 
 int nvmlDeviceGetName(void *handle, char *text, unsigned length) {
-  snprintf(text, length, "Test GPU%s", !is_mig(handle) ? "" : mig_position(handle) ? " MIG 1g.5gb" : " MIG 3g.20gb");
+  snprintf(text, length, "%s%s", card ? card->name : "Test GPU", !is_mig(handle) ? "" : mig_position(handle) ? " MIG 1g.5gb" : " MIG 3g.20gb");
   return SUCCESS;
 }
 

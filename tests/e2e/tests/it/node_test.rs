@@ -435,3 +435,27 @@ fn nightly_a_quarantined_node_returns_only_after_it_passes() {
     assert_eq!(site.wait("job").unwrap(), 0);
     assert!(!wait_shown(&site, "node-1", "passed").contains("NodeTestFails"));
 }
+
+#[test]
+fn nightly_ten_real_cards_have_no_condition_and_pass() {
+    for card in 1..=10 {
+        let (site, tools) = gpu_host(&format!("count 4\nminors 0\nuuids 1\ncard {card}\n"));
+        let body = format!(
+            "BROKEN_GPU=desktop LD_LIBRARY_PATH={} exec /usr/bin/python3 -S \"$@\"",
+            tools.display()
+        );
+        let python = program(&tools, "python", &body);
+        let (status, report) = test(&site, &["--python", &python]);
+        assert_eq!(status, 0, "{report:#}");
+        let node = site.show_node("node-1").unwrap();
+        assert!(
+            !node["conditions"].to_string().contains("Gpu")
+                && !node.to_string().contains("Test GPU"),
+            "{node:#}"
+        );
+        if card == 1 {
+            let (_, report) = test(&site, &["--full", "--python", &python]);
+            assert_check(&report, "p2p", "skipped", "not applicable");
+        }
+    }
+}

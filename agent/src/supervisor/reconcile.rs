@@ -526,4 +526,25 @@ mod tests {
         let desired = scenario.desired.as_ref();
         assert_eq!(reconcile(desired, node), reconcile(desired, node));
     }
+
+    #[test]
+    fn a_saved_view_only_resumes_running_attempts_that_have_a_lease() {
+        let scenario = Scenario::default()
+            .holds("a#1@10", Holding::Found)
+            .holds("b#1@11", Holding::Found)
+            .wants("a#1@10", AttemptPhase::Run)
+            .wants("c#1@12", AttemptPhase::Run);
+        let saved = scenario.desired.as_ref().unwrap();
+        let node = |now_ns| Node {
+            held: &scenario.held,
+            ended: &scenario.ended,
+            now_ns,
+            lease_deadline_ns: 100,
+        };
+        assert_eq!(
+            resume(saved, node(99)),
+            [Action::Adopt(&saved.assignments[0])]
+        );
+        assert_eq!(resume(saved, node(100)), []);
+    }
 }

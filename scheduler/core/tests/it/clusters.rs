@@ -437,3 +437,43 @@ fn a_node_in_use_is_never_switched_off() {
     );
     assert_eq!(node(&w, "n1").power_state(), PowerState::On);
 }
+
+#[test]
+fn a_cluster_of_all_nodes_takes_new_nodes_of_any_class_within_its_quota() {
+    let mut w = World::new(1, 2);
+    w.rise();
+    let manual = Some(ManualScaleSettings {
+        all_nodes: true,
+        ..Default::default()
+    });
+    let cluster = Cluster {
+        name: C.into(),
+        scale_settings: Some(ScaleSettings {
+            manual,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    w.ok(Kind::UpdateCluster(store::UpdateCluster {
+        cluster: Some(cluster),
+        ..Default::default()
+    }));
+    w.ok(Kind::UpdateQuota(store::UpdateQuota {
+        quota: Some(Quota {
+            name: format!("{W}/quota"),
+            nodes: Some(3),
+            ..Default::default()
+        }),
+        update_mask: Some(prost_types::FieldMask {
+            paths: vec!["nodes".into()],
+        }),
+    }));
+    for (id, gpus, cluster) in [("n2", 2, C), ("n3", 8, C), ("n4", 2, "")] {
+        w.hello(id, gpus, "boot", Vec::new());
+        w.plan();
+        assert_eq!(
+            w.state.node(&format!("nodes/{id}")).unwrap().cluster,
+            cluster
+        );
+    }
+}

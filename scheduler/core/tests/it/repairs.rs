@@ -374,3 +374,24 @@ fn a_repair_that_is_disturbed_during_a_failing_reset_continues_later() {
     assert!(site.undrain("n1"));
     assert_eq!(site.settle(), [Rebooting]);
 }
+
+#[test]
+fn a_reboot_waits_for_running_jobs_and_for_storage_but_not_for_stuck_processes() {
+    use crate::suspension::report_conditions;
+    let mut site = Site::new(1, both());
+    site.w.submit_gpus("stuck", 1, 1);
+    site.w.submit_gpus("other", 1, 1);
+    site.w.plan();
+    site.agent("n1").faults.push(RepairableFault {
+        needs_reboot: true,
+        ..Default::default()
+    });
+    report_conditions(&mut site.w, "n1", &["ProcessesStuck", "StorageHangs"]);
+    assert_eq!(site.settle(), [Waiting]);
+    report_conditions(&mut site.w, "n1", &["ProcessesStuck"]);
+    assert_eq!(site.settle(), [Draining]);
+    report_conditions(&mut site.w, "n1", &["ProcessesStuck", "ProcessesStuck"]);
+    assert_eq!(site.settle(), [Rebooting]);
+    site.advance_reboot("n1", NodeRebootPhase::Draining);
+    site.advance_reboot("n1", NodeRebootPhase::Rebooting);
+}

@@ -161,6 +161,8 @@ async fn an_initial_scheduler_with_an_empty_disk_must_rejoin() {
 
     // As on a host that was installed again from the files of `init`.
     std::fs::remove_file(config.tls_dir.join("has-data")).unwrap();
+    let start = tokio::time::timeout(std::time::Duration::from_secs(1), group.try_start_member(2));
+    assert!(start.await.is_err(), "it waits for a majority");
     group.start_member(0).await;
     group.start_member(1).await;
     group.leader().await;

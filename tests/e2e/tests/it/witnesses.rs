@@ -194,6 +194,10 @@ fn nightly_a_restore_keeps_running_jobs_and_waits_for_a_node_that_has_not_connec
     sleep(LEASE * 2);
     assert_eq!(cluster.show("late").unwrap()["executionState"], "queued");
     cluster.node(&node).host.lose_nothing().unwrap();
+    assert!(wait_status(&cluster, "`trainyard resume`").contains("jobs/late"));
+    sleep(LEASE / 2);
+    late.assert_running();
+    assert!(cluster.command(["resume"]).unwrap().contains("jobs/late"));
     late.start(1);
     late.finish(&cluster, 2);
 }
@@ -263,4 +267,40 @@ fn the_status_of_an_existing_site_names_the_setting() {
     let status = wait_status(&cluster, "`lease_witnesses = true`");
     let line = status.lines().find(|line| line.contains("lease_witnesses"));
     assert!(line.unwrap().starts_with("NOTICE"), "{status}");
+}
+
+#[test]
+fn a_node_that_reaches_only_followers_runs_jobs_and_reports_its_closed_port() {
+    let mut cluster = Cluster::builder().schedulers(3).start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let leader = cluster.scheduler_host(cluster.leader().unwrap()).address();
+    cluster.node("node-1").host.lose_from(&[leader]).unwrap();
+    wait_status(&cluster, "transfer-leadership");
+    let job = Job::submit(&cluster, "train");
+    job.start(0);
+    job.finish(&cluster, 1);
+}
+
+#[test]
+fn a_node_behind_a_firewall_accepts_no_jobs_until_its_port_is_open() {
+    let mut cluster = site(1);
+    let address = text(&cluster.show_node("node-1").unwrap(), "/agentAddress").to_owned();
+    let port = address.rsplit(':').next().unwrap();
+    let nft = |cluster: &mut Cluster, rules: &str| {
+        let mut command = cluster.node("node-1").host.command("nft");
+        command.arg(rules);
+        run(command).unwrap().success().unwrap();
+    };
+    nft(
+        &mut cluster,
+        &format!(
+            "table inet wall {{ chain i {{ type filter hook input priority 0; tcp dport {port} drop; }}; }}"
+        ),
+    );
+    cluster.node("node-1").daemon.kill().unwrap();
+    cluster.node("node-1").daemon.start().unwrap();
+    cluster.wait_node("node-1", "unusable").unwrap();
+    wait_status(&cluster, &address);
+    nft(&mut cluster, "delete table inet wall");
+    cluster.wait_node("node-1", "ready").unwrap();
 }

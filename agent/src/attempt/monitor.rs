@@ -69,9 +69,16 @@ struct Shared {
     /// The number of tasks bounds it, and the runner reads it in every phase.
     reports: mpsc::UnboundedSender<Report>,
     running_subtasks: AtomicUsize,
+    /// See [`Monitor::abandon`].
+    fault: OnceLock<String>,
 }
 
 impl Monitor {
+    /// Subtasks that are stopped from now on count as lost, even if they exit with 0.
+    pub(super) fn abandon(&self, why: &str) {
+        self.0.fault.get_or_init(|| why.to_owned());
+    }
+
     pub(super) fn new(
         program: Program,
         tasks: PathBuf,
@@ -79,6 +86,7 @@ impl Monitor {
     ) -> (Monitor, mpsc::UnboundedReceiver<Report>) {
         let (reports, received) = mpsc::unbounded_channel();
         let shared = Shared {
+            fault: OnceLock::new(),
             program,
             tasks,
             metrics,
@@ -303,9 +311,11 @@ impl Task {
         }
         .map(shim::ExitRecord::of_ranks);
         let mut ending = Ending::of(origin, &end, self.marks.cancelled_ms.get().copied());
-        if let (Some(fault), Ok(record), Ending::Cancelled) =
-            (self.marks.fault.get(), &mut end, ending)
-        {
+        if let (Some(fault), Ok(record), Ending::Cancelled) = (
+            self.marks.fault.get().or(self.monitor.0.fault.get()),
+            &mut end,
+            ending,
+        ) {
             record.message.clone_from(fault);
             ending = Ending::Lost;
         }

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
 use trainyard_runtime::daemon::spawn;
+use trainyard_shared::health::reboot::SHUTTING_DOWN;
 
 use crate::layout::Dirs;
 use crate::node::host::Host;
@@ -47,7 +48,7 @@ pub(super) async fn stop_attempts(
         return false;
     }
     if !host.observed.attempts().is_empty() {
-        let condition = error("ShuttingDown", "the host is shutting down".to_owned());
+        let condition = error(SHUTTING_DOWN, "the host is shutting down".to_owned());
         host.observed.set_conditions("shutdown", vec![condition]);
     }
     if is_allocated {
@@ -56,13 +57,21 @@ pub(super) async fn stop_attempts(
         tokio::time::sleep(shim::SLURM_SIGNAL_SPREAD).await;
     } else {
         info!("the host is shutting down; stopping its tasks");
+        // The leader now stops the attempts on all their nodes, if it can be reached.
+        let _ = timeout(TELL_MAX, cleaned(host)).await;
     }
-    let mut changes = host.observed.changes();
     let _ = supervisor.send(Event::Leave).await;
-    let cleaned =
-        async { while host.observed.uncleaned() > 0 && changes.changed().await.is_ok() {} };
-    let _ = timeout(if is_allocated { GRACE_MAX } else { STOP_MAX }, cleaned).await;
+    let _ = timeout(
+        if is_allocated { GRACE_MAX } else { STOP_MAX },
+        cleaned(host),
+    )
+    .await;
     true
+}
+
+async fn cleaned(host: &Host) {
+    let mut changes = host.observed.changes();
+    while host.observed.uncleaned() > 0 && changes.changed().await.is_ok() {}
 }
 
 /// Kills what the supervisor could not stop in time, and reports the shutdown over the session

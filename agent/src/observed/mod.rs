@@ -434,6 +434,11 @@ impl ObservedState {
         self.of_node().frozen = Some(attempts);
     }
 
+    /// See [`ObservedState::freeze`].
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.of_node().frozen.is_some()
+    }
+
     /// The number of attempts that have anything but logs on the host.
     pub(crate) fn uncleaned(&self) -> usize {
         let phases = self

@@ -48,3 +48,6 @@ pub fn is_active(node: &Node) -> bool {
 pub fn is_pending(node: &Node) -> bool {
     is_before_order(node) || is_ordered(node)
 }
+
+/// The condition of a node whose host shuts down while it has attempts.
+pub const SHUTTING_DOWN: &str = "ShuttingDown";

@@ -45,6 +45,12 @@ impl Runner {
     pub(super) async fn clean_up(&mut self) {
         let started = Instant::now();
         self.begin_step(traces::Step::CleanUp);
+        // The job's other nodes were not told to stop, and must not continue as after a success.
+        if self.host.observed.is_frozen()
+            && self.goal.borrow().assignment.phase() == trainyard_proto::v1::AttemptPhase::Run
+        {
+            self.tasks.monitor.abandon("its host shut down");
+        }
         self.reopen_steps().await;
         self.registry.remote.close(&self.key);
         self.orders = None;

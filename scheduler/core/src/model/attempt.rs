@@ -473,7 +473,7 @@ fn job_failed(node: &str, exit_code: Option<i32>) -> BatchAiError {
     }
 }
 
-fn node_lost(node: &str) -> BatchAiError {
+pub(super) fn node_lost(node: &str) -> BatchAiError {
     BatchAiError {
         code: ErrorCode::NodeLost.into(),
         message: format!("{node} was lost while the job ran; the job is queued again."),

@@ -6,7 +6,7 @@ use trainyard_shared::job::accessors::detail;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::{NodeRelease, Preemption, ReleaseCause, TerminateCause};
 
-use crate::model::attempt::{advance, ran_too_long, stop, unsaved};
+use crate::model::attempt::{advance, node_lost, ran_too_long, stop, unsaved};
 use crate::model::job::workspace_of;
 use crate::model::levels::Level;
 use crate::model::replay::wording;
@@ -32,6 +32,22 @@ pub(crate) fn terminate(attempt: &mut Attempt, cause: TerminateCause, error: Bat
     stop(attempt, AttemptOutcome::Terminated, None, errors);
     advance(attempt);
     true
+}
+
+/// Stops an attempt that cannot continue without this node, whose host shuts down.
+pub(crate) fn shut_down(attempt: &mut Attempt, node: &str) -> bool {
+    let stops = attempt.min_nodes == 0
+        && matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
+    if stops {
+        stop(
+            attempt,
+            AttemptOutcome::NodeLost,
+            None,
+            vec![node_lost(node)],
+        );
+        advance(attempt);
+    }
+    stops
 }
 
 /// Fails a running attempt for a reason that the leader found.

@@ -76,3 +76,24 @@ fn a_node_learns_which_of_its_kept_results_belong_to_deleted_jobs() {
     };
     assert_eq!(desired.deleted_jobs, ["earlier", "gone"]);
 }
+
+#[test]
+fn a_shutdown_stops_all_ranks_and_their_exit_is_no_success() {
+    let mut w = World::new(2, 4);
+    w.rise();
+    w.submit("j", 2);
+    w.plan();
+    for node in ["n1", "n2"] {
+        w.report(node, "j", AttemptNodePhase::Running);
+    }
+    crate::suspension::report_conditions(&mut w, "n2", &["ShuttingDown"]);
+    assert_eq!(w.desired_phase("n1", "j"), Some(AttemptPhase::Stop));
+    w.exit("n1", "j", 0);
+    w.report("n1", "j", AttemptNodePhase::Cleaned);
+    w.lose("n2");
+    w.plan();
+    assert_eq!(
+        (w.execution("j"), w.job("j").retry_count),
+        (ExecutionState::Queued, 0)
+    );
+}

@@ -9,6 +9,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Hello, Node, NodeState, Observed,
     ObservedAttempt, PowerState,
 };
+use trainyard_shared::health::reboot::SHUTTING_DOWN;
 use trainyard_shared::names::NodeName;
 use trainyard_store::v1::{MarkNodesLost, RegisterNode, ReportAttempts};
 
@@ -21,6 +22,7 @@ use crate::model::attempt::{advance, blame_first, epoch_of, mark_lost, merge_sta
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::model::replay::wording;
+use crate::model::stops;
 use crate::state::State;
 use crate::state::nodes::is_lost_by_shutdown;
 
@@ -118,6 +120,11 @@ impl State {
         }
         self.merge_report(context, &command.node, &command.attempts);
         self.merge_conditions(context, &command.node, &command.conditions);
+        if self.level.has(Feature::STOP_AT_SHUTDOWN)
+            && command.conditions.iter().any(|it| it.name == SHUTTING_DOWN)
+        {
+            self.stop_for_shutdown(context, &command.node);
+        }
         self.merge_setup(context, &command.node, command.setup.as_ref());
         self.settle_node(context, &command.node, &command.attempts, false);
         let remains = AgentResources {
@@ -174,6 +181,19 @@ impl State {
             }
         }
         Ok(reply)
+    }
+
+    /// All ranks get their stop signal together, so that they can save a checkpoint.
+    fn stop_for_shutdown(&mut self, context: &mut Context, node: &str) {
+        for name in self.jobs_on(node) {
+            let attempt = self
+                .jobs
+                .get_mut(&name)
+                .and_then(|job| job.attempts.last_mut());
+            if attempt.is_some_and(|attempt| stops::shut_down(attempt, node)) {
+                self.job_changed(context, &name);
+            }
+        }
     }
 
     /// Marks a node as lost. Its tasks must be dead.

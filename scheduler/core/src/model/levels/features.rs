@@ -185,6 +185,8 @@ impl Feature {
     pub const EXPORT_REMEDY: Self = Self(20);
     /// The leader decides what follows from a failed attempt: see `verdicts`.
     pub const VERDICTS: Self = Self(20);
+    /// An attempt stops on all its nodes when one of them starts to shut down.
+    pub const STOP_AT_SHUTDOWN: Self = Self(20);
     /// A cluster takes all nodes.
     pub const ALL_NODES: Self = Self(20);
     /// A node says that it has jobs which a restored backup does not know.

@@ -349,7 +349,10 @@ impl Reader<'_> {
             let written = entries
                 .iter()
                 .any(|entry| entry.key == *key && !matches!(entry.node.value, Value::Null));
-            if !written {
+            let takes_all = message
+                .get_field_by_name("all_nodes")
+                .is_some_and(|it| it.as_bool() == Some(true));
+            if !written && !takes_all {
                 let position = self.positions.get(path).copied();
                 let text = format!("required; write {what}");
                 self.error(position.unwrap_or(Position::START), &join(path, key), text);

@@ -34,7 +34,7 @@ pub(crate) enum Command {
     Show(NameArg),
     /// List the clusters that a workspace owns or that are shared with it, or all clusters
     List(WorkspaceArg),
-    /// Set a fixed number of nodes for a cluster
+    /// Give a cluster a fixed number of nodes, or all
     Resize(scale::ResizeArgs),
     /// Scale a cluster automatically with its jobs
     AutoScale(scale::AutoScaleArgs),

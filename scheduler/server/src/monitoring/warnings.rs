@@ -63,7 +63,7 @@ pub fn notices(context: &Context) -> Vec<String> {
     notices.extend(token_lifetime::notice(context));
     let allowed = context.config.feature_level;
     if !allowed.supports(Level::NEWEST) {
-        notices.push(format!("it holds the site at {allowed}: to finish the upgrade, remove TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL and restart it"));
+        notices.push(format!("scheduler {} holds the site at {allowed}: to finish the upgrade, remove its TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL and restart it", context.config.member_id));
     }
     notices
 }

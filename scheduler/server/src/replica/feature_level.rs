@@ -14,7 +14,8 @@ use trainyard_core::levels::{self, Feature, Level, MemberRelease};
 use trainyard_replication::{MemberProgress, Status};
 use trainyard_runtime::daemon::atomic_file;
 
-const NAME: &str = "feature-level";
+/// The file in the data directory.
+pub(crate) const NAME: &str = "feature-level";
 
 /// This release, as members tell each other.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -35,6 +35,7 @@ use crate::backup::{file, keys};
 use crate::config::{Config, Overrides, listen_at};
 use crate::peers;
 use crate::replica::clock::Clock;
+use crate::replica::feature_level;
 use crate::rpc::channels::Channels;
 use crate::secrets::{DecryptError, KEY_FILE, Keyring};
 
@@ -256,6 +257,11 @@ fn make_room(args: &RecoverArgs, cluster_id: &str) -> Result<(Vec<String>, u64),
     let (mut said, mut reached) = (Vec::new(), 0);
     if has_data {
         let aside = data_dir::set_aside(&data).map_err(|e| InitError::Refused(e.to_string()))?;
+        // The backup may have a lower level. The file does not exist at the first one.
+        let _ = fs::rename(
+            data.join(feature_level::NAME),
+            aside.join(feature_level::NAME),
+        );
         said.push(format!("the earlier data is in {}", aside.display()));
         match data_dir::highest_position(&aside, cluster_id) {
             Ok(position) => reached = position,

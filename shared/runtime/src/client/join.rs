@@ -120,7 +120,7 @@ async fn ask(
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(JoinError::Silent(why))) => silent = why,
                 Ok(Err(error)) => return Err(error),
-                Err(_) => silent = format!("{address}: connected, but no response"),
+                Err(_) => silent = format!("{address}: no response; a firewall may block it"),
             }
         }
         if Instant::now() + PAUSE > end {

@@ -36,11 +36,11 @@ fn known_histories_hold() {
 fn rare_histories_hold() {
     for (seed, situation) in [
         (458, Situation::SmallGangNeedsLentNodes),
-        (2226, Situation::CleanupNotReported),
-        (114_246_085_711_623, Situation::StepFailsUnderWrongClock),
-        (114_246_085_711_579, Situation::RepeatedQuarantine),
-        (114_246_085_711_616, Situation::RepeatedQuarantine),
-        (114_246_085_711_619, Situation::OutdatedAssignment),
+        (101, Situation::CleanupNotReported),
+        (2514, Situation::StepFailsUnderWrongClock),
+        (110, Situation::RepeatedQuarantine),
+        (139, Situation::RepeatedQuarantine),
+        (16_397, Situation::OutdatedAssignment),
     ] {
         assert!(
             check(seed, 1).situations.contains_key(&situation),

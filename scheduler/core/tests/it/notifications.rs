@@ -323,7 +323,12 @@ fn a_burst_becomes_a_summary_and_nothing_is_dropped() {
         ..Default::default()
     });
     submit_array(&mut w, "a", 700, each);
-    (0..699).for_each(|index| w.terminate(&format!("a-{index}")));
+    for index in 0..699 {
+        w.ok(Kind::TerminateJob(store::TerminateJob {
+            name: job(&format!("a-{index}")),
+            ..Default::default()
+        }));
+    }
 
     // A summary that grows while it is being sent stays queued.
     let second = |w: &World| {

@@ -32,6 +32,8 @@ fn wait(pid: i32, thread: i32, connections: &Connections) -> Option<Wait> {
     };
     let descriptors = match (number, call.registers.as_slice()) {
         (libc::SYS_futex, &[_, _, _, 1..=u64::MAX, ..]) => return Some(Wait::TimedLock),
+        // A sleep that continues after SIGCONT or a freeze. Its first argument is a clock.
+        (libc::SYS_restart_syscall, &[0 | 1, ..]) => return Some(Wait::Inside),
         (
             libc::SYS_futex
             | libc::SYS_wait4

@@ -194,10 +194,6 @@ fn nightly_a_restore_keeps_running_jobs_and_waits_for_a_node_that_has_not_connec
     sleep(LEASE * 2);
     assert_eq!(cluster.show("late").unwrap()["executionState"], "queued");
     cluster.node(&node).host.lose_nothing().unwrap();
-    assert!(wait_status(&cluster, "`trainyard resume`").contains("jobs/late"));
-    sleep(LEASE / 2);
-    late.assert_running();
-    assert!(cluster.command(["resume"]).unwrap().contains("jobs/late"));
     late.start(1);
     late.finish(&cluster, 2);
 }

@@ -153,7 +153,11 @@ pub(crate) fn host(place: &Place) -> Host {
     let mounted = MountRecord::open(dirs.mounted(), &clock::boot_id());
     // Tests may run as root: the job's user is the one who runs the test, unless a test says
     // otherwise.
-    let user = TaskUser::root_or_self().unwrap();
+    let user = TaskUser {
+        // Jobs run their user's profile. A test that kills the real one can leave its locks behind.
+        home: Some(place.path().to_owned()),
+        ..TaskUser::root_or_self().unwrap()
+    };
     Host {
         node: "n1".to_owned(),
         lease_file: dirs.lease_file(),

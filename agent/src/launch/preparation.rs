@@ -84,10 +84,15 @@ pub(crate) fn login_path(assignment: &Assignment, layout: &Layout) -> Option<Tas
     let spec = assignment.spec.as_ref()?;
     let has_own =
         spec.inherit_environment || spec.slurm_settings.is_some() || !assignment.image.is_empty();
+    // A slow profile gets SIGTERM and a second to remove its locks, before it is killed.
+    let script = format!(
+        "timeout 11 grep -am1 ^PATH= < <(timeout 10 \"$BASH\" -c {})",
+        quote(ASK)
+    );
     (!has_own && layout.user.home.is_some()).then(|| TaskPlan {
         name: "login-path".to_owned(),
         node_index: layout.node_index,
-        argv: shell::bash(format!("timeout 10 grep -am1 ^PATH= < <({ASK})")),
+        argv: shell::bash(script),
         env: layout.environment(),
         cwd: (&layout.job_root).into(),
         purpose: Purpose::Service,

@@ -147,3 +147,18 @@ async fn a_new_limit_moves_the_warning_and_signals_arrive_once_across_a_restart(
     assert_eq!(all, "ready\nwarned\nsignalled\nlast\nwarned\n");
     agent.finish(&last).await;
 }
+
+#[tokio::test]
+async fn a_profile_that_hangs_can_remove_its_lock_and_the_job_starts() {
+    let place = Place::new();
+    let profile = r#"bash -c 'trap "touch ~/unlocked" EXIT; sleep 600'"#;
+    std::fs::create_dir_all(place.path().join(".config/fish")).unwrap();
+    for name in [".profile", ".zprofile", ".config/fish/config.fish"] {
+        std::fs::write(place.path().join(name), profile).unwrap();
+    }
+    let mut agent = Agent::start(&place);
+    let job = place.job("test -e ~/unlocked");
+    agent.desire(&[&job]).await;
+    assert_eq!(agent.until(&job, Phase::Exited).await.exit_code, Some(0));
+    agent.finish(&job).await;
+}

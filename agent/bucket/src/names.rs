@@ -5,6 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use crate::bucket::{Bucket, in_parallel};
 use crate::content::Content;
 use crate::locks::Claim;
@@ -126,8 +128,8 @@ impl Bucket {
             return Ok(());
         }
         let _guard = self.locks.take(Claim::Use(path.to_owned()));
+        let (asked, entry) = (Instant::now(), Mutex::new(None));
         in_parallel(&[Kind::File, Kind::Link, Kind::Directory], |kind| {
-            let asked = Instant::now();
             let found = if *kind == Kind::Directory {
                 let exists = self.request(|store| store.list(path))?.is_some();
                 let marker = format!("{path}{INCOMPLETE}");
@@ -137,12 +139,12 @@ impl Bucket {
                 self.request(|store| store.stat(&kind.key(path)))?
             };
             if let Some(version) = found {
-                self.tree
-                    .lock()
-                    .observe(path, Some((*kind, version)), asked);
+                *entry.lock() = Some((*kind, version));
             }
             Ok(())
-        })
+        })?;
+        self.tree.lock().observe(path, entry.into_inner(), asked);
+        Ok(())
     }
 
     fn refresh(&self, directory: &str) -> io::Result<()> {
@@ -192,7 +194,7 @@ impl Bucket {
         for (name, entry) in found {
             tree.observe(&join(directory, &name), entry, asked);
         }
-        tree.directory(directory).listed = Some(Instant::now());
+        tree.directory(directory).set_listed(asked, Instant::now());
         Ok(())
     }
 

@@ -59,6 +59,18 @@ pub(crate) struct Node {
 pub(crate) struct Directory {
     pub(crate) listed: Option<Instant>,
     pub(crate) entries: BTreeMap<String, Inode>,
+    /// When the newest listing was requested, and each later request that found nothing. A slow
+    /// response to an earlier request must not bring a deleted name back.
+    asked: Option<Instant>,
+    missing: BTreeMap<String, Instant>,
+}
+
+impl Directory {
+    /// Records that all names of a listing have been observed.
+    pub(crate) fn set_listed(&mut self, asked: Instant, now: Instant) {
+        (self.listed, self.asked) = (Some(now), self.asked.max(Some(asked)));
+        self.missing.retain(|_, since| *since > asked);
+    }
 }
 
 #[derive(Debug)]
@@ -214,9 +226,16 @@ impl Tree {
             }
             self.remove(path);
         }
-        if let Some((kind, version)) = found {
-            let node = self.insert(path, kind, Some(version), asked);
-            node.is_recent |= known.is_some() && kind != Kind::Directory;
+        let (parent, name) = split(path);
+        let directory = self.directory(parent);
+        let newest = directory.missing.get(name).copied().max(directory.asked);
+        match found {
+            _ if known.is_none() && newest > Some(asked) => {}
+            None => drop(directory.missing.insert(name.to_owned(), asked)),
+            Some((kind, version)) => {
+                let node = self.insert(path, kind, Some(version), asked);
+                node.is_recent |= known.is_some() && kind != Kind::Directory;
+            }
         }
     }
 
@@ -302,5 +321,29 @@ impl Tree {
             evicted.extend(self.node(inode).ok().and_then(|node| node.content.take()));
         }
         evicted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_slow_response_brings_no_deleted_name_back() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let file = || Some((Kind::File, Version::default()));
+        let mut tree = Tree::new(SystemTime::now(), start, None);
+        tree.observe("a", None, at(2));
+        tree.observe("a", file(), at(1));
+        assert!(tree.find("a").is_none());
+        tree.directory("").set_listed(at(4), at(5));
+        assert!(tree.directory("").missing.is_empty());
+        tree.observe("a", file(), at(3));
+        assert!(tree.find("a").is_none());
+        tree.observe("a", file(), at(5));
+        assert!(tree.find("a").is_some());
     }
 }

@@ -108,6 +108,7 @@ async fn pages_count_the_schedulers_that_respond_even_without_a_leader() {
     )
     .await;
     group.stop_member(leader).await;
+    page_with(&group, own, &token, "/ui/schedulers", "There is no leader").await;
     let page = page_with(
         &group,
         own,

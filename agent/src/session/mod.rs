@@ -160,6 +160,10 @@ pub async fn run(mut context: Context) {
             // Without a lease nothing can run. The process stays, or systemd would start it again.
             return context.events.closed().await;
         }
+        if matches!(&ended, Ended::Refused(why) if why.code() == tonic::Code::Unauthenticated) {
+            // A revoked certificate is no outage, and a small site has no witness to say so.
+            context.lease.adopt(None);
+        }
         if let Some(window) = window {
             search.welcomed(window);
             if context.events.send(Event::Closed).await.is_err() {

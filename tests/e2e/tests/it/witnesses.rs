@@ -300,3 +300,17 @@ fn a_node_behind_a_firewall_accepts_no_jobs_until_its_port_is_open() {
     nft(&mut cluster, "delete table inet wall");
     cluster.wait_node("node-1", "ready").unwrap();
 }
+
+#[test]
+fn nightly_a_revoked_node_without_witnesses_stops_its_job() {
+    let cluster = site(1);
+    let job = Job::submit(&cluster, "train");
+    wait_lease_file(&cluster, &job.start(0), |bytes| {
+        bytes.get(16).is_some_and(|length| *length > 0)
+    });
+    cluster
+        .command(["cert", "revoke", "node/node-1", "--yes"])
+        .unwrap();
+    let lock = fs::File::open(job.dir.join("lock")).unwrap();
+    wait_until("the job has stopped", TIMEOUT, || Ok(lock.try_lock().ok())).unwrap();
+}

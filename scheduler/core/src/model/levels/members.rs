@@ -73,7 +73,7 @@ pub fn admit(command: &Command, group: Level, members: &[MemberRelease]) -> Resu
                 version => version,
             };
             let why = format!(
-                "{member} runs {release}, which supports levels up to {}: upgrade it",
+                "{member} runs {release}, which supports levels up to {}: upgrade it, or remove its TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL if that is set",
                 level.0
             );
             (member.as_str(), why)

@@ -90,6 +90,8 @@ pub struct Conditions {
     pub fences: bool,
     /// GPUs fail, and the leader has them reset.
     pub repairs: bool,
+    /// Hosts shut down in order instead of losing their power.
+    pub shutdowns: bool,
     /// Every job fails on one host until the history heals, and on no other. No host loses its
     /// power then.
     pub bad_host: Option<BadHost>,
@@ -225,6 +227,7 @@ impl Conditions {
             sieges: 0,
             fences: false,
             repairs: false,
+            shutdowns: false,
             bad_host,
         }
     }

@@ -58,6 +58,7 @@ impl Env {
         let mut conditions = Conditions::draw(&mut rng);
         conditions.add_lease_features(seed);
         conditions.add_repairs(seed);
+        conditions.shutdowns = seed.is_multiple_of(4);
         let mut witness = Witness::default();
         witness.rebooted = (conditions.patient && !conditions.witnesses).then(BTreeSet::new);
         Env {

@@ -223,6 +223,8 @@ pub(crate) enum AgentStep {
     AskWitnesses,
     /// A witness confirms the outage in this round.
     Confirmed(u64),
+    /// Takes the next step of its host's shutdown.
+    ShutDown,
 }
 
 /// What happens to a task.

@@ -18,6 +18,8 @@ pub enum Situation {
     RepeatedQuarantine,
     /// An agent gets a new lease while it has an unstarted assignment from an expired one.
     OutdatedAssignment,
+    /// A host with a task shuts down in order.
+    ShutdownUnderJob,
 }
 
 /// The situations of a job that `command` has just changed.

@@ -301,6 +301,7 @@ impl World {
                         AgentStep::Connect => host.connect(env),
                         AgentStep::Beat(link) => host.beat(env, link),
                         AgentStep::Quiet(link) => host.quiet(env, link),
+                        AgentStep::ShutDown => host.continue_shutdown(env),
                         AgentStep::Lease => host.reconcile(env),
                         AgentStep::Attempt(key) => host.step(env, &key),
                         AgentStep::Ended(key) => host.collect(env, &key),

@@ -5,6 +5,7 @@
 //! [`crate::tasks`], and the session is in [`crate::session`].
 
 mod attempt;
+mod shutdown;
 
 use std::collections::BTreeMap;
 
@@ -123,6 +124,7 @@ pub(crate) struct Agent {
     pub(crate) waits_for_lease: bool,
     /// Epochs of attempts of which only logs are left.
     retained: BTreeMap<AttemptKey, u64>,
+    shutdown: Option<shutdown::Shutdown>,
 }
 
 impl Host {
@@ -159,6 +161,10 @@ impl Host {
     /// Whether it has another host's identity.
     pub(crate) fn is_copy(&self) -> bool {
         self.node != self.index
+    }
+
+    fn shutdown(&self) -> Option<&shutdown::Shutdown> {
+        self.agent.as_ref()?.shutdown.as_ref()
     }
 
     pub(crate) fn boot_id(&self) -> String {
@@ -200,6 +206,7 @@ impl Host {
             waits_for_lease: false,
             slots: BTreeMap::new(),
             retained: BTreeMap::new(),
+            shutdown: None,
         };
         for (key, record) in &self.disk.records {
             if record.status.phase() == AttemptNodePhase::Cleaned {
@@ -222,7 +229,9 @@ impl Host {
 
     /// Ends the agent's process; tasks live on.
     pub(crate) fn crash(&mut self, env: &mut Env) {
-        if self.agent.take().is_some() {
+        if self.shutdown().is_some() {
+            self.lose_power(env);
+        } else if self.agent.take().is_some() {
             let index = self.index;
             env.note(|| format!("agent n{index} dies"));
             self.life += 1;
@@ -281,18 +290,24 @@ impl Host {
                 ..Default::default()
             })
             .collect();
-        Observed {
+        let mut observed = Observed {
             sequence,
             attempts,
             conditions: self.conditions(),
             dismissed: self.is_dismissed(),
             ..Observed::default()
+        };
+        if let Some(shutdown) = self.shutdown() {
+            shutdown.amend(&mut observed);
         }
+        observed
     }
 
     /// Acts on the differences between the desired and the observed state.
     pub(crate) fn reconcile(&mut self, env: &mut Env) {
         let desired = self.agent.as_mut().and_then(|agent| agent.desired.take());
+        let is_leaving = self.shutdown().is_some_and(|it| it.is_leaving);
+        let desired = is_leaving.then(Desired::default).or(desired);
         self.act(env, |node| reconcile(desired.as_ref(), node));
         if let Some(agent) = &mut self.agent {
             agent.desired = desired;

@@ -201,7 +201,11 @@ impl World {
             }
             Fault::HostCrash => {
                 let host = self.env.rng.usize(..hosts);
-                self.hosts[host].lose_power(&mut self.env);
+                if self.env.conditions.shutdowns {
+                    self.hosts[host].shut_down(&mut self.env);
+                } else {
+                    self.hosts[host].lose_power(&mut self.env);
+                }
             }
             Fault::WallJump => {
                 let ahead_ms = *pick(

@@ -227,6 +227,19 @@ impl State {
         observed: &[ObservedAttempt],
         everything: bool,
     ) {
+        let is_restored = self.level.has(Feature::SPARED_JOBS)
+            && self
+                .nodes
+                .get(node)
+                .is_some_and(|it| self.is_unseen_since_restore(it));
+        // The backup does not know why the lost schedulers had such an attempt stopped.
+        let was_stopped = |it: &ObservedAttempt| {
+            is_restored
+                && it
+                    .status
+                    .iter()
+                    .any(|status| status.phase() == AttemptNodePhase::Cleaned)
+        };
         for job_name in self.jobs_on(node) {
             let Some(job) = self.jobs.get_mut(&job_name) else {
                 continue;
@@ -239,7 +252,9 @@ impl State {
             let Some(mine) = attempt.nodes.iter_mut().find(|n| n.node == node) else {
                 continue;
             };
-            let there = observed.iter().any(|o| o.uid == uid && o.attempt == number);
+            let there = observed
+                .iter()
+                .any(|o| o.uid == uid && o.attempt == number && !was_stopped(o));
             let begun = stopping || phase_of(mine) != AttemptNodePhase::Unspecified;
             if everything || (begun && !there) {
                 let is_cleaned = stopping && !everything && self.level.has(Feature::CLEANED_UNSEEN);

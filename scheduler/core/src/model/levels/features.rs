@@ -189,7 +189,8 @@ impl Feature {
     pub const STOP_AT_SHUTDOWN: Self = Self(20);
     /// A cluster takes all nodes.
     pub const ALL_NODES: Self = Self(20);
-    /// A node says that it has jobs which a restored backup does not know.
+    /// After a restore, a node says that it has unknown jobs, and an attempt that it has already
+    /// cleaned up is requeued.
     pub const SPARED_JOBS: Self = Self(20);
     /// A reboot does not wait for attempts whose killed processes do not exit.
     pub const STUCK_PROCESSES: Self = Self(20);

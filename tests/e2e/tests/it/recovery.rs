@@ -244,3 +244,38 @@ fn a_closed_stdout_does_not_fail_a_command_of_the_scheduler() {
         "{output:?}"
     );
 }
+
+#[test]
+fn a_job_that_the_backup_does_not_know_runs_until_resume() {
+    let timing = Timing {
+        lease_ms: 60_000,
+        ..Timing::short_lease()
+    };
+    let mut cluster = Cluster::builder().timing(timing).start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let open = cluster.open_folder("open").unwrap();
+    save(&cluster);
+    let line = format!(
+        "cd {}; flock lock sh -c 'touch runs; sleep 600'",
+        open.display()
+    );
+    cluster.submit("newer", &JobFile::custom(&line)).unwrap();
+    wait_file(&open.join("runs"));
+    cluster.scheduler(1).daemon.kill().unwrap();
+    restore(&cluster, None, &["--replace"]).success().unwrap();
+    cluster.scheduler(1).daemon.start().unwrap();
+    let is_listed = || {
+        Ok(cluster
+            .attempt(["status"])?
+            .stdout
+            .contains("jobs/newer")
+            .then_some(()))
+    };
+    wait_until("the status lists the job", TIMEOUT, is_listed).unwrap();
+    std::thread::sleep(Duration::from_secs(1));
+    let lock = fs::File::open(open.join("lock")).unwrap();
+    assert!(lock.try_lock().is_err());
+    cluster.command(["resume"]).unwrap();
+    cluster.wait_node("node-1", "ready").unwrap();
+    lock.try_lock().unwrap();
+}

@@ -1,6 +1,8 @@
 //! What every change must pass: the same seeds each time, a few new ones, and the proof that a seed
 //! is a history.
-#![allow(clippy::panic)]
+#![allow(clippy::panic, clippy::unwrap_used)]
+
+mod restore;
 
 use trainyard_sim::conditions::Conditions;
 use trainyard_sim::seeds::{Summary, run_many, run_one};

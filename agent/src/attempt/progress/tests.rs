@@ -116,7 +116,7 @@ impl Scripted {
                 pid,
                 id,
                 awaits_process: *does == Reap,
-                awaits_lock: *does == Block,
+                awaits_lock_or_timer: *does == Block,
                 ticks: 100
                     * seconds(matches!(
                         does,

@@ -80,7 +80,7 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
         _ if !main.has_run => match view.wait(main) {
             Some(Wait::Outside) => view.waiting(),
             None if !main.awaits_process()
-                && !main.awaits_lock()
+                && !main.awaits_lock_or_timer()
                 && view.member.role != Role::Shell =>
             {
                 view.waiting()

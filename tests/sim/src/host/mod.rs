@@ -108,6 +108,15 @@ pub(crate) enum At {
     Cleans,
 }
 
+/// An orderly shutdown of the host.
+struct Shutdown {
+    /// The attempts as they were when the shutdown began.
+    frozen: Vec<ObservedAttempt>,
+    /// The agent no longer waits for the leader to stop the attempts.
+    is_leaving: bool,
+    are_tasks_dead: bool,
+}
+
 /// The agent's process.
 pub(crate) struct Agent {
     pub(crate) lease: Lease,
@@ -124,7 +133,7 @@ pub(crate) struct Agent {
     pub(crate) waits_for_lease: bool,
     /// Epochs of attempts of which only logs are left.
     retained: BTreeMap<AttemptKey, u64>,
-    shutdown: Option<shutdown::Shutdown>,
+    shutdown: Option<Shutdown>,
 }
 
 impl Host {
@@ -163,7 +172,7 @@ impl Host {
         self.node != self.index
     }
 
-    fn shutdown(&self) -> Option<&shutdown::Shutdown> {
+    fn shutdown(&self) -> Option<&Shutdown> {
         self.agent.as_ref()?.shutdown.as_ref()
     }
 

@@ -1,21 +1,13 @@
 //! The orderly shutdown of a host. Follows `trainyard_agent::daemon::shutdown`.
 
-use trainyard_proto::v1::{NodeCondition, NodeConditionSeverity, Observed, ObservedAttempt};
+use trainyard_proto::v1::{NodeCondition, NodeConditionSeverity, Observed};
 use trainyard_shared::health::reboot::SHUTTING_DOWN;
 
-use super::Host;
+use super::{Host, Shutdown};
 use crate::clock::{MS, SECOND};
 use crate::env::Env;
 use crate::event::AgentStep;
 use crate::situations::Situation;
-
-pub(crate) struct Shutdown {
-    /// The attempts as they were when the shutdown began.
-    frozen: Vec<ObservedAttempt>,
-    /// The agent no longer waits for the leader to stop the attempts.
-    pub(super) is_leaving: bool,
-    are_tasks_dead: bool,
-}
 
 impl Shutdown {
     pub(super) fn amend(&self, observed: &mut Observed) {

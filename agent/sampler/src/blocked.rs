@@ -28,6 +28,8 @@ fn wait(pid: i32, thread: i32, connections: &Connections) -> Option<Wait> {
         libc::SYS_poll => libc::SYS_ppoll,
         #[cfg(target_arch = "x86_64")]
         libc::SYS_select => libc::SYS_pselect6,
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_pause => libc::SYS_rt_sigsuspend,
         number => number,
     };
     let descriptors = match (number, call.registers.as_slice()) {

@@ -6,15 +6,13 @@ use std::path::Path;
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/admin");
 /// The pages whose commands the tests run. Each heading that a test looks up is unique among them.
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 6] = [
     "login-nodes.md",
     "install.md",
-    "schedulers.md",
     "backup-restore.md",
-    "drain.md",
+    "nodes.md",
     "upgrade.md",
     "manual-installation.md",
-    "uninstall.md",
 ];
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/package");
 

@@ -16,7 +16,8 @@ const TAKEN: [&str; 6] = [
 /// Most checks of a host.
 const CHECKS_MAX: usize = 32;
 
-/// A table `[[checks]]`.
+/// A [custom health check](docs/admin/faults.md#custom-checks). The node accepts no jobs while it
+/// fails.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Check {

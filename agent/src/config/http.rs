@@ -17,21 +17,22 @@ pub struct HttpPort {
     pub settings: Settings,
 }
 
-/// The table as it is written.
+/// The HTTP port for monitoring, which is closed without this table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HttpSettings {
-    /// `ADDRESS:PORT`.
+    /// `ADDRESS:PORT`. Required.
     pub listen: String,
-    /// See [`Settings::tls`].
+    /// Whether the HTTP port uses [TLS](docs/admin/certificates.md#tls-on-the-http-port). Default:
+    /// enabled, except on a loopback address.
     pub tls: Option<bool>,
-    /// See [`Settings::certificate`].
+    /// Your own certificate for the port, in PEM format. Default: one from the installation's CA.
     pub certificate: Option<PathBuf>,
-    /// See [`Settings::certificate`].
+    /// The private key of `certificate`, in PEM format.
     pub key: Option<PathBuf>,
-    /// See [`Settings::metrics_token`].
+    /// Token that clients on other hosts must send to read metrics. Default: none.
     pub metrics_token: Option<Token>,
-    /// See [`Settings::open_metrics`].
+    /// Whether anyone can read metrics without a token. Default: false.
     #[serde(default)]
     pub open_metrics: bool,
 }

@@ -153,37 +153,39 @@ impl Default for FileServer {
     }
 }
 
-/// The table `[file_server]`.
+/// Managed file servers on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FileServerSettings {
-    /// See [`FileServer::enabled`]. Default: true.
+    /// Whether managed file servers can export directories of this host. Default: true.
     pub enabled: Option<bool>,
-    /// See [`FileServer::port`]. Default: the port of the node's existing exports, or 7424.
+    /// NFS port of managed file servers. Default: the port of the node's existing file servers, or
+    /// 7424.
     pub port: Option<u16>,
-    /// See [`FileServer::roots`]. Default: `file-servers` in the data directory alone.
+    /// Directories under which exports are allowed. Default: `file-servers` in the data directory.
     #[serde(default)]
     pub roots: Vec<PathBuf>,
 }
 
-/// The table `[container]`.
+/// The containers of jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ContainerSettings {
-    /// Program that makes containers: `podman`, `docker`, `apptainer`, `enroot`, or the path of one
-    /// of them. Default: the first of these that the host has.
+    /// Container runtime: `podman`, `docker`, `apptainer`, `enroot`, or the path of one of these.
+    /// Default: the first of these that is installed and, on a host with GPUs, can pass GPUs to
+    /// containers.
     pub runtime: Option<String>,
-    /// Its general options, such as `--runtime=runc`. Default: none.
+    /// Global options for the runtime, such as `["--runtime=runc"]`. Default: none.
     #[serde(default)]
     pub options: Vec<String>,
-    /// Files and directories of the host that every container sees. Default: none.
+    /// Paths of the host that every container sees, such as `["/opt/hpcx:ro"]`. Default: none.
     #[serde(default)]
     pub mounts: Vec<ContainerMount>,
-    /// Devices of the host that every container gets. Default: none.
+    /// Devices of the host that every container gets, such as `["/dev/gdrdrv"]`. Default: none.
     #[serde(default)]
     pub devices: Vec<String>,
-    /// Registries, each optionally with the start of a path, from which images may be pulled.
-    /// Default: all.
+    /// [Registries that the node may pull from](docs/admin/job-defaults.md#allowed-registries),
+    /// such as `["registry.example.org", "docker.io/library"]`. Default: all.
     pub allowed_registries: Option<Vec<String>>,
 }
 
@@ -191,63 +193,92 @@ pub struct ContainerSettings {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// See [`Config::node`]. Default: the host's name.
+    /// Name of the node (the last segment of its resource name). Must match the name in its
+    /// certificate. Default: the host name.
     pub node: Option<String>,
-    /// See [`Config::schedulers`]. Required.
+    /// `HOST:PORT` of at least one scheduler. The agent learns the other addresses from the
+    /// schedulers and saves them for its next start. Required.
     #[serde(default)]
     pub schedulers: Vec<String>,
-    /// See [`Config::tls_dir`]. Default: `tls` next to the file.
+    /// Directory for the certificates. Default: `tls`.
     pub tls_dir: Option<PathBuf>,
-    /// See [`Config::data_dir`]. Default: `/var/lib/trainyard-agent`.
+    /// Directory for all of the agent's data. Use a dedicated directory; see
+    /// [Disks](docs/admin/disks.md). Default: `/var/lib/trainyard-agent`.
     pub data_dir: Option<PathBuf>,
-    /// See [`Config::listen`]. Default: `0.0.0.0:7422`.
+    /// Address on which the agent listens for the schedulers and other nodes. Default:
+    /// `0.0.0.0:7422`.
     pub listen: Option<String>,
-    /// See [`Config::address`].
+    /// Address at which other hosts reach this host. Default: [the address from which the agent
+    /// connects to the schedulers](docs/admin/systemd.md#node-address).
     pub address: Option<String>,
-    /// See [`Config::gpus`].
+    /// Number of GPUs to declare, for testing. Default: the NVIDIA or AMD GPUs that the agent
+    /// detects.
     pub gpus: Option<u32>,
-    /// See [`Config::gpu_filter`]. Default: true.
+    /// Whether a job can open [only its own GPUs](docs/admin/gpus.md#the-gpu-filter). Default:
+    /// `true`.
     pub gpu_filter: Option<bool>,
-    /// See [`Config::exclude_gpus`]. Default: none.
+    /// GPUs that [jobs never get](docs/admin/gpus.md#take-one-gpu-out-of-service), each by index,
+    /// UUID or PCI address, such as `[0, "0000:3b:00.0"]`. Default: none.
     #[serde(default)]
     pub exclude_gpus: Vec<GpuName>,
-    /// See [`Config::gpu_replicas`]. Default: 1.
+    /// How many jobs [share each card](docs/admin/gpus.md#sharing-a-card-with-gpu_replicas), from 1
+    /// to 32. GPU memory is not isolated. Default: `1`.
     pub gpu_replicas: Option<u32>,
-    /// See [`Config::node_class`].
+    /// Class of the node. Default: a declared class that matches, otherwise a class derived from
+    /// the hardware.
     pub node_class: Option<String>,
-    /// `row1/rack3/switch7`. See [`Config::topology`].
+    /// Location of the host in the network, from the widest level to the narrowest, such as
+    /// `row1/rack3/switch7`. Multi-node jobs get [nodes that are close
+    /// together](docs/reference/scheduling-rules.md#choice-of-nodes-and-gpus). Default: unknown.
     pub topology: Option<String>,
-    /// See [`Config::labels`]. Default: none.
+    /// Labels that [jobs can require](docs/user/hardware.md#node-labels), such as `["nvlink",
+    /// "infiniband"]`. Default: none.
     #[serde(default)]
     pub labels: Vec<String>,
-    /// See [`Config::task_user`]. Default: `trainyard` where the host has that user, else `nobody`.
+    /// Account under which tasks run if the agent runs as root. Default: `trainyard` if that
+    /// account exists, otherwise `nobody`.
     pub task_user: Option<String>,
-    /// See [`Config::task_users`]. Default: none.
+    /// Additional accounts that a cluster can select with `adminUserName`. Default: none.
     #[serde(default)]
     pub task_users: Vec<String>,
-    /// Makes `job_users = "auto"` and `private_shm = true` the defaults. New nodes have it.
-    /// Default: false.
+    /// Makes `job_users = "auto"` and `private_shm = true` the defaults. It is enabled on new
+    /// nodes. See [Isolate jobs](docs/admin/isolation.md#settings). Default: false.
     pub isolate_jobs: Option<bool>,
-    /// `auto`, `same` or a table. See [`Config::job_users`]. Default: `auto` with `isolate_jobs`,
-    /// else none.
+    /// [Which account runs a user's jobs](docs/admin/isolation.md#accounts): `"auto"`, `"same"` or
+    /// a table. Default: `"auto"` with `isolate_jobs`, otherwise `task_user` for all users.
     pub job_users: Option<JobUsers>,
-    /// See [`AccountRules::domains`]. Default: none.
+    /// Domains whose users have [the account](docs/admin/isolation.md#accounts) with the name
+    /// before the `@`, such as `["example.org"]`. Default: none.
     pub account_domains: Option<Vec<String>>,
-    /// See [`AccountRules::shared_users`]. New nodes have it.
+    /// Users whose jobs run under the shared account if `job_users` finds no account for them;
+    /// `"*"` is everyone. Jobs of other such users fail. New nodes list the first administrator.
+    /// Default: all users.
     pub shared_account_users: Option<Vec<String>>,
-    /// See [`Config::private_home`]. New nodes have it. Default: false.
+    /// Whether `$HOME` in a container is [apart from the job's
+    /// results](docs/admin/isolation.md#home-and-temporary-files). It is enabled on new nodes.
+    /// Default: false.
     pub private_home: Option<bool>,
-    /// See [`Config::accept_jobs`]. Default: true.
+    /// `false` makes the host a [login node](docs/admin/login-nodes.md): the agent only identifies
+    /// its users, and ignores the settings for jobs and `[http]`. Drain and delete a node before
+    /// you change this. Default: `true`.
     pub accept_jobs: Option<bool>,
-    /// See [`Config::job_credentials`]. Default: true.
+    /// Give each job a [credential of its
+    /// user](docs/user/secrets.md#use-trainyard-from-inside-a-job), limited to its workspace.
+    /// Default: `true`.
     pub job_credentials: Option<bool>,
-    /// See [`Config::private_shm`]. Default: as `isolate_jobs`.
+    /// Whether each attempt has a [private
+    /// `/dev/shm`](docs/admin/isolation.md#shared-memory-and-tmp). Default: the value of
+    /// `isolate_jobs`.
     pub private_shm: Option<bool>,
-    /// See [`Config::private_tmp`]. Default: false.
+    /// Whether each attempt has a [private `/tmp`](docs/admin/isolation.md#shared-memory-and-tmp).
+    /// Default: false.
     pub private_tmp: Option<bool>,
-    /// Octal. See [`Config::job_directory_mode`]. Default: `0700` with `job_users`, else `0755`.
+    /// File mode of [a job's directory](docs/admin/isolation.md#directories-on-a-share) under a
+    /// path prefix: `"0700"`, `"0750"` or `"0755"`. Default: `"0700"` with `job_users`, otherwise
+    /// `"0755"`.
     pub job_directory_mode: Option<String>,
-    /// `PUBLISHER:OFFER:SKU[:VERSION]`. See [`Config::image`].
+    /// The host's system image as `PUBLISHER:OFFER:SKU:VERSION`. It is matched against a cluster's
+    /// `imageReference`. Default: derived from `/etc/os-release`.
     pub image: Option<String>,
     /// See [`Config::file_server`].
     #[serde(default)]
@@ -264,38 +295,54 @@ pub struct Settings {
     /// See [`Config::checks`]. Default: none.
     #[serde(default)]
     pub checks: Vec<Check>,
-    /// See [`HookConfig::prolog`]. Default: none.
+    /// [Program that runs before each attempt](docs/admin/job-defaults.md#prolog-and-epilog): a
+    /// path, or a list of a path and arguments. A reload applies changes. Default: none.
     pub prolog: Option<HookCommand>,
-    /// See [`HookConfig::epilog`]. Default: none.
+    /// Program that runs after each attempt, written and reloaded like `prolog`. Default: none.
     pub epilog: Option<HookCommand>,
-    /// Seconds. See [`HookConfig::deadline`]. Default: 300.
+    /// Timeout for the prolog and the epilog. A reload applies changes. Default: 300.
     pub hook_deadline_s: Option<u64>,
-    /// See [`HookConfig::required_mounts`]. Default: none.
+    /// [Mount points](docs/admin/faults.md#required-mounts) without which the node accepts no jobs,
+    /// such as `["/home"]`. A reload applies changes. Default: none.
     #[serde(default)]
     pub required_mounts: Vec<PathBuf>,
-    /// See [`Config::allow_node_exec`]. Default: false.
+    /// Whether administrators can run [commands on the
+    /// host](docs/user/shells.md#run-a-command-on-a-host) through the agent. Default: false.
     pub allow_node_exec: Option<bool>,
-    /// Seconds. See [`Config::mount_deadline`]. Default: 30.
+    /// Timeout for a mount, and for a file server to respond to the writes of a finished job.
+    /// Default: 30.
     pub mount_deadline_s: Option<u64>,
-    /// Seconds. See [`Config::metrics_interval`]. Default: 10.
+    /// Seconds between samples of the GPU, CPU and memory [use of
+    /// jobs](docs/user/dashboard.md#see-what-a-job-used), from 1 to 30. While a job holds GPUs,
+    /// each sample queries the driver. Default: 10.
     pub metrics_interval_s: Option<u64>,
-    /// See [`Config::path`]. Default: [`DEFAULT_PATH`].
+    /// `PATH` for tasks. Default: `/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin`.
     pub path: Option<String>,
-    /// See [`Config::environment`]. Default: none.
+    /// [Environment variables for every job](docs/admin/job-defaults.md#environment-variables). A
+    /// job's own variables take precedence. Default: none.
     pub environment: Option<BTreeMap<String, String>>,
-    /// See [`Config::numa_binding`]. Default: true.
+    /// Whether jobs are [bound to their own CPUs and to the NUMA nodes of their
+    /// GPUs](docs/admin/job-defaults.md#cpu-and-memory-binding). Default: `true`.
     pub numa_binding: Option<bool>,
-    /// MiB. See [`Config::spool_keep_bytes`]. Default: 1024.
+    /// Disk space for keeping the logs of finished attempts on the node. Older logs are read from
+    /// the job's log directory. Default: 1,024.
     pub spool_keep_mib: Option<u64>,
-    /// MiB. See [`Config::work_keep_bytes`]. Default: 10240.
+    /// Disk space for the files that jobs leave in their working directories. The last job's files
+    /// can exceed it until the next job starts. If less than 5% of the disk is free then, nothing
+    /// is kept. Default: 10,240.
     pub work_keep_mib: Option<u64>,
-    /// See [`Config::image_keep_days`]. Default: 0.
+    /// Days after which [unused images that the agent pulled](docs/admin/disks.md#housekeeping) are
+    /// removed. 0 keeps them. New nodes have 30. Default: 0.
     pub image_keep_days: Option<u32>,
-    /// See [`HookConfig::gpu_reset`].
+    /// Program that [resets GPUs](docs/admin/faults.md#the-reset-command) for an automatic repair,
+    /// in the same form as `reboot_command`. A reload applies changes. Default: `nvidia-smi
+    /// --gpu-reset -i`.
     pub gpu_reset_command: Option<HookCommand>,
-    /// See [`HookConfig::reboot`]. Default: none.
+    /// Program that [reboots the host](docs/admin/faults.md#rolling-reboots) for `trainyard node
+    /// reboot`: a path, or a list of a path and arguments. A reload applies changes. Default: none.
     pub reboot_command: Option<HookCommand>,
-    /// See [`Config::log`].
+    /// Log level, or a level per component, in the syntax of `TRAINYARD_LOG`. That environment
+    /// variable takes precedence. Default: `info`.
     pub log: Option<String>,
 }
 

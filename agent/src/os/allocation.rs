@@ -36,7 +36,7 @@ const OF_SCRIPT: [&str; 15] = [
     "WORLD_SIZE",
 ];
 
-/// The table `[allocation]`.
+/// The part of the host that a private site has. `trainyard private start` writes this table.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Allocation {

@@ -15,21 +15,27 @@ use super::error::ConfigError;
 /// An image that is the host itself.
 const HOST: &str = "host";
 
-/// What `[batchai]` says.
+/// How the names in [Batch AI programs](docs/reference/batch-ai.md#site-settings) are mapped. Use
+/// the same table on every scheduler.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct BatchAiConfig {
-    /// The address that clients use, where a proxy stands before the port.
+    /// The URL that clients use behind a proxy. Default: the URL of each request.
     pub public_url: Option<String>,
-    /// The resource group of workspaces that were not made by REST.
+    /// The resource group of workspaces that were not created through the REST API. Default:
+    /// `trainyard`.
     pub resource_group: String,
-    /// Directories of the nodes for shares and containers: `SHARE` or `ACCOUNT/SHARE`.
+    /// Maps a file share or blob container, as `SHARE` or `ACCOUNT/SHARE`, to a directory on the
+    /// nodes.
     pub shares: BTreeMap<String, String>,
-    /// Images to run instead of others; `host`: none.
+    /// Maps an image to another image, or to `host` for no container.
     pub images: BTreeMap<String, String>,
-    /// Node classes for sizes; `*` is any other size, an empty class any node.
+    /// Maps a `vmSize` to a node class, or to `""` for any node. The key `*` matches all other
+    /// sizes. A size without an entry must be the name or alias of a node class.
     pub sizes: BTreeMap<String, String>,
-    /// Users of the nodes for users; `*` is any other user, an empty one the nodes' own default.
+    /// Maps an `adminUserName` to an account on the nodes, or to `""` for their default. The key
+    /// `*` matches all other names. A name without an entry is ignored if the nodes have no such
+    /// account.
     pub users: BTreeMap<String, String>,
 }
 

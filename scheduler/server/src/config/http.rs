@@ -21,15 +21,24 @@ pub struct HttpConfig {
     pub settings: Settings,
 }
 
+/// The HTTP port, which is closed without this table.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct FileHttp {
+    /// `HOST:PORT` for browsers and [monitoring](docs/admin/monitoring.md). Required.
     listen: Spanned<String>,
+    /// A second port without TLS, for programs on this host: `127.0.0.1:PORT`. Default: none.
     plain_listen: Option<Spanned<String>>,
+    /// Whether the HTTP port uses [TLS](docs/admin/certificates.md#tls-on-the-http-port). Default:
+    /// enabled, except on a loopback address.
     tls: Option<Spanned<bool>>,
+    /// Your own certificate for the port, in PEM format. Default: one from the installation's CA.
     certificate: Option<Spanned<PathBuf>>,
+    /// The private key of `certificate`, in PEM format.
     key: Option<Spanned<PathBuf>>,
+    /// Token that clients on other hosts must send to read metrics. Default: none.
     metrics_token: Option<Spanned<Token>>,
+    /// Whether anyone can read metrics without a token. Default: false.
     open_metrics: Option<Spanned<bool>>,
 }
 

@@ -28,12 +28,18 @@ pub(crate) const NEW_SITE: &str = "\
 lease_witnesses = true
 ";
 
-/// As in the file.
+/// The leases of nodes.
 #[derive(Debug, Default, Clone, Copy, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(super) struct FileLease {
+    /// How long a node can run tasks without contact with the schedulers or its witnesses; see
+    /// [Outages](docs/admin/outages.md). Replicated. Default: 300,000.
     lease_ms: Option<u64>,
+    /// A node is declared lost `lease_ms` + `fence_ms` after its last heartbeat. At least 200.
+    /// Default: 5,000 + 2/15 of `lease_ms`, but at least 10,000 (45,000 with the default lease).
     fence_ms: Option<u64>,
+    /// Interval between a node's heartbeats. A node that misses five heartbeats gets no new jobs.
+    /// Default: 2,000.
     heartbeat_ms: Option<u64>,
 }
 

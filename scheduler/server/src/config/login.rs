@@ -30,34 +30,40 @@ pub struct LoginConfig {
     pub oidc: Option<OidcConfig>,
 }
 
-/// What `[oidc]` says.
+/// [Single sign-on](docs/admin/single-sign-on.md), which is off without this table. Use the same
+/// table on every scheduler.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct OidcConfig {
-    /// The provider's issuer URL.
+    /// The provider's issuer URL. It must use HTTPS, except on a loopback address.
     pub issuer: String,
     /// Trainyard's client ID at the provider.
     pub client_id: String,
-    /// The file with the client's secret. `None` for a public client.
+    /// File that contains the client's secret. Default: a public client.
     pub client_secret_file: Option<PathBuf>,
-    /// A second client for the device flow, if the provider does not allow both flows for one
-    /// client.
+    /// A second client for the device flow, which Google needs. The provider must send the same
+    /// `sub` to both clients. Default: one client for both flows.
     pub device_client_id: Option<String>,
-    /// The file with that client's secret.
+    /// File that contains the secret of `device_client_id`.
     pub device_client_secret_file: Option<PathBuf>,
-    /// The scopes to request in addition to `openid`.
+    /// Scopes to request in addition to `openid`. Some providers also need `groups`. Default:
+    /// `["profile", "email"]`.
     pub scopes: Vec<String>,
-    /// The claim that names a new user.
+    /// Claim that [names a new user](docs/admin/single-sign-on.md#names-of-users). Default:
+    /// `email`.
     pub username_claim: String,
-    /// The claim that lists a user's groups.
+    /// Claim that lists a user's groups. Write a nested claim as `realm_access.roles`. Default:
+    /// `groups`.
     pub groups_claim: String,
-    /// Whether a first sign-in is linked to an existing user of the same name.
+    /// Whether a first sign-in is linked to an existing user of the same name. Default: false.
     pub link_existing_users: bool,
-    /// Certificate authorities that are trusted in addition to those of the system.
+    /// CA certificates that verify the provider in addition to the CAs that the host trusts, in PEM
+    /// format. Default: none.
     pub ca: Option<PathBuf>,
-    /// The HTTP proxy through which the provider is reached.
+    /// [HTTP proxy](docs/admin/systemd.md#send-requests-through-a-proxy) for the provider. It may
+    /// differ between schedulers. Default: none.
     pub proxy: Option<Proxy>,
-    /// How long a sign-in and its groups are valid.
+    /// How long a sign-in and the roles of its groups are valid. At most 90 days. Default: `"12h"`.
     pub session_lifetime: String,
     /// The same in seconds.
     #[serde(skip)]

@@ -140,19 +140,20 @@ pub struct MemberConfig {
     pub address: String,
 }
 
-/// Clock and log of the replication.
+/// The timing of elections and snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct RaftConfig {
-    /// Milliseconds of a tick.
+    /// Milliseconds of a tick. Default: 50.
     pub tick_ms: u64,
-    /// Ticks without a leader before an election.
+    /// Ticks without a leader before an election. Default: 10.
     pub election_ticks: usize,
-    /// Ticks between the leader's heartbeats.
+    /// Ticks between the leader's heartbeats. Default: 2.
     pub heartbeat_ticks: usize,
-    /// Bytes of log after which a snapshot is taken.
+    /// Maximum amount of Raft log between two snapshots. Default: 64 MiB.
     pub snapshot_log_bytes: u64,
-    /// Largest state that is taken from another member.
+    /// Largest snapshot that this scheduler accepts from another when it joins or returns after a
+    /// long absence. Use the same value on every scheduler. Default: 2 GiB.
     pub max_snapshot_bytes: u64,
 }
 
@@ -168,21 +169,20 @@ impl Default for RaftConfig {
     }
 }
 
-/// Requests of clients that a member takes in at a time, from their arrival to the last byte of the
-/// answer. One client gets at most half of each. Above them callers are told to come back later.
+/// The most [concurrent requests](docs/reference/request-limits.md) of each kind on this scheduler.
+/// A request counts from its arrival until the last byte of its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct LimitsConfig {
-    /// Commands: creates, updates, deletes. An eighth of them is worked on at a time, client by
-    /// client.
+    /// Creates, updates and deletes. An eighth are processed at a time. Default: 4,096.
     pub writes: usize,
-    /// Reads of one resource; an eighth at a time as well.
+    /// Reads of one resource. An eighth are processed at a time. Default: 4,096.
     pub reads: usize,
-    /// Pages of lists, explanations and reports; a 32nd at a time.
+    /// Pages of lists, explanations and reports. A 32nd are processed at a time. Default: 128.
     pub lists: usize,
-    /// Watches.
+    /// Watches. Default: 4,096.
     pub watches: usize,
-    /// Streams of logs and lists of files.
+    /// Streams of logs and lists of files. Default: 1,024.
     pub files: usize,
 }
 
@@ -215,24 +215,42 @@ pub struct Overrides {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
 struct File {
+    /// ID of this scheduler as in its certificate, from 1 to 65535. Written by `init` and `issue`.
     member_id: Option<Spanned<u64>>,
+    /// `HOST:PORT` on which to listen for clients, agents and other schedulers. Written by `init`.
     listen: Option<Spanned<String>>,
+    /// Directory for the Raft log and the state. Default: `data`.
     #[serde(default = "default_data_dir")]
     data_dir: PathBuf,
+    /// Directory for the certificates and the key that encrypts secrets. Default: `tls`.
     #[serde(default = "default_tls_dir")]
     tls_dir: PathBuf,
     members: Option<Spanned<Vec<FileMember>>>,
+    /// `HOST:PORT` of running schedulers. If its data directory is empty, this scheduler joins them
+    /// once it has been added. Written by `issue --address`.
     join: Option<Spanned<Vec<Spanned<String>>>>,
     lease: Option<Spanned<lease::FileLease>>,
     raft: Option<Spanned<RaftConfig>>,
     limits: Option<Spanned<LimitsConfig>>,
+    /// Time between SIGTERM and SIGKILL when tasks are stopped, for jobs that do not set
+    /// `constraints.stopGraceTime`. Default: 10,000.
     stop_grace_ms: Option<Spanned<u64>>,
+    /// Directory for records that retention removes: `WORKSPACE/jobs-DAY.jsonl`,
+    /// `WORKSPACE/usage-DAY.csv` and `audit-DAY.jsonl`. Default: `exports` in the data directory.
     export_dir: Option<PathBuf>,
+    /// Days after which unused context archives are removed. Default: 0 (never); `init` writes 30.
     context_keep_days: Option<Spanned<u32>>,
+    /// Days after which exported jobs and usage are removed. Default: 0 (never); `init` writes 400.
     export_keep_days: Option<Spanned<u32>>,
+    /// Days after which exported audit records are removed. Default: 0 (never); `init` writes 400.
     audit_keep_days: Option<Spanned<u32>>,
+    /// Number of days for which usage records are kept. Default: 400.
     usage_retention_days: Option<Spanned<u32>>,
+    /// How long a new workspace keeps finished jobs, unless it sets its own value: a duration, or
+    /// `none` for no limit. Existing workspaces are not affected. Default: `P90D`.
     keep_jobs_for: Option<Spanned<String>>,
+    /// How many finished jobs a new workspace keeps, unless it sets its own value: a number, or 0
+    /// for no limit. Existing workspaces are not affected. Default: 100,000.
     keep_jobs: Option<u32>,
     power: Option<Spanned<power::FilePower>>,
     node_test: Option<Spanned<node_test::FileNodeTest>>,
@@ -240,24 +258,43 @@ struct File {
     http: Option<Spanned<http::FileHttp>>,
     traces: Option<Spanned<TraceTable>>,
     notifications: Option<Spanned<NotificationsConfig>>,
+    /// Longest lifetime of API tokens, including existing ones, such as `"30d"`. Use the same value
+    /// on every scheduler. `init` writes `"365d"`. Default: ten years.
     max_token_lifetime: Option<Spanned<String>>,
     oidc: Option<Spanned<login::OidcConfig>>,
+    /// Clients that always have full access. If set, roles are enforced from the first start, and
+    /// otherwise after `trainyard user enforce`. Written by `init`.
     #[serde(default)]
     administrators: Vec<Spanned<String>>,
+    /// Whether programs on this host, such as jobs, also need `metrics_token` to read metrics. Root
+    /// and the scheduler's account never need it. Default: false; `init` and `join` write true.
     #[serde(default)]
     restrict_local_metrics: bool,
+    /// Whether jobs keep running while no scheduler leads; see Witnesses. Replicated. Default:
+    /// `false`; `init` writes `true`.
     lease_witnesses: Option<bool>,
+    /// Most queued jobs of each user, unless the site's quota has another limit. Replicated.
+    /// Default: 0 (no limit); `init` writes 100,000.
     user_queued_jobs: Option<u32>,
+    /// Most MiB that each user's jobs take in the state, unless the site's quota has another limit.
+    /// Replicated. Default: 0 (no limit); `init` writes 128.
     user_stored_mib: Option<u32>,
+    /// Whether only operators can change the bindings that other users' jobs may use. Use the same
+    /// value on every scheduler. Default: `false`; `init` writes `true`.
     restrict_bindings: Option<bool>,
     batchai: Option<Spanned<BatchAiConfig>>,
+    /// Log level, or a level per component, in the syntax of `TRAINYARD_LOG`. That environment
+    /// variable takes precedence. Default: `info`.
     log: Option<Spanned<String>>,
 }
 
+/// One of the initial schedulers, written by `init`. Make later changes with `trainyard member`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
 struct FileMember {
+    /// Its `member_id`.
     id: Spanned<u64>,
+    /// Its `HOST:PORT`.
     address: Spanned<String>,
 }
 

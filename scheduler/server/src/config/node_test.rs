@@ -46,16 +46,24 @@ impl NodeTestConfig {
     }
 }
 
-/// As in the file.
+/// Settings of automatic tests, and defaults for the flags of `trainyard node test`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(super) struct FileNodeTest {
+    /// How often each idle node is [tested automatically](docs/admin/node-test.md#automatic-tests),
+    /// such as `"24h"`. Default: never.
     interval: Option<Spanned<String>>,
+    /// Whether a quarantined node must pass a test before it returns. Default: false.
     after_quarantine: bool,
+    /// The image for the container check, and for the all-reduce if it has PyTorch or nccl-tests.
     image: String,
+    /// Directories that jobs must be able to write to, in addition to the cluster's volumes.
     storage: Vec<String>,
+    /// The Python interpreter on the hosts. Default: the first one that has PyTorch.
     python: String,
+    /// The lowest acceptable all-reduce bandwidth of a pair of nodes, in Gbit/s.
     min_bandwidth_gbps: f64,
+    /// The run level of `dcgmi diag`, from 1 to 4. Default: 1.
     dcgm_level: u32,
 }
 

@@ -20,35 +20,40 @@ const MAX_URL: usize = 2_048;
 const MESSAGES_PER_HOUR: u32 = 100;
 const WEBHOOKS_PER_HOUR: u32 = 10_000;
 
-/// What `[notifications]` says.
+/// Where notifications may go, and how they are sent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub struct NotificationsConfig {
-    /// URLs at or below which webhooks may be.
+    /// URLs at or below which users may create [webhooks](docs/admin/monitoring.md#notifications).
+    /// Default: none.
     pub allowed_webhooks: Vec<String>,
-    /// The HTTP proxy through which webhooks are sent.
+    /// HTTP proxy for webhooks and Slack. Default: none.
     pub proxy: Option<Proxy>,
     /// Hosts of `allowed_webhooks` that are reached without the proxy.
     pub no_proxy: Vec<String>,
-    /// Domains to which email may be sent.
+    /// Domains to which email may be sent. Default: none.
     pub allowed_email_domains: Vec<String>,
-    /// Completes a user's name to their default address.
+    /// Domain that completes a user's name to their default address. It must be an allowed domain.
+    /// Default: none.
     pub default_email_domain: Option<String>,
     /// The sender's address.
     pub email_from: Option<String>,
-    /// `HOST:PORT` of the mail server.
+    /// `HOST:PORT` of the mail server. Default: no email is sent.
     pub smtp_server: Option<String>,
-    /// How the connection to it is encrypted.
+    /// `starttls` (the server must offer it), `tls` (usually port 465) or `none`. Default:
+    /// `starttls`.
     pub smtp_tls: SmtpTls,
-    /// The account on it.
+    /// Account on the mail server. It requires TLS. Default: no authentication.
     pub smtp_user: Option<String>,
-    /// The file with that account's password.
+    /// File that contains the password of `smtp_user`.
     pub smtp_password_file: Option<PathBuf>,
-    /// Certificate authorities that are trusted in addition to those of the system.
+    /// CA certificates that verify webhooks and the mail server in addition to the CAs that the
+    /// host trusts, in PEM format. Default: none.
     pub ca: Option<PathBuf>,
-    /// Most emails, and most Slack messages, of one user in an hour.
+    /// Most emails, and most Slack messages, of one user in an hour. The rest become
+    /// [summaries](docs/reference/request-limits.md#hourly-limits). Default: 100.
     pub messages_per_hour: Option<NonZeroU32>,
-    /// Most webhook requests of one user in an hour.
+    /// Most webhook requests of one user in an hour. The rest become summaries. Default: 10,000.
     pub webhooks_per_hour: Option<NonZeroU32>,
 }
 

@@ -49,19 +49,38 @@ pub enum Wake {
     OnLan(String),
 }
 
-/// As in the file.
+/// Switches hosts on and off. Use the same table on every scheduler, because any can become the
+/// leader.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct FilePower {
+    /// Program (absolute path) and arguments that switch a host on. The node's name is appended.
+    /// Either this setting or `wake_on_lan` is required, unless the table is used only for fencing.
+    /// Default: none.
     wake_command: Option<Spanned<Vec<String>>>,
+    /// Whether to send a Wake-on-LAN packet for the node's MAC address. Default: false.
     wake_on_lan: Option<Spanned<bool>>,
+    /// The UDP `HOST:PORT` for that packet. Default: the broadcast address.
     wake_on_lan_address: Option<Spanned<String>>,
+    /// How long a host can take to connect after it is switched on, or to shut down. Default: 600.
     wake_deadline_s: Option<Spanned<u64>>,
+    /// Program that switches a host off. It requires `stop_after_idle_s`. Default: hosts are never
+    /// switched off.
     stop_command: Option<Spanned<Vec<String>>>,
+    /// How long a node must be idle in the pool before it is switched off. It requires
+    /// `stop_command`.
     stop_after_idle_s: Option<Spanned<u64>>,
+    /// Timeout for each of these commands. Default: 60.
     command_deadline_s: Option<Spanned<u64>>,
+    /// Program that switches off an unresponsive host so that its jobs can move; see
+    /// [Fencing](docs/admin/outages.md#fence-dead-hosts). It requires none of the settings above.
+    /// Default: none.
     fence_command: Option<Spanned<Vec<String>>>,
+    /// How long a node must be unresponsive before it is fenced. The effective value is at least
+    /// 7.5 heartbeat intervals. Default: 15.
     fence_after_s: Option<Spanned<u64>>,
+    /// No node is fenced while more than this number of nodes are unresponsive or recently lost.
+    /// Drained nodes without jobs do not count. Default: 2.
     fence_max_nodes: Option<Spanned<usize>>,
 }
 

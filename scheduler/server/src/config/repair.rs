@@ -16,15 +16,24 @@ enum Remedy {
     Reboot,
 }
 
-/// As in the file. `remedies` is required, so that a table with only a budget is not silently
-/// without effect.
+/// Turns on [automatic repair](docs/admin/faults.md#automatic-repair). `remedies` is required, so
+/// that a table with only a budget is not silently without effect.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct FileRepair {
+    /// What a repair may do: `"reset"`, `"reboot"` or both. With only `"reboot"`, the host is also
+    /// rebooted where a reset would be enough. Required.
     remedies: Vec<Remedy>,
+    /// Most nodes that repairs keep drained, including those that a failed repair left drained.
+    /// Default: 1.
     max_at_once: Option<NonZeroUsize>,
+    /// Most repairs on the site in 24 hours. A node that is `unusable` does not wait for it.
+    /// Default: 4.
     max_per_day: Option<NonZeroUsize>,
+    /// A node that fails again within this time after a repair is left to an operator. Default:
+    /// `"7d"`.
     give_up_within: Option<Spanned<String>>,
+    /// How long a repair keeps a node drained while it waits for running jobs. Default: `"2h"`.
     max_drain: Option<Spanned<String>>,
 }
 

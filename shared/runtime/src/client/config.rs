@@ -30,8 +30,8 @@ pub struct ConfigFile {
     /// `HOST:PORT` of the schedulers, in any order.
     pub servers: Vec<String>,
     /// Directory with `ca.pem`, `cert.pem` and `key.pem`. With an API token, only `ca.pem` is
-    /// needed, and the default is the configuration's directory. [`load`](Self::load) resolves a
-    /// relative path against that directory.
+    /// needed, and the default is the configuration's directory. A relative path starts in that
+    /// directory.
     #[serde(default)]
     pub tls_dir: PathBuf,
     /// An API token, in place of a certificate.

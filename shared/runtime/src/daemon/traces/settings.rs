@@ -13,23 +13,28 @@ use tonic::metadata::{Ascii, MetadataKey, MetadataValue};
 use super::ids::Ratio;
 use crate::daemon::proxy::Proxy;
 
-/// The table as it is written.
+/// The export of [job traces](docs/reference/traces.md), which is off without this table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Table {
-    /// See [`Settings::endpoint`].
+    /// URL of the collector, for OTLP over gRPC: `http://HOST:PORT`, or `https://` for TLS.
+    /// Default: `OTEL_EXPORTER_OTLP_ENDPOINT`.
     pub endpoint: Option<String>,
-    /// See [`Settings::headers`].
+    /// Headers to send with each request to the collector, such as `{ authorization = "Bearer
+    /// TOKEN" }`. Default: `OTEL_EXPORTER_OTLP_HEADERS`.
     pub headers: Option<Headers>,
-    /// See [`Settings::ca`].
+    /// CA certificates that verify the collector's certificate, in PEM format. Default:
+    /// `OTEL_EXPORTER_OTLP_CERTIFICATE`, otherwise the CAs that the host trusts.
     pub ca: Option<PathBuf>,
-    /// See [`Settings::identity`].
+    /// Client certificate to present to the collector, in PEM format. Default: none.
     pub certificate: Option<PathBuf>,
-    /// See [`Settings::identity`].
+    /// The private key of `certificate`, in PEM format.
     pub key: Option<PathBuf>,
-    /// See [`Settings::proxy`].
+    /// [HTTP proxy](docs/admin/systemd.md#send-requests-through-a-proxy) for the collector:
+    /// `http://[USER:PASSWORD@]HOST:PORT`. Default: none.
     pub proxy: Option<Proxy>,
-    /// See [`Settings::ratio`]. Default: all.
+    /// Fraction of jobs to trace, from 0 to 1. Use the same value on every scheduler and agent.
+    /// Default: 1.
     #[serde(default)]
     pub ratio: Ratio,
 }

@@ -83,6 +83,7 @@ pub async fn serve(port: Port, host: Arc<Host>, metrics: Metrics, lease: watch::
 
 fn page(host: &Host, metrics: &Metrics, lease_ns: u64) -> String {
     let mut page = Page::default();
+    // Labels: `version`.
     page.gauge("trainyard_agent_build_info", "Version of this agent.")
         .with(&[("version", env!("CARGO_PKG_VERSION"))], true);
     write_process(&mut page);
@@ -113,6 +114,7 @@ fn attempts(page: &mut Page, host: &Host, metrics: &Metrics) {
             .filter_map(|a| Some(a.status.as_ref()?.phase()));
         phases.filter(|found| *found == phase).count()
     };
+    // Labels: `phase`. The phases are `preparing`, `prepared`, `running` and `exited`.
     let mut counted = page.gauge(
         "trainyard_agent_attempts",
         "Job attempts on this node, by phase.",
@@ -139,6 +141,7 @@ fn attempts(page: &mut Page, host: &Host, metrics: &Metrics) {
 }
 
 fn health(page: &mut Page, host: &Host) {
+    // Labels: `condition`, `severity`.
     let mut conditions = page.gauge(
         "trainyard_agent_condition",
         "Problems of this host. An error keeps new jobs off the node; a warning does not.",
@@ -191,6 +194,7 @@ fn gpus(page: &mut Page, host: &Host) {
         "GPUs that are not available to jobs because they are faulty or in MIG mode without instances.",
     )
     .is(offered.broken());
+    // Labels: `gpu`. While a job holds GPUs, the interval is `metrics_interval_s`.
     let mut busy = page.gauge(
         "trainyard_agent_gpu_busy_ratio",
         "Fraction of time that a GPU was busy, from 0 to 1. Like all GPU metrics, it is sampled every minute.",
@@ -198,6 +202,7 @@ fn gpus(page: &mut Page, host: &Host) {
     for (index, _, load) in &known {
         busy.with(&[("gpu", index)], f64::from(load.busy_percent) / 100.0);
     }
+    // Labels: `gpu`.
     let mut memory = page.gauge(
         "trainyard_agent_gpu_memory_used_bytes",
         "Used memory of a GPU.",
@@ -205,10 +210,12 @@ fn gpus(page: &mut Page, host: &Host) {
     for (index, _, load) in &known {
         memory.with(&[("gpu", index)], load.memory_bytes);
     }
+    // Labels: `gpu`.
     let mut memory = page.gauge("trainyard_agent_gpu_memory_bytes", "Total memory of a GPU.");
     for (index, gpu, _) in &known {
         memory.with(&[("gpu", index)], gpu.memory_bytes);
     }
+    // Labels: `gpu`.
     let mut heat = page.gauge(
         "trainyard_agent_gpu_temperature_celsius",
         "Temperature of a GPU.",

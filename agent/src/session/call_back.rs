@@ -1,5 +1,10 @@
 //! Whether the leader can connect to this agent: a node condition, and a file in the data directory
 //! for `trainyard-agent join`. The file contains the problem, or nothing.
+//!
+//! Condition `AgentUnreachable` (error): The leader cannot connect to the agent's port. It tries at
+//! each registration and every five minutes. Only a warning if another scheduler relays the node's
+//! session. Fix: Open the [port](docs/admin/install.md#check-the-requirements), or correct
+//! `address`. The node returns within ten seconds.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

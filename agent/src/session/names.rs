@@ -1,5 +1,9 @@
 //! Resolves the names of all schedulers and witnesses while the name service works, and reports
 //! when it does not.
+//!
+//! Condition `NameLookupFails` (warning): The name of a scheduler no longer resolves, and the agent
+//! uses its last known address. Fix: Check the name service, or remove a scheduler that no longer
+//! exists from `agent.toml`.
 
 use std::sync::Arc;
 

@@ -3,6 +3,10 @@
 //!
 //! The witnesses are also probed in normal operation, so that a firewall between the nodes is
 //! reported before an outage.
+//!
+//! Condition `WitnessesUnreachable` (warning): The node cannot reach a majority of the
+//! [witnesses](docs/admin/outages.md#witnesses), so its jobs would not survive an outage of the
+//! schedulers. Fix: Allow connections between the agents' ports.
 
 use std::sync::Arc;
 use std::time::Duration;

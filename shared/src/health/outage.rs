@@ -1,4 +1,8 @@
 //! Outages and pauses: the times in which a job is not to blame for standing still.
+//!
+//! Condition `UserLookupFails` (warning): The [directory
+//! service](docs/admin/outages.md#the-directory-service) does not answer the lookup of a job's
+//! account. Fix: Run the `getent` command from the message on the host.
 
 use trainyard_proto::v1::{NodeCondition, SitePause};
 

@@ -1,4 +1,12 @@
 //! The phases of a node's reboot, as the schedulers and clients group them.
+//!
+//! Condition `ShuttingDown` (error): The host is [shutting
+//! down](docs/admin/systemd.md#host-shutdown-and-reboot) and is waiting for its tasks. Fix: None.
+//! The node becomes `lost` within a minute.
+//!
+//! Condition `ProcessesStuck` (warning): The reason for `CleanupStuck` is that killed processes do
+//! not exit. Fix: Unless they wait for a file server, run `trainyard node reboot`, which does not
+//! wait for this job. [Automatic repair](docs/admin/faults.md) does so itself.
 
 use trainyard_proto::v1::{Node, NodeCondition, NodeRebootPhase};
 

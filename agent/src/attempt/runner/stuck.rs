@@ -1,5 +1,10 @@
 //! Reports a step of an attempt's cleanup that does not finish, since the attempt holds its part of
 //! the node until then.
+//!
+//! Condition `CleanupStuck` (warning): A finished attempt is not cleaned up after 45 seconds,
+//! because its processes hang in the kernel, its uploads to an object store are not complete, or a
+//! volume cannot be unmounted. Fix: See the job's `execution.log`. Usually a file server must
+//! respond again, or the host needs a reboot.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -2,6 +2,15 @@
 //!
 //! Nothing is removed here. The supervisor frees space when the disk is full, and runners ask
 //! whether the disk explains a failure.
+//!
+//! Condition `DiskFails` (error): The
+//! [disk](docs/admin/disks.md#when-an-agents-disk-is-full-or-fails) of the agent's `data_dir` is
+//! read-only or returns I/O errors. Fix: Check the kernel log, then repair or remount the file
+//! system.
+//!
+//! Condition `DiskFull` (error): That disk has less than 64 MiB or 1,000 inodes free. Fix: The
+//! agent [frees what it safely can](docs/admin/disks.md#when-an-agents-disk-is-full-or-fails), and
+//! the message lists the results that remain. The condition clears when twice that much is free.
 
 pub(crate) mod space;
 mod speed;

@@ -1,6 +1,9 @@
 //! Reports when the disk of the data directory is slow.
 //!
 //! The check has its own thread, because a slow disk also blocks the agent's main loop.
+//!
+//! Condition `DiskSlow` (warning): Within the last 30 seconds, the disk of `data_dir` took more
+//! than 3 seconds to create a file. Fix: Check the disk's health, and what else is writing to it.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};

@@ -1,5 +1,9 @@
 //! Warns before the node's certificate expires, because renewal failed or the installation does not
 //! renew certificates.
+//!
+//! Condition `CertificateEnds` (warning): The node's certificate expires within 14 days and has not
+//! been [renewed](docs/admin/certificates.md#renew-certificates). Fix: The agent's log gives the
+//! reason. You can also issue a new certificate, as the message describes.
 
 use std::time::Duration;
 

@@ -3,6 +3,9 @@
 //!
 //! Leases do not depend on this clock. It is used to order the failures of a job's nodes, to
 //! timestamp logs and files, and to validate certificates.
+//!
+//! Condition `ClockOff` (warning): The host's clock differs from the leader's by more than 10
+//! seconds. Fix: Check the time service (chrony, ntpd) on both hosts.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::NodeCondition;

@@ -1,5 +1,11 @@
 //! Warns while the container runtime cannot pass GPUs to containers. NVIDIA's toolkit may write its
 //! CDI specification only after the agent has started, so the check is repeated until it passes.
+//!
+//! Condition `ContainersLackGpus` (warning): No container runtime can pass GPUs into containers.
+//! Either podman is older than 4.1 or finds no readable description of the GPUs, or docker does not
+//! have NVIDIA's toolkit. Fix: Follow the message. The warning clears within 30 seconds after [the
+//! CDI file](docs/admin/gpu-host.md#4-install-a-container-runtime) appears; restart the agent only
+//! to change to another runtime.
 
 use std::time::Duration;
 

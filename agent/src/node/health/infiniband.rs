@@ -1,6 +1,13 @@
 //! Watches the node's InfiniBand and RoCE ports. A port that has been active, also in an earlier
 //! boot, is a condition while it is down or slower than it should be, until an operator accepts
 //! that.
+//!
+//! Condition `InfinibandPortDegraded` (warning): A
+//! [port](docs/admin/gpus.md#ports-that-are-down-or-slow) runs below its rate. Fix: Check its cable
+//! and switch port, or run `trainyard node accept`.
+//!
+//! Condition `InfinibandPortDown` (warning): A [port](docs/admin/gpus.md#infiniband) that has been
+//! active is down or missing. Fix: Check it with `ibstat`, or run `trainyard node accept`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

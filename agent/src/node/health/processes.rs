@@ -1,5 +1,12 @@
 //! Reports when the host cannot start processes, or takes seconds for each, because it is short of
 //! memory or has too many processes.
+//!
+//! Condition `ProcessesFail` (error): The host cannot start a process, or takes more than 30
+//! seconds to start one. A job that fails meanwhile is queued again and keeps its retries. Fix:
+//! Find what is exhausting the host's memory or its process limit (`ulimit -u`, `pids.max`).
+//!
+//! Condition `ProcessesStartSlowly` (warning): The host takes more than 3 seconds to start a
+//! process. Fix: Find what is overloading the host.
 
 use std::io;
 use std::path::Path;

@@ -3,6 +3,10 @@
 //! The condition is a warning, because the path belongs to one user and other jobs may not need it.
 //! One probe repeats the request that hung, and further attempts wait for that probe, so that
 //! blocked helper processes do not pile up.
+//!
+//! Condition `StorageHangs` (warning): Storage that a job needs [does not
+//! respond](docs/admin/outages.md#unresponsive-storage). The message names the mount. Fix: Check
+//! the file server and the network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -6,6 +6,19 @@
 //!
 //! A failed cluster volume keeps new jobs off the node. A failed volume of a single job is only
 //! reported, because other jobs do not need it.
+//!
+//! Condition `VolumeFails` (error): A volume of the node's cluster returns errors, or has not
+//! responded for 15 seconds. The message names the server and its export. Fix: Check the file
+//! server and the network. An export that was recreated (`Stale file handle`) is remounted
+//! automatically.
+//!
+//! Condition `JobVolumeFails` (warning): An NFS volume or [remote
+//! storage](docs/admin/remote-storage.md) that only one job has mounted returns errors or does not
+//! respond. Other jobs do not need that volume. Fix: Check the file server and the network.
+//!
+//! Condition `VolumeFull` (warning): A volume of the node's cluster has less than 20 GiB and less
+//! than 5% of its space free. Fix: Free some space. The condition clears when twice that much is
+//! free.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,6 +4,14 @@
 //! Before the prolog starts, a [`Pending`] record in the data directory notes that the attempt
 //! needs an epilog. The record is removed only when the epilog has succeeded, so it survives
 //! restarts of the agent and the host. A failed epilog is retried until then.
+//!
+//! Condition `EpilogFails` (error): The [epilog](docs/admin/job-defaults.md#prolog-and-epilog) of
+//! an attempt failed. Fix: Read the agent's log and fix the cause. The condition clears when a
+//! retry of the epilog succeeds.
+//!
+//! Condition `VolumeFails` (error): A [required mount](docs/admin/faults.md#required-mounts) is not
+//! mounted, returns errors or does not respond. The message names it. Fix: Mount it, or check its
+//! server.
 
 mod mounts;
 mod run;

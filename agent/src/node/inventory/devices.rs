@@ -2,6 +2,9 @@
 //!
 //! After a boot, CUDA creates the device on first use with a set-user-ID program. Tasks in a
 //! container cannot gain privileges, so the first jobs would find no GPU.
+//!
+//! Condition `GpuDeviceMissing` (warning): `/dev/nvidia-uvm` is missing and `nvidia-modprobe` did
+//! not create it, so CUDA finds no GPU in containers. Fix: Install the package `nvidia-modprobe`.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,5 +1,18 @@
 //! The handle by which the rest of the agent learns about the node's GPUs. [`super::poller`]
 //! queries the driver in the background.
+//!
+//! Condition `GpuFabricNotReady` (error): The NVLink fabric is not ready, so no CUDA program can
+//! start. Fix: Install and start the [fabric
+//! manager](docs/admin/gpu-host.md#2-start-the-fabric-manager).
+//!
+//! Condition `GpuDriverFails` (error): The NVIDIA driver is not installed, is not loaded, does not
+//! match its library, hangs, or has no working GPU. Fix: See
+//! [GPUs](docs/admin/gpus.md#gpu-and-driver-failures).
+//!
+//! Hopper and later GPUs report the state of their NVLink fabric. On other hosts with several GPUs,
+//! such as HGX A100, the agent calls `cuInit` once a minute in a helper process, and only error
+//! 802, `system not yet initialized`, counts. A node recovers within 10 seconds after the fabric is
+//! ready.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

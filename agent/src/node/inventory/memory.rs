@@ -4,6 +4,9 @@
 //! GPUs count for the node's class, and keep jobs that take whole nodes away. New GPUs are learned
 //! without a question. One that takes the place of a missing GPU makes the node complete again, but
 //! the change is reported until it is accepted.
+//!
+//! Condition `GpuReplaced` (warning): Another GPU has taken the place of one that the node had.
+//! Fix: Run `trainyard node accept`.
 
 use std::collections::BTreeMap;
 

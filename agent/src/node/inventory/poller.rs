@@ -4,6 +4,16 @@
 //! Helper processes query the driver, because it can hang. In that case the node reports the fault
 //! and accepts no jobs, running jobs continue, and the kernel's reports and the operators' orders
 //! still take effect.
+//!
+//! Condition `GpuExcluded` (warning): `exclude_gpus` names a GPU that the node has offered before,
+//! or one that the host does not have. Fix: Run `trainyard node accept`, or correct the setting.
+//!
+//! Condition `GpuFaults` (warning): Within the last day, the kernel reported an [Xid
+//! error](docs/reference/gpu-faults.md#xid-errors) that indicates a faulty GPU. Fix: Monitor the
+//! GPU. If the error recurs, have the GPU tested.
+//!
+//! Condition `GpuSlow` (warning): A GPU is throttled because of heat, its power supply or a
+//! hardware slowdown. Fix: Check cooling and power.
 
 use std::collections::BTreeSet;
 use std::io;

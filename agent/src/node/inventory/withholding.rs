@@ -2,6 +2,14 @@
 //!
 //! The driver's recovery action is the authority on a GPU's health. Only without one do the
 //! kernel's reports and the count of memory errors decide.
+//!
+//! Condition `GpuNotOffered` (warning): One GPU does not work or is
+//! [missing](docs/admin/gpus.md#missing-and-replaced-gpus). Jobs get the other GPUs, but whole-node
+//! jobs do not start on the node. Fix: See the message, or run `trainyard node accept`.
+//!
+//! Condition `GpuOccupied` (warning): A [process that belongs to no
+//! job](docs/admin/gpus.md#gpus-that-other-processes-use) fills a GPU, which is withheld. Fix: Stop
+//! the process, or exclude the GPU.
 
 use std::collections::BTreeSet;
 

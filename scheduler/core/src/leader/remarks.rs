@@ -3,6 +3,9 @@
 //!
 //! Neither fact is in the log, because both usually resolve themselves. The functions are pure: the
 //! remarks come from [`SessionTable::remark`](crate::leader::sessions::SessionTable::remark).
+//!
+//! Condition `IdentityInUse` (warning): A second host has this node's certificate and is refused.
+//! Fix: Give that host [its own certificate](docs/admin/certificates.md#node-identity).
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{

@@ -65,6 +65,8 @@ pub(super) fn write(page: &mut Page, context: &Context, leadership: &Leadership)
             // A sum over the metric is then 0 instead of absent.
             sums.insert("-", [0.0; Part::ALL.len()]);
         }
+        // The uses are `productive`, `idle`, `startup`, `lost`, `stalled`, `unmeasured` and
+        // `unknown`. It includes running jobs, whose productive time can become lost time.
         let help = format!("GPU time of this calendar month (UTC), by {label} and by use.");
         let mut metric = page.gauge(name, &help);
         for (key, seconds) in sums {

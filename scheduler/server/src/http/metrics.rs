@@ -29,12 +29,14 @@ const MAX_CONDITIONS: usize = 1_000;
 /// serves others. `warnings`: how many `trainyard status` shows for this scheduler.
 pub(super) fn page(context: &Context, warnings: usize) -> String {
     let mut page = Page::default();
+    // Labels: `version`.
     page.gauge("trainyard_build_info", "Release of this scheduler.")
         .with(&[("version", VERSION)], true);
     write_process(&mut page);
     replication(&mut page, context);
     disk(&mut page, context);
     certificates(&mut page, context);
+    // It includes warnings about its clock and settings, but not lag or problems of the site.
     page.gauge(
         "trainyard_scheduler_warnings",
         "Number of warnings that `trainyard status` shows for this scheduler.",
@@ -124,6 +126,7 @@ fn replication(page: &mut Page, context: &Context) {
         "Time from the proposal of a command until it is durable and applied.",
     )
     .times(&[], &context.meters.proposals);
+    // Labels: `part`. The parts are `voter` and `learner`.
     let mut members = page.gauge(
         "trainyard_raft_members",
         "Schedulers in the installation: voters, and learners that are catching up.",
@@ -146,6 +149,7 @@ fn peers(page: &mut Page, log: &Status) {
         let others = log.members.iter().filter(|m| m.raft_id != log.raft_id);
         others.map(|member| (member.id.to_string(), member))
     };
+    // Labels: `member`.
     let mut behind = page.gauge(
         "trainyard_raft_member_behind_entries",
         "Committed entries that another scheduler has not stored yet. Reported by the leader.",
@@ -154,6 +158,7 @@ fn peers(page: &mut Page, log: &Status) {
         let entries = log.committed.saturating_sub(member.matched);
         behind.with(&[("member", &id)], entries);
     }
+    // Labels: `member`.
     let mut reached = page.gauge(
         "trainyard_raft_member_up",
         "Whether another scheduler responded within the election timeout. Reported by the leader.",
@@ -182,6 +187,7 @@ fn disk(page: &mut Page, context: &Context) {
 }
 
 fn certificates(page: &mut Page, context: &Context) {
+    // Labels: `certificate`. The certificates are `scheduler` and `authority`.
     let mut expiry = page.gauge(
         "trainyard_certificate_expiry_timestamp_seconds",
         "Unix time at which the certificate of this scheduler or of the certificate authority expires.",
@@ -215,6 +221,7 @@ fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
         "Nodes whose agents do not respond but that are not lost yet. These nodes get no new jobs.",
     )
     .is(silent);
+    // A majority must be within an hour of the leader's clock. Each scrape compares the clocks.
     page.gauge(
         "trainyard_clock_is_sure",
         "Whether the schedulers agree on the time. If they do not, nothing is removed because of its age.",
@@ -230,6 +237,7 @@ fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
 
 /// `found`: worst first, so that the bounds cut off the least important.
 fn problems(page: &mut Page, found: &[(String, Problem)]) {
+    // Labels: `node`, `state`.
     let mut named = page.gauge(
         "trainyard_node_problem",
         "Nodes that accept no jobs because of a fault (lost, silent, unusable or reboot_failed), at most 100. Drained nodes are omitted unless they \
@@ -263,6 +271,8 @@ fn problems(page: &mut Page, found: &[(String, Problem)]) {
         }
         *counts.entry(key).or_default() += 1;
     }
+    // Labels: `node`, `condition`, `severity`. Beyond 1,000 series, the rest are summed as
+    // `(others)`.
     let mut conditions = page.gauge(
         "trainyard_node_conditions",
         "Node conditions. An error prevents new jobs, a warning does not, and a notice is a condition of a drained node.",
@@ -282,6 +292,9 @@ fn name(row: &ClusterCensus) -> [(&'static str, &str); 2] {
 }
 
 fn clusters(page: &mut Page, clusters: &[ClusterCensus]) {
+    // Labels: `workspace`, `cluster`, `state`. The states are `idle`, `running`, `preparing`,
+    // `leaving`, `reserved` (drained, even if the node is down, or reserved for others), `silent`,
+    // `unusable`, `lost` and `off`.
     let mut nodes = page.gauge("trainyard_nodes", "Nodes by cluster and state.");
     for row in clusters {
         let [workspace, cluster] = name(row);
@@ -289,6 +302,9 @@ fn clusters(page: &mut Page, clusters: &[ClusterCensus]) {
             nodes.with(&[workspace, cluster, ("state", state)], count);
         }
     }
+    // Labels: `workspace`, `cluster`, `state`. The states are `used`, `free`, `broken` and
+    // `unavailable` (the node accepts no jobs, or the GPU is drained, excluded or occupied). A
+    // broken or occupied card counts once, even if it is divided.
     let mut gpus = page.gauge("trainyard_gpus", "GPUs by cluster and state.");
     for row in clusters {
         let [workspace, cluster] = name(row);
@@ -296,6 +312,9 @@ fn clusters(page: &mut Page, clusters: &[ClusterCensus]) {
             gpus.with(&[workspace, cluster, ("state", state)], count);
         }
     }
+    // Labels: `workspace`, `cluster`, `reason`. The reasons are `nodes`, `limit` (of the workspace
+    // or site), `too_large` (for the cluster), `held` (by other jobs) and `ending` (the last
+    // attempt is still ending).
     let mut queued = page.gauge(
         "trainyard_queued_jobs",
         "Waiting jobs, by cluster and reason.",
@@ -306,10 +325,12 @@ fn clusters(page: &mut Page, clusters: &[ClusterCensus]) {
             queued.with(&[workspace, cluster, ("reason", reason)], count);
         }
     }
+    // Labels: `workspace`, `cluster`.
     let mut running = page.gauge("trainyard_running_jobs", "Jobs that have nodes allocated.");
     for row in clusters {
         running.with(&name(row), row.running);
     }
+    // Labels: `workspace`, `cluster`.
     let mut wanted = page.gauge(
         "trainyard_queued_gpus",
         "GPUs requested by jobs that are waiting for nodes.",
@@ -317,6 +338,7 @@ fn clusters(page: &mut Page, clusters: &[ClusterCensus]) {
     for row in clusters {
         wanted.with(&name(row), row.wanted_gpus);
     }
+    // Labels: `workspace`, `cluster`.
     let mut oldest = page.gauge(
         "trainyard_queue_oldest_timestamp_seconds",
         "Unix time at which the oldest job that is waiting for nodes was submitted. Absent if no job is waiting.",
@@ -330,6 +352,7 @@ fn clusters(page: &mut Page, clusters: &[ClusterCensus]) {
 
 fn workspaces(page: &mut Page, census: &Census) {
     let rows = &census.workspaces;
+    // Labels: `workspace`.
     let mut gpus = page.gauge(
         "trainyard_workspace_gpus",
         "GPUs allocated to the jobs of a workspace.",
@@ -337,6 +360,7 @@ fn workspaces(page: &mut Page, census: &Census) {
     for row in rows {
         gpus.with(&[("workspace", &row.workspace)], row.gpus);
     }
+    // Labels: `workspace`.
     let mut running = page.gauge(
         "trainyard_workspace_running_jobs",
         "Jobs of a workspace that have nodes allocated.",
@@ -344,6 +368,7 @@ fn workspaces(page: &mut Page, census: &Census) {
     for row in rows {
         running.with(&[("workspace", &row.workspace)], row.running);
     }
+    // Labels: `workspace`.
     let mut stalled = page.gauge(
         "trainyard_workspace_stalled_jobs",
         "Running jobs of a workspace that make no progress.",
@@ -351,6 +376,7 @@ fn workspaces(page: &mut Page, census: &Census) {
     for row in rows {
         stalled.with(&[("workspace", &row.workspace)], row.stalled);
     }
+    // Labels: `workspace`.
     let mut queued = page.gauge(
         "trainyard_workspace_queued_jobs",
         "Jobs of a workspace that are waiting, for any reason.",

@@ -115,6 +115,7 @@ impl Calls {
     /// Adds the counts to a page.
     pub fn write(&self, page: &mut Page) {
         let methods = || self.methods.values().chain([&self.others]);
+        // Labels: `grpc_service`, `grpc_method`, `grpc_code`.
         let mut handled = page.counter(
             "grpc_server_handled_total",
             "Completed gRPC requests, by method and status code. Requests that are forwarded to the leader are counted on both schedulers.",
@@ -128,6 +129,7 @@ impl Calls {
                 }
             }
         }
+        // Labels: `grpc_service`, `grpc_method`.
         let mut times = page.histogram(
             "grpc_server_handling_seconds",
             "Time to respond to a gRPC request. Streams are not measured.",

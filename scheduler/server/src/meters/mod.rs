@@ -117,11 +117,14 @@ impl Attempts {
 
     /// Adds the counts to a page.
     pub fn write(&self, page: &mut Page) {
+        // The wait starts at the submission, or at the end of the last attempt.
         page.histogram(
             "trainyard_job_waiting_seconds",
             "Time that jobs waited for their nodes. The count is the number of starts.",
         )
         .times(&[], &self.waits);
+        // Labels: `outcome`. The outcomes are `succeeded`, `failed`, `terminated`, `node_lost` and
+        // `preempted`.
         let mut ended = page.counter(
             "trainyard_attempts_ended_total",
             "Finished job attempts, by outcome.",
@@ -179,6 +182,7 @@ impl Requests {
 
     /// Adds the counts to a page.
     pub fn write(&self, page: &mut Page) {
+        // Labels: `part`, `code`.
         let mut counted = page.counter(
             "trainyard_http_requests_total",
             "Requests to the HTTP port, by purpose and response status.",

@@ -4,6 +4,8 @@
 //! A row without a role is for administrators. A method that is missing from the table belongs to a
 //! newer release and is also for administrators. Its service determines who may call it, and a
 //! client's request is forwarded to the leader, which may know the method.
+//!
+//! The manual's reference shows each row's role, with the comment above the row.
 
 use std::fmt;
 
@@ -233,7 +235,9 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
     (
         "InsideService",
         &[
+            // The service then requires `EnterJob` for the job.
             ("ExecJob", ENTER.needs(Need::AnyRole, "")),
+            // The service then requires `EnterJob` for the job.
             ("ForwardJob", ENTER.needs(Need::AnyRole, "")),
             ("ExecNode", ENTER),
             ("GetJobStacks", ENTER.needs(Need::EnterJob, "job")),
@@ -332,6 +336,7 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
     (
         "StepService",
         &[
+            // The service then requires `EnterJob` for the job.
             ("RunStep", STEP.needs(Need::AnyRole, "")),
             ("HoldAllocation", ENTER.needs(Need::EnterJob, "job")),
             ("SignalStep", ENTER.needs(Need::EnterJob, "job")),
@@ -349,7 +354,9 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
     (
         "StorageService",
         &[
+            // The service then requires a reader of the workspace.
             ("ReadStorage", STORAGE.needs(Need::AnyRole, "")),
+            // The service then requires a contributor of the workspace.
             ("ChangeStorage", STORAGE.needs(Need::AnyRole, "")),
         ],
     ),

@@ -3,6 +3,18 @@
 //!
 //! A degraded link is only a warning, because jobs still give correct results. A link that saves
 //! power, or was never connected, must not be reported.
+//!
+//! Condition `GpuFabricDegraded` (warning): The [NVLink
+//! fabric](docs/reference/gpu-faults.md#degraded-links) is degraded, or the IMEX domain needs a
+//! recovery. Fix: See the message and the fabric manager's log.
+//!
+//! Condition `GpuNvlinkDegraded` (warning): Some
+//! [NVLinks](docs/reference/gpu-faults.md#degraded-links) of a GPU are down. Fix: Reboot the host
+//! and check the bridges, or run `trainyard node accept`.
+//!
+//! Condition `GpuPcieDegraded` (warning): The [PCIe
+//! link](docs/reference/gpu-faults.md#degraded-links) of a GPU is too narrow, or too slow under
+//! load. Fix: Reseat the card and check the BIOS, or run `trainyard node accept`.
 
 pub(super) mod query;
 pub mod reading;

@@ -3,6 +3,11 @@
 //! A test job is never queued, and no node is blamed for its failure. A failed automatic test sets
 //! the condition `NodeTestFails`, which counts as a custom check: such conditions take at most half
 //! of a cluster's nodes out of service.
+//!
+//! Condition `NodeTestFails` (error): The node failed an [automatic
+//! test](docs/admin/node-test.md#automatic-tests), or is waiting for one after a quarantine. Fix:
+//! Fix the cause. The node returns when it passes a test, or immediately with `trainyard node
+//! retry`.
 
 use std::collections::BTreeSet;
 

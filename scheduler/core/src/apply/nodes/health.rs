@@ -2,6 +2,18 @@
 //!
 //! A node's state depends on both its health and its [setup](super::setup), and is recomputed when
 //! either changes.
+//!
+//! Condition `JobsFail` (error): The node is [quarantined](docs/admin/faults.md#quarantine) because
+//! jobs fail on it. The message describes the last failure. Fix: Fix the cause. The node returns
+//! automatically, or immediately with `trainyard node retry`.
+//!
+//! Condition `JobsFail` (warning): The node is on probation, or is quarantined only for one user.
+//! Fix: See [Quarantine](docs/admin/faults.md#quarantine).
+//!
+//! Condition `JobsFailInARow` (warning): [Jobs keep failing](docs/reference/quarantine-rules.md) on
+//! the node or some of its GPUs. Ends at the latest an hour after the last failure, or with the
+//! backlog. The node or the jobs may be at fault. Fix: Read the error of the job that the message
+//! names. If the node is healthy, run `trainyard node retry`.
 
 use std::collections::BTreeSet;
 

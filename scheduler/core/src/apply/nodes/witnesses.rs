@@ -1,4 +1,8 @@
 //! Stores the sets of witnesses, and marks the nodes that no witnesses can vouch for.
+//!
+//! Condition `NotResponding` (warning): The node has been silent for longer than a lease, and too
+//! few [witnesses](docs/admin/outages.md#witnesses) respond to prove that its jobs have stopped.
+//! Fix: Restore its network, or power the host off and run `trainyard node lost`.
 
 use std::sync::Arc;
 

@@ -19,30 +19,26 @@ use crate::state::State;
 pub enum Need {
     /// No role: the request is about the caller, or about public information.
     Nothing,
-    /// Any role: the answer holds what the caller may read.
+    /// Any role. The response contains only what the caller may read.
     AnyRole,
     /// At least this role for the resource.
     Role(Role),
-    /// To be a contributor. If the request names no workspace, the service chooses and checks one.
+    /// A contributor. If the request names no workspace, the service chooses and checks one.
     Submit,
-    /// To look at a cluster or a node: readers may, and readers of the workspaces that the cluster
-    /// is shared with.
+    /// A reader of the cluster or node, or of a workspace that the cluster is shared with.
     See,
-    /// To read what lies below the resource. Where that is in any workspace, the answer holds what
-    /// the caller may read.
+    /// A reader of the resource. A list across workspaces contains only what the caller may read.
     List,
-    /// Cancelling a job: allowed to its user while they can read it, and to the owners of its
-    /// workspace.
+    /// The job's user while they can read the job, or an owner of its workspace.
     EndJob,
-    /// To delete a job: its own user may, as a contributor, and owners of its workspace.
+    /// The job's user as a contributor, or an owner of its workspace.
     DeleteJob,
-    /// To act as a job's user by entering, changing or retrying the job: its own user may, as a
-    /// contributor, and operators.
+    /// The job's user as a contributor, or an operator. Entering, changing or retrying a job acts
+    /// as its user.
     EnterJob,
-    /// To give away roles in the workspace that the resource is; without one, roles of the whole
-    /// site.
+    /// An owner of the workspace, or an administrator for the roles of the whole site.
     GiveRole,
-    /// To be the user whom the resource is or belongs to, or an administrator.
+    /// The user that the resource is or belongs to, or an administrator.
     BeUser,
 }
 

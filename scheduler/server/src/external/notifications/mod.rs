@@ -3,6 +3,13 @@
 //!
 //! The core queues the messages, and `leader::loops::notifications` takes them from their queues. A
 //! webhook's URL and signing key must never reach a log, an error or a response to another user.
+//!
+//! | Failed delivery | Result |
+//! |---|---|
+//! | The destination is down: no response within 10 seconds, a redirect, HTTP 408, 429 or 502 to 504, or SMTP 421, 454 or 530 to 538 | The queue waits, and the message is retried after 1 second. The pause doubles up to 5 minutes, and follows a `Retry-After` in seconds up to that limit. A successful `notification test` ends the pause |
+//! | The destination rejects the message: HTTP 400, 413 or 422, or SMTP 550 to 553 | Later messages are sent. The message is dropped after three attempts |
+//! | Any other HTTP 4xx or SMTP 5xx | Later messages are sent. The message is retried, and dropped once the destination has refused it three times while accepting others |
+//! | Any other HTTP 5xx or SMTP 4xx | Later messages are sent, and the message is retried |
 
 pub(crate) mod content;
 mod email;
@@ -226,11 +233,13 @@ impl Notifier {
             "Destinations whose last delivery failed and is being retried.",
         )
         .is(lock(&self.failing).len());
+        // The count continues after a change of leader.
         page.counter(
             "trainyard_notifications_delivered_total",
             "Notifications that were delivered.",
         )
         .is(totals.delivered);
+        // The count continues after a change of leader.
         page.counter(
             "trainyard_notifications_dropped_total",
             "Notifications that were dropped: there was no room for a summary, they were too old, or the destination rejected them.",

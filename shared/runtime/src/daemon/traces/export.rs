@@ -3,6 +3,11 @@
 //! The queue is limited; spans that arrive while it is full are dropped and counted. If the
 //! collector is down or slow, the export is retried indefinitely. If it rejects a batch, the
 //! following batches are still sent. The start and the end of each outage are logged once.
+//!
+//! As OTLP specifies, a daemon waits as long as the collector's `RetryInfo` asks, up to five
+//! minutes, and drops a batch that the collector rejects permanently, such as with
+//! `RESOURCE_EXHAUSTED` without `RetryInfo`. `trainyard_trace_spans_total` counts sent and dropped
+//! spans. When a daemon stops, it spends up to three seconds sending its remaining spans.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -126,6 +131,8 @@ impl Traces {
     /// Writes the counts of sent and dropped spans, if tracing is enabled.
     pub fn write(&self, page: &mut Page) {
         let Some(shared) = &self.0 else { return };
+        // Labels: `outcome`. The outcomes are `sent` and `dropped`. Absent if no collector is
+        // configured.
         let mut spans = page.counter(
             "trainyard_trace_spans_total",
             "Spans sent to the trace collector, or dropped because it was down, was slow or rejected them.",

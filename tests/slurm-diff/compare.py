@@ -1,4 +1,14 @@
-"""Reads scenarios, and decides whether the differences between two observations are allowed."""
+"""Reads scenarios, and decides whether the differences between two observations are allowed.
+
+A scenario is a `### NAME` section of `scenarios/*.sh` that starts on idle nodes and records values with `programs/words.sh`. Empty
+values and timeouts fail. A key must differ exactly if one of these lines names it:
+
+- `#: refused KEY...: PATTERN` or `#: warned KEY...: PATTERN`: Trainyard gave a matching error or warning.
+- `#: listed KEY...: SUBJECT`: "What differs" in docs/user/slurm.md has that row.
+
+`combinations.py` derives these lines for random options. The nightly run uses seed 1, because with others Slurm occasionally hangs or
+refuses a valid step.
+"""
 
 import re
 from dataclasses import dataclass, field

@@ -13,6 +13,11 @@
 //!
 //! A task must never gain privileges from the contents of an image: a task that is not root cannot
 //! become root in the container.
+//!
+//! Steps can have further containers (`container::steps`). A background task starts each one, so
+//! the runner never waits for a runtime and a failure affects only the step. An unnamed container
+//! is removed with its last task. A restarted agent removes those that were still starting. Mounts
+//! belong to a step's tasks, so steps with different mounts can share a container.
 
 mod access;
 mod apptainer;

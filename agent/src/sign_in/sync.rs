@@ -4,6 +4,10 @@
 //! An agent that runs jobs does this only after a first sign-in, and stops when its host is no
 //! longer trusted. An agent without a session also learns here of new schedulers and certificate
 //! authorities.
+//!
+//! A sign-in looks up only the account's groups. A recorded group that is missing is looked up by
+//! name, to tell a user who left from a directory outage. The periodic report looks up groups that
+//! have members, and 200 groups in turn for their gids.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,6 +14,16 @@
 //! | `translate`, `wire` | Conversion from and to Batch AI's JSON |
 //! | `grpc` | Requests to the gRPC services, with retries |
 //! | `settings`, `context` | Settings and state that all requests share |
+//!
+//! To store nothing:
+//!
+//! - A create's request ID derives from the request, so a repeated PUT creates one resource. An
+//!   operation's ID contains the resource and its UUID.
+//! - A file link contains the API token and file name, encrypted with a key derived from the
+//!   secrets key.
+//! - Meaningless fields are kept as annotations, because programs print them.
+//! - Uploaded ranges are written in place, and blocks beside their file, so any scheduler can
+//!   accept the next one.
 
 mod body;
 mod context;

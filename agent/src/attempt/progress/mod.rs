@@ -4,6 +4,12 @@
 //! An attempt is examined only when the leader polls, so an idle agent does nothing. Each time, the
 //! agent reads what is new in its logs and the kernel's counters. It reads the job's files only if
 //! those show no progress, and samples its ranks only once it is quiet.
+//!
+//! Files are read only while the job writes and shows no other progress: the last 2 KiB of the four
+//! newest files in each of up to four directories, as the job's user. Sampling starts after a fifth
+//! of the warning time or timeout, and after one minute at the latest. It reads local variables and
+//! the script's global variables, and keeps only hashes. It does not pause a rank, except that a
+//! busy thread is interrupted twelve times to see which library it is in.
 
 mod evidence;
 mod files;

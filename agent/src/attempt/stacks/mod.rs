@@ -4,6 +4,18 @@
 //! Stacks come from `trainyard-sampler`. If it cannot read a Python rank, an installed py-spy is
 //! tried, and then the kernel's wait channel stands in. Stacks have function names and lines, but
 //! no values of variables, which may be secret.
+//!
+//! | Source of the stacks | Used when | Runs as |
+//! |---|---|---|
+//! | `trainyard-sampler`, which is installed with the agent and built on py-spy | Always | The job's user with `CAP_SYS_PTRACE` |
+//! | The host's py-spy | The sampler cannot read the rank, and py-spy is on the agent's `PATH` or in `/usr/local/bin`, and only root can replace it | The job's user with `CAP_SYS_PTRACE`, through `setpriv` |
+//! | The job's py-spy | The host has none, and it is on the job's `PATH` or beside its interpreter. Fails if `kernel.yama.ptrace_scope` is above 0 | A process of the job |
+//! | The kernel function in which the process waits | Otherwise, and for programs other than Python | |
+//!
+//! Ranks are recognised by `RANK` or the MPI equivalent in the environment with which they were
+//! started, by Lightning's `LOCAL_RANK`, by `NODE_RANK` if a node has one process, or by a variable
+//! named `rank`. Other processes are named by their ID. A node reports at most 128 processes and 64
+//! frames of each, and spends at most ten seconds on Python stacks.
 
 mod program;
 mod py_spy;

@@ -10,6 +10,27 @@
 //! The first node numbers and places a step and records that. Everything else is in the files of
 //! the tasks, so a client can resume after any daemon has restarted. A failed step never fails its
 //! job, but may explain why the job failed: see `attempt::runner::ends`.
+//!
+//! These bounds apply:
+//!
+//! - Output is stored until the client confirms it. The task blocks at 64 MiB of unconfirmed
+//!   output, or while the disk is full.
+//! - Input is stored once on each node, and confirmed as fast as the fastest task reads. A task
+//!   that is 64 MiB behind holds the others back, and loses its stdin after ten seconds without a
+//!   read.
+//! - Requests on one job's socket hold at most 256 MiB. Shims are outside the job's cgroup, so a
+//!   node runs at most 1,024 tasks of a job.
+//! - Closed steps leave only totals and the latest 64 entries, which are reported at most once a
+//!   second.
+//!
+//! A step prefers nodes on which it need not wait, then those with the fewest CPUs in other steps.
+//! Its CPU limit is the whole job's, so `srun -N1` can keep the job's number of tasks. A waiting
+//! step has no record or position, and is placed again whenever the steps change (`claims`). It
+//! waits only for steps with the same parent, so nested steps cannot deadlock. `knows_claims` and
+//! `knows_mpi` let `srun` warn about an older agent.
+//!
+//! Shims record CPU time and the largest process. The agent samples the memory of whole tasks every
+//! five seconds (`usage`), and loses the samples when it restarts.
 
 mod attempt;
 mod binding;

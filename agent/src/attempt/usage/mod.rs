@@ -4,6 +4,13 @@
 //! Samples are taken every ten seconds by default, and only of attempts on the node, so an idle
 //! host only reads two small files. The driver is queried for a sample only while an attempt holds
 //! GPUs. Each attempt's curve is saved in its state directory.
+//!
+//! A sample stands for the time since the   previous sample, and the last sample also for the time
+//! until the tasks exit. Nodes report their curves to the schedulers' log every five minutes, more
+//! often at the start,   and after a new checkpoint. If a node dies, its later samples are lost,
+//! and a checkpoint from   its last minute may be missed. If a period ends during an attempt,
+//! start-up counts at the start of the attempt, lost time at   its end, and the other parts are
+//! spread evenly between them.
 
 mod measure;
 mod recorder;

@@ -3,6 +3,25 @@
 //!
 //! The plan of the script has no secrets. The script's arguments and the submitter's environment
 //! are added just before the start.
+//!
+//! - Start. The environment reaches the shim on stdin and is never written to disk. Only the job's
+//!   user can read the script's copy. Its interpreter is started directly, so `noexec` does not
+//!   matter. The user's directory may hang, so a failure to start appears only in the exit record.
+//!   The attempt is reported as running once the script has been executed, or after 30 seconds
+//!   (`attempt::runner::script_start`).
+//! - Environment. The submitter's entries are bytes and are never expanded. The variables of the
+//!   job, the step and the GPUs replace them. Network settings, `TMPDIR` and the site's
+//!   `environment` are defaults, whose hashes in `TRAINYARD_DEFAULTS` let other nodes and jobs
+//!   replace them.
+//! - Node names. A private `/etc/hosts` has the job's nodes, without a loopback alias. Without
+//!   mount namespaces, node lists use addresses where a node's name is not its host name.
+//! - Output. A relay copies the task's pipes to the user's files and the spool
+//!   (`process::shim::relay`). Streams with the same file share a pipe, which keeps their order.
+//!   Hung storage blocks the task, never its shim.
+//! - Signals skip `srun`, which would forward a second copy or kill its tasks
+//!   (`process::shim::slurm_signals`). A stop sends SIGCONT and SIGTERM to all processes at once.
+//!   When the script has exited, the remaining steps are killed without a grace period.
+//! - MPI starts its daemons with `srun`, so ranks inherit the script's environment on every node.
 
 mod environment;
 pub(crate) mod hosts;

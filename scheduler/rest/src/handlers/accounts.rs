@@ -3,6 +3,15 @@
 //! Batch AI's utilities resubmit a job by deleting it, looking up its accounts and creating it
 //! again. If an account is missing from the list, the job is lost, so accounts stay listed after
 //! their job is deleted.
+//!
+//! The list of accounts contains those named by:
+//!
+//! - bindings of the form `ACCOUNT/SHARE`;
+//! - the clusters and the newest 1,000 jobs that the caller can read;
+//! - jobs and clusters that the caller recently read or deleted through the same scheduler, until
+//!   that scheduler restarts;
+//! - jobs and clusters that a workspace owner deleted through the REST API. The workspace tag
+//!   `batchai:storage-accounts` keeps the latest of these accounts.
 
 use std::collections::BTreeSet;
 

@@ -4,6 +4,31 @@
 //!
 //! NaN is never stored as a number, because a status that contains it would differ from itself and
 //! be reported forever. Read the last value of a stored metric with [`last_value`].
+//!
+//! | Printed by | Example | Metrics |
+//! |---|---|---|
+//! | A script, `logging`, tqdm | `step=3 loss=0.33`, `loss=tensor(0.33)`, `iter 3: loss 0.33` | `step` or `iter`, `loss` |
+//! | A script | `Train Loss: 0.3 Val Loss: 0.4 Acc: 81%` | `train_loss`, `val_loss`, `val_acc` |
+//! | JSON lines | `{"loss": 0.33, "grad_norm": NaN}` | `loss`, `grad_norm` |
+//! | transformers, Python dictionaries | `{'loss': '3.26', 'epoch': '0.15'}` | `loss`, `epoch` |
+//! | Keras | `13/13 - 0s - 14ms/step - accuracy: 0.91 - loss: 0.36` | `accuracy`, `loss` |
+//! | Lightning | `train_loss=2.380`, `train_loss: 0.005` | `train_loss` |
+//! | Megatron | `lm loss: 1.2E+00` | `lm_loss` |
+//! | XGBoost, LightGBM | `[9] eval-logloss:0.44`, `[9] valid_0's l2: 0.3`, with tabs | `eval-logloss`, `valid_0_l2` |
+//! | CatBoost | `9: learn: 0.16 test: 0.15` | `learn`, `test` |
+//! | Ultralytics, fastai | Rows below a header that starts with `epoch` or `step`; the row `all` below `Class` | `box_loss`, `valid_loss`, `val_mAP50` |
+//! | Stable-Baselines3 | A row with `ep_rew_mean` and its value, below `rollout/` | `rollout/ep_rew_mean` |
+//! | Caffe | `Test net output #0: accuracy = 0.9` | `test_accuracy` |
+//!
+//! After a word such as `val`, `test` or `eval`, the results in a line get that word as a prefix,
+//! so they stay apart from the training results. The same applies to a field such as `split=val`,
+//! to `(val)` after a number, and to the lines below a heading such as `Validation:`. A name that
+//! still has two values in one line is ignored, and so is the unfinished last line of a job that
+//! did not succeed.
+//!
+//! A word such as `target`, `baseline` or `previous` stays in the name, so `Target accuracy: 0.99`
+//! is not an `accuracy`. A number that does not directly follow its name, one after `if` or `when`,
+//! and a fraction such as `9856/10000`, are not read.
 
 mod direction;
 mod names;

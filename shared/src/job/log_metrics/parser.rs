@@ -2,6 +2,17 @@
 //!
 //! A missing metric is better than a wrong one. The more a notation also occurs in other output,
 //! the more evidence it needs from its name or from the rest of its line.
+//!
+//! A result is a number whose name has a word such as `loss` or `accuracy`.
+//!
+//! | Number | Is a metric |
+//! |---|---|
+//! | A result, such as a final `test_acc=0.9` | Always |
+//! | A setting, such as `seed`, `batch_size` or `loss_scale` | Only if its value changes |
+//! | Another `NAME=VALUE` or dictionary field | If its value changes, if it is on a line with a result, or if it has a fraction and follows a result. Also when the job finishes without printing any result. |
+//! | Another `NAME: VALUE` | If it is on a line with a result, or if it changes on lines with a step or an epoch |
+//! | A time or a rate | Only as `time=1.5` or in a JSON line on stdout, without a unit, and only if it changes or the job prints no result |
+//! | A version, a progress percentage, the output of `env`, a line of settings, an argument as in `Namespace(lr=0.1)`, a nested field | Never |
 
 use std::collections::{BTreeMap, BTreeSet};
 

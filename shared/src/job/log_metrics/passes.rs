@@ -3,6 +3,14 @@
 //! Until a pass is complete, its results cover only the first batches, and are often better than
 //! those of any complete pass. A count of epochs, or of all the steps of a run, is not such a
 //! position.
+//!
+//! - A line is within a pass if it has a progress bar, or a position such as `Test: [10/40]`,
+//!   `batch 10/40` or `Epoch 2, step 10/40`. A count of epochs, or of all the steps of a run, is
+//!   not a position.
+//! - The value at the end of the pass counts. If the script does not print one, its last value
+//!   counts if it is within the last tenth of the pass, or if no further line was due.
+//! - Of `Acc 84.4 (81.5)`, the mean in parentheses counts.
+//! - A result such as `val_acc` in a line about training always counts.
 
 use super::names::{is_among, normalized};
 use super::pairs::split_of;

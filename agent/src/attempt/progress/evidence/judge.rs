@@ -4,6 +4,19 @@
 //! main thread stands still if it has not run, or if it shows frames and variables that it has
 //! shown before and does not compute. Any other thread may work for it, unless that thread uses
 //! little CPU time and already ran beside the job's earlier work.
+//!
+//! A rank that spins in CUDA, NCCL or MPI waits. A look into the C library shows nothing, and
+//! neither does a sample that fails. A thread that is seen computing anywhere else may be working,
+//! which prevents a proof, and so does any change in its Python frames or variables. A rank whose
+//! variables cannot be read is not watched closely: its hang is proven only if it does not run at
+//! all.
+//!
+//! A monitor is a thread or program that uses little CPU time and keeps, for three samples or more,
+//! the pace that it had beside the training. Its activity is no progress. It prevents a proof only
+//! if it is a Python process, or if a rank polls or waits for its own threads or processes. A side
+//! thread that only wakes from a timed lock, such as tqdm's, is never work. Rising numbers of a
+//! monitor can also count as progress, if it started after the ranks and shortly before their hang,
+//! or if no rank is a Python program.
 
 use std::collections::BTreeSet;
 

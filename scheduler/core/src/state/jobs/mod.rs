@@ -10,6 +10,14 @@
 //! A job of an array is stored without its [`Variables`]. The views that decisions use
 //! ([`JobTable::open`], [`JobTable::lean`] and every index) omit them. The views that leave the
 //! state ([`JobTable::get`], [`JobTable::spec`]) include them.
+//!
+//! The savings:
+//!
+//! - An array's common variables are stored once, because no decision reads them, and a queued
+//!   member is only its index and its own strings. Ten thousand jobs with fifty variables take 0.6
+//!   MB instead of 27 MB. Snapshots do this from levels 6 and 7, and for secrets from 13.
+//! - A finished job is encoded and compressed against its neighbour: under 1 KiB with its index
+//!   entries. From level 9, large snapshots hold compressed blocks.
 
 pub(crate) mod blocks;
 pub(crate) mod groups;

@@ -4,6 +4,14 @@
 //! Nothing about a sign-in is kept in memory between two requests. Neither the scheduler's start
 //! nor the check of a certificate or a token waits for the provider, so its failure affects only
 //! new single sign-ons.
+//!
+//! Only schedulers contact the OpenID Connect provider, and they keep nothing between requests.
+//! `StartSingleSignOn` returns the PKCE verifier, state and nonce encrypted. `FinishSingleSignOn`
+//! exchanges the code on any scheduler for an encrypted proof, with which `Login` can be retried.
+//!
+//! The flows use no OpenID Connect library, because a device flow must be able to continue on
+//! another scheduler. `ring` verifies the signature of an ID token. Only the needed claims are
+//! read, so the types of other claims do not matter.
 
 mod claims;
 mod client;

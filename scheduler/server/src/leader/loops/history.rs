@@ -1,4 +1,14 @@
 //! Samples the site for the usage history, and writes many samples to the log in one entry.
+//!
+//! - The leader samples every 5 seconds. It writes the samples to the log once a minute, or every
+//!   five minutes if nothing has changed, and before it stops or hands over. The history therefore
+//!   survives restarts and changes of leader, and is part of backups. A crash loses the samples
+//!   that were not written yet.
+//! - A step without samples has no row. `sampled_seconds` in CSV and JSON says how much of a step
+//!   was sampled.
+//! - At most 64 clusters and 64 workspaces have a history of their own, in the order in which they
+//!   were first used. The site's history always includes all of them.
+//! - The history of a cluster or a workspace is deleted with it.
 
 use std::sync::Arc;
 use std::time::Duration;

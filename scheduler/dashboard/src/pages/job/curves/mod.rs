@@ -3,6 +3,14 @@
 //!
 //! The bytes that are read and the time that it takes are bounded, whatever a job writes and
 //! however often it was retried.
+//!
+//! | Source | What is drawn |
+//! |---|---|
+//! | Event files and `metrics.jsonl` | The first 200 values, then about one for each 1 % of the series, and the last. Nodes add them to `curves-ATTEMPT-NODE.tsv` beside the logs once a minute, up to 4 MiB |
+//! | Logs | A log of up to 2 MiB is read completely, and a longer one in evenly spaced parts. The earlier attempts of a job share 8 MiB |
+//!
+//! A curve has about 500 points at most. The tab names the attempts whose files it could not read
+//! within ten seconds.
 
 mod join;
 mod log;

@@ -11,16 +11,29 @@ use crate::output;
 
 #[rustfmt::skip]
 pub(crate) const OPTIONS: &[Opt] = &[
+    // The node pulls `[docker://][USER@][REGISTRY#]IMAGE[:TAG]` with its own login, whatever `USER`
+    // is. Bindings apply to the form `REGISTRY/IMAGE:TAG`. The job's user must be able to read a
+    // file. A `.sif` file needs apptainer, and a squashfs file needs enroot; on other nodes, bind
+    // its absolute path to an image.
     Opt::value("container-image", "[REGISTRY#]IMAGE").works("Run in a container of this image or image file"),
+    // The job's user opens `SRC`, which may be relative and is the default for `DST`. `DST` must
+    // not be `/`, be in `/proc`, or hide the job's directory. Join flags with `+`: `ro`, `rw`, and
+    // those that name the default, such as `rbind`, `rprivate` and `x-create=dir`.
     Opt::value("container-mounts", "SRC[:DST[:ro]],...").works("Mount directories and files of the host in the container"),
     Opt::value("container-workdir", "PATH").works("Working directory in the container; default: the image's"),
+    // It stays until the job ends or is requeued. A step without mounts gets those of the latest
+    // step that had any. The suffixes `:auto`, `:create`, `:exec` and `:no_exec` have no effect.
     Opt::value("container-name", "NAME").works("Keep the container for later steps, or enter the one with this name"),
     Opt::value("container-env", "NAME,...").works("Environment variables that take precedence over the image's"),
     Opt::flag("container-mount-home").works("Mount the home directory (default)"),
     Opt::flag("no-container-mount-home").works("Do not mount the home directory"),
+    // The job's user can always add and replace files in the container.
     Opt::flag("container-writable").no_effect(),
+    // This is always the case.
     Opt::flag("no-container-remap-root").no_effect(),
+    // This is always the case.
     Opt::flag("no-container-entrypoint").no_effect(),
+    // The entry point does not run.
     Opt::flag("container-entrypoint-log").no_effect(),
     Opt::flag("container-remap-root").warns("tasks run as the job's user, who can read and replace all files of the image, but does not have user ID 0"),
     Opt::flag("container-readonly").warns("the container is writable, and changes to it are discarded with it"),
@@ -325,10 +338,5 @@ mod tests {
             let (name, _) = option.split_once('=').unwrap();
             assert!(error.message.contains(name), "{option}: {error:?}");
         }
-    }
-
-    #[test]
-    fn the_options_are_documented() {
-        crate::getopt::assert_documented("Containers", OPTIONS);
     }
 }

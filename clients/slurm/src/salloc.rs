@@ -22,8 +22,11 @@ use crate::{container, output, values};
 #[rustfmt::skip]
 const OPTIONS: &[Opt] = &[
     Opt::optional("immediate", "SECONDS").short('I').env(&["IMMEDIATE"]).works("Give up if the job has not started after this time; default 1"),
+    // Without this option, `salloc` only prints a message.
     Opt::optional("kill-command", "SIGNAL").short('K').env(&["KILL_CMD"]).works("Signal the command if the job ends first; default TERM, or HUP for a shell"),
+    // Start steps with `srun --jobid`.
     Opt::flag("no-shell").works("Exit once the job has its nodes, and keep them until scancel or the time limit"),
+    // `salloc` never rings the terminal's bell.
     Opt::flag("no-bell").no_effect(),
     Opt::flag("bell").warns("start the command with printf '\\a'"),
 ];
@@ -209,11 +212,6 @@ async fn supervise(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_options_are_documented() {
-        crate::getopt::assert_documented("salloc", OPTIONS);
-    }
 
     #[test]
     fn signals_have_names_or_numbers() {

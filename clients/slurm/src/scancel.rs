@@ -17,11 +17,15 @@ use crate::{changes, jobs, record, steps, values};
 
 #[rustfmt::skip]
 const OPTIONS: &[Opt] = &[
+    // Write `USR1`, `SIGUSR1` or `10`; `KILL` cancels the job. The exit status is 1 if a named job
+    // is not running, unless `-Q` is given.
     Opt::value("signal", "SIGNAL").short('s').works("Send this signal to the tasks of steps instead of cancelling"),
     Opt::flag("batch").short('b').env(&["BATCH"]).works("Send the signal only to the script"),
     Opt::flag("full").short('f').env(&["FULL"]).works("Send the signal to the script, its children and the tasks"),
     Opt::value("name", "NAME").short('n').aliases(&["jobname"]).env(&["NAME"]).works("Only jobs with this name"),
+    // Without IDs and this option, jobs of other users are included if you may cancel them.
     Opt::value("user", "USER").short('u').env(&["USER"]).works("Only jobs of this user"),
+    // It excludes `--user`.
     Opt::flag("me").works("Only your jobs"),
     Opt::value("state", "STATE").short('t').env(&["STATE"]).works("Only PENDING or RUNNING jobs"),
     Opt::value("partition", "NAME").short('p').env(&["PARTITION"]).works("Only jobs in this partition"),
@@ -30,7 +34,9 @@ const OPTIONS: &[Opt] = &[
     Opt::value("nodelist", "NODES").short('w').works("Only jobs that run on one of these nodes"),
     Opt::flag("quiet").short('Q').works("Do not report jobs that are unknown or not running"),
     Opt::value("clusters", "").short('M').aliases(&["cluster"]).works("Only all, or the name of this installation"),
+    // Every request goes to the schedulers.
     Opt::flag("ctld").no_effect(),
+    // Every request goes to the schedulers.
     Opt::flag("hurry").short('H').no_effect(),
     Opt::flag("verbose").short('v').no_effect(),
     Opt::flag("interactive").short('i').refused("list the jobs with squeue, and name those to cancel"),
@@ -297,11 +303,6 @@ mod tests {
 
     fn request(line: &str) -> Result<Request, Error> {
         Request::of(&COMMAND.read_line(line)?)
-    }
-
-    #[test]
-    fn the_reference_lists_the_options_that_do_not_work() {
-        crate::getopt::assert_documented("scancel", OPTIONS);
     }
 
     #[test]

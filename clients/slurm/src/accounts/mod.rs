@@ -25,8 +25,10 @@ const LAYOUT: &[Opt] = &[
 const SACCTMGR_OPTIONS: &[Opt] = &[
     Opt::flag("noheader").short('n').works("Omit the header"),
     Opt::flag("associations").short('s').works("One row for each of the user's accounts"),
+    // The command changes nothing.
     Opt::flag("immediate").short('i').no_effect(),
     Opt::flag("quiet").short('Q').no_effect(),
+    // The command changes nothing.
     Opt::flag("readonly").short('r').no_effect(),
     Opt::flag("verbose").short('v').no_effect(),
     Opt::optional("json", "VERSION").refused("use --parsable2"),
@@ -46,7 +48,9 @@ const SSHARE_OPTIONS: &[Opt] = &[
     Opt::value("format", "FIELDS").short('o').works("Columns, such as Account%30,RawShares"),
     Opt::value("accounts", "NAMES").short('A').works("Only these accounts"),
     Opt::value("users", "NAME").short('u').works("Your own name"),
+    // Only your own rows are listed.
     Opt::flag("Users").short('U').no_effect(),
+    // Only your own rows are listed.
     Opt::value("clusters", "NAMES").short('M').no_effect(),
     Opt::flag("verbose").short('v').no_effect(),
     Opt::flag("all").short('a').refused("`trainyard usage` reports the usage of all users"),
@@ -467,8 +471,6 @@ mod tests {
         ] {
             assert!(words(line).contains("`trainyard "), "{line}");
         }
-        crate::getopt::assert_documented("sacctmgr", SACCTMGR_OPTIONS);
-        crate::getopt::assert_documented("sshare", SSHARE_OPTIONS);
     }
 
     #[test]

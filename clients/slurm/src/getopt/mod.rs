@@ -1,5 +1,5 @@
 //! Parses command lines as GNU getopt does, from a table of options. The same table generates
-//! `--help`.
+//! `--help`, and with the comments above its rows, the reference (`tests/manual/slurm.py`).
 //!
 //! clap cannot replace it: Slurm takes values that start with `-`, accepts a value for an optional
 //! argument only when it is attached, also in a cluster such as `-lK1`, and needs the options in
@@ -98,7 +98,7 @@ impl Opt {
         self.with(Support::Works, text)
     }
 
-    /// Accepted silently. The manual must list it.
+    /// Accepted silently.
     pub(crate) const fn no_effect(self) -> Opt {
         self.with(Support::NoEffect, "")
     }
@@ -483,42 +483,6 @@ fn long_names<'a>(options: impl IntoIterator<Item = &'a Opt>) -> Vec<String> {
         .into_iter()
         .map(|option| format!("--{}", option.name))
         .collect()
-}
-
-/// Asserts that the section `## heading` of the reference lists exactly the options that do not
-/// work, in table rows whose first cell has the long names and whose second cell is `No effect`,
-/// `Warning` or `Refused`.
-#[cfg(test)]
-pub(crate) fn assert_documented(heading: &str, options: &[Opt]) {
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../docs/reference/slurm-commands.md"
-    );
-    let page = std::fs::read_to_string(path).unwrap();
-    let mut sections = page.split("\n## ");
-    let section = sections
-        .find(|section| section.lines().next().unwrap().replace('`', "") == heading)
-        .unwrap();
-    for (support, word) in [
-        (Support::NoEffect, "No effect"),
-        (Support::Warns, "Warning"),
-        (Support::Refused, "Refused"),
-    ] {
-        let rows = section
-            .lines()
-            .map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());
-        let cells = rows
-            .filter(|cells| cells.get(2) == Some(&word))
-            .map(|cells| cells[1]);
-        let names = cells.flat_map(|cell| cell.split('`'));
-        let mut listed: Vec<_> = names
-            .filter(|name| name.starts_with("--") && !name.contains('='))
-            .collect();
-        let mut wanted = long_names(options.iter().filter(|option| option.support == support));
-        listed.sort_unstable();
-        wanted.sort_unstable();
-        assert_eq!(listed, wanted, "the rows \"{word}\" under \"{heading}\"");
-    }
 }
 
 #[cfg(test)]

@@ -308,9 +308,4 @@ mod tests {
         );
         assert_eq!(shown("quota: reached"), "quota: reached");
     }
-
-    #[test]
-    fn the_reference_lists_the_options_that_do_not_work() {
-        crate::getopt::assert_documented("Job options", super::OPTIONS);
-    }
 }

@@ -28,21 +28,28 @@ const LONG_FIELDS: &str = "JobID,JobIDRaw,JobName,Partition,MaxRSS,NTasks,AllocC
 
 #[rustfmt::skip]
 const OPTIONS: &[Opt] = &[
+    // It can be repeated. An unknown ID gives no row.
     Opt::value("jobs", "IDS").short('j').works("Only these jobs or steps, of any user and age"),
     Opt::value("user", "USERS").short('u').aliases(&["uid"]).works("The jobs of these users. Default: yours"),
+    // This is the default for root.
     Opt::flag("allusers").short('a').works("The jobs of all users"),
     Opt::value("name", "NAMES").works("Only jobs with these names"),
     Opt::value("partition", "NAMES").short('r').works("Only jobs in these partitions"),
     Opt::value("account", "NAMES").short('A').aliases(&["accounts"]).works("Only jobs of these accounts"),
     Opt::value("qos", "NAMES").short('q').works("Only jobs with these QOS names"),
     Opt::value("nodelist", "NODES").short('N').works("Only jobs that ran on these nodes"),
+    // With `-S` or `-E`, jobs that were in them during the period. Unlike in Slurm, it does not
+    // change the period.
     Opt::value("state", "STATES").short('s').works("Only jobs in these states"),
+    // Times are local: `2031-05-17[T08:30[:00]]`, `05/17[/31][-08:30]`, `0517`, `08:30`, `today`,
+    // `noon` or `now-2days`.
     Opt::value("starttime", "TIME").short('S').works("Start of the period. Default: midnight"),
     Opt::value("endtime", "TIME").short('E').works("End of the period. Default: now"),
     Opt::flag("truncate").short('T').works("Limit start and end times to the period"),
     Opt::flag("allocations").short('X').works("Omit steps"),
     Opt::flag("duplicates").short('D').works("Also list the earlier runs of requeued jobs"),
     Opt::flag("array").works("One row for each queued job of an array"),
+    // Names are case-insensitive, and `ALL` selects every field. `State%-20` aligns left.
     Opt::value("format", "FIELDS").short('o').aliases(&["fields"]).env(&["FORMAT"]).works("Columns, such as JobID,State%20"),
     Opt::flag("helpformat").short('e').works("List the fields"),
     Opt::flag("brief").short('b').works("Only ID, state and exit code"),
@@ -53,10 +60,13 @@ const OPTIONS: &[Opt] = &[
     Opt::value("delimiter", "TEXT").works("Use this text instead of |"),
     Opt::flag("noconvert").works("Show requested memory in MiB, and measured memory in bytes"),
     Opt::value("units", "K|M|G|T|P").works("Show memory in this unit"),
+    // An installation is one Slurm cluster.
     Opt::value("clusters", "NAMES").short('M').no_effect(),
+    // An installation is one Slurm cluster.
     Opt::flag("allclusters").short('L').no_effect(),
     Opt::flag("local").no_effect(),
     Opt::flag("federation").no_effect(),
+    // File names are always expanded.
     Opt::flag("expand-patterns").no_effect(),
     Opt::flag("verbose").short('v').no_effect(),
     Opt::value("group", "GROUPS").short('g').aliases(&["gid"]).refused("select jobs with --user or --account"),
@@ -379,7 +389,6 @@ mod tests {
             let error = query(line).unwrap_err();
             assert!(error.message.contains(wanted), "{error:?}");
         }
-        crate::getopt::assert_documented("sacct", OPTIONS);
     }
 
     #[test]

@@ -99,11 +99,3 @@ async fn measured(site: &Site, job: &JobSummary) -> Result<JobSummary, Error> {
     });
     Ok(job)
 }
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_options_are_documented() {
-        crate::getopt::assert_documented("sstat", super::OPTIONS);
-    }
-}

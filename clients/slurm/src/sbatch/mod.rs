@@ -26,15 +26,23 @@ use crate::{container, jobs, output};
 #[rustfmt::skip]
 const OPTIONS: &[Opt] = &[
     Opt::value("wrap", "COMMAND").works("Run a command line with /bin/sh instead of a script"),
+    // At most 10,000 indexes. With `%N`, at most N jobs run at a time.
     Opt::value("array", "INDEXES[%LIMIT]").short('a').env(&["ARRAY_INX"]).works("Submit an array, such as 0-9, 1,5,7 or 1-99:2%4"),
     Opt::flag("parsable").works("Print only the job ID"),
+    // For an array, that is the highest status. It is 1 if the job failed in another way than by
+    // its script. Waiting continues while the schedulers are unavailable.
     Opt::flag("wait").short('W').env(&["WAIT"]).works("Wait for the job, and exit with its status"),
+    // No start time is estimated.
     Opt::flag("test-only").works("Check the job without submitting it"),
+    // It runs again after a lost node, preemption or `scontrol requeue`, and up to three times
+    // after its cluster's stall timeout.
     Opt::flag("requeue").env(&["REQUEUE"]).works("Let the job be requeued, also after a stall (default)"),
     Opt::flag("no-requeue").env(&["NO_REQUEUE"]).works("Never requeue the job"),
     Opt::value("export-file", "PATH|FD").works("Take the environment from a file of NUL-separated NAME=VALUE"),
+    // Its value has no effect.
     Opt::optional("get-user-env", "").env(&["GET_USER_ENV"]).works("Add the environment variables to those of a login"),
     Opt::flag("ignore-pbs").env(&["IGNORE_PBS"]).works("Do not warn about #PBS and #BSUB directives"),
+    // `no` causes a warning.
     Opt::value("kill-on-invalid-dep", "yes").works("Cancel the job if its dependency can never be met (always the case)"),
     Opt::value("batch", "").warns("the script runs on the job's first node; use --constraint"),
 ];

@@ -47,11 +47,6 @@ fn size(spec: &JobSpec) -> ([u32; 5], i64) {
 }
 
 #[test]
-fn the_reference_lists_the_options_that_do_not_work() {
-    crate::getopt::assert_documented("sbatch", OPTIONS);
-}
-
-#[test]
 fn directives_end_at_the_first_command() {
     let lines = "#SBATCH -t 1; ;  # note;#SBATCH\t-t2 -H;##SBATCH -t3;# SBATCH -t4; #SBATCH -t5;#SBATCH;#SBATCHED -t6;true;#SBATCH -t7";
     let parsed = directives(lines).unwrap();

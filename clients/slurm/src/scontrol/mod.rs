@@ -16,8 +16,10 @@ use crate::{job_control, output, show_job};
 #[rustfmt::skip]
 const OPTIONS: &[Opt] = &[
     Opt::flag("oneliner").short('o').works("One line for each record"),
+    // There is one site, and nothing is hidden.
     Opt::flag("all").short('a').no_effect(),
     Opt::value("clusters", "NAME").short('M').works("Only all, or the name of this installation"),
+    // It also adds `JOB_GRES`, but no `CPU_IDs`.
     Opt::flag("details").short('d').works("Add the GPUs of each node to show job"),
     Opt::flag("federation").no_effect(),
     Opt::flag("future").short('F').no_effect(),
@@ -231,6 +233,5 @@ mod tests {
                 .message
                 .contains("trainyard node reboot")
         );
-        crate::getopt::assert_documented("scontrol", OPTIONS);
     }
 }

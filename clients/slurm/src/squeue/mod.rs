@@ -28,7 +28,10 @@ const STEP_FORMAT: &str = "%.15i %.8j %.9P %.8u %.9M %N";
 
 #[rustfmt::skip]
 const OPTIONS: &[Opt] = &[
+    // Write `10042`, `10042_3` or `10042_[1-3]`. The ID of an array means all its jobs. For a
+    // single job that is unknown or ended over five minutes ago, the exit status is 1.
     Opt::value("jobs", "IDS").short('j').works("Only these jobs"),
+    // Names or UIDs. Your login name always means you, and your jobs are shown under it.
     Opt::value("user", "USERS").short('u').aliases(&["users"]).env(&["USERS"]).works("Only the jobs of these users"),
     Opt::flag("me").works("Only your jobs"),
     Opt::value("name", "NAMES").short('n').env(&["NAMES"]).works("Only jobs with these names"),
@@ -36,19 +39,28 @@ const OPTIONS: &[Opt] = &[
     Opt::value("account", "NAMES").short('A').aliases(&["accounts"]).env(&["ACCOUNT"]).works("Only jobs of these accounts"),
     Opt::value("qos", "NAMES").short('q').env(&["QOS"]).works("Only jobs with these QOS names"),
     Opt::value("nodelist", "NODES").short('w').aliases(&["nodes"]).works("Only jobs on these nodes"),
+    // `all` includes the jobs that ended in the last five minutes.
     Opt::value("states", "STATES").short('t').env(&["STATES"]).works("Only jobs in these states, or `all`"),
     Opt::optional("steps", "IDS").short('s').works("List running steps instead of jobs"),
+    // It is `N/A` if it depends on a job without a time limit, or is over a year away.
     Opt::flag("start").works("List queued jobs with their expected start"),
+    // Default: queued jobs that are alike share a row, such as `10042_[2-9%4]`.
     Opt::flag("array").short('r').env(&["ARRAY"]).works("One row for each job of an array"),
     Opt::flag("long").short('l').works("More columns"),
+    // `%8j` pads on the right and `%.8j` on the left; longer values are cut. `%all` prints every
+    // letter.
     Opt::value("format", "FORMAT").short('o').env(&["FORMAT"]).works("Columns by letter, such as \"%.10i %j\""),
+    // Each is `NAME[:[.][WIDTH][SUFFIX]]`. Default width: 20.
     Opt::value("Format", "FIELDS").short('O').env(&["FORMAT2"]).works("Columns by name, such as JobID:10,Name"),
+    // Default: `P,t,-Q`.
     Opt::value("sort", "LETTERS").short('S').env(&["SORT"]).works("Order of the rows, such as u,-M"),
     Opt::flag("noheader").short('h').works("Omit the header"),
     Opt::flag("noconvert").works("Show memory in MiB"),
     Opt::value("iterate", "SECONDS").short('i').works("Repeat at this interval"),
+    // Roles decide which jobs you see.
     Opt::flag("all").short('a').no_effect(),
     Opt::flag("hide").no_effect(),
+    // An installation is one Slurm cluster.
     Opt::value("clusters", "NAMES").short('M').no_effect(),
     Opt::flag("local").no_effect(),
     Opt::flag("federation").no_effect(),
@@ -394,7 +406,6 @@ mod tests {
             let error = query(words, None).unwrap_err();
             assert!(error.message.contains(wanted), "{error:?}");
         }
-        crate::getopt::assert_documented("squeue", OPTIONS);
     }
 
     #[test]

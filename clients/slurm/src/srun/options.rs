@@ -23,15 +23,22 @@ const AROUND_TASK: &str = "start the task with a script that runs that program";
 const OPTIONS: &[Opt] = &[
     Opt::value("jobid", "JOB").works("Start a step in this running job"),
     Opt::optional("immediate", "SECONDS").short('I').works("Give up if the job or step has not started after this time; default 1"),
+    // Refused in a job.
     Opt::flag("test-only").works("Check the request, and run nothing"),
     Opt::value("relative", "N").short('r').works("Start the step at this node of the job, counted from 0"),
+    // They get SIGTERM, and SIGKILL after 30 seconds.
     Opt::optional("kill-on-bad-exit", "0|1").short('K').works("Terminate all tasks when one fails"),
+    // They get SIGTERM, and SIGKILL after 5 seconds.
     Opt::value("wait", "SECONDS").short('W').works("Terminate all tasks this long after the first has exited; 0 means never"),
     Opt::flag("label").short('l').works("Start each line of output with the task's rank"),
+    // Otherwise only progress bars and lines of more than 1 MiB are passed on in parts. Programs
+    // still buffer their own output; use `python -u`.
     Opt::flag("unbuffered").short('u').works("Pass output on at once, without waiting for the end of a line"),
     Opt::optional("overlap", "force").works("Share CPUs, memory and GPUs with other steps, and never wait"),
     Opt::flag("exact").works("Wait until the step's CPUs are free; in a job, --exclusive does the same"),
+    // It also turns off `--gpu-bind`. The daemons that `mpirun` starts always have it.
     Opt::flag("external-launcher").works("Same as --overlap --mpi=none"),
+    // The output of other ranks is discarded.
     Opt::flag("pty").works("Run rank 0 in a terminal"),
     Opt::flag("disable-status").short('X').aliases(&["quit-on-interrupt"]).works("Send the first Ctrl-C to the tasks"),
     Opt::flag("verbose").short('v').works("Print where the step runs"),
@@ -40,13 +47,18 @@ const OPTIONS: &[Opt] = &[
 
     Opt::value("accel-bind", "").no_effect(),
     Opt::optional("auto-resume", "").no_effect(),
+    // They only modify `--bcast`.
     Opt::value("bcast-exclude", "").no_effect(),
+    // They only modify `--bcast`.
     Opt::optional("compress", "").no_effect(),
+    // Tasks can always run on all of the job's CPUs.
     Opt::flag("interactive").no_effect(),
     Opt::value("msg-timeout", "").no_effect(),
+    // They only modify `--bcast`.
     Opt::optional("send-libs", "").no_effect(),
     Opt::value("slurmd-debug", "").no_effect(),
     Opt::value("threads", "").short('T').no_effect(),
+    // Tasks can always run on all of the job's CPUs.
     Opt::flag("whole").no_effect(),
 
     Opt::flag("preserve-env").short('E').warns("SLURM_NTASKS and SLURM_NNODES always describe the step"),
@@ -243,10 +255,5 @@ mod tests {
             ..Rules::default()
         };
         assert_eq!(read("-K --wait 60"), wanted);
-    }
-
-    #[test]
-    fn the_options_are_documented() {
-        crate::getopt::assert_documented("srun", OPTIONS);
     }
 }

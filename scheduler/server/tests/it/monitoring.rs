@@ -184,12 +184,12 @@ async fn rules_and_metrics_pass_promtool() {
     let file = folder.path().join("metrics");
     fs::write(&file, page.split_once("\r\n\r\n").unwrap().1).unwrap();
     check(&["check", "metrics"], Some(&file)).await;
-    let manual = fs::read_to_string(shipped("../../docs/reference/metrics.md")).unwrap();
+    let manual = fs::read_to_string(shipped("../../docs/reference/generated/metrics.md")).unwrap();
     let metrics = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     for metric in metrics.filter_map(|line| line.split(' ').next()) {
         assert!(
             manual.contains(&format!("`{metric}`")),
-            "docs/reference/metrics.md lacks {metric}"
+            "docs/reference/generated/metrics.md lacks {metric}"
         );
     }
     // Each alert leads to a part of the page that there is.

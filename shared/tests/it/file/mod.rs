@@ -6,7 +6,6 @@ mod generated;
 mod mistakes;
 mod originals;
 mod pages;
-mod reference;
 mod resources;
 mod syntax;
 mod warnings;

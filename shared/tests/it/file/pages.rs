@@ -1,6 +1,5 @@
-//! The documentation leads somewhere: links, paths of files and job files in it are right.
+//! The paths, modules and job files in the manual are right. `tests/manual` checks its links.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -67,63 +66,6 @@ fn parts(page: &str) -> (String, Vec<(&str, String)>) {
         open ^= line.starts_with("```");
     }
     (text, blocks)
-}
-
-/// The anchors of a page's headings, as GitHub makes them.
-fn anchors(page: &str) -> BTreeSet<String> {
-    let (text, _) = parts(page);
-    let titles = text.lines().filter(|line| line.starts_with('#'));
-    let anchor = |title: &str| {
-        let title = title.trim_start_matches('#').trim().to_lowercase();
-        let kept = title
-            .chars()
-            .filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-        kept.map(|c| if c == ' ' { '-' } else { c }).collect()
-    };
-    titles.map(anchor).collect()
-}
-
-#[test]
-fn every_link_leads_to_a_page_and_a_heading() {
-    let mut wrong = Vec::new();
-    for (path, page) in pages() {
-        let (text, _) = parts(&page);
-        let targets = text.split("](").skip(1);
-        for target in targets.filter_map(|rest| rest.split(')').next()) {
-            if target.contains("://") {
-                continue;
-            }
-            let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-            let led = match file {
-                "" => path.clone(),
-                file => path.parent().unwrap().join(file),
-            };
-            let is_there = match anchor {
-                "" => led.exists(),
-                anchor => {
-                    fs::read_to_string(&led).is_ok_and(|page| anchors(&page).contains(anchor))
-                }
-            };
-            if !is_there {
-                wrong.push(format!("{}: {target}", path.display()));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-#[test]
-fn every_page_is_in_the_index() {
-    let docs = repository().join("docs");
-    let index = fs::read_to_string(docs.join("README.md")).unwrap();
-    let mut missing = Vec::new();
-    for path in markdown_files(&docs) {
-        let page = path.strip_prefix(&docs).unwrap().display().to_string();
-        if page != "README.md" && !index.contains(&format!("]({page})")) {
-            missing.push(page);
-        }
-    }
-    assert!(missing.is_empty(), "not in docs/README.md: {missing:?}");
 }
 
 #[test]

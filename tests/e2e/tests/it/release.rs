@@ -52,6 +52,10 @@ fn nightly_a_release_has_checksums_licences_and_every_file_that_it_links_to() {
         assert!(licences.contains("\ntokio 1.") && licences.contains("Tokio Contributors"));
     }
 
+    shell(&format!(
+        r#"! "$(dirname '{RELEASE}')/book" --check-tools || ls root/usr/share/doc/trainyard/html/searchindex*.js"#
+    ));
+
     let absolute = shell(
         "grep -rhoE 'file:/+usr/[^ #]+' root/usr/lib/systemd root/usr/share/doc/trainyard/deploy",
     );

@@ -36,6 +36,7 @@ use crate::auth::audit;
 use crate::context::{CONSISTENCY_METADATA, Context, current_request};
 use crate::pki::certificates;
 use crate::rpc::backpressure::Permit;
+use crate::rpc::backpressure::RequestClass;
 use crate::rpc::connections::{Caller, Owner};
 use crate::rpc::methods::{AnsweredBy, Callers, Method};
 use crate::rpc::status;
@@ -54,7 +55,8 @@ const NO_CREDENTIALS: &str =
     "this request has neither a client certificate nor an API token (authorization: Bearer ty_...)";
 /// How long a request waits for a leader to be elected.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
-/// How long to wait for a response after the leader has lost its leadership.
+/// How long a leader that loses its leadership has for a response. It counts from the request, so a
+/// frozen leader has used it up when the election starts.
 const DEPOSED_WAIT: Duration = Duration::from_millis(500);
 
 /// The name of the client behind a direct or forwarded request; empty for a scheduler's own
@@ -450,6 +452,10 @@ impl Router {
                 request.headers_mut().insert(CERTIFIED, role);
             }
         }
+        let mut since = tokio::time::Instant::now();
+        // Such a request may itself change the leader, and is answered only afterwards.
+        let changes_members =
+            Method::of(request.uri().path()).demand == Some(RequestClass::Administration);
         let answer = async {
             let ready = channel.ready().await?;
             let text = format!("the connection to the leader at {address} broke; retry");
@@ -460,7 +466,10 @@ impl Router {
         let deposed = async {
             // An error means that replication has stopped here; the answer may still come.
             let _ = log.wait_for(|s| s.leader != Some(leader)).await;
-            tokio::time::sleep(DEPOSED_WAIT).await;
+            if changes_members {
+                since = tokio::time::Instant::now();
+            }
+            tokio::time::sleep_until(since + DEPOSED_WAIT).await;
         };
         tokio::select! {
             answer = answer => answer.unwrap_or_else(|error| {

@@ -22,6 +22,8 @@ pub(super) struct Attempts<'a> {
     turn: Duration,
     /// Whether a request that may have been applied is sent again.
     repeatable: bool,
+    /// See [`Attempts::expired`].
+    may_leave: bool,
     /// Whether a failed attempt may have been applied.
     pub(super) maybe_done: bool,
 }
@@ -48,6 +50,7 @@ impl<'a> Attempts<'a> {
             deadline,
             turn,
             repeatable,
+            may_leave: repeatable,
             maybe_done: false,
             id: uuid::Uuid::new_v4().to_string(),
         }
@@ -81,12 +84,26 @@ impl<'a> Attempts<'a> {
         })
     }
 
+    /// Completes when the attempt should be given up. A call leaves a frozen scheduler only once,
+    /// because a large request on a slow link also delays the health check.
+    pub(super) fn expired<'b>(
+        &'b mut self,
+        attempt: &'b Attempt,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send + 'b>> {
+        Box::pin(async move {
+            tokio::select! {
+                () = tokio::time::sleep_until(attempt.deadline) => {}
+                () = self.servers.frozen(&attempt.connection), if self.may_leave => self.may_leave = false,
+            }
+        })
+    }
+
     async fn record(&mut self, (attempt, status): Failed) -> Failure {
         let address = &attempt.connection.address;
         self.maybe_done |= status.is_none();
         let failure = match status {
             Some(status) => Failure::of_call(address, status),
-            None if attempt.deadline < self.deadline => Failure::slow(address),
+            None if Instant::now() < self.deadline => Failure::slow(address),
             None => return Failure::silent(address),
         };
         self.maybe_done |= failure.may_be_done();

@@ -7,11 +7,12 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
+use trainyard_shared::rpc::reason;
 
 use super::config::{ConfigFile, check_address};
 use super::config_error::ConfigError;
 use super::credentials::{Calls, Credentials};
-use super::failure::{Failure, Kind, chain};
+use super::failure::{Failure, Kind, chain, has_reason};
 use crate::rpc::coalesce::connector;
 use crate::rpc::http2;
 
@@ -158,6 +159,35 @@ impl Servers {
         }
     }
 
+    /// Completes if the scheduler of a pending call is frozen or its host is down: it does not even
+    /// answer a health check, while another scheduler accepts a connection. A call that is merely
+    /// slow is never given up.
+    pub(super) async fn frozen(&self, connection: &Connection) {
+        tokio::time::sleep(STAGGER).await;
+        let count = self.endpoints.len();
+        let other_responds = async {
+            tokio::time::sleep(STAGGER).await;
+            for step in 1..count {
+                if connect(&self.endpoints[(connection.index + step) % count])
+                    .await
+                    .is_ok()
+                {
+                    return true;
+                }
+            }
+            false
+        };
+        let is_frozen = count > 1
+            && tokio::select! {
+                biased;
+                () = check_health(connection.channel.clone()) => false,
+                responds = other_responds => responds,
+            };
+        if !is_frozen {
+            std::future::pending().await
+        }
+    }
+
     /// The new endpoint of the only scheduler, if its address in the configuration has changed.
     fn moved(&self) -> Option<Endpoint> {
         let [old] = self.addresses.as_slice() else {
@@ -171,7 +201,12 @@ impl Servers {
 
     /// Records a failed call: drops a broken connection, and prefers the next scheduler.
     pub(super) async fn report(&self, connection: &Connection, failure: &Failure) {
-        if !failure.may_repeat() || failure.is_busy() {
+        // A scheduler that has noticed the change of leader will know the new one, and the next
+        // scheduler may be the old one.
+        if !failure.may_repeat()
+            || failure.is_busy()
+            || has_reason(&failure.status, reason::LEADERSHIP_LOST)
+        {
             return;
         }
         if let (Kind::Expired, Credentials::Agent(credential)) = (failure.kind, &self.credentials) {
@@ -188,6 +223,16 @@ impl Servers {
         if state.preferred == index {
             state.preferred = (index + 1) % self.endpoints.len();
         }
+    }
+}
+
+/// Waits for any response, even an error.
+async fn check_health(channel: Calls) {
+    let mut grpc = tonic::client::Grpc::new(channel);
+    if grpc.ready().await.is_ok() {
+        let path = http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/Check");
+        let codec = tonic_prost::ProstCodec::<(), ()>::default();
+        let _ = grpc.unary(tonic::Request::new(()), path, codec).await;
     }
 }
 

@@ -59,7 +59,6 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use tokio::time::timeout_at;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 use trainyard_proto::v1::{Job, StreamLogsRequest, StreamLogsResponse, WatchEvent, WatchRequest};
@@ -300,14 +299,18 @@ impl Client {
                 Err(status) => return (Err(status), attempts.maybe_done),
             };
             let connection = &attempt.connection;
-            let result = timeout_at(attempt.deadline, call(connection.channel.clone())).await;
+            let result = tokio::select! {
+                biased;
+                result = call(connection.channel.clone()) => Some(result),
+                () = attempts.expired(&attempt) => None,
+            };
             failed = match result {
-                Ok(Ok(response)) => {
+                Some(Ok(response)) => {
                     self.record_server_info(&connection.address, response.metadata());
                     return (Ok(response.into_inner()), attempts.maybe_done);
                 }
-                Ok(Err(status)) => Some((attempt, Some(status))),
-                Err(_) => Some((attempt, None)),
+                Some(Err(status)) => Some((attempt, Some(status))),
+                None => Some((attempt, None)),
             };
         }
     }

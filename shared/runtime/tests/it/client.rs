@@ -194,6 +194,41 @@ async fn a_silent_scheduler_is_abandoned_after_its_turn() {
 }
 
 #[tokio::test]
+async fn a_frozen_scheduler_is_left_before_the_keep_alive_fails() {
+    let authority = authority();
+    let scripts = [Script::default(), Script::default()];
+    let mut relays = Vec::new();
+    for script in &scripts {
+        relays.push(Relay::new(member(&authority, script).await, Vec::new()).await);
+    }
+    let servers = [relays[0].address, relays[1].address];
+    let client = client(&authority, &servers, Duration::from_millis(3_500));
+    list(&client).await.unwrap();
+    let used = usize::from(scripts[1].calls.load(Ordering::SeqCst) > 0);
+    relays[used].frozen.store(usize::MAX, Ordering::SeqCst);
+    list(&client).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_slow_call_is_not_sent_to_another_scheduler() {
+    let authority = authority();
+    let slow = Script {
+        silent: true,
+        ..Script::default()
+    };
+    let servers = [
+        member(&authority, &slow).await,
+        member(&authority, &slow).await,
+    ];
+    let client = client(&authority, &servers, Duration::from_secs(2));
+    assert_eq!(
+        list(&client).await.unwrap_err().code(),
+        Code::DeadlineExceeded
+    );
+    assert_eq!(slow.calls.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
 async fn scheduler_addresses_are_learnt_only_if_they_include_the_one_in_use() {
     let authority = authority();
     let scheduler = Script::default();

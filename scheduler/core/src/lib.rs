@@ -52,7 +52,7 @@ pub use leader::node_tests;
 pub use leader::reboots;
 pub use leader::repairs;
 pub use leader::witnesses;
-pub use leader::{clocks, deadlines, fence, identity, load, power, remarks, sessions};
+pub use leader::{clocks, deadlines, fence, identity, load, power, remarks, sessions, unstarted};
 pub use leader::{stacks, stalls};
 pub use model::goodput;
 pub use model::levels;

@@ -183,6 +183,7 @@ impl State {
             }
             Kind::MarkNodesFenced(c) => self.mark_nodes_fenced(context, c),
             Kind::SetWitnesses(c) => self.set_witnesses(context, c),
+            Kind::AbandonStarts(c) => self.abandon_starts(context, c),
             Kind::MarkNodesUnconfirmed(c) => self.mark_nodes_unconfirmed(context, c),
             Kind::StartRecovery(c) => self.start_recovery(context, c),
             Kind::CreateSubscription(c) => self.create_subscription(context, c),

@@ -21,4 +21,5 @@ pub mod repairs;
 pub mod sessions;
 pub mod stacks;
 pub mod stalls;
+pub mod unstarted;
 pub mod witnesses;

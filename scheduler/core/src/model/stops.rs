@@ -1,12 +1,14 @@
 //! Stops an attempt for a cause outside its nodes: a cancellation, a time limit, a preemption or a
 //! requeue. [`super::attempt`] handles what the nodes report.
 
-use trainyard_proto::v1::{Attempt, AttemptOutcome, AttemptPhase, BatchAiError};
+use trainyard_proto::v1::{
+    Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, BatchAiError, Job,
+};
 use trainyard_shared::job::accessors::detail;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::{NodeRelease, Preemption, ReleaseCause, TerminateCause};
 
-use crate::model::attempt::{advance, node_lost, ran_too_long, stop, unsaved};
+use crate::model::attempt::{advance, mark_lost, node_lost, phase_of, ran_too_long, stop, unsaved};
 use crate::model::job::workspace_of;
 use crate::model::levels::Level;
 use crate::model::replay::wording;
@@ -48,6 +50,45 @@ pub(crate) fn shut_down(attempt: &mut Attempt, node: &str) -> bool {
         advance(attempt);
     }
     stops
+}
+
+/// Whether no process of the job can run on this node, whatever the node does: the attempt was
+/// never told to RUN, and no job preparation is under way there.
+pub(crate) fn is_unstarted_on(job: &Job, node: &str) -> bool {
+    let prepares = job.spec.iter().any(|spec| spec.job_preparation.is_some());
+    let unstarted = job
+        .attempts
+        .last()
+        .filter(|last| last.phase() == AttemptPhase::Prepare || was_abandoned(last));
+    let mut parts = unstarted.into_iter().flat_map(|attempt| &attempt.nodes);
+    parts.any(|part| {
+        part.node == node && (!prepares || phase_of(part) == AttemptNodePhase::Prepared)
+    })
+}
+
+/// Stops an attempt without waiting for this silent node; see [`is_unstarted_on`].
+pub(crate) fn abandon(attempt: &mut Attempt, node: &str) {
+    if attempt.phase() == AttemptPhase::Prepare {
+        let mut error = node_lost(node);
+        error.message =
+            format!("{node} stopped responding before the job started; the job is queued again.");
+        error.details.push(detail("started", "false"));
+        stop(attempt, AttemptOutcome::NodeLost, None, vec![error]);
+    }
+    attempt
+        .nodes
+        .iter_mut()
+        .filter(|part| part.node == node)
+        .for_each(mark_lost);
+    advance(attempt);
+}
+
+pub(crate) fn was_abandoned(attempt: &Attempt) -> bool {
+    let mut losses = attempt
+        .errors
+        .iter()
+        .filter(|error| error.code == ErrorCode::NodeLost);
+    losses.any(|error| error.details.contains(&detail("started", "false")))
 }
 
 /// Fails a running attempt for a reason that the leader found.

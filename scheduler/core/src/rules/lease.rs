@@ -255,6 +255,11 @@ impl LeaseTable {
         }
     }
 
+    /// Whether the node has missed [`SILENT_BEATS`] heartbeats in this term.
+    pub(crate) fn has_missed_heartbeats(&self, node: &str, now_ms: u64) -> bool {
+        self.silent_for_ms(node, now_ms) >= self.times.silent_ms()
+    }
+
     /// Milliseconds since the node was heard, or since this leader started if that was later.
     pub(crate) fn silent_for_ms(&self, node: &str, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.heard_at(node))

@@ -1,5 +1,5 @@
-//! What the leader does about silent hosts before their leases expire: it chooses witnesses, and
-//! runs the fence command.
+//! What the leader does about silent hosts before their leases expire: it chooses witnesses,
+//! abandons unstarted attempts, and runs the fence command.
 
 use trainyard_core::levels::Feature;
 use trainyard_core::{State, witnesses};
@@ -62,7 +62,10 @@ impl Duties {
             }));
         }
         let (leases, now_ms) = (self.table.leases(), desk.now_ms);
-        desk.state(|state| witnesses::next_command(state, leases, &[], now_ms))
+        desk.state(|state| {
+            witnesses::next_command(state, leases, &[], now_ms)
+                .or_else(|| trainyard_core::unstarted::next_command(state, leases, now_ms))
+        })
     }
 
     fn fence(&mut self, desk: &mut Desk<'_>, member: u64) {

@@ -7,6 +7,7 @@ use trainyard_shared::job::accessors::{forbids_requeue, has_ended};
 
 use crate::apply::context::{Context, set_state};
 use crate::model::job::is_node_test;
+use crate::model::stops::was_abandoned;
 use crate::model::{attempt, cause, restarts, retry};
 use crate::state::State;
 
@@ -57,10 +58,10 @@ impl State {
 
 /// A job that loses its nodes is queued at once. Any other waits for the end of its attempt.
 fn follow_attempt(job: &mut Job, context: &Context) {
-    let is_last = job.spec.as_ref().is_some_and(forbids_requeue);
     let Some(last) = job.attempts.last() else {
         return;
     };
+    let is_last = job.spec.as_ref().is_some_and(forbids_requeue) && !was_abandoned(last);
     let state = match last.outcome() {
         AttemptOutcome::NodeLost | AttemptOutcome::Preempted if !is_last && !is_node_test(job) => {
             ExecutionState::Queued

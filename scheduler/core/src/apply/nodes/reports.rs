@@ -183,6 +183,29 @@ impl State {
         Ok(reply)
     }
 
+    pub(in crate::apply) fn abandon_starts(
+        &mut self,
+        context: &mut Context,
+        command: &MarkNodesLost,
+    ) -> Applied {
+        for silent in &command.nodes {
+            let epoch = self.nodes.get(&silent.node).map(|node| node.session_epoch);
+            for name in self.jobs_on(&silent.node) {
+                if epoch == Some(silent.session_epoch)
+                    && self
+                        .jobs
+                        .open(&name)
+                        .is_some_and(|job| stops::is_unstarted_on(job, &silent.node))
+                    && let Some(attempt) = self.jobs.attempt_mut(&name)
+                {
+                    stops::abandon(attempt, &silent.node);
+                    self.job_changed(context, &name);
+                }
+            }
+        }
+        Ok(Reply::None)
+    }
+
     /// All ranks get their stop signal together, so that they can save a checkpoint.
     fn stop_for_shutdown(&mut self, context: &mut Context, node: &str) {
         for name in self.jobs_on(node) {

@@ -194,4 +194,6 @@ impl Feature {
     pub const SPARED_JOBS: Self = Self(20);
     /// A reboot does not wait for attempts whose killed processes do not exit.
     pub const STUCK_PROCESSES: Self = Self(20);
+    /// An attempt that has not started does not wait for the lease of a silent node.
+    pub const ABANDONED_STARTS: Self = Self(20);
 }

@@ -77,6 +77,7 @@ pub(super) fn feature_of(kind: &Kind) -> Option<Feature> {
         Kind::SuspendUser(_) | Kind::ResumeUser(_) => Feature::CREDENTIALS,
         Kind::SummarizeNotifications(_) => Feature::NOTIFICATION_SUMMARIES,
         Kind::PauseSite(_) | Kind::ResumeSite(_) => Feature::PAUSES,
+        Kind::AbandonStarts(_) => Feature::ABANDONED_STARTS,
         Kind::DropScripts(_) => Feature::SLURM_RETRIES,
         Kind::AdvanceRepair(_) => Feature::REPAIRS,
         Kind::SetWitnesses(_) | Kind::MarkNodesUnconfirmed(_) => Feature::WITNESSES,

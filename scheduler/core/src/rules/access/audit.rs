@@ -309,6 +309,7 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
         | Kind::MarkNodesFenced(_)
         | Kind::SetWitnesses(_)
         | Kind::MarkNodesUnconfirmed(_)
+        | Kind::AbandonStarts(_)
         | Kind::StartRecovery(_)
         | Kind::EndRecovery(_)
         | Kind::SettleNotification(_)

@@ -343,6 +343,7 @@ impl Chaos {
                 hello: Some(self.hello(s)),
             }),
             50..68 => self.report(s)?,
+            68 if c % 2 == 1 => Kind::AbandonStarts(self.lost(a, b)?),
             69 if c % 4 == 1 => Kind::MarkNodesUnconfirmed(self.lost(a, b)?),
             69 if c % 8 == 3 => crate::witnesses::random(&self.state, a, b),
             69 if c.is_multiple_of(2) => Kind::MarkNodesFenced(self.lost(a, b)?),

@@ -12,6 +12,7 @@ mod deadlines;
 mod deletions;
 mod fence;
 mod first_tokens;
+mod heartbeats;
 pub(crate) mod history;
 mod housekeeping;
 mod leases;
@@ -27,7 +28,6 @@ mod retention;
 mod retry;
 mod site_settings;
 mod stalls;
-mod witnesses;
 
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
         boxed(placement::run(context(), leadership())),
         boxed(leases::run(context(), leadership())),
         boxed(confirm::run(context(), leadership())),
-        boxed(witnesses::run(context(), leadership())),
+        boxed(heartbeats::run(context(), leadership())),
         boxed(levels::run(context())),
         boxed(site_settings::run(context(), leadership())),
         boxed(recovery::run(context(), leadership())),

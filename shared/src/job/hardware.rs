@@ -6,7 +6,6 @@ use std::ops::RangeInclusive;
 
 use trainyard_proto::v1::{Gpu, JobSpec, Node, WithheldGpu};
 
-use super::architecture::Architecture;
 use super::gpu_sharing::{WantedGpus, divided};
 use crate::names::host_list::{number, range};
 use crate::names::last_segment;
@@ -37,7 +36,7 @@ pub fn least_gpu_memory_gb(spec: &JobSpec) -> u32 {
 /// Whether a job may have hardware requirements. Much cheaper than [`Requirements::of`].
 #[must_use]
 pub fn is_selective(spec: &JobSpec) -> bool {
-    spec.node_selector.is_some() || least_gpu_memory_gb(spec) > 0
+    spec.node_selector.is_some() || least_gpu_memory_gb(spec) > 0 || spec.segment > 1
 }
 
 /// Whether an older agent would run the job without its files or its environment.
@@ -87,8 +86,6 @@ pub enum Requirement<'a> {
     ContextAgent,
     /// No GPU of the node is out of service.
     AllGpus,
-    /// The node has the architecture of the job's other nodes.
-    Architecture(Architecture),
 }
 
 impl Requirement<'_> {
@@ -115,7 +112,6 @@ impl Requirement<'_> {
             Self::Among(patterns) => patterns.iter().any(|it| it.matches(&node.name)),
             Self::SlurmAgent => inventory.is_some_and(|it| it.runs_slurm_jobs),
             Self::ContextAgent => inventory.is_some_and(|agent| agent.unpacks_contexts),
-            Self::Architecture(wanted) => Architecture::of(node) == *wanted,
             Self::AllGpus => lacking_gpus(node).next().is_none(),
         }
     }
@@ -132,7 +128,6 @@ impl Requirement<'_> {
             Self::Among(_) => "nodeSelector.nodes",
             Self::SlurmAgent => "slurmSettings",
             Self::ContextAgent => "context",
-            Self::Architecture(_) => "nodeCount",
             Self::AllGpus => "resourcesPerNode.gpus",
         }
     }
@@ -144,10 +139,6 @@ impl fmt::Display for Requirement<'_> {
         match self {
             Self::GpuModel(models) => write!(f, "GPU model {}", models.join(" or ")),
             Self::GpuMemory(least) => write!(f, "at least {least} GB of GPU memory"),
-            Self::Architecture(wanted) => write!(
-                f,
-                "the architecture {wanted} (a job never mixes architectures)"
-            ),
             Self::AllGpus => f.write_str("all GPUs in service"),
             Self::UsableGpus(wanted) => match wanted.count {
                 Some(count @ 2..) => write!(
@@ -205,13 +196,6 @@ impl<'a> Requirements<'a> {
         all.extend(needs_context_agent(spec).then_some(Requirement::ContextAgent));
         all.extend(takes_whole_nodes(spec).then_some(Requirement::AllGpus));
         Self(all, WantedGpus::of(spec))
-    }
-
-    /// Adds the architecture that has been chosen for a gang, if any.
-    #[must_use]
-    pub fn on(mut self, architecture: Option<Architecture>) -> Self {
-        self.0.extend(architecture.map(Requirement::Architecture));
-        self
     }
 
     /// Whether the node meets all of them.

@@ -15,6 +15,7 @@ const MAX_ENTRY_BYTES: usize = 256;
 
 pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
     clusters(c, spec);
+    segment(c, spec);
     let mut needs_gpus = hardware::least_gpu_memory_gb(spec) > 0;
     if let Some(selector) = &spec.node_selector {
         needs_gpus |= !selector.gpu_models.is_empty();
@@ -26,6 +27,28 @@ pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
             "resourcesPerNode.gpus",
             "must be at least 1 for a job that requests a GPU model or GPU memory",
         );
+    }
+}
+
+fn segment(c: &mut Checker, spec: &JobSpec) {
+    let size = spec.segment.max(1);
+    let mut counts = spec
+        .shapes
+        .iter()
+        .map(|shape| shape.node_count)
+        .chain([spec.node_count.max(1)]);
+    if let Some(count) = counts.find(|count| count % size != 0) {
+        c.wrong(
+            "segment",
+            format!("{size} does not divide the number of nodes, {count}; change one of them"),
+        );
+    } else if size > 1
+        && spec
+            .torchrun_settings
+            .iter()
+            .any(|torchrun| torchrun.min_nodes > 0)
+    {
+        c.wrong("segment", "cannot be kept by an elastic job, which loses and gains single nodes; remove it or minNodes");
     }
 }
 

@@ -108,6 +108,7 @@ fn plan_behind(jobs: u32) -> Result<Duration> {
     site.add_experiment("e")?;
     for number in 0..=jobs {
         site.submit(&Wanted {
+            segment: 0,
             number,
             experiment: "e",
             user: "bench",

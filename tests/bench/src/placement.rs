@@ -51,6 +51,9 @@ pub(crate) struct PlacementArgs {
     /// Other cluster sizes to measure, in nodes, comma-separated
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "100,1000,5000,20000", value_parser = clap::value_parser!(u32).range(1..=50_000))]
     curve: Vec<u32>,
+    /// Put the nodes into racks of 18, and require one rack for a tenth of the gangs
+    #[arg(long)]
+    segments: bool,
     /// The cluster's policy
     #[arg(long, value_name = "NAME", value_enum, default_value = "default")]
     policy: Policy,
@@ -85,6 +88,7 @@ pub(crate) fn run(args: &PlacementArgs) -> Result<Value> {
     report["gpus_per_node"] = args.gpus_per_node.into();
     report["pending"] = args.pending.into();
     report["running"] = args.running.into();
+    report["segments"] = args.segments.into();
     report["policy"] = args.policy.name().into();
     report["curve"] = curve.into();
     Ok(report)
@@ -117,9 +121,10 @@ fn measure(args: &PlacementArgs) -> Result<Measured> {
     let mut random = fastrand::Rng::with_seed(args.seed);
     eprintln!("{} nodes", args.nodes);
     let empty = resident()?;
-    let mut site = Site::new(
+    let mut site = Site::in_racks(
         args.nodes,
         args.gpus_per_node,
+        if args.segments { 18 } else { 0 },
         args.policy.settings(),
         BEGIN_MS,
     )?;
@@ -131,7 +136,7 @@ fn measure(args: &PlacementArgs) -> Result<Measured> {
         args.gpus_per_node,
     );
     for gpus in sizes {
-        submit(&mut site, &mut next, 1, gpus, &mut random)?;
+        submit(args, &mut site, &mut next, 1, gpus, &mut random)?;
     }
     eprintln!("{} nodes: {next} jobs start", args.nodes);
     let begun = Instant::now();
@@ -141,7 +146,7 @@ fn measure(args: &PlacementArgs) -> Result<Measured> {
     let before_jobs = resident()?;
     for _ in 0..args.pending {
         let (nodes, gpus) = size(args, &mut random);
-        submit(&mut site, &mut next, nodes, gpus, &mut random)?;
+        submit(args, &mut site, &mut next, nodes, gpus, &mut random)?;
     }
     let with_jobs = resident()?;
     site.plan()?;
@@ -175,7 +180,7 @@ fn measure(args: &PlacementArgs) -> Result<Measured> {
             site.exit(running.swap_remove(random.usize(..running.len())))?;
         } else {
             let (nodes, gpus) = size(args, &mut random);
-            submit(&mut site, &mut next, nodes, gpus, &mut random)?;
+            submit(args, &mut site, &mut next, nodes, gpus, &mut random)?;
         }
         running.extend(started(&site.settle()?));
         site.plan()?;
@@ -200,6 +205,7 @@ fn started(happened: &[Happened]) -> Vec<u32> {
 }
 
 fn submit(
+    args: &PlacementArgs,
     site: &mut Site,
     next: &mut u32,
     nodes: u32,
@@ -217,6 +223,11 @@ fn submit(
     }
     site.submit(&Wanted {
         number: *next,
+        segment: if args.segments && next.is_multiple_of(10) {
+            nodes
+        } else {
+            0
+        },
         experiment: &experiment,
         user: &format!("u{user}"),
         nodes,
@@ -290,6 +301,7 @@ mod tests {
     #[test]
     fn a_small_cluster_is_measured() {
         let args = PlacementArgs {
+            segments: true,
             nodes: 10,
             gpus_per_node: 8,
             pending: 100,

@@ -43,6 +43,8 @@ pub(crate) struct Wanted<'a> {
     pub(crate) user: &'a str,
     /// Nodes of the gang.
     pub(crate) nodes: u32,
+    /// `JobSpec.segment`.
+    pub(crate) segment: u32,
     /// GPUs of each of them.
     pub(crate) gpus_per_node: u32,
     /// `maxWallClockTime` in seconds.
@@ -127,6 +129,17 @@ impl Site {
         policy: Option<SchedulingPolicy>,
         now_ms: u64,
     ) -> Result<Self> {
+        Self::in_racks(nodes, gpus_per_node, 0, policy, now_ms)
+    }
+
+    /// The same in racks of `rack_size` nodes, or with 0 without a topology.
+    pub(crate) fn in_racks(
+        nodes: u32,
+        gpus_per_node: u32,
+        rack_size: u32,
+        policy: Option<SchedulingPolicy>,
+        now_ms: u64,
+    ) -> Result<Self> {
         let mut site = Self {
             now_ms,
             ..Self::default()
@@ -163,14 +176,14 @@ impl Site {
             ..CreateCluster::default()
         }))?;
         for number in 0..nodes {
-            site.register(number, gpus_per_node)?;
+            site.register(number, gpus_per_node, number.checked_div(rack_size))?;
         }
         site.plan()?;
         site.settle()?;
         Ok(site)
     }
 
-    fn register(&mut self, number: u32, gpus: u32) -> Result<()> {
+    fn register(&mut self, number: u32, gpus: u32, rack: Option<u32>) -> Result<()> {
         let node = format!("n{number:05}");
         let hello = Hello {
             agent_address: format!("{node}:7000"),
@@ -180,6 +193,9 @@ impl Site {
             inventory: Some(Inventory {
                 address: node.clone(),
                 cpus: 64,
+                topology: rack
+                    .map(|rack| format!("rack{rack:04}"))
+                    .unwrap_or_default(),
                 gpus: (0..gpus)
                     .map(|index| Gpu {
                         index,
@@ -231,6 +247,7 @@ impl Site {
             uid: wanted.number.to_string(),
             user: wanted.user.into(),
             spec: Some(JobSpec {
+                segment: wanted.segment,
                 resources_per_node: Some(ResourcesPerNode {
                     gpus: Some(wanted.gpus_per_node),
                     ..Default::default()
@@ -445,6 +462,7 @@ mod tests {
 
     fn wanted(number: u32, nodes: u32) -> Wanted<'static> {
         Wanted {
+            segment: 0,
             number,
             experiment: "e",
             user: "u",

@@ -38,6 +38,7 @@ class CommonOptions(TypedDict, total=False):
     experiment: str | None
     cluster: Names | None
     nodes: int | None
+    segment: int | None
     gpus: int | str | None
     cpus: int | None
     memory: float | str | None
@@ -109,6 +110,7 @@ class RunOptions(CommandOptions, JobOptions, total=False):
 
 KEYS = {
     "nodes": "node_count",
+    "segment": "segment",
     "cpus": "resources_per_node.cpus",
     "begin": "constraints.begin_time",
     "priority": "scheduling_priority",

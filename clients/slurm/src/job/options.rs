@@ -73,6 +73,7 @@ pub(crate) struct JobOptions {
     /// Minimum and maximum.
     pub(crate) nodes: Option<(u32, u32)>,
     pub(crate) use_min_nodes: bool,
+    pub(crate) segment: Option<u32>,
     pub(crate) tasks: Option<u32>,
     pub(crate) tasks_per_node: Option<u32>,
     pub(crate) tasks_per_gpu: Option<u32>,
@@ -161,6 +162,7 @@ impl JobOptions {
             propagate: parse(get("propagate"), Propagate::parse)?,
             nodes: parse(get("nodes"), values::node_range)?,
             use_min_nodes: all.has("use-min-nodes"),
+            segment: count("segment")?,
             tasks: count("ntasks")?,
             tasks_per_node: count("ntasks-per-node")?,
             tasks_per_gpu: count("ntasks-per-gpu")?,

@@ -168,7 +168,8 @@ impl Shape {
         self.nodes.saturating_mul(self.gpus)
     }
 
-    /// `None` if the limits for each node do not allow so few nodes.
+    /// `None` if the limits for each node do not allow so few nodes, or a segment would be
+    /// incomplete.
     fn on(options: &JobOptions, nodes: u32, target: &Target) -> Option<Shape> {
         let hardware = &target.shapes;
         let stated_gpus = count(options.gres.as_ref()).max(count(options.gpus_per_node.as_ref()));
@@ -180,7 +181,10 @@ impl Shape {
         let tasks = fixed_tasks(options).unwrap_or(per_node.saturating_mul(nodes));
         let tasks_here = tasks.div_ceil(nodes).max(1);
         let most_tasks = options.tasks_per_node.unwrap_or(MAX_PROCESSES_PER_NODE);
-        if tasks_here > most_tasks || (1..share_of_gpus).contains(&stated_gpus) {
+        if !nodes.is_multiple_of(options.segment.unwrap_or(1))
+            || tasks_here > most_tasks
+            || (1..share_of_gpus).contains(&stated_gpus)
+        {
             return None;
         }
         let for_tasks = match options.tasks_per_gpu {
@@ -313,6 +317,11 @@ fn node_range(options: &JobOptions, warnings: &mut Vec<String>) -> Result<(u32, 
             "a --nodelist with fewer nodes than --nodes is not supported: list all nodes that the job may use",
         ));
     }
+    if let Some(size) = options.segment.filter(|size| max - max % size < min) {
+        return Err(Error::failure(format!(
+            "--segment={size} does not divide the number of nodes, {min}; change --nodes, --segment or SBATCH_SEGMENT_SIZE"
+        )));
+    }
     if min > MAX_NODES {
         return Err(Error::failure(format!(
             "a job can have at most {MAX_NODES} nodes"
@@ -438,6 +447,7 @@ pub(super) mod tests {
             ("-N2-4 --gres=gpu:1", &[4, 3, 2]),
             ("-N2-4 --exclusive", &[4, 3, 2]),
             ("-N2-4 --use-min-nodes", &[]),
+            ("-N1-3 --segment=2", &[]),
             ("-G4", &[1, 2, 4]),
             ("-N1-8 -G4", &[4, 2, 1]),
             ("-n3 --gpus-per-task=1", &[1, 3, 2]),

@@ -133,6 +133,7 @@ pub(super) fn build(
             task_count: shape.tasks,
         });
     let mut spec = JobSpec {
+        segment: options.segment.filter(|size| *size > 1).unwrap_or(0),
         scheduling_priority: target.priority.into(),
         node_count: shape.nodes,
         slurm_settings: Some(settings.into()),
@@ -214,6 +215,10 @@ fn variables(options: &JobOptions) -> BTreeMap<String, String> {
         (
             "CPUS_PER_GPU",
             options.cpus_per_gpu.map(|count| count.to_string()),
+        ),
+        (
+            "JOB_SEGMENT_SIZE",
+            options.segment.map(|size| size.to_string()),
         ),
         ("MEM_PER_CPU", per_cpu.map(|mib| mib.to_string())),
         ("MEM_PER_GPU", per_gpu.map(|mib| mib.to_string())),

@@ -38,6 +38,7 @@ pub(crate) const OPTIONS: &[Opt] = &[
     // With a range such as `2-4` or `-4`, the job gets as many as are free.
     Opt::value("nodes", "N[-MAX]").short('N').works("Number of nodes"),
     Opt::flag("use-min-nodes").works("Prefer the fewest nodes of a range to the most"),
+    Opt::value("segment", "N").env(&["SEGMENT_SIZE"]).works("Keep each N consecutive nodes in one topology domain"),
     // Default: one on each node.
     Opt::value("ntasks", "N").short('n').works("Number of tasks"),
     Opt::value("ntasks-per-node", "N").aliases(&["tasks-per-node"]).works("Tasks on each node"),
@@ -125,7 +126,6 @@ pub(crate) const OPTIONS: &[Opt] = &[
     Opt::value("power", "").warns(NO_FREQUENCY),
     Opt::flag("contiguous").warns(OWN_PLACEMENT),
     Opt::value("switches", "").warns(OWN_PLACEMENT),
-    Opt::value("segment", "").warns(OWN_PLACEMENT),
     Opt::flag("consolidate-segments").warns(OWN_PLACEMENT),
     Opt::flag("spread-segments").warns(OWN_PLACEMENT),
     Opt::flag("spread-job").warns("the job gets the fewest nodes that fit; use --nodes"),

@@ -7,7 +7,6 @@ use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptPhase, ExecutionInfo, ExecutionState, Job, JobSpec,
     NodeDeallocationOption, PowerState, ResourceId,
 };
-use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::hardware::Requirements;
 use trainyard_shared::job::shapes;
 use trainyard_store::v1::{
@@ -289,7 +288,7 @@ impl State {
             && is_startable(job)
             && self.is_admitted(context, job, gpus_of(start), admission)
             && distinct.len() == start.nodes.len()
-            && !self.mixes_architectures(distinct.iter().copied())
+            && self.is_gang(spec, start.nodes.iter().map(|part| &*part.node))
             && u32::try_from(start.nodes.len())
                 .is_ok_and(|n| (capacity::fewest_nodes(spec)..=spec.node_count).contains(&n))
             && start
@@ -336,9 +335,10 @@ impl State {
                 && attempt.number == replacement.attempt
                 && replaceable(attempt).any(|lost| lost.node == replacement.lost)
                 && may_take(attempt, &replacement.lost, &part.node)
-                && self
-                    .architecture_of(attempt)
-                    .is_none_or(|own| self.nodes.get(&part.node).map(Architecture::of) == Some(own))
+                && attempt
+                    .nodes
+                    .first()
+                    .is_none_or(|first| self.is_gang(spec, [&*first.node, &part.node]))
                 && self.part_fits(context, job, spec, cluster_of(job), part)
         });
         let (true, Some(part)) = (fits, &replacement.node) else {

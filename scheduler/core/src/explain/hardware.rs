@@ -8,7 +8,6 @@ use trainyard_proto::v1::{
     blocker::Reason,
 };
 use trainyard_shared::job::accessors::clusters;
-use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing::{self, WantedGpus};
 use trainyard_shared::job::hardware::{self, NodePattern, Requirement, Requirements};
 use trainyard_shared::job::sweep;
@@ -17,6 +16,7 @@ use trainyard_shared::text::plural;
 use trainyard_shared::validate::FieldViolation;
 
 use crate::explain::phrases::amount;
+use crate::model::architecture::Architecture;
 use crate::model::capacity::{self, Part};
 use crate::model::job::workspace_of;
 use crate::model::levels::Feature;
@@ -66,7 +66,10 @@ impl State {
         if is_slurm {
             // As in Slurm, the job is refused only if no node suits it. It may wait for more nodes,
             // or for upgraded agents.
-            (member.node_count, member.slurm_settings) = (1, None);
+            member.slurm_settings = None;
+            if spec.segment < 2 {
+                member.node_count = 1;
+            }
             let too_large = self.too_large_for_all(workspace, &named, &member);
             if too_large.is_some() || !has_requirements {
                 return too_large;
@@ -249,9 +252,15 @@ impl State {
             let name = last_segment(&cluster.name);
             offers.push(match (nodes.is_empty(), selection.most_nodes(spec)) {
                 (true, _) => format!("cluster {name} has no nodes"),
-                (false, 0) => format!("cluster {name} has none (its nodes: {})", kinds(&nodes)),
+                (false, 0) => format!(
+                    "cluster {name} has none (its nodes: {})",
+                    kinds(&nodes, spec)
+                ),
                 (false, most) => {
-                    format!("cluster {name} has {most} (its nodes: {})", kinds(&nodes))
+                    format!(
+                        "cluster {name} has {most} (its nodes: {})",
+                        kinds(&nodes, spec)
+                    )
                 }
             });
             all.extend(nodes);
@@ -262,7 +271,9 @@ impl State {
             needed.0.retain(|it| !matches!(it, Requirement::AllGpus));
         }
         let field = needed.0.first().map_or(
-            if hardware::is_selective(spec) {
+            if spec.segment > 1 {
+                "segment"
+            } else if hardware::is_selective(spec) {
                 "nodeSelector"
             } else {
                 "nodeCount"
@@ -280,8 +291,11 @@ impl State {
         let is_mixed = Architecture::are_mixed(all.iter().copied().map(Architecture::of));
         let nodes = match capacity::fewest_nodes(spec) {
             1 => "a node".to_owned(),
-            nodes if is_mixed => format!("{nodes} nodes of one architecture"),
-            nodes => format!("{nodes} nodes"),
+            nodes if is_mixed => format!(
+                "{} of one architecture",
+                super::phrases::nodes(nodes, spec.segment)
+            ),
+            nodes => super::phrases::nodes(nodes, spec.segment),
         };
         let with = if needs.is_empty() { "" } else { " with " };
         let (needs, offers) = (needs.join(" and "), offers.join(", and "));
@@ -331,7 +345,7 @@ fn selectors(spec: &JobSpec, sweep: Option<&ParameterSweep>) -> Vec<Option<Box<N
 }
 
 /// The hardware of nodes in a few words: `2 with 4 × Tesla T4 of 16 GB; labels: ib`.
-fn kinds(nodes: &[&Node]) -> String {
+fn kinds(nodes: &[&Node], spec: &JobSpec) -> String {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     let mut labels = BTreeSet::new();
     let is_mixed = Architecture::are_mixed(nodes.iter().copied().map(Architecture::of));
@@ -358,6 +372,12 @@ fn kinds(nodes: &[&Node]) -> String {
         };
         if is_mixed {
             kind = format!("{kind} on {}", Architecture::of(node));
+        }
+        if spec.segment > 1 {
+            kind += &match inventory.topology.as_str() {
+                "" => " without `topology` in agent.toml".to_owned(),
+                domain => format!(" in {domain}"),
+            };
         }
         *kinds.entry(kind).or_default() += 1;
     }

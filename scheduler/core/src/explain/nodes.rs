@@ -12,7 +12,7 @@ use trainyard_shared::job::hardware::{Requirement, Requirements};
 use super::blocker;
 use crate::explain::hardware;
 use crate::explain::phrases::count;
-use crate::model::capacity::{self, Part};
+use crate::model::capacity::{self, Part, Shape};
 use crate::model::job::workspace_of;
 use crate::placement::queue::position::QueuePosition;
 use crate::rules::{node_reservations, scaling};
@@ -35,12 +35,12 @@ impl State {
         let mut found = NotEnoughNodes {
             wanted,
             free: look.free,
+            segment: spec.segment,
             ..NotEnoughNodes::default()
         };
         let mut reasons = BTreeSet::new();
-        let mut staying = 0;
-        let (requirements, mut unsuitable) =
-            (Requirements::of(spec).on(look.architecture), Vec::new());
+        let (mut staying, mut with_room, mut in_service) = (0, 0_u32, Vec::new());
+        let (requirements, mut unsuitable) = (Requirements::of(spec), Vec::new());
         for node in nodes_of(self, &cluster.name) {
             if node.leaving {
                 found.leaving += 1;
@@ -67,21 +67,26 @@ impl State {
                     found.too_small += 1
                 }
                 (NodeState::Ready, None) => {
+                    in_service.extend((!look.avoided.contains(&node.name)).then_some(node));
                     let free = look.room.get(&node.name).copied().unwrap_or_default();
                     if part.is_in(free) {
                         found.avoided += u32::from(look.avoided.contains(&node.name));
+                        with_room += 1;
                     } else {
                         count_busy(&mut found, part, free);
                     }
                 }
-                (NodeState::Preparing, _) => found.preparing += 1,
+                (NodeState::Preparing, _) => {
+                    found.preparing += 1;
+                    in_service.push(node);
+                }
                 _ => found.unusable += 1,
             }
         }
+        found.scattered = with_room.saturating_sub(found.free + found.avoided);
+        let in_service = capacity::count(Shape::of(spec).all_usable(in_service).len());
         found.unsuitable = u32::try_from(unsuitable.len()).unwrap_or(u32::MAX);
-        found.unmet = hardware::unmet(spec, &unsuitable)
-            .on(look.architecture)
-            .to_string();
+        found.unmet = hardware::unmet(spec, &unsuitable).to_string();
         // An auto-scaling cluster asks for the rest in the next plan.
         let goal = match scaling::auto(cluster) {
             Some(_) => scaling::ceiling(cluster).min(scaling::goal(cluster).max(wanted)),
@@ -90,7 +95,7 @@ impl State {
         found.missing = goal.saturating_sub(staying);
         reasons.remove("");
         let reasons: Vec<&str> = reasons.into_iter().take(MAX_REASONS).collect();
-        let remedy = self.remedy(&found, look, cluster, &reasons.join("; "));
+        let remedy = self.remedy(&found, in_service, look, cluster, &reasons.join("; "));
         blocker(Reason::NotEnoughNodes(found), remedy)
     }
 
@@ -98,6 +103,7 @@ impl State {
     fn remedy(
         &self,
         found: &NotEnoughNodes,
+        in_service: u32,
         look: &QueuePosition,
         cluster: &Cluster,
         why: &str,
@@ -108,9 +114,8 @@ impl State {
             why
         };
         // Waiting helps only if the nodes that are in service are enough.
-        let in_service = found.free + found.busy + found.preparing;
         let is_short = in_service < found.wanted;
-        let avoiding_matters = found.free + found.avoided >= found.wanted
+        let avoiding_matters = found.free + found.scattered + found.avoided >= found.wanted
             || is_short && in_service + found.avoided >= found.wanted;
         if let Some(node) = look.avoided.first().filter(|_| avoiding_matters) {
             format!(
@@ -139,7 +144,7 @@ impl State {
             && let Some(lacking) = self.gpus_out_of_service(cluster)
         {
             format!("{lacking}; {}", hardware::INCOMPLETE_REMEDY)
-        } else if found.unsuitable > 0 {
+        } else if found.unsuitable + found.scattered > 0 {
             "it starts when the cluster gets more suitable nodes".to_owned()
         } else if found.missing == 0 && found.too_small > 0 {
             "request fewer resources per node, or fewer nodes; `trainyard node list` shows the size of each node".to_owned()
@@ -170,7 +175,12 @@ fn count_busy(found: &mut NotEnoughNodes, part: Part, free: Part) {
 pub(super) fn summary(found: &NotEnoughNodes) -> String {
     let lacking = found.too_few_cpus + found.too_little_memory;
     let unsuitable = format!("without {}", found.unmet);
+    let scattered = match found.segment {
+        0 | 1 => "of another architecture (a job never mixes architectures)",
+        _ => "free but too few in their domain",
+    };
     let counts = [
+        (found.scattered, scattered),
         (found.unsuitable, unsuitable.as_str()),
         (found.busy.saturating_sub(lacking), "busy"),
         (found.too_few_cpus, "with too few free CPUs"),
@@ -192,8 +202,6 @@ pub(super) fn summary(found: &NotEnoughNodes) -> String {
         .map(|(count, what)| format!(", {count} {what}"))
         .collect();
     let free = found.free;
-    match found.wanted {
-        1 => format!("the job needs 1 node: {free} free{counts}"),
-        wanted => format!("the job needs {wanted} nodes: {free} free{counts}"),
-    }
+    let wanted = super::phrases::nodes(found.wanted, found.segment);
+    format!("the job needs {wanted}: {free} free{counts}")
 }

@@ -31,6 +31,15 @@ pub(super) fn memory(spec: &JobSpec) -> (u32, &'static str, u64) {
     }
 }
 
+/// `4 nodes`, with what their segments require.
+pub(super) fn nodes(wanted: u32, segment: u32) -> String {
+    match segment {
+        0 | 1 => count(wanted, "node"),
+        _ if segment == wanted => format!("{wanted} nodes in one topology domain"),
+        _ => format!("{wanted} nodes, each {segment} in one topology domain"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

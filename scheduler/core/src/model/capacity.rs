@@ -323,6 +323,8 @@ pub(crate) struct Shape {
     pub(crate) nodes: u32,
     /// Nodes with which it can start.
     pub(crate) fewest: u32,
+    /// Consecutive nodes that share a topology domain; at least 1.
+    pub(crate) segment: u32,
 }
 
 impl Shape {
@@ -332,6 +334,7 @@ impl Shape {
             part: Part::of(spec),
             nodes: spec.node_count,
             fewest: fewest_nodes(spec),
+            segment: spec.segment.max(1),
         }
     }
 
@@ -339,10 +342,11 @@ impl Shape {
     pub(crate) fn choices(spec: &JobSpec) -> impl Iterator<Item = Self> {
         spec.shapes.iter().map(|shape| {
             let resources = shape.resources_per_node.or(spec.resources_per_node);
-            Self::new(
-                Part::requested(resources.unwrap_or_default()),
-                shape.node_count,
-            )
+            let part = Part::requested(resources.unwrap_or_default());
+            Self {
+                part,
+                ..Self::of(spec).with_nodes(shape.node_count)
+            }
         })
     }
 
@@ -352,6 +356,16 @@ impl Shape {
             part,
             nodes,
             fewest: nodes,
+            segment: 1,
+        }
+    }
+
+    /// The same with exactly so many nodes.
+    pub(crate) fn with_nodes(self, nodes: u32) -> Self {
+        Self {
+            nodes,
+            fewest: nodes,
+            ..self
         }
     }
 

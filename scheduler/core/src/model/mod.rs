@@ -4,11 +4,13 @@
 //! This layer uses no other layer and never sees the state.
 
 pub(crate) mod allocation_periods;
+pub(crate) mod architecture;
 pub(crate) mod attempt;
 pub(crate) mod capacity;
 pub(crate) mod cause;
 pub(crate) mod digest;
 pub(crate) mod file_server;
+pub(crate) mod gang;
 pub mod goodput;
 pub(crate) mod gpu_choice;
 pub(crate) mod iterators;

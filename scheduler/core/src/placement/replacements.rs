@@ -129,7 +129,7 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
         let length = ExpectedRunTime::of(state, job, 0);
         let reserved = TeamNodes::new(state, cluster, now);
         let claimed = claimed(state, cluster);
-        let requirements = Requirements::of(spec).on(state.architecture_of(attempt));
+        let requirements = Requirements::of(spec);
         let gpus = WantedGpus::of(spec);
         let lacking = room.without_usable_gpus(gpus);
         let suits = |node: &str| {
@@ -144,6 +144,10 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
                     && !suspected.contains(&node)
                     && reserved.allows(&job.name, length.limit, node)
                     && suits(node)
+                    && attempt
+                        .nodes
+                        .first()
+                        .is_none_or(|first| state.is_gang(spec, [&*first.node, node]))
                     && !lacking.contains(&node)
                     && !claimed.contains(node)
             };

@@ -6,12 +6,11 @@
 //! agent reports. The result must depend only on the node and the declared classes, so that it can
 //! be resolved again whenever they change.
 
-use trainyard_proto::v1::{Attempt, Cluster, Gpu, ImageReference, Inventory, Node, NodeClass};
-use trainyard_shared::job::architecture::Architecture;
+use trainyard_proto::v1::{Cluster, Gpu, ImageReference, Inventory, JobSpec, Node, NodeClass};
 use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::names::last_segment;
 
-use crate::model::capacity::{self, Part};
+use crate::model::capacity::{self, Part, Shape};
 use crate::state::State;
 
 /// What keeps a node out of a cluster.
@@ -99,21 +98,21 @@ impl State {
         Ok(())
     }
 
-    /// The architecture of a running attempt. No attempt continues without its first node.
-    pub(crate) fn architecture_of(&self, attempt: &Attempt) -> Option<Architecture> {
-        self.nodes
-            .get(&attempt.nodes.first()?.node)
-            .map(Architecture::of)
-    }
-
-    /// Whether these nodes differ in architecture, and so cannot run one attempt.
-    pub(crate) fn mixes_architectures<'a>(&self, nodes: impl Iterator<Item = &'a str>) -> bool {
-        self.indexes.architectures.are_mixed()
-            && Architecture::are_mixed(
-                nodes
-                    .filter_map(|name| self.nodes.get(name))
-                    .map(Architecture::of),
-            )
+    /// Whether a job can use these nodes together, in this order.
+    pub(crate) fn is_gang<'a>(
+        &self,
+        spec: &JobSpec,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> bool {
+        if spec.segment < 2 && !self.indexes.architectures.are_mixed() {
+            return true;
+        }
+        let nodes: Vec<&Node> = names
+            .into_iter()
+            .filter_map(|name| self.nodes.get(name))
+            .collect();
+        let usable = Shape::of(spec).all_usable(nodes.iter().copied().enumerate());
+        usable.iter().map(|(rank, _)| *rank).eq(0..nodes.len())
     }
 
     /// The sizes of all nodes that the cluster may hold, wherever they are now.

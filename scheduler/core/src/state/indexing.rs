@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use trainyard_proto::v1::{ExecutionState, Job, Node, ProvisioningState};
 use trainyard_shared::job::accessors::{all_parts, has_ended};
-use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::job::hardware::{Requirement, lacking_gpus};
 
+use crate::model::architecture::Architecture;
 use crate::model::attempt::{is_cleaned, missing_nodes};
 use crate::model::capacity::Holding;
 use crate::model::file_server::managed;

@@ -10,6 +10,7 @@ use trainyard_proto::v1::*;
 use trainyard_store::v1 as store;
 use trainyard_store::v1::command::Kind;
 
+use crate::hardware::{keeps_segments, set_topology};
 use crate::world::{C, World, job, spec, status};
 
 const NODES: u32 = 4;
@@ -22,6 +23,7 @@ const USERS: [&str; 4] = ["ann", "bob", "cyd", "dan"];
 struct Wish {
     user: String,
     nodes: u32,
+    segment: u32,
     gpus: u32,
     runs: i64,
     limit: Option<i64>,
@@ -33,6 +35,7 @@ impl Wish {
         Self {
             user: user.to_owned(),
             nodes,
+            segment: 0,
             gpus,
             runs,
             limit: limited.then_some(runs * 2),
@@ -76,8 +79,15 @@ struct Site {
 
 impl Site {
     fn new(order: QueueOrder, preempts: bool) -> Self {
+        Self::in_racks(order, preempts, &[])
+    }
+
+    fn in_racks(order: QueueOrder, preempts: bool, racks: &[&str]) -> Self {
         let mut w = World::new(NODES, GPUS);
         w.rise();
+        for (number, rack) in (1..).zip(racks) {
+            set_topology(&mut w, &format!("n{number}"), rack);
+        }
         let policy = SchedulingPolicy {
             order: order.into(),
             half_life: Some(seconds(365 * DAY)),
@@ -134,6 +144,7 @@ impl Site {
                 max_wall_clock_time: wish.limit.map(seconds),
                 ..Default::default()
             })),
+            segment: wish.segment,
             ..spec(wish.nodes)
         };
         self.apply(Kind::CreateJob(store::CreateJob {
@@ -160,6 +171,10 @@ impl Site {
         self.apply(Kind::ApplyPlan(plan.clone()));
         for start in &plan.starts {
             assert!(self.waiting.remove(&start.job).is_some());
+            assert!(keeps_segments(
+                &self.state,
+                &self.state.job(&start.job).unwrap()
+            ));
             let end = self.now + self.wishes[&start.job].runs;
             self.ends.insert(start.job.clone(), end);
         }
@@ -398,16 +413,28 @@ fn a_gang_starts_behind_an_endless_stream_of_jobs_that_overrun_their_estimates()
 #[test]
 fn the_oldest_job_starts_within_the_bound_though_new_users_never_stop_coming() {
     const LONGEST: i64 = 4 * HOUR;
-    for (seed, mut rng, limited) in workloads(4) {
+    for (seed, mut rng, limited) in workloads(8) {
         let orders = [
             QueueOrder::Fairshare,
             QueueOrder::Multifactor,
             QueueOrder::Leastattained,
         ];
-        let mut site = Site::new(orders[rng.usize(..3)], false);
+        let (racks, segment): (&[&str], u32) = match seed {
+            0..8 => (&[], 0),
+            8..12 => (&["a", "b", "a", "b"], 2),
+            _ => (&["a", "a", "b", "a"], 3),
+        };
+        let mut site = Site::in_racks(orders[rng.usize(..3)], false, racks);
         site.submit(Wish::new("ann", NODES, GPUS, LONGEST / 2, limited));
         site.plan();
-        let gang = site.submit(Wish::new("ann", rng.u32(2..=NODES), GPUS, HOUR, limited));
+        let nodes = match segment {
+            0 => rng.u32(2..=NODES),
+            size => size * rng.u32(1..=NODES / size),
+        };
+        let gang = site.submit(Wish {
+            segment,
+            ..Wish::new("ann", nodes, GPUS, HOUR, limited)
+        });
         while let Some(since) = site.waiting.get(&gang).copied() {
             assert!(site.now - since <= DAY + 7 * LONGEST, "seed {seed}");
             while site.waiting.len() < 20 {

@@ -158,6 +158,7 @@ impl Replay<'_> {
             self.site.add_experiment(&job.experiment)?;
         }
         self.site.submit(&Wanted {
+            segment: 0,
             number: number as u32,
             experiment: &job.experiment,
             user: &job.team,

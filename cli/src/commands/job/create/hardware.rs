@@ -23,6 +23,10 @@ pub(crate) struct HardwareArgs {
     /// Never use these nodes, such as gpu07 or 'gpu[01-04]'; adds to the exclusions in the job file
     #[arg(long, value_name = "NODES")]
     exclude: Vec<String>,
+    /// Keep each N consecutive nodes in one topology domain, such as a rack, even if the job must
+    /// wait; N must divide the number of nodes
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    segment: Option<u32>,
 }
 
 impl HardwareArgs {
@@ -37,6 +41,10 @@ impl HardwareArgs {
                 "resourcesPerNode.gpuMemoryGB",
                 format!("--gpu-memory {least}"),
             );
+        }
+        if let Some(size) = self.segment {
+            spec.segment = size;
+            flag("segment", "--segment".to_owned());
         }
         if !self.gpu_model.is_empty() {
             let selector = spec.node_selector.get_or_insert_default();

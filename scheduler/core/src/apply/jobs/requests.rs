@@ -83,6 +83,12 @@ impl State {
                 "has tasks or GPUs that depend on its number of nodes; submit it again",
             ));
         }
+        if request
+            .node_count
+            .is_some_and(|count| count % spec.segment.max(1) != 0)
+        {
+            return Err(refusal("has segments; choose a multiple of their size"));
+        }
         if let Some(list) = &mut request.dependencies {
             if list.singleton
                 && change

@@ -196,4 +196,6 @@ impl Feature {
     pub const STUCK_PROCESSES: Self = Self(20);
     /// An attempt that has not started does not wait for the lease of a silent node.
     pub const ABANDONED_STARTS: Self = Self(20);
+    /// A job can require segments of its nodes to share a topology domain.
+    pub const SEGMENTS: Self = Self(20);
 }

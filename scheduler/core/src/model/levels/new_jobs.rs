@@ -8,9 +8,12 @@ use super::features::Feature;
 use super::replay::new_jobs::{self as released, Rule};
 
 /// Each feature with the test of whether a job uses it, in any order.
-const RULES: &[Rule] = &[(Feature::JOB_CONTEXTS, |spec| {
-    names_storage(spec) || spec.inherit_environment
-})];
+const RULES: &[Rule] = &[
+    (Feature::JOB_CONTEXTS, |spec| {
+        names_storage(spec) || spec.inherit_environment
+    }),
+    (Feature::SEGMENTS, |spec| spec.segment > 0),
+];
 
 pub(super) fn features_of(spec: &JobSpec) -> impl Iterator<Item = Feature> {
     RULES

@@ -8,17 +8,17 @@
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::rc::Rc;
 
 use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeSelector};
-use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::{
     Requirement, Requirements, is_selective, lacking_gpus, least_gpu_memory_gb,
     needs_context_agent, takes_whole_nodes,
 };
 
-use crate::model::capacity::{self, Part, count};
+use crate::model::capacity::{self, Part, Shape, count};
+use crate::model::gang::{Located, worst_first};
 use crate::rules::scaling;
 use crate::state::State;
 use crate::state::index::fleet::{Fleet, FleetNode};
@@ -36,21 +36,16 @@ pub(crate) struct Selection<'a> {
 
 /// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and
 /// whether all GPUs of a node are needed; and whether the job rules out older agents, and whether
-/// it could mix architectures.
+/// it cannot use all nodes together.
 type Need = (u32, Option<u32>, bool, [bool; 2], bool);
-
-/// Numbers of nodes by size and architecture.
-type Sizes = BTreeMap<(Part, Architecture), u32>;
 
 #[derive(Debug, Clone, Default)]
 struct Known {
-    supplies: BTreeMap<Need, HashMap<NodeSelector, Arc<Supply>>>,
+    supplies: BTreeMap<Need, HashMap<NodeSelector, Rc<Supply>>>,
     /// Whether the cluster can have nodes with divided cards.
     has_divided: Option<bool>,
     /// The same for nodes with GPUs that are out of service.
     has_incomplete: Option<bool>,
-    /// Whether it can have nodes of several architectures.
-    is_mixed: Option<bool>,
     count: usize,
 }
 
@@ -61,38 +56,14 @@ pub(crate) struct Supply {
     pub(crate) id: usize,
     /// Places in the fleet of the nodes that do not meet them.
     unsuitable: Vec<usize>,
-    /// Suitable nodes of the cluster, by size.
-    held: Sizes,
-    /// Suitable nodes that it could get, by size.
-    obtainable: Sizes,
-    /// Whether the jobs are gangs, and the cluster can have several architectures.
-    pub(crate) could_mix: bool,
-    vacancies: u32,
-    ceiling: u32,
-}
-
-impl Supply {
-    /// The most nodes with room for such a part that one job can have.
-    pub(crate) fn most(&self, part: Part) -> u32 {
-        if !self.could_mix {
-            return self.most_of(part, None);
-        }
-        let each = Architecture::ALL.map(|architecture| self.most_of(part, Some(architecture)));
-        each.into_iter().max().unwrap_or(0)
-    }
-
-    /// The most nodes with room for such a part that the cluster can have at one time. `None`: of
-    /// any architecture.
-    pub(crate) fn most_of(&self, part: Part, architecture: Option<Architecture>) -> u32 {
-        let large_enough = |sizes: &Sizes| -> u32 {
-            let fitting = sizes.iter().filter(|((size, own), _)| {
-                part.is_within(*size) && architecture.is_none_or(|wanted| wanted == *own)
-            });
-            fitting.map(|(_, nodes)| nodes).sum()
-        };
-        let more = large_enough(&self.obtainable).min(self.vacancies);
-        (large_enough(&self.held) + more).min(self.ceiling)
-    }
+    /// Places in the fleet of the suitable nodes that stay, with their sizes.
+    held: Vec<(usize, Part)>,
+    /// Names of the suitable nodes that the cluster could get, with their sizes.
+    obtainable: Vec<(String, Part)>,
+    /// Whether the jobs cannot use just any suitable nodes together: see `model::gang`.
+    pub(crate) is_constrained: bool,
+    /// The results of [`Selection::most`].
+    most: RefCell<BTreeMap<Shape, u32>>,
 }
 
 impl<'a> Selection<'a> {
@@ -110,14 +81,46 @@ impl<'a> Selection<'a> {
     /// Whether the cluster will never have enough nodes that meet the job's requirements. False for
     /// a job without any.
     pub(crate) fn excludes(&self, spec: Option<&JobSpec>) -> bool {
-        spec.zip(self.supply(spec))
-            .is_some_and(|(spec, it)| it.most(Part::of(spec)) < capacity::fewest_nodes(spec))
+        spec.zip(self.supply(spec)).is_some_and(|(spec, it)| {
+            self.most(&it, Shape::of(spec)) < capacity::fewest_nodes(spec)
+        })
     }
 
-    /// The most nodes for a job with requirements that the cluster can have at one time.
+    /// How many of its nodes a job with requirements can ever have.
     pub(crate) fn most_nodes(&self, spec: &JobSpec) -> u32 {
         self.supply(Some(spec))
-            .map_or(0, |it| it.most(Part::of(spec)))
+            .map_or(0, |it| self.most(&it, Shape::of(spec)))
+    }
+
+    fn most(&self, supply: &Supply, shape: Shape) -> u32 {
+        let shape = shape.with_nodes(shape.nodes);
+        *supply.most.borrow_mut().entry(shape).or_insert_with(|| {
+            let held = supply
+                .held
+                .iter()
+                .filter(|(_, size)| shape.part.is_within(*size));
+            let held = held
+                .filter_map(|(place, _)| Some((false, self.fleet_nodes.get(*place)?.location())));
+            let mut nodes = shape.first_usable(held.clone());
+            if count(nodes.len()) < shape.nodes {
+                let others = supply
+                    .obtainable
+                    .iter()
+                    .filter(|(_, size)| shape.part.is_within(*size));
+                let others = others
+                    .filter_map(|(name, _)| Some((true, self.state.nodes.get(name)?.location())));
+                nodes = shape.cheapest(held.chain(others).collect(), worst_first);
+            }
+            let new = count(nodes.iter().filter(|(is_new, _)| *is_new).count());
+            (count(nodes.len()) - new.saturating_sub(self.vacancies()))
+                .min(scaling::ceiling(self.cluster))
+        })
+    }
+
+    /// The most suitable nodes that the cluster can have at one time, for any number of jobs.
+    pub(crate) fn total(&self, supply: &Supply) -> u32 {
+        let more = count(supply.obtainable.len()).min(self.vacancies());
+        (count(supply.held.len()) + more).min(scaling::ceiling(self.cluster))
     }
 
     /// The nodes of the cluster that do not meet the job's requirements, in order of name.
@@ -136,7 +139,7 @@ impl<'a> Selection<'a> {
     }
 
     /// `None` for a job without requirements.
-    pub(crate) fn supply(&self, spec: Option<&JobSpec>) -> Option<Arc<Supply>> {
+    pub(crate) fn supply(&self, spec: Option<&JobSpec>) -> Option<Rc<Supply>> {
         let (spec, has_divided) = (spec?, self.has_divided());
         let gpus = has_divided.then(|| WantedGpus::of(spec));
         let needs_all = takes_whole_nodes(spec) && self.has_incomplete();
@@ -145,13 +148,14 @@ impl<'a> Selection<'a> {
         let needs_context =
             needs_context_agent(spec) && !self.state.indexes.without_contexts.is_empty();
         let needs_several = gpus.is_some_and(|it| it.is_several());
-        let could_mix = spec.node_count > 1 && self.is_mixed();
+        let is_constrained =
+            spec.segment > 1 || spec.node_count > 1 && self.state.indexes.architectures.are_mixed();
         if !(is_selective(spec)
             || needs_several
             || needs_all
             || needs_slurm
             || needs_context
-            || could_mix)
+            || is_constrained)
         {
             return None;
         }
@@ -163,20 +167,20 @@ impl<'a> Selection<'a> {
             gpus.and_then(|it| it.count),
             needs_all,
             [needs_slurm, needs_context],
-            could_mix,
+            is_constrained,
         );
         let supplies = known.supplies.entry(key).or_default();
         if let Some(supply) = supplies.get(selector) {
-            return Some(Arc::clone(supply));
+            return Some(Rc::clone(supply));
         }
         known.count += 1;
         let mut requirements = Requirements::of(spec);
         (requirements.0).retain(|it| needs_all || !matches!(it, Requirement::AllGpus));
-        let supply = Arc::new(Supply {
-            could_mix,
+        let supply = Rc::new(Supply {
+            is_constrained,
             ..self.evaluate(&requirements, known.count)
         });
-        supplies.insert(selector.clone(), Arc::clone(&supply));
+        supplies.insert(selector.clone(), Rc::clone(&supply));
         Some(supply)
     }
 
@@ -213,21 +217,6 @@ impl<'a> Selection<'a> {
                 .get_or_insert_with(can_have)
     }
 
-    /// Whether the cluster has or could get nodes of several architectures. Having several nodes is
-    /// then a requirement.
-    fn is_mixed(&self) -> bool {
-        let can_have = || {
-            let held = self.fleet_nodes.iter().map(|node| node.architecture);
-            Architecture::are_mixed(held.chain(self.obtainable().map(Architecture::of)))
-        };
-        self.state.indexes.architectures.are_mixed()
-            && *self
-                .known
-                .borrow_mut()
-                .is_mixed
-                .get_or_insert_with(can_have)
-    }
-
     /// The same selection as if all GPUs were repaired.
     pub(crate) fn after_repairs(self) -> Self {
         self.known.borrow_mut().has_incomplete = Some(false);
@@ -251,36 +240,29 @@ impl<'a> Selection<'a> {
     fn evaluate(&self, requirements: &Requirements<'_>, id: usize) -> Supply {
         let mut supply = Supply {
             id,
-            vacancies: self.vacancies(),
-            ceiling: scaling::ceiling(self.cluster),
             ..Supply::default()
         };
+        let suits_all =
+            requirements.0.is_empty() && !self.is_repaired && self.state.indexes.divided.is_empty();
         for (place, fleet_node) in self.fleet_nodes.iter().enumerate() {
+            if suits_all && fleet_node.serves {
+                supply.held.push((place, fleet_node.size));
+                continue;
+            }
             let node = self.state.nodes.get(&*fleet_node.name);
             let node = node.map(|node| self.counted(node));
             match node.filter(|node| requirements.allow(node)) {
                 None => supply.unsuitable.push(place),
                 Some(node) if node.leaving => {}
-                Some(Cow::Owned(node)) => {
-                    *supply
-                        .held
-                        .entry((capacity::size(&node), fleet_node.architecture))
-                        .or_default() += 1
-                }
-                Some(_) => {
-                    *supply
-                        .held
-                        .entry((fleet_node.size, fleet_node.architecture))
-                        .or_default() += 1
-                }
+                Some(Cow::Owned(node)) => supply.held.push((place, capacity::size(&node))),
+                Some(_) => supply.held.push((place, fleet_node.size)),
             }
         }
         let obtainable = self.obtainable().map(|node| self.counted(node));
         for node in obtainable.filter(|node| requirements.allow(node)) {
-            *supply
+            supply
                 .obtainable
-                .entry((capacity::size(&node), Architecture::of(&node)))
-                .or_default() += 1;
+                .push((node.name.clone(), capacity::size(&node)));
         }
         supply
     }

@@ -17,10 +17,9 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, Node, NodeDeallocationOption, PowerState};
-use trainyard_shared::job::architecture::Architecture;
 use trainyard_store::v1::{NodeAssignment, NodeRelease, ReleaseCause};
 
-use crate::model::capacity::{self, count, place};
+use crate::model::capacity::{self, Part, Shape, count, place};
 use crate::model::levels::Feature;
 use crate::placement::pool::reclaim::LentNodes;
 use crate::placement::pool::shares::{Shares, are_shared};
@@ -212,13 +211,13 @@ impl<'a> Pool<'a, '_> {
     /// Drops the nodes that would make the cluster mix architectures, as far as `most` nodes
     /// remain.
     fn prefer_alike(&self, cluster: &Cluster, nodes: &mut Vec<&'a Node>, most: u32) {
-        let held: Vec<&Node> = self.state.staying(&cluster.name).collect();
-        let best = Architecture::best_by(|architecture| {
-            (architecture.count_in(&held), architecture.count_in(nodes))
-        });
-        nodes.sort_by_key(|node| Architecture::of(node) != best);
+        let all = Shape::new(Part::default(), u32::MAX);
+        let mut best = all.all_usable(self.state.staying(&cluster.name));
+        best.extend(all.all_usable(nodes.iter().copied()));
+        let is_alike = |node: &&Node| best.first().is_some_and(|first| all.are_alike(first, node));
+        nodes.sort_by_key(|node| !is_alike(node));
         let choices = if self.is_mapped {
-            best.count_in(nodes)
+            nodes.partition_point(is_alike)
         } else {
             0
         };

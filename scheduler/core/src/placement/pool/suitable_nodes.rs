@@ -4,21 +4,21 @@
 //! The deciding job is the first job with requirements that could get all of its nodes now. If that
 //! job still needs nodes, the cluster takes nodes only for that job. Otherwise it takes nodes for
 //! the first waiting job and for any job that could get all of its nodes. The cluster never takes a
-//! node that it would return, so nodes do not move back and forth. Where nodes differ in
-//! architecture, one architecture is chosen for each gang and treated as one of its requirements.
+//! node that it would return, so nodes do not move back and forth. If a gang cannot use just
+//! any nodes together, nodes are chosen for it and treated as one of its requirements.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeDeallocationOption, PowerState};
-use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::hardware::Requirements;
 use trainyard_store::v1::{NodeRelease, ReleaseCause};
 
 use crate::model::capacity::{self, Part, Shape, count, place};
+use crate::model::gang::{Located, worst_first};
 use crate::model::job::cluster_of;
 use crate::placement::nodes::cluster_size::ClusterSize;
-use crate::placement::nodes::selection::{Selection, Supply};
+use crate::placement::nodes::selection::Selection;
 use crate::placement::pool::targets;
 use crate::rules::admission::Admission;
 use crate::rules::{node_reservations, scaling};
@@ -34,9 +34,47 @@ pub(crate) struct SuitableNodes<'a> {
     state: &'a State,
     cluster: &'a Cluster,
     /// A node must meet one of these sets of requirements. Empty: any node will do.
-    wanted: Vec<Requirements<'a>>,
+    wanted: Vec<Wanted<'a>>,
     /// Nodes that the deciding job lacks and the pool has.
     lacking: u32,
+}
+
+/// The nodes that one job can use.
+#[derive(Debug)]
+struct Wanted<'a> {
+    requirements: Requirements<'a>,
+    shape: Shape,
+    /// The nodes that were chosen for it, in order of name. Empty: any suitable nodes.
+    gang: Vec<&'a Node>,
+    /// Whether those are all alike, so that any such node will do.
+    is_uniform: bool,
+}
+
+impl<'a> Wanted<'a> {
+    fn new(spec: &'a JobSpec, mut gang: Vec<&'a Node>) -> Self {
+        let shape = Shape::of(spec);
+        gang.sort_unstable_by_key(|node| &node.name);
+        Self {
+            requirements: Requirements::of(spec),
+            shape,
+            is_uniform: gang
+                .windows(2)
+                .all(|pair| shape.are_alike(pair[0], pair[1])),
+            gang,
+        }
+    }
+
+    fn allow(&self, node: &Node) -> bool {
+        self.requirements.allow(node)
+            && match self.gang.first() {
+                None => true,
+                Some(first) if self.is_uniform => self.shape.are_alike(first, node),
+                Some(_) => self
+                    .gang
+                    .binary_search_by_key(&&node.name, |own| &own.name)
+                    .is_ok(),
+            }
+    }
 }
 
 impl<'a> SuitableNodes<'a> {
@@ -77,8 +115,7 @@ impl<'a> SuitableNodes<'a> {
             .filter(|job| cluster_of(job) == cluster.name)
             .filter_map(|job| Some((job.spec.as_ref()?, Some(job.attempts.last()?))));
         let mut groups = BTreeMap::new();
-        let mut checked = BTreeMap::new();
-        let mut architectures = BTreeMap::new();
+        let mut checked = BTreeSet::new();
         let mut any_node = false;
         // No earlier job with requirements could get all of its nodes now.
         let mut is_first = true;
@@ -87,20 +124,22 @@ impl<'a> SuitableNodes<'a> {
                 any_node = true;
                 continue;
             };
-            let architecture = match running {
-                _ if !supply.could_mix => None,
-                Some(attempt) => state.architecture_of(attempt),
-                None => *architectures
-                    .entry((supply.id, Shape::of(spec)))
-                    .or_insert_with(|| gang_architecture(state, cluster, spec, &supply, now)),
-            };
-            let group = (supply.id, architecture);
-            if groups.contains_key(&group) {
+            let shape = Shape::of(spec);
+            // No attempt continues without its first node.
+            let first = running.and_then(|attempt| Some(&attempt.nodes.first()?.node));
+            let group = (supply.id, supply.is_constrained.then_some((shape, first)));
+            if groups.contains_key(&group) || running.is_none() && !checked.insert((group, shape)) {
                 continue;
             }
+            let nodes = candidates(state, cluster, spec, now);
+            let gang = match first {
+                _ if !supply.is_constrained => Vec::new(),
+                Some(name) => Vec::from_iter(state.nodes.get(name)),
+                None => choose_gang(state, cluster, shape, &nodes),
+            };
+            let wanted = Wanted::new(spec, gang);
             if running.is_none() {
-                let known = checked.entry((group, Shape::of(spec)));
-                match *known.or_insert_with(|| lacking(state, cluster, spec, architecture, now)) {
+                match lacking(&nodes, &wanted) {
                     Some(nodes) if is_first => {
                         (intake.lacking, is_first) = (nodes, false);
                         if nodes > 0 {
@@ -114,16 +153,13 @@ impl<'a> SuitableNodes<'a> {
                     Some(_) => {}
                 }
             }
-            groups.insert(group, spec);
+            groups.insert(group, wanted);
             if intake.lacking > 0 || groups.len() == MAX_GROUPS {
                 break;
             }
         }
         if intake.lacking > 0 || !any_node {
-            intake.wanted = groups
-                .into_iter()
-                .map(|((_, architecture), spec)| Requirements::of(spec).on(architecture))
-                .collect();
+            intake.wanted = groups.into_values().collect();
         }
         intake
     }
@@ -163,86 +199,113 @@ impl<'a> SuitableNodes<'a> {
     }
 }
 
-/// The nodes that suit a job: those of the cluster, and those that it could take from the pool.
-fn candidates<'a>(
+/// Where a node is that a cluster could use, the nearest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    Held,
+    Pool,
+    /// On its way to the pool, or in another cluster that gives nodes back.
+    Others,
+}
+
+/// The nodes that suit a job, among those that its cluster has or could get.
+pub(super) fn candidates<'a>(
     state: &'a State,
     cluster: &'a Cluster,
-    requirements: &'a Requirements<'a>,
-    part: Part,
-    now: &'a Timestamp,
-) -> (
-    impl Iterator<Item = &'a Node>,
-    impl Iterator<Item = &'a Node>,
-) {
-    let suits = move |node: &&Node| {
+    spec: &JobSpec,
+    now: &Timestamp,
+) -> Vec<(Source, &'a Node)> {
+    let (requirements, part) = (Requirements::of(spec), Part::of(spec));
+    let selection = Selection::new(state, cluster);
+    let nodes = state.staying(&cluster.name).chain(selection.obtainable());
+    let suitable = nodes.filter(|node| {
         requirements.allow(node)
             && part.is_within(capacity::size(node))
             && !node_reservations::is_useless(state, cluster, node, now)
-    };
-    let held = state.staying(&cluster.name).filter(suits);
-    let pool = state.indexes.pool.iter();
-    let available = pool
-        .filter_map(move |name| state.nodes.get(name))
-        .filter(move |node| {
+    });
+    let with_source = |node: &'a Node| {
+        if node.cluster.is_empty() {
             let is_off = matches!(node.power_state(), PowerState::Off | PowerState::Waking);
-            (capacity::is_ready(node) || is_off) && suits(node) && state.fit(cluster, node).is_ok()
-        });
-    (held.filter(|node| scaling::is_usable(node)), available)
+            return (capacity::is_ready(node) || is_off).then_some((Source::Pool, node));
+        }
+        let is_held = node.cluster == cluster.name && !node.leaving;
+        scaling::is_usable(node).then_some((
+            if is_held {
+                Source::Held
+            } else {
+                Source::Others
+            },
+            node,
+        ))
+    };
+    suitable.filter_map(with_source).collect()
 }
 
 /// How many more suitable nodes a job needs than the cluster has; `None` if the pool does not have
 /// that many.
-fn lacking(
-    state: &State,
-    cluster: &Cluster,
-    spec: &JobSpec,
-    architecture: Option<Architecture>,
-    now: &Timestamp,
-) -> Option<u32> {
-    let requirements = Requirements::of(spec).on(architecture);
-    let (held, available) = candidates(state, cluster, &requirements, Part::of(spec), now);
-    let lacking = capacity::fewest_nodes(spec).saturating_sub(count(held.count()));
-    (count(available.take(place(lacking)).count()) == lacking).then_some(lacking)
+fn lacking(nodes: &[(Source, &Node)], wanted: &Wanted<'_>) -> Option<u32> {
+    let [held, pool] = [Source::Held, Source::Pool].map(|source| {
+        count(
+            nodes
+                .iter()
+                .filter(|(own, node)| *own == source && wanted.allow(node))
+                .count(),
+        )
+    });
+    let lacking = wanted.shape.fewest.saturating_sub(held);
+    (pool >= lacking).then_some(lacking)
 }
 
-/// The architecture whose nodes the cluster collects for a queued gang; `None`: the gang has enough
-/// free nodes already. Taking a node of the chosen architecture, or returning one of another, must
-/// never change the choice.
-fn gang_architecture(
+/// The nodes that the cluster collects for a queued gang; none if the gang has enough free nodes
+/// already. Taking a chosen node, or returning another, must never change the choice.
+fn choose_gang<'a>(
     state: &State,
     cluster: &Cluster,
-    spec: &JobSpec,
-    supply: &Supply,
-    now: &Timestamp,
-) -> Option<Architecture> {
-    let (requirements, shape) = (Requirements::of(spec), Shape::of(spec));
-    let (held, pool) = candidates(state, cluster, &requirements, shape.part, now);
-    let (held, pool): (Vec<&Node>, Vec<&Node>) = (held.collect(), pool.collect());
-    let mut free = held.clone();
-    free.retain(|node| {
+    shape: Shape,
+    nodes: &[(Source, &'a Node)],
+) -> Vec<&'a Node> {
+    let is_free = |node: &Node| {
         shape
             .part
             .is_in(capacity::free(node, state.indexes.holdings.get(&node.name)).left())
-    });
-    if Architecture::has_alike(free.iter().copied().map(Architecture::of), shape.fewest) {
-        return None;
+    };
+    if shape.fits_on(
+        nodes
+            .iter()
+            .copied()
+            .filter(|(source, node)| *source == Source::Held && is_free(node)),
+    ) {
+        return Vec::new();
     }
     let busy = state
         .staying(&cluster.name)
         .filter(|node| state.is_busy(&node.name));
     let has_room = count(busy.count()).saturating_add(shape.fewest) <= scaling::ceiling(cluster);
-    Some(Architecture::best_by(|architecture| {
-        let [held, free, pool] =
-            [&held, &free, &pool].map(|nodes| count(architecture.count_in(nodes)));
-        let starts_now = has_room && free + pool >= shape.fewest;
-        let is_possible = supply.most_of(shape.part, Some(architecture)) >= shape.fewest;
-        (
-            is_possible,
-            starts_now,
-            (held + pool).min(shape.nodes),
-            held,
-        )
-    }))
+    let costs = nodes.iter().map(|&(source, node)| {
+        let cost = match source {
+            Source::Held if is_free(node) || !has_room => 0,
+            Source::Pool => 1,
+            Source::Held => 2,
+            Source::Others if node.leaving => 3,
+            Source::Others
+                if state
+                    .clusters
+                    .get(&node.cluster)
+                    .is_some_and(scaling::is_low_priority) =>
+            {
+                4
+            }
+            Source::Others => 5 + u8::from(state.is_busy(&node.name)),
+        };
+        (cost, node)
+    });
+    let mut costs: Vec<(u8, &Node)> = costs.collect();
+    costs.sort_unstable_by_key(|(_, node)| (node.location(), &node.name));
+    shape
+        .cheapest(costs, worst_first)
+        .into_iter()
+        .map(|(_, node)| node)
+        .collect()
 }
 
 /// Counts the nodes that auto-scaling wants for each set of requirements, since free GPUs of
@@ -252,7 +315,7 @@ pub(crate) struct Budgets<'a> {
     state: &'a State,
     cluster: &'a Cluster,
     pub(crate) selection: Selection<'a>,
-    groups: BTreeMap<usize, Budget>,
+    groups: BTreeMap<(usize, u32), Budget>,
 }
 
 /// The suitable nodes that are busy or already counted, and what is free of them.
@@ -261,8 +324,6 @@ pub(crate) struct Budget {
     nodes: u32,
     /// The most suitable nodes that the cluster can have.
     most: u32,
-    /// The most of them that one job can have.
-    pub(crate) widest: u32,
     pub(crate) free_gpus: u32,
     pub(crate) free_cpus: u32,
 }
@@ -281,30 +342,33 @@ impl<'a> Budgets<'a> {
     pub(crate) fn of(&mut self, spec: &JobSpec) -> Option<&mut Budget> {
         let supply = self.selection.supply(Some(spec))?;
         let (state, cluster) = (self.state, self.cluster);
-        Some(self.groups.entry(supply.id).or_insert_with(|| {
-            let requirements = Requirements::of(spec);
-            let mut budget = Budget {
-                most: supply.most_of(Part::default(), None),
-                widest: supply.most(Part::default()),
-                ..Budget::default()
-            };
-            let busy = state.staying(&cluster.name);
-            let mut busy: Vec<&Node> = busy
-                .filter(|node| state.is_busy(&node.name) && requirements.allow(node))
-                .collect();
-            if supply.could_mix {
-                // Free GPUs of different architectures do not add up for a gang.
-                let common = Architecture::best_by(|architecture| architecture.count_in(&busy));
-                busy.retain(|node| Architecture::of(node) == common);
-            }
-            for node in busy {
-                let free = capacity::free(node, state.indexes.holdings.get(&node.name)).left();
-                budget.nodes += 1;
-                budget.free_gpus = budget.free_gpus.saturating_add(free.gpus);
-                budget.free_cpus = budget.free_cpus.saturating_add(free.cpus);
-            }
-            budget
-        }))
+        Some(
+            self.groups
+                .entry((supply.id, spec.segment))
+                .or_insert_with(|| {
+                    let requirements = Requirements::of(spec);
+                    let mut budget = Budget {
+                        most: self.selection.total(&supply),
+                        ..Budget::default()
+                    };
+                    let busy = state.staying(&cluster.name);
+                    let mut busy: Vec<&Node> = busy
+                        .filter(|node| state.is_busy(&node.name) && requirements.allow(node))
+                        .collect();
+                    if supply.is_constrained {
+                        // Free GPUs add up only on nodes that the job can use together.
+                        busy = Shape::of(spec).with_nodes(u32::MAX).all_usable(busy);
+                    }
+                    for node in busy {
+                        let free =
+                            capacity::free(node, state.indexes.holdings.get(&node.name)).left();
+                        budget.nodes += 1;
+                        budget.free_gpus = budget.free_gpus.saturating_add(free.gpus);
+                        budget.free_cpus = budget.free_cpus.saturating_add(free.cpus);
+                    }
+                    budget
+                }),
+        )
     }
 }
 

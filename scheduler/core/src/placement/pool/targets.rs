@@ -178,10 +178,11 @@ pub(crate) fn needed(
         let each = gpus / shape.fewest.max(1);
         let allowed = admission.nodes_at_start(state, &cluster.name, job, shape, each);
         admission.take_queued(job, each.saturating_mul(allowed));
+        let possible = budgets.selection.most_nodes(spec);
         let mut budget = budgets.of(spec);
         let (most, free_gpus, free_cpus) = match &mut budget {
             Some(own) => (
-                own.widest.min(maximum),
+                possible.min(maximum),
                 &mut own.free_gpus,
                 &mut own.free_cpus,
             ),

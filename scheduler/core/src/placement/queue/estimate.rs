@@ -148,6 +148,7 @@ impl<'a> IdleStops<'a> {
             .filter_map(|node| Some((self.free_from(node, part, walk.now)?, node)))
             .collect();
         nodes.sort_by_key(|(time, _)| *time);
+        let nodes = waits.shape.first_usable(nodes);
         let Some(nodes) = nodes.get(..usize::try_from(waits.shape.fewest).ok()?) else {
             // This job may reserve the nodes, and then no job is stopped there for those behind it.
             self.times.clear();

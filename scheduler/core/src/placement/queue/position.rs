@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::start_option::Change;
 use trainyard_proto::v1::{Cluster, ResourceId, StartEstimate, StartOption};
-use trainyard_shared::job::architecture::Architecture;
 
 use crate::model::capacity::{Part, Shape};
 use crate::model::job::workspace_of;
@@ -35,10 +34,8 @@ pub(crate) struct QueuePosition {
     pub(crate) length: u64,
     /// What becomes of the job now.
     pub(crate) found: Decision,
-    /// Nodes that could take a part of it now, whatever is kept for others.
+    /// Nodes that it could use together now, whatever is kept for others.
     pub(crate) free: u32,
-    /// The architecture that `free` counts, for a gang in a cluster with several.
-    pub(crate) architecture: Option<Architecture>,
     /// Nodes that have room for it too, but which it avoids.
     pub(crate) avoided: Vec<String>,
     /// What is free of each node that accepts jobs, once the jobs before it have started.
@@ -73,7 +70,7 @@ pub(crate) fn queue_position(
     for (index, waits) in walk.queue(now).enumerate() {
         let is_asked = waits.job.name() == job;
         let (mut free, mut avoided, mut reserved) = (0, Vec::new(), Vec::new());
-        let (mut room, mut architecture) = (BTreeMap::new(), None);
+        let mut room = BTreeMap::new();
         if is_asked {
             let (part, mut all) = (waits.shape.part, walk.avoided(&waits));
             reserved.extend(walk.reserved.against(job, waits.length.limit));
@@ -82,8 +79,7 @@ pub(crate) fn queue_position(
             let closed = reserved.iter().filter(|(_, wait)| *wait == 0);
             let closed = closed.map(|(node, _)| *node).chain(all.iter().copied());
             let closed: Vec<&str> = closed.collect();
-            architecture = walk.room.closest_architecture(&waits.shape, &closed);
-            free = walk.room.count(part, architecture, &closed);
+            free = walk.room.count(&waits.shape, &closed);
             let nodes = walk.room.nodes().filter(|(_, free)| part.is_in(*free));
             let names = nodes.map(|(node, _)| &*node.name);
             let unsuitable = walk.selection.unsuitable(waits.job.model().spec.as_ref());
@@ -128,7 +124,6 @@ pub(crate) fn queue_position(
             length,
             found,
             free,
-            architecture,
             avoided,
             room,
             starts_alone,
@@ -165,12 +160,8 @@ fn smaller<'a>(
         }));
     }
     let Shape { part, fewest, .. } = waits.shape;
-    let free = walk
-        .room
-        .architectures(fewest)
-        .map(|architecture| walk.room.count(part, architecture, &avoided));
-    let free = free.max().unwrap_or(0);
-    let fewer = Shape::new(part, free);
+    let free = walk.room.count(&waits.shape, &avoided);
+    let fewer = waits.shape.with_nodes(free);
     if free > 0 && free < fewest && walk.could_start(&fewer, waits.length, &avoided) {
         changes.push(Change::NodeCount(free));
     }
@@ -180,7 +171,14 @@ fn smaller<'a>(
                 gpus: *gpus,
                 ..part
             };
-            walk.could_start(&Shape::new(part, fewest), waits.length, &avoided)
+            walk.could_start(
+                &Shape {
+                    part,
+                    ..waits.shape
+                },
+                waits.length,
+                &avoided,
+            )
         });
         changes.extend(fewer.map(Change::GpusPerNode));
     }

@@ -13,7 +13,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{AttemptPhase, Cluster, Job, SchedulingPriority};
 use trainyard_store::v1::Preemption;
 
-use crate::model::capacity::Part;
+use crate::model::capacity::{Part, Shape, place};
 use crate::model::job::{is_automatic_test, queue_key, workspace_of};
 use crate::model::levels::Feature;
 use crate::placement::policy::Policy;
@@ -93,25 +93,13 @@ impl<'a> Walk<'a> {
         self.keep(self.policy.depth.max(1).min(before.unwrap_or(usize::MAX)));
         let mut avoided = self.avoided(waits);
         avoided.extend(self.rival_claims(waits));
-        let count = usize::try_from(waits.shape.fewest).unwrap_or(usize::MAX);
-        let choices = self
+        let nodes = self
             .room
-            .architectures(waits.shape.fewest)
-            .filter_map(|architecture| {
-                let nodes = self
-                    .room
-                    .unreserved(waits.shape.part, self.now, waits.length);
-                let nodes: Vec<(usize, &FleetNode)> = nodes
-                    .filter(|(_, node)| node.is_of(architecture) && !avoided.contains(&&*node.name))
-                    .collect();
-                choose(&nodes, waits.shape.part, count, victims)
-            });
-        choices.min_by_key(|(_, chosen)| {
-            let costs = chosen
-                .iter()
-                .filter_map(|name| Some(victims.get(name)?.cost));
-            costs.fold(0, i64::saturating_add)
-        })
+            .unreserved(waits.shape.part, self.now, waits.length);
+        let nodes: Vec<(usize, &FleetNode)> = nodes
+            .filter(|(_, node)| !avoided.contains(&&*node.name))
+            .collect();
+        choose(&nodes, waits.shape, victims)
     }
 
     /// The running jobs that may be preempted for this one, and those that are stopping.
@@ -194,16 +182,15 @@ fn is_lowest(job: &Job) -> bool {
         .is_some_and(|spec| spec.scheduling_priority() == SchedulingPriority::Low)
 }
 
-/// `count` of the nodes on which such a part is cheapest to free, and the jobs that must stop for
-/// it.
+/// The nodes that are cheapest to free for a job, and the jobs that must stop for it.
 fn choose<'a>(
     nodes: &[(usize, &'a FleetNode)],
-    part: Part,
-    count: usize,
+    shape: Shape,
     victims: &Victims<'a>,
 ) -> Option<(Vec<usize>, BTreeSet<&'a str>)> {
     let cost = |name: &str| victims.get(name).map(|victim| victim.cost);
-    let mut prices: Vec<(i64, Vec<&str>)> = nodes
+    let (part, count) = (shape.part, place(shape.fewest));
+    let offers: Vec<(Vec<&str>, &FleetNode)> = nodes
         .iter()
         .filter_map(|(_, node)| {
             let names = node.held.iter().map(|held| &*held.run.job);
@@ -215,15 +202,28 @@ fn choose<'a>(
                 })
             })?;
             names.truncate(enough);
-            let costs = names.iter().filter_map(|name| cost(name));
-            Some((costs.fold(0, i64::saturating_add), names))
+            Some((names, *node))
         })
         .collect();
-    prices.sort();
-    let cheapest = prices.get(..count)?.iter();
-    let mut chosen: BTreeSet<&str> = cheapest
-        .flat_map(|(_, names)| names.iter().copied())
-        .collect();
+    let price = |nodes: &[(&Vec<&'a str>, &FleetNode)]| {
+        let names: BTreeSet<&str> = nodes
+            .iter()
+            .flat_map(|(names, _)| *names)
+            .copied()
+            .collect();
+        (
+            names
+                .iter()
+                .filter_map(|name| cost(name))
+                .fold(0, i64::saturating_add),
+            names,
+        )
+    };
+    let cheapest = shape.cheapest(
+        offers.iter().map(|(names, node)| (names, *node)).collect(),
+        price,
+    );
+    let (_, mut chosen) = price(cheapest.get(..count)?);
     // A large job, or one of several nodes, may free enough without the smaller ones that were
     // chosen before it.
     let fits = |node: &FleetNode, chosen: &BTreeSet<&str>| {
@@ -231,10 +231,10 @@ fn choose<'a>(
             chosen.contains(name) || cost(name) == Some(0)
         })
     };
-    let mut free: BTreeSet<usize> = BTreeSet::new();
+    let mut free: BTreeMap<usize, &FleetNode> = BTreeMap::new();
     let mut nodes_of: BTreeMap<&str, Vec<(usize, &FleetNode)>> = BTreeMap::new();
     for (spot, node) in nodes.iter().filter(|(_, node)| fits(node, &chosen)) {
-        free.insert(*spot);
+        free.insert(*spot, node);
         for held in &node.held {
             nodes_of
                 .entry(&held.run.job)
@@ -247,9 +247,12 @@ fn choose<'a>(
     for name in dearest {
         chosen.remove(name);
         let on = nodes_of.get(name).into_iter().flatten();
-        let lost = on.filter(|(spot, node)| free.contains(spot) && !fits(node, &chosen));
+        let lost = on.filter(|(spot, node)| free.contains_key(spot) && !fits(node, &chosen));
         let lost: Vec<usize> = lost.map(|(spot, _)| *spot).collect();
-        if free.len() - lost.len() >= count {
+        let left = free
+            .iter()
+            .filter(|(spot, _)| lost.binary_search(spot).is_err());
+        if free.len() - lost.len() >= count && shape.fits_on(left.map(|(_, node)| *node)) {
             for spot in &lost {
                 free.remove(spot);
             }
@@ -257,7 +260,8 @@ fn choose<'a>(
             chosen.insert(name);
         }
     }
-    Some((free.into_iter().take(count).collect(), chosen))
+    let spots = shape.first_usable(free).into_iter().map(|(spot, _)| spot);
+    Some((spots.collect(), chosen))
 }
 
 /// Whether the node has room for such a part once some jobs have left it.

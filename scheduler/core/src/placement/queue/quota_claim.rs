@@ -1,7 +1,6 @@
 //! Reserves quota for one waiting job, if its cluster can run it.
 
 use trainyard_proto::v1::{Cluster, Node, NodeState};
-use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::hardware::Requirements;
 
 use crate::model::capacity::{self, Shape};
@@ -93,6 +92,5 @@ fn can_run(
             && is_open(node)
     };
     let usable = state.staying(&cluster.name).chain(more).filter(is_usable);
-    !ClusterSize::of(state, cluster).excludes(shape)
-        && Architecture::has_alike(usable.map(Architecture::of), shape.fewest)
+    !ClusterSize::of(state, cluster).excludes(shape) && shape.fits_on(usable)
 }

@@ -15,11 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_types::Timestamp;
 use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::{Cluster, NodeState};
-use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_store::v1::StartNode;
 
-use crate::model::capacity::{Part, Shape};
+use crate::model::capacity::Shape;
 use crate::model::joins;
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::nodes::fit::FreeCapacity;
@@ -66,9 +65,9 @@ pub(crate) struct Walk<'a> {
     pub(crate) made: Vec<NewReservation<'a>>,
     /// The latest time from which room is kept.
     pub(crate) latest: i64,
-    /// What did not fit: longest run time and limit, by part, number of nodes and hardware
+    /// What did not fit: longest run time and limit, by shape and hardware
     /// requirements. What is as long or longer will not either.
-    failed: BTreeMap<(Part, u32, usize), (i64, i64)>,
+    failed: BTreeMap<(Shape, usize), (i64, i64)>,
     /// The shapes of the queued jobs that could still start, each with its shortest run time;
     /// `None` until computed.
     hopeful: Option<Vec<(Shape, ExpectedRunTime)>>,
@@ -341,7 +340,7 @@ impl<'a> Walk<'a> {
             return None;
         }
         let (group, unsuitable) = self.selection.group(waits.job.model().spec.as_ref());
-        let shape = (waits.shape.part, waits.shape.fewest, group);
+        let shape = (waits.shape.with_nodes(waits.shape.fewest), group);
         let (longest, limit) = (waits.length.longest, waits.length.at_most());
         let failed = self.failed.get(&shape);
         if failed.is_some_and(|(least, lowest)| longest >= *least && limit >= *lowest) {
@@ -455,7 +454,7 @@ impl<'a> Walk<'a> {
                 && shape.part.is_within(node.size)
                 && !avoided.contains(&&*node.name)
         });
-        Architecture::has_alike(others.map(|node| node.architecture), shape.fewest)
+        shape.fits_on(others)
     }
 
     /// Keeps room for those before a job that waits, which the walk has just come to: what it would

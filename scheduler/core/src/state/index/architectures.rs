@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trainyard_shared::job::architecture::Architecture;
+use crate::model::architecture::Architecture;
 
 /// The names of all nodes by architecture. No set is empty.
 #[derive(Debug, Clone, Default, PartialEq)]

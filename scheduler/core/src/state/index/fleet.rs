@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use trainyard_proto::v1::Node;
-use trainyard_shared::job::architecture::Architecture;
 
+use crate::model::architecture::Architecture;
 use crate::model::capacity::{self, Holding, Part};
+use crate::model::gang::{Located, Location};
 use crate::model::run_time::Run;
 use crate::state::index::end_times::EndTimes;
 use crate::state::index::topology::{self, Domains};
@@ -20,8 +21,6 @@ pub(crate) struct Fleet {
     sizes: BTreeMap<Part, u32>,
     /// Where they are in the network, once a plan has asked.
     domains: OnceLock<Option<Domains>>,
-    /// Whether they differ in architecture, once a plan has asked.
-    is_mixed: OnceLock<bool>,
     /// When what runs on them ends, once a plan has asked.
     end_times: OnceLock<EndTimes>,
 }
@@ -39,7 +38,7 @@ pub(crate) struct FleetNode {
     pub(crate) name: Arc<str>,
     /// Its place in the network, if configured.
     label: Arc<str>,
-    pub(crate) architecture: Architecture,
+    architecture: Architecture,
     /// All that it has.
     pub(crate) size: Part,
     /// The unallocated resources.
@@ -51,10 +50,9 @@ pub(crate) struct FleetNode {
     pub(crate) held: Vec<Held>,
 }
 
-impl FleetNode {
-    /// `None` stands for any architecture.
-    pub(crate) fn is_of(&self, architecture: Option<Architecture>) -> bool {
-        architecture.is_none_or(|wanted| wanted == self.architecture)
+impl<'a> Located<'a> for &'a FleetNode {
+    fn location(self) -> Location<'a> {
+        (self.architecture, &self.label)
     }
 }
 
@@ -75,12 +73,6 @@ impl Fleet {
         let labels = || self.fleet_nodes.iter().map(|fleet_node| &*fleet_node.label);
         let domains = self.domains.get_or_init(|| Domains::new(labels()));
         domains.as_ref()
-    }
-
-    /// Whether the nodes differ in architecture.
-    pub(crate) fn is_mixed(&self) -> bool {
-        let all = self.fleet_nodes.iter().map(|node| node.architecture);
-        *self.is_mixed.get_or_init(|| Architecture::are_mixed(all))
     }
 
     /// When what runs on the nodes ends.
@@ -141,9 +133,6 @@ impl Fleet {
                 if let Some(end_times) = self.end_times.get_mut() {
                     end_times.change(place, &known.held, &new.held);
                 }
-                if new.architecture != known.architecture {
-                    self.is_mixed = OnceLock::new();
-                }
                 *known = new;
                 (known.size, Some(old))
             }
@@ -172,7 +161,6 @@ impl Fleet {
     /// Nodes get other places.
     fn shift(&mut self) {
         self.domains = OnceLock::new();
-        self.is_mixed = OnceLock::new();
         self.end_times = OnceLock::new();
     }
 

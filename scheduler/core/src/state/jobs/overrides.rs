@@ -130,6 +130,7 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         output_storage,
         mounts,
         inherit_environment,
+        segment,
         caller_environment,
         cntk_settings: _,
         py_torch_settings: _,
@@ -169,6 +170,7 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         && *context == other.context
         && *output_storage == other.output_storage
         && *mounts == other.mounts
+        && *segment == other.segment
         && *inherit_environment == other.inherit_environment
         && *caller_environment == other.caller_environment
         && fewest_nodes(one) == fewest_nodes(other)

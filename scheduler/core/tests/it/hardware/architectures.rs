@@ -16,12 +16,6 @@ fn mixed(letters: &str, scale: ScaleSettings, policy: Option<SchedulingPolicy>) 
     w
 }
 
-fn only_on(node: &str) -> JobSpec {
-    let mut spec = spec("m", 1);
-    spec.node_selector.get_or_insert_default().nodes = texts(&[node]);
-    spec
-}
-
 #[test]
 fn each_gang_gets_one_architecture_and_an_impossible_one_blocks_no_job() {
     for scale in [fixed(4), auto(0, 4)] {
@@ -45,10 +39,7 @@ fn a_gang_reserves_alike_nodes_and_other_jobs_use_the_rest() {
     submit(&mut w, "first", only_on("n0"));
     submit(&mut w, "gang", spec("m", 2));
     let why = w.explain("gang").summary;
-    assert!(
-        why.contains("1 free, 1 without the architecture aarch64"),
-        "{why}"
-    );
+    assert!(why.contains("1 free, 1 of another architecture"), "{why}");
     w.now += 60;
     submit(&mut w, "small", spec("m", 1));
     assert_eq!(w.nodes_of("small"), ["n2"]);

@@ -5,6 +5,7 @@ mod clusters;
 mod divided;
 mod random;
 mod requirements;
+mod segments;
 mod withheld;
 
 use std::collections::BTreeSet;
@@ -59,6 +60,7 @@ pub(crate) fn check_new_allocations(
                 .unwrap();
             let is_arm = |node: &Node| node.inventory.as_ref().unwrap().architecture == "aarch64";
             if is_arm(&first) != is_arm(&node)
+                || !keeps_segments(state, &job)
                 || !suits(spec, &node)
                 || node.cluster != cluster.id
                 || !is_named
@@ -68,6 +70,41 @@ pub(crate) fn check_new_allocations(
         }
     }
     Ok(())
+}
+
+pub(crate) fn keeps_segments(state: &State, job: &Job) -> bool {
+    let size = job.spec.as_ref().unwrap().segment as usize;
+    let label = |part: &AttemptNode| state.node(&part.node).unwrap().inventory.unwrap().topology;
+    size < 2
+        || job
+            .attempts
+            .last()
+            .unwrap()
+            .nodes
+            .chunks(size)
+            .all(|parts| {
+                parts
+                    .iter()
+                    .all(|part| !label(part).is_empty() && label(part) == label(&parts[0]))
+            })
+}
+
+/// Registers an idle node again, with this topology label.
+pub(crate) fn set_topology(w: &mut World, name: &str, label: &str) {
+    let node = w.state.node(&format!("nodes/{name}")).unwrap();
+    let hello = Hello {
+        node: name.to_owned(),
+        inventory: Some(Inventory {
+            topology: label.to_owned(),
+            ..node.inventory.unwrap()
+        }),
+        boot_id: node.boot_id,
+        node_class: node.reported_node_class,
+        ..Hello::default()
+    };
+    w.ok(Kind::RegisterNode(store::RegisterNode {
+        hello: Some(hello),
+    }));
 }
 
 /// The requirements as these tests write them, without the product's own code.
@@ -235,4 +272,10 @@ fn finish(w: &mut World, id: &str) {
 
 fn is_queued(w: &World, id: &str) -> bool {
     w.execution(id) == ExecutionState::Queued
+}
+
+fn only_on(node: &str) -> JobSpec {
+    let mut spec = spec("m", 1);
+    spec.node_selector.get_or_insert_default().nodes = texts(&[node]);
+    spec
 }

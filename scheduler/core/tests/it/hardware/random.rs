@@ -70,15 +70,21 @@ fn finish_one(w: &mut World, rng: &mut Rng) -> bool {
 
 #[test]
 fn every_accepted_job_runs_and_only_on_suitable_nodes() {
-    run_sites(false);
+    run_sites(false, false);
 }
 
 #[test]
 fn every_accepted_gang_runs_on_one_architecture() {
-    run_sites(true);
+    run_sites(true, false);
 }
 
-fn run_sites(is_mixed: bool) {
+#[test]
+fn every_accepted_gang_runs_in_its_segments() {
+    run_sites(false, true);
+    run_sites(true, true);
+}
+
+fn run_sites(is_mixed: bool, has_racks: bool) {
     // Seed 81 has clusters that each hold a part of a gang.
     for seed in [81]
         .into_iter()
@@ -99,12 +105,23 @@ fn run_sites(is_mixed: bool) {
                 rng.choice([T4, A100]).unwrap(),
                 &labels,
             );
+            if has_racks {
+                set_topology(
+                    &mut w,
+                    &format!("n{index}"),
+                    rng.choice(["", "r", "r/1", "r/1", "s/2", "s/2"]).unwrap(),
+                );
+            }
         }
         cluster(&mut w, "a", fixed(2), preempting().filter(|_| rng.bool()));
         cluster(&mut w, "b", auto(0, rng.u32(2..5)), None);
         cluster(&mut w, "d", auto(0, 2), preempting().filter(|_| rng.bool()));
         for index in 0..JOBS {
-            let spec = random_spec(rng);
+            let mut spec = random_spec(rng);
+            if has_racks && rng.bool() {
+                (spec.node_count, spec.segment) =
+                    rng.choice([(2, 2), (2, 2), (3, 3), (4, 2)]).unwrap();
+            }
             if w.state
                 .unmet_hardware(&W.parse().unwrap(), &spec, None)
                 .is_none()

@@ -3,9 +3,9 @@
 use trainyard_proto::v1::EstimateBasis;
 
 use super::{FreeCapacity, Reservation, Use};
-use crate::model::capacity::Part;
+use crate::model::capacity::place;
+use crate::placement::nodes::availability::NEVER;
 use crate::placement::queue::order::Waiting;
-use crate::placement::run_time::ExpectedRunTime;
 use crate::state::index::fleet::FleetNode;
 
 /// Times that are tried to find one at which all nodes of a gang are free.
@@ -23,14 +23,8 @@ impl<'a> FreeCapacity<'a> {
         nodes: &[String],
         with_away: bool,
     ) -> Option<Reservation<'a>> {
-        let count = usize::try_from(waits.shape.fewest).ok()?;
         let current = self.reserve_on(waits, now, avoided, nodes);
-        let enough = if self.could_mix(waits.shape.fewest) {
-            self.fleet_nodes.len()
-        } else {
-            count.saturating_add(avoided.len())
-        };
-        let mut times = self.free_times(waits.shape.part, enough, now, waits.length);
+        let mut times = self.free_times(waits, avoided, now);
         if with_away && current.is_none() {
             for index in self.away.clone() {
                 self.ask([index].into_iter());
@@ -114,44 +108,25 @@ impl<'a> FreeCapacity<'a> {
     fn earliest(
         &mut self,
         waits: &Waiting<'_>,
-        times: Vec<(i64, usize)>,
-    ) -> Option<Reservation<'a>> {
-        if !self.could_mix(waits.shape.fewest) {
-            return self.earliest_alike(waits, times);
-        }
-        let choices = self
-            .architectures(waits.shape.fewest)
-            .filter_map(|architecture| {
-                let mut alike = times.clone();
-                alike.retain(|(_, index)| self.is_of(*index, architecture));
-                self.earliest_alike(waits, alike)
-            });
-        choices.min_by_key(|reservation| reservation.from)
-    }
-
-    /// [`Self::earliest`] for nodes of one architecture.
-    fn earliest_alike(
-        &mut self,
-        waits: &Waiting<'_>,
         mut times: Vec<(i64, usize)>,
     ) -> Option<Reservation<'a>> {
-        let (part, length) = (waits.shape.part, waits.length);
-        let count = usize::try_from(waits.shape.fewest)
-            .ok()
-            .filter(|count| *count > 0)?;
+        let (shape, length) = (waits.shape, waits.length);
+        let count = place(shape.fewest);
         for _ in 0..TRIES {
-            if times.len() < count {
-                return None;
-            }
-            let (before, (from, _), _) = times.select_nth_unstable(count - 1);
-            let from = *from;
+            times.sort_unstable();
+            let nodes = times
+                .iter()
+                .filter_map(|(time, index)| Some((*time, self.fleet_node(*index)?)));
+            let (from, _) = *shape.first_usable(nodes).get(count.checked_sub(1)?)?;
             // A node that was free before may be taken by then, since room is kept on it for
             // others.
             let mut late = false;
-            for (time, index) in before {
+            for (time, index) in &mut times {
                 let is_planned = self.spots.get(*index).is_some_and(|spot| spot.is_planned);
-                if is_planned && *time < from && !self.is_free(*index, part, from, length) {
-                    *time = self.free_from(*index, part, from, length)?;
+                if is_planned && *time < from && !self.is_free(*index, shape.part, from, length) {
+                    *time = self
+                        .free_from(*index, shape.part, from, length)
+                        .unwrap_or(NEVER);
                     late = true;
                 }
             }
@@ -159,18 +134,33 @@ impl<'a> FreeCapacity<'a> {
                 // Of those that are free, the ones that were busy longest: the others can serve
                 // until then.
                 times.retain(|(time, _)| *time <= from);
-                let spots = self.free_last(times, count);
+                let mut best = self.free_last(times.clone(), count);
+                best.sort_unstable();
+                let others = times
+                    .iter()
+                    .rev()
+                    .map(|(_, index)| index)
+                    .filter(|index| best.binary_search(index).is_err());
+                let nodes = best
+                    .iter()
+                    .chain(others)
+                    .filter_map(|index| Some((*index, self.fleet_node(*index)?)));
+                let spots: Vec<usize> = shape
+                    .first_usable(nodes)
+                    .iter()
+                    .map(|(index, _)| *index)
+                    .collect();
                 self.ask(spots.iter().copied());
                 return Some(self.reservation(waits, from, spots));
             }
+            times.retain(|(time, _)| *time < NEVER);
         }
         None
     }
 
-    /// The nodes that are free last. Of those that are free at the same time, the ones that are
+    /// The last of the sorted `times`. Of those that are free at the same time, the ones that are
     /// closest to the others.
     fn free_last(&self, mut times: Vec<(i64, usize)>, count: usize) -> Vec<usize> {
-        times.sort_unstable();
         let mut last = times.split_off(times.len().saturating_sub(count));
         let places = |times: &[(i64, usize)]| times.iter().map(|(_, index)| *index).collect();
         let network = self.domains.filter(|_| count > 1);
@@ -189,15 +179,10 @@ impl<'a> FreeCapacity<'a> {
         chosen
     }
 
-    /// From when on nodes could take a part: of `count` of them at least, if there are so many, and
-    /// of those that are free first.
-    fn free_times(
-        &mut self,
-        part: Part,
-        count: usize,
-        now: i64,
-        length: ExpectedRunTime,
-    ) -> Vec<(i64, usize)> {
+    /// From when on nodes could take a part of the job: those that are free first, and enough for
+    /// the job if there are so many.
+    fn free_times(&mut self, waits: &Waiting<'_>, avoided: &[&str], now: i64) -> Vec<(i64, usize)> {
+        let (part, length) = (waits.shape.part, waits.length);
         self.look_ahead(now);
         let Some(mut ahead) = self.ahead.take() else {
             return Vec::new();
@@ -208,7 +193,21 @@ impl<'a> FreeCapacity<'a> {
             spot.is_some_and(|spot| spot.serves && !spot.is_planned)
         };
         let room = || self.fitting(part).collect();
-        let mut times = ahead.free_first(part, count, is_open, room);
+        let mut count = place(waits.shape.fewest).saturating_add(avoided.len());
+        let mut times = loop {
+            let times = ahead.free_first(part, count, is_open, room);
+            let nodes = times
+                .iter()
+                .filter_map(|(_, index)| self.fleet_node(*index));
+            if times.len() < count
+                || waits
+                    .shape
+                    .fits_on(nodes.filter(|node| !avoided.contains(&&*node.name)))
+            {
+                break times;
+            }
+            count = times.len() * 4;
+        };
         self.ahead = Some(ahead);
         let serves = |index: &&usize| self.spots.get(**index).is_some_and(|spot| spot.serves);
         let planned = self.uses.keys().filter(serves);

@@ -6,18 +6,15 @@
 //! or none. A job that needs only part of a node goes to the fullest node on which it fits, so that
 //! whole nodes stay free.
 
-mod architectures;
 mod divided;
 mod earliest_start;
 mod recent_failures;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{EstimateBasis, Node};
 use trainyard_shared::health::effective_start;
-use trainyard_shared::job::architecture::Architecture;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_store::v1::StartNode;
 
@@ -243,19 +240,14 @@ impl<'a> FreeCapacity<'a> {
         }
     }
 
-    /// Nodes that could take such a part now, whatever is kept for others, except the `avoided`
-    /// ones.
-    pub(crate) fn count(
-        &self,
-        part: Part,
-        architecture: Option<Architecture>,
-        avoided: &[&str],
-    ) -> u32 {
+    /// How many nodes the job could use together now, whatever is kept for others, without the
+    /// `avoided` ones.
+    pub(crate) fn count(&self, shape: &Shape, avoided: &[&str]) -> u32 {
         let fitting = self
             .nodes()
-            .filter(|(node, free)| part.is_in(*free) && node.is_of(architecture));
-        let allowed = fitting.filter(|(node, _)| !avoided.contains(&&*node.name));
-        u32::try_from(allowed.count()).unwrap_or(u32::MAX)
+            .filter_map(|(node, free)| shape.part.is_in(free).then_some(node));
+        let allowed = fitting.filter(|node| !avoided.contains(&&*node.name));
+        capacity::count(shape.all_usable(allowed).len())
     }
 
     /// All nodes that are neither drained nor reserved for others now.
@@ -363,19 +355,26 @@ impl<'a> FreeCapacity<'a> {
                     .is_some_and(|fleet_node| allowed(&fleet_node.name))
         };
         let network = self.domains.filter(|_| wanted > 1);
-        let enough = network.map_or(wanted, |_| usize::MAX);
-        let choices = self.architectures(shape.nodes).map(|architecture| {
-            let alike = self
-                .fitting(shape.part)
-                .filter(|index| self.is_of(*index, architecture));
-            let mut chosen: Vec<usize> = alike.filter(&fits).take(enough).collect();
-            match network {
-                Some(domains) => chosen = domains.closest(&chosen, wanted),
-                None => chosen.sort_unstable(),
+        let nodes = self
+            .fitting(shape.part)
+            .filter(fits)
+            .filter_map(|index| Some((index, self.fleet_node(index)?)));
+        let has_preference =
+            network.is_some() || wanted > 1 && self.state.indexes.architectures.are_mixed();
+        let usable = if has_preference {
+            shape.all_usable(nodes)
+        } else {
+            shape.with_nodes(shape.nodes).first_usable(nodes)
+        };
+        let mut chosen: Vec<usize> = usable.into_iter().map(|(index, _)| index).collect();
+        match network {
+            // Each domain offers whole segments, so its share is whole segments too.
+            Some(domains) => chosen = domains.closest(&chosen, wanted),
+            None => {
+                chosen.truncate(wanted);
+                chosen.sort_unstable();
             }
-            chosen
-        });
-        let chosen = choices.min_by_key(|chosen| Reverse(chosen.len()))?;
+        }
         (chosen.len() >= fewest && fewest > 0).then_some(chosen)
     }
 

@@ -171,7 +171,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
             if decision == Decision::Waits
                 && idle.is_searching()
                 && plan.idle_stops.is_empty()
-                && !alternatives.is_served_elsewhere(name, waits.job, &admission)
+                && !alternatives.starts_elsewhere(name, waits.job, &admission)
             {
                 plan.idle_stops = idle.stop_for(&mut walk, &waits);
                 if !plan.idle_stops.is_empty() {

@@ -1,5 +1,5 @@
 //! Jobs that are queued in several clusters. Such a job starts in at most one: the first cluster in
-//! its list that can run it now.
+//! its list that can run it now, unless a cluster is already stopping other jobs for it.
 //!
 //! A plan walks one queue after another. When a walk reaches a job that a preferred cluster would
 //! start later in the same plan, that walk stops, and the next plan continues it. There always is a
@@ -27,7 +27,7 @@ use crate::state::jobs::shared_job::SharedJob;
 pub(crate) enum Turn {
     /// It considers the job.
     Consider,
-    /// It skips the job, which this plan has started in another cluster.
+    /// It skips the job, which starts in another cluster.
     Skip,
     /// It stops, because a preferred cluster can take the job.
     Stop,
@@ -78,6 +78,13 @@ impl<'a> Alternatives<'a> {
         if self.started.contains(job.name()) {
             return Turn::Skip;
         }
+        if let Some(bound) = claiming_cluster(self.state, job.model(), self.absent, admission) {
+            return if bound.name == cluster {
+                Turn::Consider
+            } else {
+                Turn::Skip
+            };
+        }
         let mut preferred = clusters_of(job.model()).take_while(|named| *named != cluster);
         let stops = preferred.any(|other| {
             // Two walks that stop for each other would leave the plan empty.
@@ -107,22 +114,8 @@ impl<'a> Alternatives<'a> {
             && !self.starts_elsewhere(cluster, job, admission)
     }
 
-    /// Whether another of the job's clusters has room for it, or is stopping jobs for it.
-    pub(crate) fn is_served_elsewhere(
-        &mut self,
-        cluster: &str,
-        job: &'a SharedJob,
-        admission: &Admission,
-    ) -> bool {
-        let others = clusters_of(job.model()).filter(|other| *other != cluster);
-        let stored = others.filter_map(|other| self.state.queue_reservations.get(other));
-        let mut reservations = stored.flat_map(|it| &it.reservations);
-        let has_claim = reservations.any(|it| it.is_claim && it.job == job.name());
-        has_claim || self.starts_elsewhere(cluster, job, admission)
-    }
-
     /// Whether another of the job's clusters has room for it.
-    fn starts_elsewhere(
+    pub(crate) fn starts_elsewhere(
         &mut self,
         cluster: &str,
         job: &'a SharedJob,
@@ -158,6 +151,26 @@ impl<'a> Alternatives<'a> {
     }
 }
 
+/// The cluster in which jobs were preempted for this one, while it can still start on their nodes.
+fn claiming_cluster<'a>(
+    state: &'a State,
+    job: &Job,
+    absent: &dyn Fn(&str) -> bool,
+    admission: &Admission,
+) -> Option<&'a Cluster> {
+    clusters_of(job).find_map(|name| {
+        let mut stored = state.queue_reservations.get(name)?.reservations.iter();
+        let claim = stored.find(|it| it.is_claim && it.job == job.name)?;
+        let mut walk = Walk::new(state, state.clusters.get(name)?, admission.now(), absent);
+        let waits = walk.queued(&claim.job, claim.sequence)?;
+        walk.renew_claim(&waits);
+        let is_valid = walk.claimed_by(&waits).is_some()
+            && walk.could_run(&waits, admission)
+            && !claim.nodes.iter().any(|node| absent(node));
+        is_valid.then_some(walk.cluster)
+    })
+}
+
 /// Whether the cluster can ever have the nodes that the job needs.
 fn can_hold(state: &State, cluster: &Cluster, job: &Job) -> bool {
     let spec = job.spec.as_ref();
@@ -174,6 +187,9 @@ pub(crate) fn likeliest_cluster<'a>(
 ) -> Option<&'a Cluster> {
     if !has_several_clusters(job) {
         return state.clusters.get(cluster_of(job));
+    }
+    if let Some(bound) = claiming_cluster(state, job, &absent, &Admission::new(state, now)) {
+        return Some(bound);
     }
     let clusters = clusters_of(job).filter_map(|name| state.clusters.get(name));
     clusters.min_by_key(|cluster| {

@@ -56,7 +56,7 @@ impl<'a> Walk<'a> {
     }
 
     /// The job of this name and sequence number, if it is in the queue.
-    fn queued(&self, job: &str, sequence: u64) -> Option<Waiting<'a>> {
+    pub(super) fn queued(&self, job: &str, sequence: u64) -> Option<Waiting<'a>> {
         let kept = self.state.jobs.kept(job)?;
         let entry = self
             .state

@@ -142,3 +142,27 @@ fn the_limits_of_every_cluster_apply() {
     let constraints = w.job("j").spec.unwrap().constraints.unwrap();
     assert_eq!(constraints.max_wall_clock_time, hours(1));
 }
+
+#[test]
+fn a_job_starts_where_it_has_preempted_unless_that_node_falls_silent() {
+    for is_silent in [false, true] {
+        let mut w = site();
+        node(&mut w, "n0", T4, &[]);
+        node(&mut w, "n1", T4, &[]);
+        cluster(&mut w, "a", fixed(1), None);
+        cluster(&mut w, "b", fixed(1), preempting());
+        submit(&mut w, "ends", spec("a", 1));
+        submit(&mut w, "victim", spec("b", 1));
+        submit(&mut w, "j", urgent(spec("a,b", 1)));
+        finish(&mut w, "ends");
+        w.plan();
+        assert!(w.explain("j").summary.starts_with("in cluster b"));
+        if is_silent {
+            w.unresponsive.insert("nodes/n1".to_owned());
+        } else {
+            finish(&mut w, "victim");
+        }
+        w.plan();
+        assert_eq!(w.nodes_of("j"), [if is_silent { "n0" } else { "n1" }]);
+    }
+}

@@ -60,7 +60,10 @@ impl State {
             self.stop_idle_job(context, stop);
         }
         for queue in &command.queue_reservations {
-            if queue.reservations.is_empty() && queue.overdue.is_empty() {
+            if queue.reservations.is_empty()
+                && queue.overdue.is_empty()
+                && queue.turn_job.is_empty()
+            {
                 self.queue_reservations.remove(&queue.cluster);
             } else if self.clusters.contains_key(&queue.cluster) {
                 self.queue_reservations
@@ -128,7 +131,8 @@ impl State {
                 // A guest's job gets nodes for the owner of its cluster, also from the guest's own
                 // clusters.
                 let is_for_others = |to: &Job| {
-                    team != workspace_of(&release.cluster)
+                    self.level.has(Feature::TURNS)
+                        || team != workspace_of(&release.cluster)
                         || clusters_of(to).any(|it| self.is_shared_with(it, team))
                 };
                 let to = self.jobs.open(&release.to);

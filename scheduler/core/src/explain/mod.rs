@@ -281,6 +281,21 @@ impl State {
         scaling::auto(cluster)?;
         let admission = admission(self, |node| unresponsive.contains(node), now);
         let growth = grow_clusters(self, unresponsive, &admission, now);
+        let turn = growth
+            .turn
+            .iter()
+            .filter(|turn| turn.cluster.name == cluster.name);
+        if let returning @ 1.. = capacity::count(turn.flat_map(|turn| turn.lacking()).count()) {
+            let reason = Reason::SharedNodes(SharedNodes {
+                workspace: workspace_of(&cluster.name).to_owned(),
+                returning,
+                ..SharedNodes::default()
+            });
+            return Some(blocker(
+                reason,
+                "they take no new jobs, and move when their jobs have finished",
+            ));
+        }
         let mut lacking = growth.lacking.iter();
         let found = lacking.find(|lacks| lacks.cluster.name == cluster.name)?;
         let sharing = found.sharing?;
@@ -404,6 +419,10 @@ fn summary(blocker: &Blocker) -> String {
         Some(Reason::RoomKept(_)) => {
             "the job's nodes have an upcoming reservation, and the job might still be running by then".to_owned()
         }
+        Some(Reason::SharedNodes(r)) if r.returning > 0 && r.share == 0 => format!(
+            "{} has waited for a day, and is getting {} from other clusters",
+            r.workspace, count(r.returning, "node")
+        ),
         Some(Reason::SharedNodes(r)) if r.returning > 0 => format!(
             "{} is getting back {} that other workspaces borrowed",
             r.workspace, count(r.returning, "node")

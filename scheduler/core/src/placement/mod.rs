@@ -9,6 +9,7 @@
 //! | | `pool/growth`, `pool/releases` | which nodes clusters take from the pool, and which they return |
 //! | | `pool/suitable_nodes` | which pool nodes meet the hardware requirements of a cluster's jobs |
 //! | | `pool/shares`, `pool/reclaim` | each workspace's share of the pool, and which borrowed nodes are returned |
+//! | | `pool/turns` | which nodes are drained for a job that has lacked nodes for a day |
 //! | | `replacements` | replacement nodes for elastic jobs that lost a node |
 //! | 2 | `queue/order` | the order of each queue: priority, then the cluster's `policy`, then age |
 //! | | `queue/team_usage` | how much each workspace uses of a shared cluster |
@@ -85,6 +86,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         assignments,
         lacking,
         reclaimed,
+        turn,
     } = grow_clusters(state, unresponsive, &admission, now);
     // Only when no node is moving, because two clusters could otherwise count on the same node.
     let moves = !assignments.is_empty() || !reclaimed.is_empty();
@@ -97,7 +99,8 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         .map(|lacks| (lacks.cluster, lacks.nodes))
         .filter(|(cluster, _)| !scaling::is_low_priority(cluster))
         .collect();
-    let releases = releases::releases(state, &targets, &dedicated, releases, now);
+    let mut releases = releases::releases(state, &targets, &dedicated, releases, now);
+    releases.retain(|release| !turn.as_ref().is_some_and(|turn| turn.keeps(&release.node)));
     let due = state
         .indexes
         .deferred
@@ -203,6 +206,9 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         if !walk.started.is_empty() || plan.preemptions.len() + plan.idle_stops.len() > stopped {
             plan.queue_reservations.extend(walk.remembered(&admission));
         }
+    }
+    if let Some(turn) = turn {
+        turn.record(state, &mut plan);
     }
     plan
 }

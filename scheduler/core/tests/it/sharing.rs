@@ -192,7 +192,18 @@ impl Site {
             let Some(waits) = waiting.next().filter(|_| self.held(workspace) == 0) else {
                 continue;
             };
-            let others = WORKSPACES.iter().filter(|other| **other != workspace);
+            // Nodes are collected for a job that has waited for a day.
+            let has_turn = |other: &str| {
+                let own = self.jobs.iter().filter(|id| id.starts_with(other));
+                own.map(|id| self.w.job(id)).any(|job| {
+                    job.execution_state() == ExecutionState::Queued
+                        && self.w.now - job.execution_state_transition_time.unwrap().seconds
+                            >= 86_400
+                })
+            };
+            let others = WORKSPACES
+                .iter()
+                .filter(|other| **other != workspace && !has_turn(other));
             let idle = others.filter(|other| self.held(other) > 2).any(|other| {
                 let cluster = format!("workspaces/{other}/clusters/c");
                 let counts = self.w.state.cluster(&cluster).unwrap().node_state_counts;
@@ -223,6 +234,7 @@ fn history(nodes: u32, weights: [u32; 3], steps: &[(u8, u8, u8)]) -> Result<(), 
                 }
             }
             6 => site.clean(),
+            _ if b % 2 == 0 => site.w.now += 86_400,
             _ => site.w.now += i64::from(*a) * i64::from(*b) / 4,
         }
         site.settle()?;
@@ -355,4 +367,67 @@ fn overlapping_small_jobs_do_not_keep_a_workspace_without_nodes() {
         site.w.execution("c/j2") == ExecutionState::Running
     });
     assert_eq!((hours, site.gave_way()), (Some(25), 0));
+}
+
+/// The hours at which three jobs of workspace `c` start, each with three of four nodes for ten
+/// hours, while `a` and `b` always have jobs of three hours waiting.
+fn starts_of_large_jobs(guaranteed_nodes: u32) -> Vec<i64> {
+    let mut site = Site::new(4, [1, 1, 1]);
+    site.w.ok(Kind::UpdateWorkspace(store::UpdateWorkspace {
+        workspace: Some(Workspace {
+            name: "workspaces/a".to_owned(),
+            guaranteed_nodes,
+            ..Workspace::default()
+        }),
+        update_mask: Some(prost_types::FieldMask {
+            paths: vec!["guaranteed_nodes".to_owned()],
+        }),
+    }));
+    let mut starts = std::collections::BTreeMap::new();
+    for hour in 0..70 {
+        site.jobs
+            .clone()
+            .iter()
+            .filter(|id| {
+                starts
+                    .get(*id)
+                    .is_some_and(|start| hour - start == if id.starts_with('c') { 10 } else { 3 })
+            })
+            .for_each(|id| site.finish(id));
+        for (workspace, name) in WORKSPACES
+            .iter()
+            .enumerate()
+            .take(if hour == 1 { 3 } else { 2 })
+        {
+            let waiting = site
+                .jobs
+                .iter()
+                .filter(|id| id.starts_with(name) && !starts.contains_key(*id));
+            for _ in waiting.count()..3 {
+                site.submit(workspace, if workspace == 2 { 3 } else { 1 }, None);
+            }
+        }
+        site.settle().unwrap();
+        for id in site.running() {
+            starts.entry(id).or_insert(hour);
+        }
+        assert!(site.held("a") >= guaranteed_nodes as usize, "hour {hour}");
+        assert_eq!(site.gave_way(), 0, "hour {hour}");
+        site.w.now = (hour + 1) * 3_700;
+    }
+    starts.retain(|id, _| id.starts_with('c'));
+    starts.into_values().collect()
+}
+
+#[test]
+fn a_job_larger_than_its_share_gets_a_turn_after_a_day() {
+    for guaranteed_nodes in [0, 1] {
+        let starts = starts_of_large_jobs(guaranteed_nodes);
+        assert!(matches!(starts[..], [25..=28, 59..=65]), "{starts:?}");
+    }
+}
+
+#[test]
+fn a_turn_takes_no_guaranteed_node() {
+    assert_eq!(starts_of_large_jobs(2), [0; 0]);
 }

@@ -198,4 +198,6 @@ impl Feature {
     pub const ABANDONED_STARTS: Self = Self(20);
     /// A job can require segments of its nodes to share a topology domain.
     pub const SEGMENTS: Self = Self(20);
+    /// Any auto-scaling cluster gives up nodes for a job that has its turn.
+    pub const TURNS: Self = Self(20);
 }

@@ -26,6 +26,13 @@ const RULES: &[Rule] = &[
         let manual = cluster.as_ref().and_then(|it| it.scale_settings?.manual);
         manual.is_some_and(|manual| manual.all_nodes)
     }),
+    (Feature::TURNS, |kind| match kind {
+        Kind::ApplyPlan(plan) => plan
+            .queue_reservations
+            .iter()
+            .any(|queue| !queue.turn_job.is_empty()),
+        _ => false,
+    }),
     (Feature::VERDICTS, |kind| match kind {
         Kind::ApplyPlan(plan) => !plan.attempt_verdicts.is_empty() || !plan.node_effects.is_empty(),
         _ => false,

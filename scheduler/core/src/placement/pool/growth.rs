@@ -26,6 +26,7 @@ use crate::placement::pool::shares::{Shares, are_shared};
 use crate::placement::pool::short_cluster::{KEPT_AFTER_S, ShortCluster, first_waiting};
 use crate::placement::pool::suitable_nodes::SuitableNodes;
 use crate::placement::pool::targets;
+use crate::placement::pool::turns::Turn;
 use crate::rules::admission::Admission;
 use crate::rules::{node_reservations, scaling};
 use crate::state::index::topology;
@@ -66,6 +67,7 @@ pub(crate) struct Growth<'a> {
     pub(crate) lacking: Vec<Shortfall<'a>>,
     /// Nodes that workspaces give back which borrowed them.
     pub(crate) reclaimed: Vec<NodeRelease>,
+    pub(crate) turn: Option<Turn<'a>>,
 }
 
 /// The pool while clusters take from it.
@@ -109,6 +111,13 @@ pub(crate) fn grow_clusters<'a>(
         nodes,
         growth: Growth::default(),
     };
+    let turn = Turn::find(state, unresponsive, admission);
+    if let Some(turn) = turn.as_ref().filter(|turn| turn.lacking().next().is_some()) {
+        let own = short
+            .extract_if(.., |short| short.cluster.name == turn.cluster.name)
+            .next();
+        pool.collect_for(turn, own.map_or(0, |short| short.missing));
+    }
     let mut shares = Shares::default();
     if short
         .iter()
@@ -131,7 +140,7 @@ pub(crate) fn grow_clusters<'a>(
             let rank = party.map_or(0, |party| party.rank());
             (scaling::is_low_priority(short.cluster), rank)
         });
-        let mut lent = LentNodes::new(state, unresponsive, now);
+        let mut lent = LentNodes::new(state, unresponsive, turn.as_ref(), now);
         for short in &mut short {
             let Some(party) = shares.party(&short.cluster.name) else {
                 continue;
@@ -175,10 +184,28 @@ pub(crate) fn grow_clusters<'a>(
             });
         }
     }
-    pool.growth
+    Growth {
+        turn,
+        ..pool.growth
+    }
 }
 
 impl<'a> Pool<'a, '_> {
+    /// Moves the nodes of a turn towards their cluster, which can take `missing` nodes now.
+    fn collect_for(&mut self, turn: &Turn<'a>, missing: u32) {
+        let free: Vec<&Node> = self
+            .nodes
+            .extract_if(.., |node| turn.nodes.contains_key(&*node.name))
+            .collect();
+        self.growth
+            .assignments
+            .extend(free.iter().take(place(missing)).map(|node| NodeAssignment {
+                node: node.name.clone(),
+                cluster: turn.cluster.name.clone(),
+            }));
+        self.growth.reclaimed = turn.releases(self.state);
+    }
+
     /// At most so many nodes that the cluster could take, all of one class.
     fn fitting(&self, short: &mut ShortCluster<'a>, most: u32) -> Vec<&'a Node> {
         let most = most.min(short.missing);

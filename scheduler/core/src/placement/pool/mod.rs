@@ -7,3 +7,4 @@ pub(crate) mod shares;
 pub(crate) mod short_cluster;
 pub(crate) mod suitable_nodes;
 pub(crate) mod targets;
+pub(crate) mod turns;

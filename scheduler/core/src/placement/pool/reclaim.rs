@@ -24,6 +24,7 @@ use crate::placement::policy::Policy;
 use crate::placement::pool::shares::Shares;
 use crate::placement::pool::short_cluster::{ShortCluster, first_waiting};
 use crate::placement::pool::targets;
+use crate::placement::pool::turns::{TURN_S, Turn, has_had_turn, is_guaranteed};
 use crate::rules::admission::Admission;
 use crate::rules::{node_reservations, scaling};
 use crate::state::{State, nodes_of};
@@ -33,8 +34,6 @@ use crate::state::{State, nodes_of};
 pub(super) const HOSTS_START_S: i64 = 600;
 /// A job is left alone for so many times its minimum run time at most: 2 to this power.
 const MAX_DOUBLED: usize = 10;
-/// Seconds after which a busy node is drained for a workspace that has no node.
-const DRAIN_AFTER_S: i64 = 86_400;
 
 /// Borrowed nodes that a cluster may soon get back from other clusters.
 pub(crate) struct LentNodes<'a, 'w> {
@@ -44,7 +43,7 @@ pub(crate) struct LentNodes<'a, 'w> {
     /// Nodes on their way to the pool, or that dedicated clusters may take at any time, which no
     /// one counts on yet.
     coming: Vec<&'a Node>,
-    /// Nodes that come back by this plan.
+    /// Nodes that come back by this plan, or are collected for a turn.
     released: BTreeSet<&'a str>,
 }
 
@@ -66,6 +65,7 @@ impl<'a, 'w> LentNodes<'a, 'w> {
     pub(crate) fn new(
         state: &'a State,
         unresponsive: &'w BTreeSet<String>,
+        turn: Option<&Turn<'a>>,
         now: &'w Timestamp,
     ) -> Self {
         let mut coming: Vec<&Node> = Vec::new();
@@ -79,12 +79,17 @@ impl<'a, 'w> LentNodes<'a, 'w> {
                 coming.extend(nodes.filter(|node| node.leaving && leaves_soon(state, node)));
             }
         }
+        let released: BTreeSet<&str> = turn
+            .iter()
+            .flat_map(|turn| turn.nodes.keys().copied())
+            .collect();
+        coming.retain(|node| !released.contains(&*node.name));
         Self {
             state,
             unresponsive,
             now,
             coming,
-            released: BTreeSet::new(),
+            released,
         }
     }
 
@@ -112,7 +117,7 @@ impl<'a, 'w> LentNodes<'a, 'w> {
             _ => 0,
         };
         let mut borrowed = self.borrowed(shares, short);
-        borrowed.extend(self.in_turn(shares, short).map(|node| (node, false)));
+        borrowed.extend(self.idle_node(shares, short).map(|node| (node, false)));
         let ready = coming.saturating_add(starting);
         let could = ready.saturating_add(count(borrowed.len())).min(missing);
         if could == 0 {
@@ -170,8 +175,8 @@ impl<'a, 'w> LentNodes<'a, 'w> {
 
     /// A node for a workspace that has none although no node is borrowed, because the shares add
     /// up to more nodes than exist. A node moves only towards an older job, so it cannot move back
-    /// and forth. Its running jobs always finish first.
-    fn in_turn(&self, shares: &mut Shares<'a>, short: &ShortCluster<'a>) -> Option<&'a Node> {
+    /// and forth.
+    fn idle_node(&self, shares: &mut Shares<'a>, short: &ShortCluster<'a>) -> Option<&'a Node> {
         let (state, name) = (self.state, &short.cluster.name);
         let (_, waited) = short.first.filter(|_| short.waits_long())?;
         if !state.has_feature(Feature::SHARED_POOL)
@@ -181,11 +186,6 @@ impl<'a, 'w> LentNodes<'a, 'w> {
             return None;
         }
         let others: Vec<&'a str> = shares.others(name).collect();
-        // Draining leaves GPUs unused, so only one node drains at a time.
-        let mut nodes = others.iter().flat_map(|other| nodes_of(state, other));
-        let may_drain = waited >= DRAIN_AFTER_S
-            && self.released.is_empty()
-            && !nodes.any(|node| node.leaving && self.serves(short, node));
         let nodes = others.into_iter().filter_map(|other| {
             let cluster = state.clusters.get(other)?;
             let party = shares.party(other)?;
@@ -195,17 +195,9 @@ impl<'a, 'w> LentNodes<'a, 'w> {
                 || first_waiting(state, cluster, self.now).is_some_and(|(_, own)| own >= waited);
             (!keeps_all).then(|| state.staying(other))
         });
-        let jobs_on = |node: &&Node| {
-            state
-                .indexes
-                .holdings
-                .get(&node.name)
-                .map(|held| held.len())
-        };
-        let serving = nodes.flatten().filter(|node| self.serves(short, node));
-        serving
-            .min_by_key(jobs_on)
-            .filter(|node| may_drain || !state.is_busy(&node.name))
+        nodes
+            .flatten()
+            .find(|node| self.serves(short, node) && !state.is_busy(&node.name))
     }
 
     /// Nodes that other workspaces hold beyond their shares and that may go now, the first to go
@@ -224,6 +216,9 @@ impl<'a, 'w> LentNodes<'a, 'w> {
             let party = shares.party(other);
             party.map_or(0, |party| party.held.saturating_sub(party.share))
         };
+        let ends_turns = short
+            .first
+            .is_some_and(|(job, _)| is_guaranteed(self.state, shares, cluster, job));
         for other in others {
             if beyond(shares, &other.name) == 0 {
                 continue;
@@ -231,7 +226,9 @@ impl<'a, 'w> LentNodes<'a, 'w> {
             let left_alone = Policy::of(other).minimum_run_time;
             let nodes = self.state.staying(&other.name);
             let nodes = nodes.filter(|node| self.serves(short, node));
-            found.extend(nodes.filter_map(|node| Some((self.place(node, left_alone)?, node))));
+            found.extend(
+                nodes.filter_map(|node| Some((self.place(node, left_alone, ends_turns)?, node))),
+            );
         }
         if !are_shares_set(self.state) {
             found.retain(|((kind, ..), _)| *kind < RUNS);
@@ -263,7 +260,7 @@ impl<'a, 'w> LentNodes<'a, 'w> {
 
     /// When the node goes among others; `None`: not now, since one of its jobs has not run for long
     /// enough.
-    fn place(&self, node: &Node, left_alone: i64) -> Option<Place<'a>> {
+    fn place(&self, node: &Node, left_alone: i64, ends_turns: bool) -> Option<Place<'a>> {
         let mut place: Place<'a> = (0, Reverse(0), "");
         let held = self.state.indexes.holdings.get(&node.name);
         for job in held.into_iter().flat_map(|held| held.keys()) {
@@ -274,7 +271,9 @@ impl<'a, 'w> LentNodes<'a, 'w> {
                 continue;
             }
             let started = attempt.start_time?.seconds;
-            if self.now.seconds.saturating_sub(started) < left_alone_for(job, left_alone) {
+            let elapsed = self.now.seconds.saturating_sub(started);
+            let is_in_turn = elapsed < TURN_S && has_had_turn(self.state, &node.cluster, job);
+            if elapsed < left_alone_for(job, left_alone) || is_in_turn && !ends_turns {
                 return None;
             }
             let youngest = (RUNS, Reverse(started), job.name.as_str());

@@ -269,6 +269,7 @@ impl<'a> Walk<'a> {
                 cluster: self.cluster.name.clone(),
                 reservations,
                 overdue,
+                turn_job: stored.turn_job.clone(),
             }
         })
     }

@@ -37,6 +37,7 @@ impl Chaos {
                 ..store::Preemption::default()
             })),
             queue_reservations: vec![store::QueueReservations {
+                turn_job: String::new(),
                 cluster: cluster(s.a, s.b),
                 reservations: jobs
                     .iter()

@@ -94,3 +94,19 @@ fn an_outdated_plan_cannot_split_a_segment() {
     w.ok(Kind::ApplyPlan(plan));
     assert!(is_queued(&w, "gang"));
 }
+
+#[test]
+fn a_full_cluster_in_two_racks_drains_a_node_after_a_day() {
+    let mut w = racks("aba", auto(0, 2), None);
+    for node in ["n0", "n1"] {
+        submit(&mut w, node, only_on(node));
+    }
+    submit(&mut w, "gang", gang(2, 2));
+    w.now += 86_400;
+    w.plan();
+    assert!(w.state.node("nodes/n1").unwrap().leaving);
+    assert_eq!(w.attempt("n1").phase(), AttemptPhase::Run);
+    finish(&mut w, "n0");
+    w.plan();
+    assert_eq!(w.nodes_of("gang"), ["n0", "n2"]);
+}

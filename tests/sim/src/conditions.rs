@@ -92,6 +92,8 @@ pub struct Conditions {
     pub repairs: bool,
     /// Hosts shut down in order instead of losing their power.
     pub shutdowns: bool,
+    /// Node n1 has a rack of its own, and gangs of two nodes require one rack.
+    pub racks: bool,
     /// Every job fails on one host until the history heals, and on no other. No host loses its
     /// power then.
     pub bad_host: Option<BadHost>,
@@ -228,6 +230,7 @@ impl Conditions {
             fences: false,
             repairs: false,
             shutdowns: false,
+            racks: false,
             bad_host,
         }
     }

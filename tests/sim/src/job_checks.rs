@@ -115,12 +115,13 @@ impl Numbers {
     }
 }
 
-/// Whether a job runs although its begin time has not come, or on a number of nodes that is not its
-/// current shape.
+/// Whether a job runs although its begin time has not come, or on nodes that do not match its
+/// current shape and segments.
 pub(crate) fn wrongly_started(job: &Job) -> Option<String> {
     let (spec, attempt) = (job.spec.as_ref()?, job.attempts.last()?);
-    let has_other_shape =
-        !spec.shapes.is_empty() && attempt.nodes.len() != spec.node_count as usize;
+    let has_other_shape = !spec.shapes.is_empty()
+        && attempt.nodes.len() != spec.node_count as usize
+        || spec.segment > 1 && attempt.nodes.iter().any(|part| part.node == "nodes/n1");
     let begin = spec
         .constraints
         .as_ref()

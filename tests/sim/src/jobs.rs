@@ -116,7 +116,9 @@ fn with_choices(env: &Env, mut spec: JobSpec, run_ms: u64) -> JobSpec {
     if !env.conditions.shared {
         return spec;
     }
-    if spec.node_count > 1 && spec.torchrun_settings.is_none() && spec.comment.is_empty() {
+    if env.conditions.racks && spec.node_count == 2 && spec.torchrun_settings.is_none() {
+        spec.segment = 2;
+    } else if spec.node_count > 1 && spec.torchrun_settings.is_none() && spec.comment.is_empty() {
         let shape = |node_count| JobShape {
             node_count,
             ..JobShape::default()

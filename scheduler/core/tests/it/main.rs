@@ -75,6 +75,7 @@ mod summaries;
 mod suspension;
 mod teams;
 mod time_limits;
+mod unstarted;
 mod uploads;
 mod usage;
 mod usage_history;

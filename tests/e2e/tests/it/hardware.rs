@@ -3,7 +3,9 @@
 use std::fs;
 
 use serde_json::json;
-use trainyard_e2e::cluster::{CLUSTER, Cluster, JobFile, WORKSPACE, in_experiment, text};
+use trainyard_e2e::cluster::{
+    Binary, CLUSTER, Cluster, JobFile, WORKSPACE, binary, in_experiment, text,
+};
 
 #[test]
 fn jobs_run_on_the_hardware_that_they_ask_for() {
@@ -59,4 +61,69 @@ fn jobs_run_on_the_hardware_that_they_ask_for() {
     refused
         .refused(1, &["gpuMemoryGB", "at least 40 GB"])
         .unwrap();
+}
+
+#[test]
+fn every_way_to_start_a_job_keeps_its_segments() {
+    let mut site = Cluster::builder().nodes(4).gpus(1).prepare().unwrap();
+    for (node, rack) in (1..).zip(["a", "b", "a", "b"]) {
+        let file = site.install().join(format!("nodes/node-{node}/agent.toml"));
+        let settings = fs::read_to_string(&file).unwrap();
+        fs::write(&file, format!("topology = \"{rack}\"\n{settings}")).unwrap();
+    }
+    site.scheduler(1).daemon.start().unwrap();
+    for node in site.nodes() {
+        node.daemon.start().unwrap();
+    }
+    site.wait_ready().unwrap();
+    site.open_workspace(4).unwrap();
+    let run = |nodes, segment| {
+        let words = [
+            "-n",
+            "run",
+            "--nodes",
+            nodes,
+            "--segment",
+            segment,
+            "--",
+            "true",
+        ];
+        site.attempt(in_experiment(&["run"], &words)).unwrap()
+    };
+    assert!(run("3", "2").stderr.contains("does not divide"));
+    assert!(run("3", "3").stderr.contains("in one topology domain"));
+    run("4", "2").success().unwrap();
+    site.submit(
+        "file",
+        &JobFile::custom("true").nodes(4).set("segment", json!(2)),
+    )
+    .unwrap();
+    assert_eq!(site.wait("file").unwrap(), 0);
+    for name in ["run", "file"] {
+        let job = site.show(name).unwrap();
+        assert_eq!(job["spec"]["segment"], 2);
+        assert_eq!(text(&job, "/attempts/0/nodes/1/node"), "nodes/node-3");
+    }
+
+    let directory = site.open_folder("sbatch").unwrap();
+    let sbatch = |segment| {
+        let mut command = site
+            .scheduler_host(1)
+            .command(binary(Binary::Slurm).unwrap());
+        let script = "srun sh -c 'echo $SLURM_PROCID $TRAINYARD_NODE' | sort";
+        command
+            .args([
+                "sbatch", "-N4", "--wait", "-o", "out", "--wrap", script, "-D",
+            ])
+            .arg(&directory);
+        command
+            .env("TRAINYARD_CONFIG", site.client_config())
+            .env("SBATCH_SEGMENT_SIZE", segment);
+        trainyard_e2e::cluster::run(command).unwrap()
+    };
+    sbatch("3").refused(1, &["does not divide"]).unwrap();
+    sbatch("4").refused(1, &["in one topology domain"]).unwrap();
+    sbatch("2").success().unwrap();
+    let ranks = fs::read_to_string(directory.join("out")).unwrap();
+    assert_eq!(ranks, "0 node-1\n1 node-3\n2 node-2\n3 node-4\n");
 }

@@ -229,3 +229,34 @@ fn a_second_host_with_the_identity_of_a_node_is_refused_and_the_first_works_on()
     first.daemon.start().unwrap();
     first.wait_ready().unwrap();
 }
+
+#[test]
+fn a_gang_leaves_a_node_that_freezes_before_the_start() {
+    let timing = Timing {
+        heartbeat_ms: 2_000,
+        ..patient()
+    };
+    let mut cluster = Cluster::builder().nodes(3).timing(timing).start().unwrap();
+    cluster.open_workspace(3).unwrap();
+    let starts = cluster.open_folder("gang").unwrap().join("starts");
+    let job = JobFile::custom(&format!("hostname >>{}", starts.display()));
+    cluster
+        .node("node-1")
+        .daemon
+        .signal(Signal::SIGSTOP)
+        .unwrap();
+    cluster.submit("gang", &job.nodes(2)).unwrap();
+    assert_eq!(cluster.wait("gang").unwrap(), 0);
+    assert_eq!(attempts(&cluster.show("gang").unwrap()), 2);
+
+    cluster
+        .node("node-1")
+        .daemon
+        .signal(Signal::SIGCONT)
+        .unwrap();
+    cluster
+        .submit("all", &JobFile::custom("true").nodes(3))
+        .unwrap();
+    assert_eq!(cluster.wait("all").unwrap(), 0);
+    assert_eq!(fs::read_to_string(starts).unwrap(), "node-2\n");
+}

@@ -99,3 +99,15 @@ fn histories_with_automatic_repairs_hold() {
     }
     assert!(resets > 0);
 }
+
+/// Only some histories have racks.
+#[test]
+fn histories_with_segments_hold() {
+    let has_racks = |seed: &u64| {
+        let conditions = Conditions::draw(&mut fastrand::Rng::with_seed(*seed));
+        seed % 13 < 3 && conditions.shared && conditions.hosts > 2
+    };
+    for seed in (1..).filter(has_racks).take(2) {
+        check(seed, 1);
+    }
+}

@@ -121,6 +121,14 @@ impl Runner {
         spec.binding.clone_from(&self.progress.binding);
         let job = self.assignment.spec.as_ref();
         launch::flight_recorder::add(job, layout, &mut spec.env);
+        // For launchers, which would otherwise kill their ranks after 30 seconds.
+        let grace = spec.stop_grace_ms.div_ceil(1_000);
+        spec.env
+            .insert("TRAINYARD_STOP_GRACE_SECONDS".to_owned(), grace.to_string());
+        if grace > 30 {
+            let timeout = spec.env.entry("TORCH_ELASTIC_SHUTDOWN_TIMEOUT".to_owned());
+            timeout.or_insert(grace.to_string());
+        }
         if let Some(constraints) = job.and_then(|job| job.constraints.as_ref()) {
             spec.stop_signal = signals::number(&constraints.stop_signal);
         }

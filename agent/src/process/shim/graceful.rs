@@ -75,11 +75,12 @@ impl Stop {
     }
 
     /// Starts the next round once all processes of the last one have exited. `living`: the task's
-    /// processes.
+    /// processes. `held`: a process that must stay suspended.
     pub(super) fn advance(
         &mut self,
         spec: &TaskSpec,
         filters: &Filters,
+        held: Option<i32>,
         living: impl Fn() -> Vec<Process>,
     ) {
         if self.is_signalled {
@@ -92,6 +93,7 @@ impl Stop {
             // Slurm's rule has one round.
             if !std::mem::take(&mut self.open).is_empty() {
                 let mut all = slurm_signals::without_srun(living());
+                all.retain(|process| Some(process.pid) != held);
                 signal_all(&all, Signal::SIGCONT);
                 // Without its filter, a program would die of a broken pipe while it saves.
                 all.retain(|process| !stop::is_filter(process, reads_pipe));
@@ -151,7 +153,7 @@ impl Stop {
             task.iter()
                 .filter(|it| contains(&self.torchruns, it) || contains(&self.shells, it)),
         );
-        suspended.retain(|it| !contains(&waiting, it));
+        suspended.retain(|it| !contains(&waiting, it) && Some(it.pid) != held);
         self.shells = waiting;
         // Only now, so that a shell of this round has its signal before the end of its input.
         self.pipes = pipes;
@@ -162,11 +164,7 @@ impl Stop {
             self.pipes.clear();
         }
         self.torchruns = stop::torchruns_above(&task, &turn);
-        let is_master = spec.env.get("AZ_BATCHAI_IS_CURRENT_NODE_MASTER");
-        if spec.has_ranks
-            && is_master.is_some_and(|value| value == "false")
-            && !self.asked.is_empty()
-        {
+        if spec.has_ranks && !is_on_master(spec) && !self.asked.is_empty() {
             self.suspend_torchruns();
         }
     }
@@ -176,6 +174,11 @@ impl Stop {
             .retain(|process| processes::is_alive(process.pid, process.start));
         signal_all(&self.torchruns, Signal::SIGSTOP);
     }
+}
+
+pub(super) fn is_on_master(spec: &TaskSpec) -> bool {
+    let is_master = spec.env.get("AZ_BATCHAI_IS_CURRENT_NODE_MASTER");
+    is_master.is_none_or(|value| value != "false")
 }
 
 fn contains(all: &[Process], process: &Process) -> bool {

@@ -51,6 +51,7 @@ mod spool_watch;
 mod stop;
 mod supervise;
 mod task;
+mod torchrun;
 mod traps;
 mod usage;
 

@@ -7,7 +7,7 @@
 //! launcher reaps them.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::os::{clock, sys};
 
@@ -20,11 +20,18 @@ pub(super) struct Ranks {
     living: Vec<(i32, OwnedFd)>,
     /// When the first of the last group failed, in Unix milliseconds.
     failed_ms: Option<u64>,
+    /// Since when the launcher may be stopping the last group.
+    pub(super) at_risk_since: Option<Instant>,
 }
 
 impl Ranks {
     pub(super) fn failed_ms(&self) -> Option<u64> {
         self.failed_ms
+    }
+
+    /// Notes that the launcher may now start to stop its ranks.
+    pub(super) fn note_risk(&mut self) {
+        self.at_risk_since.get_or_insert_with(Instant::now);
     }
 
     /// Wake at the end of any.
@@ -38,6 +45,9 @@ impl Ranks {
         self.living.retain(|(pid, process)| {
             let ended = sys::pidfd_has_ended(process.as_fd());
             failed |= ended && failed_by_itself(*pid);
+            if ended && wait_status(*pid) != Some(0) {
+                self.at_risk_since.get_or_insert_with(Instant::now);
+            }
             !ended
         });
         for pid in children(launcher) {
@@ -49,6 +59,7 @@ impl Ranks {
                     self.living.push((pid, process));
                     // The launcher restarted its ranks after a failure.
                     self.failed_ms = None;
+                    self.at_risk_since.take_if(|_| !stopping);
                 }
                 // It waits to be collected.
                 Ok(_) | Err(_) => failed |= failed_by_itself(pid),

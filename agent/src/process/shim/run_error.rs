@@ -2,7 +2,11 @@
 
 use std::io;
 
+use super::exit::{ExitFile, ExitReason, ExitRecord};
+use super::job_groups;
+use super::protocol::TaskSpec;
 use super::task;
+use crate::os::clock;
 
 /// Why a task did not start.
 #[derive(Debug, thiserror::Error)]
@@ -39,5 +43,26 @@ impl RunError {
             Self::Taken(_) | Self::LeasePassed | Self::Alone(_) => false,
             Self::Start(error) => error.is_of_node(),
         }
+    }
+}
+
+/// Records that the task did not start, and returns the error to report.
+pub(super) fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
+    let reason = if matches!(error, RunError::LeasePassed) {
+        ExitReason::Lease
+    } else {
+        ExitReason::NotStarted
+    };
+    let record = ExitRecord {
+        message: error.to_string(),
+        end_ns: Some(clock::boottime_ns()),
+        ..ExitRecord::new(reason, -1, clock::unix_ms())
+    };
+    if let Some(group) = &spec.group {
+        job_groups::remove(group);
+    }
+    match exit.write(&record) {
+        Ok(()) => error,
+        Err(error) => RunError::Record(error),
     }
 }

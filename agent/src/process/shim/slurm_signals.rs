@@ -12,7 +12,9 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use trainyard_proto::v1::SignalAudience;
 
+use super::filters::Filters;
 use super::protocol::{SlurmTask, TaskSpec};
+use super::stop;
 use crate::os::processes::{Process, signal_all};
 
 /// The file in a task's directory to which [`send_signal`] appends.
@@ -65,12 +67,15 @@ pub fn send_signal(dir: &Path, number: u32, signal: i32, unless_stopping: bool) 
 pub(super) struct StepSignals {
     offset: u64,
     last_number: u32,
+    /// Whether the client has stopped the step with SIGTERM.
+    pub(super) is_terminated: bool,
 }
 
 impl StepSignals {
     pub(super) fn deliver(
         &mut self,
         spec: &TaskSpec,
+        filters: &Filters,
         is_stopping: bool,
         processes: impl Fn() -> Vec<Process>,
     ) {
@@ -86,7 +91,13 @@ impl StepSignals {
             let is_wanted = is_new && !(is_stopping && unless_stopping != 0);
             self.last_number = self.last_number.max(number);
             if is_wanted && let Ok(signal) = Signal::try_from(i32::from(signal)) {
-                signal_all(&processes(), signal);
+                let mut task = processes();
+                if signal == Signal::SIGTERM && unless_stopping != 0 {
+                    self.is_terminated = true;
+                    // Without its filter, a program would die of a broken pipe while it saves.
+                    task.retain(|process| !stop::is_filter(process, |it| filters.is_filter(it)));
+                }
+                signal_all(&task, signal);
             }
         }
     }

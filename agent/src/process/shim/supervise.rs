@@ -15,7 +15,7 @@ use super::copier::Copier;
 use super::detached::write_detached;
 use super::exit::{ExitFile, ExitReason, ExitRecord, Leftover};
 use super::filters::Filters;
-use super::graceful::Stop;
+use super::graceful::{Stop, is_on_master};
 use super::guard::Guard;
 use super::job_groups::Membership;
 use super::lease::Lease;
@@ -24,11 +24,12 @@ use super::log_pipes::LogPipes;
 use super::oom_kills::OomKills;
 use super::pid_file::{PidFile, claim};
 use super::protocol::{Answer, READY, TaskSpec, answer, leave_pipes};
-use super::ranks::{LOOK_AGAIN, Ranks, children};
-use super::run_error::RunError;
+use super::ranks::{LOOK_AGAIN, children};
+use super::run_error::{RunError, not_started};
 use super::signals::{Delivery, take_signals};
 use super::slurm_signals::StepSignals;
 use super::spool_watch::SpoolWatch;
+use super::torchrun::Torchrun;
 use super::usage::Usage;
 use super::{job_groups, limits, relay, slurm_exec, stop, task};
 use crate::os::processes::{self, Process, descendants, signal_all};
@@ -136,7 +137,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         ending: None,
         stop: None,
         overdue: Vec::new(),
-        ranks: Ranks::default(),
+        torchrun: Torchrun::default(),
         logs: LogLimit::new(spec),
         delivery,
         kill_until: None,
@@ -182,26 +183,6 @@ fn attendant(pid: i32) -> io::Result<OwnedFd> {
     }
 }
 
-fn not_started(spec: &TaskSpec, exit: &ExitFile, error: RunError) -> RunError {
-    let reason = if matches!(error, RunError::LeasePassed) {
-        ExitReason::Lease
-    } else {
-        ExitReason::NotStarted
-    };
-    let record = ExitRecord {
-        message: error.to_string(),
-        end_ns: Some(clock::boottime_ns()),
-        ..ExitRecord::new(reason, -1, clock::unix_ms())
-    };
-    if let Some(group) = &spec.group {
-        job_groups::remove(group);
-    }
-    match exit.write(&record) {
-        Ok(()) => error,
-        Err(error) => RunError::Record(error),
-    }
-}
-
 /// How the first process of the task ended.
 #[derive(Clone, Copy)]
 struct Status {
@@ -234,8 +215,7 @@ struct Supervisor<'a> {
     stop: Option<Stop>,
     /// Names of those that were killed when its grace was over.
     overdue: Vec<String>,
-    /// Of a launcher.
-    ranks: Ranks,
+    torchrun: Torchrun,
     logs: LogLimit,
     /// The signals that are still to be delivered.
     delivery: Delivery,
@@ -256,9 +236,11 @@ impl Supervisor<'_> {
     /// Returns when nothing of the task is left, with what could not be ended.
     fn watch(&mut self, mut spool_watch: Option<SpoolWatch>) -> Vec<Process> {
         self.check_lease();
+        let is_watched = Torchrun::is_watched(self.spec);
         loop {
-            if self.spec.has_ranks {
-                self.ranks.look(self.main.as_raw(), self.ending.is_some());
+            if is_watched {
+                self.torchrun
+                    .look(self.spec, self.main.as_raw(), self.ending.is_some());
             }
             let mut empty = self.reap();
             if self.status.is_some() && self.is_only_guard_left() {
@@ -290,12 +272,12 @@ impl Supervisor<'_> {
                 let launcher = self.spec.has_ranks.then_some(self.main.as_raw());
                 let living =
                     || stop::name_torchrun(living(&self.copiers, self.guard.as_ref()), launcher);
-                stop.advance(self.spec, &self.filters, living);
+                stop.advance(self.spec, &self.filters, self.torchrun.suspended, living);
             }
             let until = match (self.kill_until, &self.stop) {
                 (Some(_), _) => Some(now + KILL_AGAIN),
                 (None, Some(stop)) => Some(stop.until),
-                (None, None) => drain.or(self.spec.has_ranks.then(|| now + LOOK_AGAIN)),
+                (None, None) => drain,
             };
             let guard = self.guard.as_mut();
             let replaced = guard.and_then(|it| it.replace_when_due(self.spec, &self.pipes, now));
@@ -305,6 +287,7 @@ impl Supervisor<'_> {
             let until = until
                 .into_iter()
                 .chain(self.deliver(now))
+                .chain(is_watched.then(|| now + LOOK_AGAIN))
                 .chain(checked)
                 .chain(replaced)
                 .chain(watch.and_then(|watch| watch.add_when_due(self.spec, now)))
@@ -440,7 +423,7 @@ impl Supervisor<'_> {
         events.extend(relay.filter_map(relay::Relay::flush_reply));
         events.extend(self.attendant.as_ref().map(AsFd::as_fd));
         let asked = self.stop.iter().flat_map(Stop::awaited);
-        events.extend(asked.chain(self.ranks.living()).map(AsFd::as_fd));
+        events.extend(asked.chain(self.torchrun.ranks.living()).map(AsFd::as_fd));
         self.pipes.copy_until(&events, until);
     }
 
@@ -463,6 +446,10 @@ impl Supervisor<'_> {
                         self.delivery.warn_now();
                         self.deliver(Instant::now());
                     }
+                    // torchrun gets the signal too, or may lose its rendezvous.
+                    if self.spec.slurm.is_some() || !is_on_master(self.spec) {
+                        self.torchrun.ranks.note_risk();
+                    }
                     self.ending = Some(ExitReason::Stopped);
                     self.stop = Some(stop);
                     if let Some(relay) = &self.relay {
@@ -473,7 +460,11 @@ impl Supervisor<'_> {
                     self.delivery.reload(self.spec);
                     let processes = || living(&self.copiers, self.guard.as_ref());
                     let is_stopping = self.ending.is_some();
-                    self.step_signals.deliver(self.spec, is_stopping, processes);
+                    self.step_signals
+                        .deliver(self.spec, &self.filters, is_stopping, processes);
+                    if self.step_signals.is_terminated {
+                        self.torchrun.ranks.note_risk();
+                    }
                 }
                 Ok(Signal::SIGINT | Signal::SIGQUIT) if self.ending != Some(ExitReason::Lease) => {
                     self.ending = Some(ExitReason::Killed);
@@ -557,7 +548,11 @@ impl Supervisor<'_> {
                 .collect(),
             overdue: self.overdue.clone(),
             warned: self.delivery.was_warning_received(),
-            failed_ms: self.ranks.failed_ms(),
+            failed_ms: self
+                .torchrun
+                .ranks
+                .failed_ms()
+                .filter(|_| self.spec.has_ranks),
             out_of_memory: self.oom_kills.explain_end(self.spec, has_sigkill),
             written_bytes: processes::written_bytes().saturating_sub(self.pipes.copied_bytes()),
             usage: self.spec.slurm.as_ref().and_then(|_| Usage::of_children()),

@@ -189,7 +189,9 @@ pub(super) fn rules(parsed: &Parsed, time_limit: Option<u64>) -> Result<Rules, E
         None => Ok(true),
     };
     let wait = parsed.last("wait").map(Given::number::<u64>).transpose()?;
+    let grace = std::env::var("TRAINYARD_STOP_GRACE_SECONDS").unwrap_or_default();
     Ok(Rules {
+        job_grace: Duration::from_secs(grace.parse::<u32>().unwrap_or_default().into()),
         kill_on_bad_exit: parsed.last("kill-on-bad-exit").map_or(Ok(false), is_on)?,
         wait: wait.filter(|seconds| *seconds > 0).map(Duration::from_secs),
         time_limit: time_limit.map(|minutes| Duration::from_secs(minutes.saturating_mul(60))),

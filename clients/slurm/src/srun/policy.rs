@@ -9,7 +9,7 @@ use trainyard_proto::v1::{StepBegin, StepMpiStatus, StepTaskExit};
 
 use crate::signals::exit_status;
 
-/// Between SIGTERM and SIGKILL.
+/// The shortest time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(30);
 /// The same after `--wait`, which was the tasks' time to finish.
 const SHORT_GRACE: Duration = Duration::from_secs(5);
@@ -19,6 +19,8 @@ const REPEAT: Duration = Duration::from_secs(1);
 /// The options that concern the end of a step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Rules {
+    /// The job's grace time, if `srun` runs inside the job.
+    pub(super) job_grace: Duration,
     pub(super) kill_on_bad_exit: bool,
     /// After the first exit.
     pub(super) wait: Option<Duration>,
@@ -102,7 +104,7 @@ impl Policy {
         self.fewest_mpi_starts.get_or_insert(own);
         if exit.mpi_unfinished && exit.exit_code != 0 {
             let reason = format!("task {} failed before MPI_Finalize", exit.rank);
-            actions.extend(self.end_mpi(&reason, exit.exit_code, now + GRACE));
+            actions.extend(self.end_mpi(&reason, exit.exit_code, now + self.grace()));
         } else if exit.mpi_unfinished && self.unfinished_rank.is_none() {
             (self.unfinished_rank, self.warn_at) = (Some(exit.rank), Some(now + SHORT_GRACE));
         }
@@ -159,9 +161,9 @@ impl Policy {
         ))];
         if exit.node_failure {
             // As in Slurm. The other tasks would often wait for the lost one without end.
-            actions.extend(self.terminate(&format!("{node} has failed"), now + GRACE));
+            actions.extend(self.terminate(&format!("{node} has failed"), now + self.grace()));
         } else if self.rules.kill_on_bad_exit && exit.exit_code != 0 {
-            actions.extend(self.terminate("a task failed", now + GRACE));
+            actions.extend(self.terminate("a task failed", now + self.grace()));
         }
         actions
     }
@@ -192,7 +194,7 @@ impl Policy {
         if is_due(&mut self.kill_at) {
             vec![Action::Stop(Signal::SIGKILL)]
         } else if is_due(&mut self.limit_at) {
-            let actions = self.terminate("it reached its time limit", now + GRACE);
+            let actions = self.terminate("it reached its time limit", now + self.grace());
             self.has_timed_out = !actions.is_empty();
             actions
         } else if is_due(&mut self.wait_until) {
@@ -270,6 +272,10 @@ impl Policy {
     /// Whether the step is no longer wanted.
     pub(super) fn is_aborted(&self) -> bool {
         self.aborted_at.is_some()
+    }
+
+    fn grace(&self) -> Duration {
+        self.rules.job_grace.max(GRACE)
     }
 
     fn running(&self) -> usize {

@@ -261,6 +261,20 @@ async fn a_task_that_ignores_the_stop_is_killed_after_the_grace() {
 }
 
 #[tokio::test]
+async fn a_failed_task_keeps_its_status_and_waits_only_for_handlers_and_the_grace_time() {
+    for (trap, grace_ms, said) in [("echo saved", 2_000, "saved\n"), ("", 600_000, "")] {
+        let mut scene = Scene::new(&format!(
+            "(trap '{trap}' TERM; touch ready; while :; do sleep 0.05; done) &
+            until [ -e ready ]; do sleep 0.05; done; exit 3"
+        ));
+        scene.spec.stop_grace_ms = grace_ms;
+        let record = scene.run().await;
+        assert_eq!((record.exit_code, record.reason), (3, ExitReason::Exited));
+        assert_eq!(scene.read("spool/stdout.txt"), said);
+    }
+}
+
+#[tokio::test]
 async fn a_launcher_without_workers_is_neither_waited_for_nor_reported() {
     let mut scene = Scene::new("trap '' TERM; echo 1 > ready; exec sleep 100");
     scene.spec.has_ranks = true;

@@ -64,9 +64,12 @@ impl Stop {
     /// Notes that all processes have received SIGTERM from elsewhere. A second one could interrupt
     /// a checkpoint.
     pub(super) fn skip_sigterm(&mut self, spec: &TaskSpec) {
-        self.is_signalled = spec
-            .stop_signal
-            .is_none_or(|signal| signal == Signal::SIGTERM as i32);
+        self.is_signalled = stop_signal(spec) == Signal::SIGTERM;
+    }
+
+    /// Whether time is left, and a process handles the stop signal and so may be saving.
+    pub(super) fn has_savers(&self, spec: &TaskSpec, task: &[Process]) -> bool {
+        Instant::now() < self.until && task.iter().any(|it| stop::heeds(it, stop_signal(spec)))
     }
 
     /// Descriptors that become readable when [`Self::advance`] has something to do.
@@ -86,8 +89,7 @@ impl Stop {
         if self.is_signalled {
             return;
         }
-        let signal = spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
-        let signal = signal.unwrap_or(Signal::SIGTERM);
+        let signal = stop_signal(spec);
         let reads_pipe = |process: &Process| filters.is_filter(process);
         if spec.slurm.is_some() {
             // Slurm's rule has one round.
@@ -179,6 +181,11 @@ impl Stop {
 pub(super) fn is_on_master(spec: &TaskSpec) -> bool {
     let is_master = spec.env.get("AZ_BATCHAI_IS_CURRENT_NODE_MASTER");
     is_master.is_none_or(|value| value != "false")
+}
+
+fn stop_signal(spec: &TaskSpec) -> Signal {
+    let signal = spec.stop_signal.and_then(|n| Signal::try_from(n).ok());
+    signal.unwrap_or(Signal::SIGTERM)
 }
 
 fn contains(all: &[Process], process: &Process) -> bool {

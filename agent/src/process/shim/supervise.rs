@@ -136,6 +136,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         step_signals: StepSignals::default(),
         ending: None,
         stop: None,
+        had_survivors: false,
         overdue: Vec::new(),
         torchrun: Torchrun::default(),
         logs: LogLimit::new(spec),
@@ -213,6 +214,8 @@ struct Supervisor<'a> {
     ending: Option<ExitReason>,
     /// A graceful stop is under way.
     stop: Option<Stop>,
+    /// Whether a stop followed the exit of the first process.
+    had_survivors: bool,
     /// Names of those that were killed when its grace was over.
     overdue: Vec<String>,
     torchrun: Torchrun,
@@ -250,15 +253,19 @@ impl Supervisor<'_> {
             if self.status.is_some() && empty {
                 return Vec::new();
             }
+            if self.ending.is_none() {
+                let stop = self.stop.take();
+                self.stop = stop.filter(|stop| stop.has_savers(self.spec, &self.living()));
+            }
             self.detach();
             let now = Instant::now();
             // What the first process left behind gets the rest of a graceful stop.
             let stop_over = self.stop.as_ref().is_none_or(|stop| stop.until <= now);
-            let has_exited = self.is_over() && self.ending.is_none();
+            let has_exited = self.is_over() && self.ending.is_none() && self.stop.is_none();
             let task = || living(&self.copiers, self.guard.as_ref());
             let drain = has_exited.then(|| self.filters.wait(now, task)).flatten();
             let must_kill = match self.ending {
-                None if drain.is_some() => false,
+                None if drain.is_some() || self.stop.is_some() => false,
                 None | Some(ExitReason::Exited | ExitReason::NotStarted) => self.is_over(),
                 Some(ExitReason::Stopped) => stop_over,
                 Some(ExitReason::Killed | ExitReason::Lease) => true,
@@ -377,12 +384,31 @@ impl Supervisor<'_> {
                 signal,
                 time_ms: clock::unix_ms(),
             });
+            if self.ending.is_none() && (code != 0 || self.step_signals.is_terminated) {
+                self.stop_survivors();
+            }
             if !self.is_over() {
                 self.pipes.flush();
                 // Without the file the agent gives the task up at its deadline.
                 let _ = File::create(self.spec.dir.join(READY));
             }
         }
+    }
+
+    /// Stops the ranks that a failed launcher or wrapper has left behind. As in Slurm, a batch
+    /// script ends with all its processes, and as with SSH, those of a remote command continue.
+    fn stop_survivors(&mut self) {
+        let slurm = self.spec.slurm.as_ref();
+        if slurm.map_or(self.spec.detaches, |task| task.is_script) {
+            return;
+        }
+        let task = self.living();
+        let mut stop = Stop::start(self.spec, &task);
+        if self.step_signals.is_terminated {
+            stop.skip_sigterm(self.spec);
+        }
+        self.had_survivors = stop.has_savers(self.spec, &task);
+        self.stop = self.had_survivors.then_some(stop);
     }
 
     /// Whether the first process has ended, and the rest of the task must end with it.
@@ -394,7 +420,7 @@ impl Supervisor<'_> {
     /// Lets the background processes continue. If the exit status cannot be recorded they are
     /// killed, so that the caller does not hang.
     fn detach(&mut self) {
-        let is_ending = self.ending.is_some() || self.kill_until.is_some();
+        let is_ending = self.ending.is_some() || self.kill_until.is_some() || self.had_survivors;
         if let Some(status) = self.status
             && self.spec.detaches
             && !self.detached
@@ -434,11 +460,11 @@ impl Supervisor<'_> {
                 self.input = None;
                 continue;
             }
-            if self.is_over() && self.ending.is_none() {
-                continue;
-            }
+            let has_exited = self.is_over() && self.ending.is_none();
             match Signal::try_from(info.ssi_signo as i32) {
-                Ok(Signal::SIGTERM) if self.ending.is_none() => {
+                Ok(Signal::SIGINT | Signal::SIGQUIT) if has_exited => self.stop = None,
+                Ok(Signal::SIGHUP) if has_exited && self.stop.is_none() => {}
+                Ok(Signal::SIGTERM) if self.ending.is_none() && !has_exited => {
                     self.membership.leave();
                     let mut stop = Stop::start(self.spec, &self.living());
                     if self.delivery.in_allocation && info.ssi_uid == 0 {
@@ -531,6 +557,7 @@ impl Supervisor<'_> {
         let reason = self.ending.unwrap_or(ExitReason::Exited);
         let has_sigkill =
             reason == ExitReason::Exited && status.code == 128 + Signal::SIGKILL as i32;
+        let failed_ms = self.torchrun.ranks.failed_ms();
         let mut record = ExitRecord {
             exit_code: status.code,
             signal: status.signal,
@@ -548,11 +575,8 @@ impl Supervisor<'_> {
                 .collect(),
             overdue: self.overdue.clone(),
             warned: self.delivery.was_warning_received(),
-            failed_ms: self
-                .torchrun
-                .ranks
-                .failed_ms()
-                .filter(|_| self.spec.has_ranks),
+            failed_ms: (failed_ms.filter(|_| self.spec.has_ranks))
+                .or(self.had_survivors.then_some(status.time_ms)),
             out_of_memory: self.oom_kills.explain_end(self.spec, has_sigkill),
             written_bytes: processes::written_bytes().saturating_sub(self.pipes.copied_bytes()),
             usage: self.spec.slurm.as_ref().and_then(|_| Usage::of_children()),

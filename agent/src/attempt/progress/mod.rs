@@ -59,8 +59,9 @@ use monitor::{Monitor, Observation};
 
 /// File in an attempt's state directory that keeps its pace across restarts of the agent.
 const PACE_FILE: &str = "pace.json";
-/// How long a poll waits for new samples. After that it gets the previous ones.
-const POLL_WAIT: Duration = Duration::from_secs(1);
+/// How long a poll waits for new samples. After that it gets the previous ones, which delays a stop
+/// by a whole interval. The leader waits five seconds.
+const POLL_WAIT: Duration = Duration::from_secs(3);
 /// For how many samples after the job's last write a change of a file is its own. Other jobs may
 /// use the same directory.
 const WRITE_SAMPLES: u8 = 4;

@@ -207,9 +207,11 @@ impl Stalls {
             return Verdict::Write(write(None, Some(nan_error(loss))));
         }
         let limits = progress.limits(watched.settings.warning_ms, watched.settings.timeout_ms);
+        // Polls are not evenly spaced, and one that is a moment early must not cost an interval.
+        let early_ms = watched.settings.interval_ms() / POLLS;
         let has_resumed = progress
             .last
-            .is_some_and(|(age_ms, _)| age_ms < limits.recent_ms);
+            .is_some_and(|(age_ms, _)| age_ms < limits.recent_ms.saturating_sub(early_ms));
         if has_resumed || !progress.has_signal && reports.iter().any(|report| report.is_interactive)
         {
             return match watched.stall {
@@ -217,9 +219,9 @@ impl Stalls {
                 None => Verdict::Unchanged,
             };
         }
-        let is_proven = limits
-            .timeout_ms
-            .is_some_and(|timeout_ms| poll.quiet_ms.min(progress.proven_ms) >= timeout_ms);
+        let is_proven = limits.timeout_ms.is_some_and(|timeout_ms| {
+            poll.quiet_ms.min(progress.proven_ms) + early_ms >= timeout_ms
+        });
         let reported_ms = if watched.stall.is_some() {
             limits.recent_ms
         } else {

@@ -166,6 +166,14 @@ fn a_stalled_attempt_fails_is_retried_and_blames_no_node() {
 }
 
 #[test]
+fn a_poll_that_is_a_moment_early_does_not_delay_the_stop() {
+    for (last_step, stop) in [(61, 360), (64, 390)] {
+        let reports = |now| vec![stepped(last_step, now), silent(now)];
+        assert_eq!(Site::new(timeout(300)).run(400, reports), [stop]);
+    }
+}
+
+#[test]
 fn earlier_pauses_extend_the_timeout() {
     let paused = |now| AttemptProgress {
         longest_pause_ms: 8_000,

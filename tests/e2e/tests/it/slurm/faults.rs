@@ -13,10 +13,10 @@ use super::Site;
 /// On the second node of a first attempt, a task notes that it runs and then hangs. So does the
 /// task on the first node, without the note.
 const HANGS: &str = "[ $TRAINYARD_ATTEMPT = 1 ] || exit 0; [ $TRAINYARD_NODE = node-1 ] || touch runs; exec sleep 1000";
-const FILL: &str = "cat /dev/zero >data/node-2/filler || true";
+pub(super) const FILL: &str = "cat /dev/zero >data/node-2/filler || true";
 
 impl Site {
-    fn show(&self, job: &str) -> Value {
+    pub(super) fn show(&self, job: &str) -> Value {
         serde_json::from_str(&self.run(&format!("trainyard job show {job} -o json"))).unwrap()
     }
 
@@ -25,7 +25,7 @@ impl Site {
     }
 
     /// Runs a script on the second host, in the cluster's directory.
-    fn on_second_host(&mut self, script: &str) {
+    pub(super) fn on_second_host(&mut self, script: &str) {
         let directory = self.cluster.folder().to_owned();
         let mut command = self.cluster.node("node-2").host.command("/bin/sh");
         let script = format!("cd \"$0\"; {script}");
@@ -177,7 +177,7 @@ fn nightly_a_lost_gpu_on_a_node_without_a_task_stops_the_job() {
     assert_eq!(text(&site.show(&job), "/executionState"), "queued");
 }
 
-fn start_daemons(cluster: &mut Cluster) {
+pub(super) fn start_daemons(cluster: &mut Cluster) {
     cluster.scheduler(1).daemon.start().unwrap();
     for node in cluster.nodes() {
         node.daemon.start().unwrap();

@@ -14,6 +14,7 @@ mod sharing;
 mod site;
 mod srun;
 mod steps;
+mod survivors;
 mod tools;
 mod usage;
 

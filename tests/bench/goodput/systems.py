@@ -16,6 +16,7 @@ POWER_OFF_SECONDS = 10
 @dataclass
 class Trainyard:
     configured: bool
+    grace_seconds: int
     stall_minutes: int
 
     def install(self) -> None:
@@ -42,8 +43,8 @@ class Trainyard:
             self.call(f"cluster policy -n gpu --stall-timeout {self.stall_minutes}m --idle-timeout {IDLE_MINUTES}m")
 
     def submit(self, name: str, user: str, command: str) -> None:
-        retries = f"--max-retries {RETRIES}" if self.configured else ""
-        self.call(f"run -d -n {name} -N 2 --each-node --time 8h --directory {SITE}/share {retries} -- {command}", user)
+        options = f"--max-retries {RETRIES} --stop-grace-time {self.grace_seconds}s" if self.configured else ""
+        self.call(f"run -d -n {name} -N 2 --each-node --time 8h --directory {SITE}/share {options} -- {command}", user)
 
     def outcome(self) -> tuple[list[str], list[str]]:
         """The jobs that have failed for good, and why attempts ended."""
@@ -69,12 +70,10 @@ PartitionName=gpu Nodes=ALL Default=YES
 """
 
 SLURM_CONFIGURED = f"""\
-SlurmdTimeout=30
 HealthCheckProgram={SITE}/bin/health.bash
 HealthCheckInterval=60
 Epilog={SITE}/bin/health.bash
 KillOnBadExit=1
-KillWait=10
 RequeueExit=99
 AuthInfo=cred_expire=30
 SchedulerParameters=batch_sched_delay=0,sched_interval=5
@@ -84,11 +83,14 @@ SchedulerParameters=batch_sched_delay=0,sched_interval=5
 @dataclass
 class Slurm:
     configured: bool
+    grace_seconds: int
     watchdog_minutes: int
+    silent_seconds: int
 
     def install(self) -> None:
-        shell(f"mount -t tmpfs -o mode=755 slurm /etc/slurm; mkdir {SITE}/state; mungekey -k /run/munge/key")
-        Path("/etc/slurm/slurm.conf").write_text(SLURM_REQUIRED + (SLURM_CONFIGURED if self.configured else ""))
+        shell(f"mount --mkdir -t tmpfs -o mode=755 slurm /etc/slurm; mkdir {SITE}/state; mungekey -k /run/munge/key")
+        settings = f"{SLURM_CONFIGURED}KillWait={self.grace_seconds}\nSlurmdTimeout={self.silent_seconds}\n" if self.configured else ""
+        Path("/etc/slurm/slurm.conf").write_text(SLURM_REQUIRED + settings)
         Path("/etc/slurm/cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")
         start("munge", "munged", "-Ff", "--key-file=/run/munge/key", "--seed-file=/run/munge/seed")
         wait_until("munge listens", Path("/run/munge/munge.socket.2").exists)

@@ -14,7 +14,7 @@ from pathlib import Path
 import hosts
 from hosts import NODES, SITE, USERS, Disturbed
 from systems import Slurm, Trainyard
-from trainer import START_UP, STEP
+from trainer import START_UP, STEP, SURVIVOR_SAVE
 
 PATH = f"{SITE}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # Seconds after the start of an incident at which an operator is assumed to step in.
@@ -48,7 +48,10 @@ class Trial:
         self.users = draw.choices(list(USERS), k=JOBS)
         configured = not args.column.endswith("_default")
         own = args.column.startswith("own")
-        self.system = Trainyard(configured, args.stall_minutes) if own else Slurm(configured, args.watchdog_minutes)
+        grace = 10 + SURVIVOR_SAVE * args.survivors_save
+        silence = 15 if args.survivors_save else 30
+        self.flags = "--survivors-save" * args.survivors_save
+        self.system = Trainyard(configured, grace, args.stall_minutes) if own else Slurm(configured, grace, args.watchdog_minutes, silence)
         if self.kind == "storage_outage":
             self.file_server = hosts.serve_share()
         if self.kind == "full_disk":
@@ -70,7 +73,7 @@ class Trial:
 
     def queue_trainers(self) -> None:
         for number, user in enumerate(self.users):
-            self.system.submit(f"train-{number}", user, f"/usr/bin/python3 -S {SITE}/bin/trainer.py train-{number}")
+            self.system.submit(f"train-{number}", user, f"/usr/bin/python3 -S {SITE}/bin/trainer.py train-{number} {self.flags}")
 
     def strike(self, host: hosts.Host) -> None:
         """Starts the incident, and waits for its end if it has a duration."""
@@ -119,7 +122,8 @@ class Trial:
             if self.kind == "full_disk":
                 host.fill_disk()
         events = journal()
-        if self.kind not in (*MINUTES, "idle_holder") and any(at > struck + 3 * STEP and name == first for at, name, *_ in events):
+        working = {name for at, name, event, _ in events if at > struck + 3 * STEP and event == "work"}
+        if self.kind not in (*MINUTES, "idle_holder") and first in working:
             raise Disturbed("the fault did not reach the job on time")
         failed, interruptions = self.system.outcome()
         return {
@@ -142,6 +146,7 @@ def main() -> None:
         parser.add_argument(name, type=int)
     parser.add_argument("logs", type=Path)
     parser.add_argument("programs", type=Path, nargs="+")
+    parser.add_argument("--survivors-save", action="store_true")
     args = parser.parse_args()
     tools = ["gcc", "ip"] + ["bindfs"] * (args.kind == "storage_outage") + ["slurmd", "munged"] * args.column.startswith("peer")
     if missing := [tool for tool in tools if not shutil.which(tool, path=PATH)]:

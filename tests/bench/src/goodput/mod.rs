@@ -73,6 +73,9 @@ pub(crate) struct GoodputArgs {
     /// Silence after which the watchdog of the configured Slurm requeues a job
     #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=600))]
     watchdog_minutes: u64,
+    /// Ranks that are stopped or lose their peer save the last step, which takes 20 s
+    #[arg(long)]
+    survivors_save: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -130,6 +133,7 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &GoodputArgs) -> Result<Value>
                 .args(numbers.map(|number| number.to_string()))
                 .arg(run_dir.path().join(format!("{kind}-{column}-{seed}")))
                 .args(&programs)
+                .args(args.survivors_save.then_some("--survivors-save"))
                 .stdin(Stdio::null())
                 .kill_on_drop(true);
             running.spawn(run_trial(trial, command));
@@ -150,6 +154,7 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &GoodputArgs) -> Result<Value>
     report["seeds"] = args.seeds.into();
     report["stall_minutes"] = args.stall_minutes.into();
     report["watchdog_minutes"] = args.watchdog_minutes.into();
+    report["survivors_save"] = args.survivors_save.into();
     report["trials"] = results.into();
     Ok(report)
 }

@@ -54,7 +54,7 @@ pub(crate) fn begin(text: &str) -> Result<Timestamp, String> {
     if seconds < now.timestamp().as_second() - 60 {
         note("warning: the begin time is in the past, so the job does not wait");
     }
-    Ok(Timestamp { seconds, nanos: 0 })
+    Ok(time::from_seconds(seconds))
 }
 
 /// Seconds since 1970.
@@ -89,10 +89,7 @@ fn in_zone(text: &str, zone: &TimeZone, expected: &str) -> Result<Timestamp, Str
         .replace(" +", "+")
         .replace(" -", "-");
     if let Some(exact) = with_abbreviation(&text, zone) {
-        return Ok(Timestamp {
-            seconds: exact.as_second(),
-            nanos: 0,
-        });
+        return Ok(time::from_seconds(exact.as_second()));
     }
     if time::has_offset(&text) {
         return time::parse(&text).map_err(|_| expected.to_owned());

@@ -5,6 +5,7 @@ use prost_types::Timestamp;
 use trainyard_grpc::summary_service_client::SummaryServiceClient;
 use trainyard_proto::v1::{JobNumber, JobSummary, ListJobSummariesRequest};
 use trainyard_runtime::client::MAX_MESSAGE_BYTES;
+use trainyard_shared::text::time;
 
 use crate::error::Error;
 use crate::job_id::JobId;
@@ -70,10 +71,7 @@ pub(crate) async fn find_one(site: &Site, number: u32) -> Result<JobSummary, Err
 
 /// The earliest end of a job that `squeue` still knows.
 pub(crate) fn recently() -> Timestamp {
-    Timestamp {
-        seconds: jiff::Timestamp::now().as_second() - RECENT_SECONDS,
-        nanos: 0,
-    }
+    time::from_seconds(jiff::Timestamp::now().as_second() - RECENT_SECONDS)
 }
 
 pub(crate) fn not_recent() -> Error {

@@ -35,6 +35,12 @@ pub enum DurationError {
     ),
 }
 
+/// A duration of whole seconds.
+#[must_use]
+pub const fn from_seconds(seconds: i64) -> Duration {
+    Duration { seconds, nanos: 0 }
+}
+
 /// Reads `P7D`, `PT1H30M`, `7.00:00:00`, `48:00:00`, `2-00:00:00`, `1-12`, `3600s`, `1h 30m`. A day
 /// has 24 hours. `30` and `4:00` are refused, because tools disagree about their unit.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
@@ -70,7 +76,7 @@ pub fn parse_slurm(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     // `parse` is stricter about days, so that it refuses a date.
     match slurm_seconds(text).filter(|_| !text.contains('-')) {
-        Some(seconds @ ..=MAX_SECONDS) => Ok(Duration { seconds, nanos: 0 }),
+        Some(seconds @ ..=MAX_SECONDS) => Ok(from_seconds(seconds)),
         Some(_) => Err(DurationError::TooLong(shown(text))),
         None => parse(text),
     }
@@ -79,10 +85,7 @@ pub fn parse_slurm(text: &str) -> Result<Duration, DurationError> {
 /// Reads a job's time limit: `unlimited`, `infinite`, or any form of [`parse_slurm`].
 pub fn parse_limit(text: &str) -> Result<Duration, DurationError> {
     match text.trim().to_ascii_lowercase().as_str() {
-        "unlimited" | "infinite" => Ok(Duration {
-            seconds: crate::limits::UNLIMITED_TIME_S,
-            nanos: 0,
-        }),
+        "unlimited" | "infinite" => Ok(from_seconds(crate::limits::UNLIMITED_TIME_S)),
         _ => parse_slurm(text),
     }
 }
@@ -160,7 +163,7 @@ fn parse_days(text: &str) -> Option<Result<Duration, ()>> {
         (days, &[hours, minutes @ 0..60, seconds @ 0..60]) => [days, hours, minutes, seconds],
         _ => return None,
     };
-    Some(total(parts).map(|seconds| Duration { seconds, nanos: 0 }))
+    Some(total(parts).map(from_seconds))
 }
 
 /// A length of time in at most two units, as people write it: `1m30s`.

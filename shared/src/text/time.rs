@@ -11,6 +11,12 @@ use prost_types::Timestamp;
 )]
 pub struct TimeError(String);
 
+/// The time that is `seconds` after the start of 1970.
+#[must_use]
+pub const fn from_seconds(seconds: i64) -> Timestamp {
+    Timestamp { seconds, nanos: 0 }
+}
+
 /// Reads RFC 3339, a date and time without an offset (taken as UTC), or a date (taken as midnight
 /// UTC).
 pub fn parse(text: &str) -> Result<Timestamp, TimeError> {

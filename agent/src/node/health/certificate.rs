@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use prost_types::Timestamp;
 use trainyard_proto::v1::NodeCondition;
 use trainyard_runtime::tls::Live;
+use trainyard_shared::text::time;
 
 use crate::observed::ObservedState;
 use crate::observed::condition::warning;
@@ -30,10 +30,7 @@ pub(super) async fn watch(node: String, tls: Live, observed: ObservedState) {
 }
 
 fn judge(node: &str, end_s: i64, now_s: i64) -> Option<NodeCondition> {
-    let end = Timestamp {
-        seconds: end_s,
-        nanos: 0,
-    };
+    let end = time::from_seconds(end_s);
     let day: String = clock::rfc3339(&end).chars().take(10).collect();
     let message = format!(
         "the node's certificate expires on {day}, after which no scheduler accepts the node: issue a new certificate with \

@@ -143,10 +143,7 @@ fn exempted(text: &str) -> Result<String, &'static str> {
 pub(super) fn describe(details: &mut Details, policy: &IdleGpuPolicy) {
     let mut text = String::new();
     if let Some(seconds) = warning_seconds(policy) {
-        let warning = duration::exact(&Duration {
-            seconds: seconds.into(),
-            nanos: 0,
-        });
+        let warning = duration::exact(&duration::from_seconds(seconds.into()));
         let stop = policy.timeout.as_ref().map(duration::exact);
         let stop = stop.map(|it| format!(", stop after {it} if queued jobs need them"));
         let dry_run = if policy.dry_run { " (dry run)" } else { "" };

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{NodeState, UsageHistory, UsageHistoryPoint, UsageSeries};
+use trainyard_shared::text::{duration, time};
 
 use crate::model::capacity;
 use crate::model::job::{cluster_of, workspace_of};
@@ -157,10 +158,7 @@ impl State {
             })
         });
         UsageHistory {
-            step: Some(prost_types::Duration {
-                seconds: step,
-                nanos: 0,
-            }),
+            step: Some(duration::from_seconds(step)),
             series: series.collect(),
         }
     }
@@ -169,10 +167,7 @@ impl State {
 fn point(time: i64, seconds: u64, sums: &Sums) -> UsageHistoryPoint {
     let mean = |place: usize| sums[place] as f64 / seconds.max(1) as f64;
     UsageHistoryPoint {
-        time: Some(Timestamp {
-            seconds: time,
-            nanos: 0,
-        }),
+        time: Some(time::from_seconds(time)),
         sampled_seconds: u32::try_from(seconds).unwrap_or(u32::MAX),
         gpus: mean(GPUS),
         allocated_gpus: mean(ALLOCATED),

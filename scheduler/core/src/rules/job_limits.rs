@@ -146,10 +146,9 @@ impl State {
             // As in Slurm: the default, else the maximum, else no limit.
             let limits = named.iter().filter_map(|it| it.job_limits);
             let times = limits.filter_map(|it| it.default_time.or(it.max_time));
-            let time = times.min_by_key(|it| it.seconds).unwrap_or(Duration {
-                seconds: UNLIMITED_TIME_S,
-                nanos: 0,
-            });
+            let time = times
+                .min_by_key(|it| it.seconds)
+                .unwrap_or(duration::from_seconds(UNLIMITED_TIME_S));
             spec.constraints.get_or_insert_default().max_wall_clock_time = Some(time);
         }
         named.sort_by_key(|it| default_time(it).map_or(DEFAULT_WALL_CLOCK_S, |time| time.seconds));

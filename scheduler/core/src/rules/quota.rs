@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, Quota, Usage};
+use trainyard_shared::text::time;
 
 use crate::model::job::{period, start_of, workspace_of};
 use crate::model::outcome::{Refusal, RefusalKind};
@@ -236,19 +237,13 @@ pub(crate) fn quota_name(workspace: Option<&str>) -> String {
 
 /// The start of the current period of GPU-hours.
 pub(crate) fn period_start(quota: &Quota, now: &Timestamp) -> Timestamp {
-    Timestamp {
-        seconds: start_of(period(quota), now.seconds),
-        nanos: 0,
-    }
+    time::from_seconds(start_of(period(quota), now.seconds))
 }
 
 /// The start of the next period.
 pub(crate) fn period_end(quota: &Quota, now: &Timestamp) -> Timestamp {
     let start = period_start(quota, now);
-    Timestamp {
-        seconds: start.seconds.saturating_add(period(quota)),
-        nanos: 0,
-    }
+    time::from_seconds(start.seconds.saturating_add(period(quota)))
 }
 
 fn check(

@@ -10,6 +10,7 @@ use trainyard_grpc::usage_service_client::UsageServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{GetUsageHistoryRequest, UsageHistory, UsageHistoryPoint};
 use trainyard_shared::names::WorkspaceName;
+use trainyard_shared::text::time;
 
 use crate::view::chart::{Chart, Series, Unit};
 use crate::view::text::last;
@@ -57,10 +58,7 @@ impl Period {
 
     /// When it starts.
     pub(crate) fn start(self, now: &Timestamp) -> Timestamp {
-        Timestamp {
-            seconds: now.seconds - self.seconds + MARGIN_S,
-            nanos: 0,
-        }
+        time::from_seconds(now.seconds - self.seconds + MARGIN_S)
     }
 
     /// Links to the same page with each period.
@@ -93,7 +91,7 @@ impl Period {
         match first_time(&history)
             .filter(|first| (1..self.seconds / 4).contains(&(now.seconds - first)))
         {
-            Some(seconds) => read(Timestamp { seconds, nanos: 0 }).await,
+            Some(seconds) => read(time::from_seconds(seconds)).await,
             None => Ok(history),
         }
     }

@@ -15,7 +15,6 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
-use prost_types::Timestamp;
 use serde_json::{Value as Json, json};
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
@@ -167,10 +166,7 @@ fn shown(req: &ApiRequest, directory: &File, info: &FileInfo, life: Duration) ->
         let name = escape(&info.name);
         format!("{}/batchai/files/{name}?sig={sealed}", req.origin.as_str())
     });
-    let modified = Timestamp {
-        seconds: info.modified_seconds,
-        nanos: 0,
-    };
+    let modified = time::from_seconds(info.modified_seconds);
     json!({
         "name": info.name,
         "fileType": "file",

@@ -188,10 +188,7 @@ pub(crate) async fn result(
     id: &str,
 ) -> Result<Response, ApiError> {
     let pending = Pending::decode(id).ok_or_else(unknown)?;
-    let since = Timestamp {
-        seconds: pending.since,
-        nanos: 0,
-    };
+    let since = time::from_seconds(pending.since);
     let mut shown = json!({
         "id": pending.address(req, scope, "operationresults"),
         "name": id,
@@ -219,10 +216,7 @@ pub(crate) async fn result(
 
 fn now() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    Timestamp {
-        seconds: since.map_or(0, |since| since.as_secs().cast_signed()),
-        nanos: 0,
-    }
+    time::from_seconds(since.map_or(0, |since| since.as_secs().cast_signed()))
 }
 
 /// Serves the `Location` URL: 202 until the operation has finished.

@@ -10,13 +10,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use prost::Message as _;
-use prost_types::Timestamp;
 use trainyard_proto::v1::{JoinGroupRequest, JoinToken as Token, JoinTokenKind, PortableSettings};
 use trainyard_replication::store::data_dir;
 use trainyard_runtime::client::join::{self, JoinError, client_toml, list, what_to_keep};
 use trainyard_runtime::client::{ConfigFile, site_file};
 use trainyard_runtime::outln;
 use trainyard_runtime::tls::{Authority, JoinToken, Role, Site, write_key};
+use trainyard_shared::text::time;
 use trainyard_store::v1::{CreateJoinToken, KeptJoinToken};
 
 use crate::admin::init::{InitError, create_private_dir, new_authority, save_identity, write};
@@ -203,10 +203,7 @@ fn first_token(
         name: value.name(),
         kind: kind.into(),
         uses,
-        expire_time: Some(Timestamp {
-            seconds: now_s + FIRST_TOKENS_S,
-            nanos: 0,
-        }),
+        expire_time: Some(time::from_seconds(now_s + FIRST_TOKENS_S)),
         ..Token::default()
     };
     let kept = CreateJoinToken {

@@ -6,7 +6,7 @@
 use prost_types::{Duration, Timestamp};
 use tonic::Status;
 use trainyard_proto::v1::Token;
-use trainyard_shared::text::duration;
+use trainyard_shared::text::{duration, time};
 
 use crate::config::login::{LoginConfig, MAX_TOKEN_LIFETIME_S};
 use crate::context::Context;
@@ -20,10 +20,7 @@ const WARNING_S: i64 = 7 * 24 * HOUR_S;
 
 /// The time that many seconds after `time`, in whole seconds.
 pub fn after(time: Timestamp, seconds: i64) -> Timestamp {
-    Timestamp {
-        seconds: time.seconds.saturating_add(seconds),
-        nanos: 0,
-    }
+    time::from_seconds(time.seconds.saturating_add(seconds))
 }
 
 /// When a token that is created by a sign-in expires. `wanted_s`: `None` for the default.

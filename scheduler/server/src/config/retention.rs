@@ -9,10 +9,7 @@ use trainyard_shared::text::duration;
 use super::error::ConfigError;
 
 /// For how long by default: 90 days.
-const KEEP_JOBS_FOR: Duration = Duration {
-    seconds: 90 * 86_400,
-    nanos: 0,
-};
+const KEEP_JOBS_FOR: Duration = duration::from_seconds(90 * 86_400);
 /// How many by default: they take some 300 MB of memory on every scheduler.
 const KEEP_JOBS: u32 = 100_000;
 

@@ -141,10 +141,7 @@ pub fn free_disk(data_dir: &Path) -> Option<u64> {
 /// When the certificate ends that this member shows. What lies on the disk may be newer, or
 /// damaged.
 pub fn certificate_expiry(context: &Context) -> Timestamp {
-    Timestamp {
-        seconds: context.identity.identity().expires().as_second(),
-        nanos: 0,
-    }
+    time::from_seconds(context.identity.identity().expires().as_second())
 }
 
 /// The log may grow to its bound, and a new snapshot lies beside the old one.

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_proto::v1::{
     self as proto, Certificate, RemoveAuthorityRequest, RemoveAuthorityResponse,
@@ -407,9 +406,6 @@ fn authority(id: String, certificate: String, end_s: i64) -> proto::Authority {
         id,
         certificate,
         creation_time: None,
-        expire_time: Some(Timestamp {
-            seconds: end_s,
-            nanos: 0,
-        }),
+        expire_time: Some(time::from_seconds(end_s)),
     }
 }

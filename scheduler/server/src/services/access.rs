@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use prost_types::Timestamp;
 use tonic::{Request, Response, Status};
 use trainyard_core::access::{Need, OK, Rights};
 use trainyard_core::{Listed, Reply};
@@ -17,6 +16,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_runtime::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS};
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
+use trainyard_shared::text::time;
 use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::{check_request_id, child, name, required};
@@ -234,10 +234,9 @@ impl AccessService for Accesses {
         let mut token = request.token.unwrap_or_default();
         let now = self.0.clock.now();
         if let Some(lifetime) = request.lifetime {
-            token.expire_time = Some(Timestamp {
-                seconds: now.seconds.saturating_add(lifetime.seconds.max(0)),
-                nanos: 0,
-            });
+            token.expire_time = Some(time::from_seconds(
+                now.seconds.saturating_add(lifetime.seconds.max(0)),
+            ));
         }
         token.expire_time = Some(token_lifetime::end_of_new(
             &self.0.config.login,

@@ -23,6 +23,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_runtime::tls::{Authority, JoinToken, NoJoinToken, Role, read_key};
 use trainyard_shared::names::last_segment;
+use trainyard_shared::text::time;
 use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::required;
@@ -118,10 +119,7 @@ impl CertificateService for Certificates {
         token.user = user;
         token.origin = auth::origin(&self.0, None);
         token.joined.clear();
-        token.expire_time = Some(Timestamp {
-            seconds: now.seconds.saturating_add(life_s),
-            nanos: 0,
-        });
+        token.expire_time = Some(time::from_seconds(now.seconds.saturating_add(life_s)));
         let command = Kind::CreateJoinToken(store::CreateJoinToken {
             token: Some(store::KeptJoinToken {
                 token: Some(token),
@@ -421,7 +419,7 @@ impl Certificates {
 }
 
 fn seconds(seconds: i64) -> Option<Timestamp> {
-    Some(Timestamp { seconds, nanos: 0 })
+    Some(time::from_seconds(seconds))
 }
 
 fn internal(error: impl std::fmt::Display) -> Status {

@@ -111,10 +111,9 @@ impl State {
         } else {
             duration::exact
         };
-        let idle_time = write(&prost_types::Duration {
-            seconds: i64::try_from(seconds).unwrap_or(i64::MAX),
-            nanos: 0,
-        });
+        let idle_time = write(&duration::from_seconds(
+            i64::try_from(seconds).unwrap_or(i64::MAX),
+        ));
         self.access.audit.push(AuditRecord {
             revision: context.index,
             time: Some(context.now),

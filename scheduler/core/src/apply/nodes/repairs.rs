@@ -9,6 +9,7 @@ use trainyard_proto::v1::{
     Node, NodeRepair, NodeRepairPhase as Phase, NodeRepairStep, NodeReservation, RebootNodesRequest,
 };
 use trainyard_shared::health::repair::{self, DRAIN_REASON};
+use trainyard_shared::text::duration;
 use trainyard_store::v1::{AdvanceRepair, RebootNodes};
 
 use crate::apply::context::{Applied, Context};
@@ -68,10 +69,7 @@ fn reboot(command: &AdvanceRepair) -> RebootNodes {
         request: Some(RebootNodesRequest {
             nodes: vec![command.node.clone()],
             max_at_once: 1,
-            timeout: Some(prost_types::Duration {
-                seconds: REMEDY_TIMEOUT_S.cast_signed(),
-                nanos: 0,
-            }),
+            timeout: Some(duration::from_seconds(REMEDY_TIMEOUT_S.cast_signed())),
             reason: DRAIN_REASON.to_owned(),
             allow_outage: command.allow_outage,
             ..RebootNodesRequest::default()

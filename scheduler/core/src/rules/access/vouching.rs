@@ -10,7 +10,7 @@ use trainyard_proto::v1::{
     Role, User, VouchForJobRequest,
 };
 use trainyard_shared::names::{UserName, last_segment};
-use trainyard_shared::text::escape;
+use trainyard_shared::text::{escape, time};
 use trainyard_store::v1::{MembershipUpdate, Ticket};
 
 use crate::model::levels::Feature;
@@ -256,10 +256,7 @@ impl State {
             membership: Some(Membership {
                 kind: GroupKind::Unix.into(),
                 groups,
-                expire_time: Some(Timestamp {
-                    seconds: expiry_s(now),
-                    nanos: 0,
-                }),
+                expire_time: Some(time::from_seconds(expiry_s(now))),
                 host: host.to_owned(),
                 grants: Vec::new(),
             }),

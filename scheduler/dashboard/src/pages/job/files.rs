@@ -7,7 +7,7 @@ use trainyard_http::Calls;
 use trainyard_proto::v1::{FileInfo, Job};
 use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::storage::expanded;
-use trainyard_shared::text::escape;
+use trainyard_shared::text::{escape, time};
 
 use super::address::{FileQuery, Pairs, value};
 use super::download::image_type;
@@ -126,10 +126,7 @@ fn table(
 
 fn row(job: &Job, wanted: &FileQuery, file: &FileInfo, after: &str, now: &Timestamp) -> Markup {
     let (name, own) = (escape::line(&file.name), wanted.of_file(&file.name));
-    let modified = (file.modified_seconds > 0).then_some(Timestamp {
-        seconds: file.modified_seconds,
-        nanos: 0,
-    });
+    let modified = (file.modified_seconds > 0).then_some(time::from_seconds(file.modified_seconds));
     html! {
         tr aria-current=[(file.name == wanted.file).then_some("true")] {
             td.name {

@@ -65,7 +65,7 @@ pub(crate) struct Report {
 
 /// `2026-11-05`.
 pub(super) fn date(seconds: i64) -> String {
-    let text = time::format(&Timestamp { seconds, nanos: 0 });
+    let text = time::format(&time::from_seconds(seconds));
     text.chars().take("2026-11-05".len()).collect()
 }
 
@@ -144,14 +144,8 @@ pub(crate) async fn read(
     let mut complete_since = None;
     for parent in parents.into_iter().take(WORKSPACES) {
         let request = ReportUsageRequest {
-            start_time: Some(Timestamp {
-                seconds: from,
-                nanos: 0,
-            }),
-            end_time: Some(Timestamp {
-                seconds: to,
-                nanos: 0,
-            }),
+            start_time: Some(time::from_seconds(from)),
+            end_time: Some(time::from_seconds(to)),
             group_by: grouping.into(),
             parent: parent.to_owned(),
         };

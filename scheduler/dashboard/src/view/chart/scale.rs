@@ -1,7 +1,6 @@
 //! Ranges of values and the ticks of their axes. Pure. `assets/chart.js` computes the same ticks
 //! after a zoom.
 
-use prost_types::Timestamp;
 use trainyard_shared::text::time;
 
 /// Most intervals between the ticks of an axis.
@@ -114,10 +113,7 @@ impl Range {
             _ => 11..19,
         };
         self.every(step, |seconds| {
-            let text = time::format(&Timestamp {
-                seconds: seconds as i64,
-                nanos: 0,
-            });
+            let text = time::format(&time::from_seconds(seconds as i64));
             text.get(shown.clone()).unwrap_or_default().to_owned()
         })
     }

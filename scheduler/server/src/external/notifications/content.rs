@@ -177,10 +177,7 @@ impl Content {
         let limit = it
             .start_time
             .filter(|_| it.limit_s > 0)
-            .map(|start| Timestamp {
-                seconds: start.seconds.saturating_add_unsigned(it.limit_s),
-                nanos: 0,
-            });
+            .map(|start| time::from_seconds(start.seconds.saturating_add_unsigned(it.limit_s)));
         let fields = [
             ("Cleared", it.cleared.join(", ")),
             ("User", it.user.clone()),

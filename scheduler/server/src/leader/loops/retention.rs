@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use prost_types::Timestamp;
 use trainyard_core::{Reply, SCRIPT_KEPT_DAYS};
 use trainyard_proto::v1::Job;
+use trainyard_shared::text::time;
 use trainyard_store::v1::{DropScripts, DropUsage, JobReference, RemoveJobs, command::Kind};
 
 use super::retry::{NextStep, after, until};
@@ -126,10 +127,7 @@ async fn retire(context: &Arc<Context>, now: Timestamp, retired: Vec<Job>) -> St
 /// again in the next round.
 pub(super) async fn scripts(context: Arc<Context>) {
     loop {
-        let before = Timestamp {
-            seconds: context.clock.now().seconds - SCRIPT_KEPT_DAYS * DAY_S,
-            nanos: 0,
-        };
+        let before = time::from_seconds(context.clock.now().seconds - SCRIPT_KEPT_DAYS * DAY_S);
         let is_due = context.state().has_scripts_before(&before);
         if is_due && clocks::are_sure(&context).await {
             let command = Kind::DropScripts(DropScripts {
@@ -153,14 +151,8 @@ pub(super) async fn usage(context: Arc<Context>) {
         // A longer time in this member's file may be about to take effect.
         let days = site_settings::in_force(&context).usage_retention_days;
         let days = days.max(context.config.usage_retention_days);
-        let before = Timestamp {
-            seconds: today_s - i64::from(days) * DAY_S,
-            nanos: 0,
-        };
-        let tomorrow = Timestamp {
-            seconds: today_s + DAY_S,
-            nanos: 0,
-        };
+        let before = time::from_seconds(today_s - i64::from(days) * DAY_S);
+        let tomorrow = time::from_seconds(today_s + DAY_S);
         match drop_usage(&context, now, before).await {
             Step::Done => tokio::time::sleep(until(&now, &tomorrow).min(LONGEST)).await,
             Step::Later(pause) => tokio::time::sleep(pause).await,

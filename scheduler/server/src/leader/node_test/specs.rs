@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use prost_types::Duration;
 use trainyard_proto::v1::{
     ContainerSettings, CustomMpiSettings, CustomToolkitSettings, EnvironmentVariable, GpuSource,
     ImageSourceRegistry, Inventory, JobConstraints, JobSpec, ResourcesPerNode, TestNodesRequest,
 };
 use trainyard_shared::job::gpu_sharing;
-use trainyard_shared::text::plural;
+use trainyard_shared::text::{duration, plural};
 
 const COMMON: &str = include_str!("scripts/common.bash");
 const HOST: &str = concat!(
@@ -184,10 +183,8 @@ pub(super) fn full(request: &TestNodesRequest, wanted: FullJob) -> JobSpec {
         ..ResourcesPerNode::default()
     });
     if wanted.check == HANG {
-        spec.constraints.get_or_insert_default().stall_timeout = Some(Duration {
-            seconds: STALL_S,
-            nanos: 0,
-        });
+        spec.constraints.get_or_insert_default().stall_timeout =
+            Some(duration::from_seconds(STALL_S));
     }
     spec
 }
@@ -211,7 +208,7 @@ fn script(programs: &[(&str, &str)], body: &str) -> String {
 }
 
 fn job(command_line: String, variables: &[(&str, String)], limit_s: i64) -> JobSpec {
-    let seconds = |seconds| Some(Duration { seconds, nanos: 0 });
+    let seconds = |seconds| Some(duration::from_seconds(seconds));
     let variable = |(name, value): &(&str, String)| EnvironmentVariable {
         name: (*name).to_owned(),
         value: value.clone(),

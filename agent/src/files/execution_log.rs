@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tracing::{debug, warn};
 use trainyard_runtime::daemon::spawn;
+use trainyard_runtime::private_dir;
 use trainyard_shared::text::{escape, shorten};
 
 use crate::files::job::{JobFiles, JobFilesError};
@@ -63,12 +64,8 @@ impl Copy {
 impl ExecutionLog {
     /// Opens the log, and creates the spool directory if it is missing.
     pub(crate) fn open(spool_dir: &std::path::Path, name: String) -> ExecutionLog {
-        use std::os::unix::fs::DirBuilderExt;
         let spool = spool_dir.join(&name);
-        let file = std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(spool_dir)
+        let file = private_dir::create(spool_dir)
             .and_then(|()| {
                 OpenOptions::new()
                     .append(true)

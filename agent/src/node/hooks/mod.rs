@@ -17,13 +17,13 @@ mod mounts;
 mod run;
 pub(crate) mod state;
 
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
 use tracing::{info, warn};
 use trainyard_runtime::daemon::spawn;
+use trainyard_runtime::private_dir;
 
 use crate::layout::AttemptKey;
 use crate::layout::environment::Environment;
@@ -84,10 +84,7 @@ pub(crate) fn register(
     job: &str,
     variables: &Environment,
 ) -> io::Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory(host))?;
+    private_dir::create(directory(host))?;
     let pending = Pending {
         job: job.to_owned(),
         variables: variables.clone(),

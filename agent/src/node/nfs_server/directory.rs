@@ -7,12 +7,12 @@
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use nix::sys::stat::{Mode, fchmod, mkdirat};
 use serde::{Deserialize, Serialize};
+use trainyard_runtime::private_dir;
 
 use trainyard_shared::job::error_code::ErrorCode;
 
@@ -98,11 +98,7 @@ fn find(request: &DirectoryRequest) -> Result<(PathBuf, u64, u64), Refusal> {
     if root == request.own_root {
         // Closed to the users of this host: what root of a client wrote reaches them by the mount
         // alone.
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&root)
-            .map_err(|error| failed(&root, error))?;
+        private_dir::create(&root).map_err(|error| failed(&root, error))?;
     }
     let root = beneath::open_root(&root).map_err(|error| failed(&root, error))?;
     let opened = open_or_make(&root, &relative).map_err(|error| {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 use trainyard_proto::v1::{BatchAiError, Desired, Export, ExportStatus};
+use trainyard_runtime::private_dir;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::mount_options::MANAGED_PORT;
 use trainyard_shared::text::size;
@@ -345,10 +345,7 @@ impl Reconciler {
         if wanted.is_empty() && !self.files.dir.exists() {
             return Ok(());
         }
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.files.dir)?;
+        private_dir::create(&self.files.dir)?;
         let before = self.ids.clone();
         self.ids
             .assign(wanted.iter().map(|export| export.uid.as_str()));

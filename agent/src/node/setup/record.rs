@@ -1,7 +1,6 @@
 //! The on-disk record of the setup, so that a restarted agent neither repeats nor forgets it:
 //! `order.pb` and `setup.json` in `DATA/setup`. Never contains secret values.
 
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::{fs, io};
 
@@ -9,6 +8,7 @@ use prost::Message;
 use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{NodeSetupOrder, NodeSetupPhase, NodeSetupStatus, ObservedSetup};
+use trainyard_runtime::private_dir;
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 use trainyard_shared::job::remote_storage;
 
@@ -99,10 +99,7 @@ impl Record {
 
     /// Writes it below `dir`, which is made.
     pub(super) fn store(&self, dir: &Path) -> io::Result<()> {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)?;
+        private_dir::create(dir)?;
         let mut order = self.order.clone();
         remote_storage::in_volumes(&mut order.volumes).for_each(|remote| remote.credentials = None);
         if let Some(task) = &mut order.setup_task {

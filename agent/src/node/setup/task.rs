@@ -3,11 +3,11 @@
 //! Starting the task is never cancelled midway, so a started task is always tracked.
 
 use std::io::{Read, Seek, SeekFrom};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use tracing::warn;
+use trainyard_runtime::private_dir;
 
 use trainyard_shared::job::error_code::ErrorCode;
 
@@ -27,10 +27,7 @@ impl Reconciler {
         let run = self.record.as_ref().map_or(1, |r| r.progress.run);
         let run = Run::new(&self.host, run);
         for dir in [run.spool(), run.work()] {
-            let made = std::fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&dir);
+            let made = private_dir::create(&dir);
             made.map_err(|error| {
                 let message = self.on_node(&format!("{}: {error}", dir.display()));
                 problem(ErrorCode::NodeError, message, [("node", self.node_name())])

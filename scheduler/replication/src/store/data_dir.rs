@@ -5,9 +5,10 @@
 //! unused or refused at the next start. It must never leave a directory that starts empty under an
 //! old identity.
 
-use std::fs::{DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::File;
 use std::path::{Path, PathBuf};
+
+use trainyard_runtime::private_dir;
 
 use crate::error::{StartError, StoreError};
 use crate::membership::{Roster, member_of};
@@ -48,10 +49,7 @@ pub fn join(
 
 /// Refuses a directory whose member runs. Creates a directory that was lost with its disk.
 pub fn check_idle(data_dir: &Path) -> Result<(), StartError> {
-    let created = DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(data_dir);
+    let created = private_dir::create(data_dir);
     created.map_err(|error| StoreError::io(format!("creating {}", data_dir.display()), &error))?;
     take_lock(data_dir).map(drop)
 }

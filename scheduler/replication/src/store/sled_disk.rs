@@ -10,9 +10,8 @@
 //! When the [journal](super::journal) is enabled, small batches wait only for the journal.
 
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use nix::fcntl::{Flock, FlockArg};
+use trainyard_runtime::private_dir;
 
 use super::disk::{Disk, DiskReader, RecordVisitor};
 use super::high_water::MarkFile;
@@ -244,13 +244,9 @@ fn end_of(db: &sled::Db) -> i64 {
 }
 
 fn make_directory(path: &Path) -> Result<(), StoreError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .map_err(|error| {
-            StoreError::io(format!("creating the directory {}", path.display()), &error)
-        })
+    private_dir::create(path).map_err(|error| {
+        StoreError::io(format!("creating the directory {}", path.display()), &error)
+    })
 }
 
 /// Opens the high-water mark, or creates it if there is no database either. One without the other

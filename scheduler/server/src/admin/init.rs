@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_runtime::client::join::{agent_toml, client_toml, list};
-use trainyard_runtime::outln;
 use trainyard_runtime::tls::{Authority, Role, Site, TlsError, read_key, write_key};
+use trainyard_runtime::{outln, private_dir};
 use trainyard_shared::names::{self, NodeName};
 
 use trainyard_replication::MAX_MEMBER_ID;
@@ -447,15 +447,10 @@ fn make_dir(path: &Path) -> Result<(), InitError> {
 
 /// Makes a directory that only its owner can enter.
 pub(crate) fn create_private_dir(path: &Path) -> Result<PathBuf, InitError> {
-    use std::os::unix::fs::DirBuilderExt as _;
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .map_err(|source| InitError::Write {
-            path: path.to_owned(),
-            source,
-        })?;
+    private_dir::create(path).map_err(|source| InitError::Write {
+        path: path.to_owned(),
+        source,
+    })?;
     Ok(path.to_owned())
 }
 

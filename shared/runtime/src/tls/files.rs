@@ -3,11 +3,12 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::error::TlsError;
 use crate::daemon::atomic_file;
+use crate::private_dir;
 
 pub(super) const PRIVATE: u32 = 0o600;
 pub(super) const PUBLIC: u32 = 0o644;
@@ -16,11 +17,7 @@ const MAX_LEN: u64 = 1 << 20;
 
 /// Creates `dir` and its missing parents with mode 0700.
 pub(super) fn make_dir(dir: &Path) -> Result<(), TlsError> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
-        .map_err(|error| write_error(dir, error))
+    private_dir::create(dir).map_err(|error| write_error(dir, error))
 }
 
 /// Writes `text` to `path` with `mode`, durably, replacing what was there.

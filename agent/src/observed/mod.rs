@@ -49,7 +49,7 @@ struct NodeWideState {
 }
 
 /// The observed state. Cheap to share.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct ObservedState {
     entries: Arc<Mutex<BTreeMap<AttemptKey, Entry>>>,
     of_node: Arc<Mutex<NodeWideState>>,
@@ -58,18 +58,6 @@ pub struct ObservedState {
     urgent: watch::Sender<u64>,
     /// The latest sample, which is sent beside the view.
     sample: watch::Sender<NodeUsage>,
-}
-
-impl Default for ObservedState {
-    fn default() -> ObservedState {
-        ObservedState {
-            entries: Arc::default(),
-            of_node: Arc::default(),
-            changed: watch::Sender::new(0),
-            urgent: watch::Sender::new(0),
-            sample: watch::Sender::default(),
-        }
-    }
 }
 
 impl ObservedState {

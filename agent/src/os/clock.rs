@@ -6,6 +6,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use prost_types::Timestamp;
+use trainyard_shared::text::time;
 
 /// Nanoseconds of `CLOCK_BOOTTIME`: since the boot of the host, time spent suspended included.
 ///
@@ -64,31 +65,9 @@ pub fn wall_at(time: SystemTime) -> Timestamp {
 /// `2026-03-01T12:00:00.123Z`, for lines of the execution log.
 #[must_use]
 pub fn rfc3339(time: &Timestamp) -> String {
-    // Days to a civil date: Howard Hinnant's algorithm, exact for the whole range of i64 seconds we
-    // meet.
-    let days = time.seconds.div_euclid(86_400);
-    let second = time.seconds.rem_euclid(86_400);
-    let z = days + 719_468;
-    let era = z.div_euclid(146_097);
-    let day_of_era = z.rem_euclid(146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 {
-        shifted + 3
-    } else {
-        shifted - 9
-    };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:03}Z",
-        second / 3_600,
-        second / 60 % 60,
-        second % 60,
-        time.nanos / 1_000_000
-    )
+    let whole = time::format(&time::from_seconds(time.seconds));
+    let millis = time.nanos / 1_000_000;
+    whole.replace('Z', &format!(".{millis:03}Z"))
 }
 
 #[cfg(test)]

@@ -60,14 +60,8 @@ async fn collect(mut body: Body) -> Result<Vec<u8>, ApiError> {
 }
 
 fn is_limit(error: &(dyn Error + 'static)) -> bool {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if error.is::<LengthLimitError>() {
-            return true;
-        }
-        next = error.source();
-    }
-    false
+    let mut causes = std::iter::successors(Some(error), |&error| error.source());
+    causes.any(|cause| cause.is::<LengthLimitError>())
 }
 
 #[cfg(test)]

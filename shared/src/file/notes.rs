@@ -204,7 +204,7 @@ fn closest(key: &str, message: &MessageDescriptor) -> Option<String> {
     let wanted = bare(key);
     let names = || message.fields().map(|field| field.json_name().to_owned());
     let near = names()
-        .map(|name| (distance(&wanted, &bare(&name)), name))
+        .map(|name| (strsim::generic_levenshtein(&wanted, &bare(&name)), name))
         .filter(|(distance, name)| *distance * 4 <= name.len().min(8))
         .min()
         .map(|(_, name)| name);
@@ -219,21 +219,6 @@ fn closest(key: &str, message: &MessageDescriptor) -> Option<String> {
         let mut shorter = names().filter(|name| name.len() >= 8 && wanted.ends_with(&bare(name)));
         shorter.next().filter(|_| shorter.next().is_none())
     })
-}
-
-/// Letters to insert, delete or replace (Levenshtein).
-fn distance(a: &[char], b: &[char]) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.iter().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

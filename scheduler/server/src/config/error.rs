@@ -83,7 +83,7 @@ pub(super) fn explain(message: &str) -> String {
         Some((unknown, known)) if message.starts_with("unknown field") => {
             let best = known
                 .iter()
-                .map(|k| (distance(unknown, k), *k))
+                .map(|k| (strsim::levenshtein(unknown, k), *k))
                 .min()
                 .filter(|(d, k)| *d <= 2.max(k.len() / 3));
             match best {
@@ -98,22 +98,4 @@ pub(super) fn explain(message: &str) -> String {
         }
         _ => message.trim_end().to_owned(),
     }
-}
-
-/// Levenshtein's distance.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut diagonal = i;
-        let mut left = i + 1;
-        for (cell, cb) in row[1..].iter_mut().zip(&b) {
-            let substituted = diagonal + usize::from(ca != *cb);
-            diagonal = *cell;
-            left = substituted.min(*cell + 1).min(left + 1);
-            *cell = left;
-        }
-        row[0] = i + 1;
-    }
-    row[b.len()]
 }

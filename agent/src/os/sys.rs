@@ -98,10 +98,7 @@ pub(crate) fn fork_unseen() -> io::Result<i32> {
     // SAFETY: without flags and stack, clone is fork without an exit signal. The shim has one
     // thread, so that no lock can be held by another one at this moment.
     let pid = unsafe { libc::syscall(libc::SYS_clone, 0, 0, 0, 0, 0) };
-    match i32::try_from(pid) {
-        Ok(pid) if pid >= 0 => Ok(pid),
-        _ => Err(io::Error::last_os_error()),
-    }
+    clone_result(pid)
 }
 
 /// Forks a child directly into a group of cgroup v2. Returns 0 in the child. With `exit_signal` 0
@@ -118,10 +115,7 @@ pub(crate) fn fork_into(group: BorrowedFd<'_>, exit_signal: i32) -> io::Result<i
     // SAFETY: the pointer and the size are those of a live struct. The shim has one thread, so no
     // other thread can hold a lock.
     let pid = unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size) };
-    match i32::try_from(pid) {
-        Ok(pid) if pid >= 0 => Ok(pid),
-        _ => Err(io::Error::last_os_error()),
-    }
+    clone_result(pid)
 }
 
 /// Forks a child that is this process's sibling: its parent is ours. Returns 0 in the child.
@@ -130,6 +124,10 @@ pub(crate) fn fork_sibling() -> io::Result<i32> {
     // SAFETY: without a stack, clone is a fork. The fork server has one thread, so that no lock can
     // be held by another one at this moment.
     let pid = unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) };
+    clone_result(pid)
+}
+
+fn clone_result(pid: libc::c_long) -> io::Result<i32> {
     match i32::try_from(pid) {
         Ok(pid) if pid >= 0 => Ok(pid),
         _ => Err(io::Error::last_os_error()),

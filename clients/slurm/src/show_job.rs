@@ -59,7 +59,11 @@ pub(crate) async fn run(
 }
 
 fn describe(record: &Record<'_>, one_line: bool, details: bool) -> String {
-    let lines = lines(record, details);
+    join_lines(&lines(record, details), one_line)
+}
+
+/// Joins the lines of one record of `scontrol show`.
+pub(crate) fn join_lines(lines: &[String], one_line: bool) -> String {
     let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
     match one_line {
         true => lines.join(" ") + "\n",

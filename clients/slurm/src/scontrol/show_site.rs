@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use trainyard_shared::limits::MAX_ARRAY_JOBS;
 use trainyard_shared::names::host_list;
-use trainyard_shared::text::escape;
 
 use super::host_lists;
 use crate::error::Error;
@@ -13,15 +12,8 @@ use crate::jobs::RECENT_SECONDS;
 use crate::json::{self, Syntax};
 use crate::node::{self, Node};
 use crate::partitions::{self, Named, Partitions};
+use crate::show_job::join_lines;
 use crate::times::{Clock, long_duration};
-
-fn record(lines: &[String], one_line: bool) -> String {
-    let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
-    match one_line {
-        true => lines.join(" ") + "\n",
-        false => lines.join("\n   ") + "\n\n",
-    }
-}
 
 /// The nodes of a list, or all nodes.
 pub(super) fn nodes(
@@ -67,7 +59,7 @@ pub(super) fn nodes(
     }
     Ok(shown
         .into_iter()
-        .map(|(node, partitions)| record(&node_lines(*node, partitions, clock), one_line))
+        .map(|(node, partitions)| join_lines(&node_lines(*node, partitions, clock), one_line))
         .collect())
 }
 
@@ -141,7 +133,7 @@ pub(super) fn partitions(
     let default = site.default_name();
     Ok(shown
         .iter()
-        .map(|it| record(&partition_lines(it, it.0 == default), one_line))
+        .map(|it| join_lines(&partition_lines(it, it.0 == default), one_line))
         .collect())
 }
 

@@ -44,8 +44,6 @@ use snapshot::Staging;
 
 /// The store on sled.
 pub type SledStore = LogStore<SledDisk>;
-/// The store on the faulty disk in memory.
-pub type MemoryStore = LogStore<MemoryDisk>;
 
 /// An initial member's log starts after this index, as if after a snapshot of the empty state. A
 /// member that joins later is at index 0, so it must catch up from a snapshot, which gives it the

@@ -149,10 +149,7 @@ pub fn create(
     create_private_dir(&partial)?;
     let made = fill(args, site, &partial).and_then(|cluster_id| {
         furnish(&partial, &cluster_id)?;
-        fs::rename(&partial, &args.out).map_err(|source| InitError::Write {
-            path: args.out.clone(),
-            source,
-        })
+        fs::rename(&partial, &args.out).map_err(unwritable(&args.out))
     });
     if let Err(error) = made {
         // What is left holds keys that no one will use.
@@ -325,10 +322,7 @@ fn secrets_key(authority: &Path) -> Result<String, InitError> {
     if path.exists() {
         return Ok(read_key(&path, "make the directory readable by your user")?);
     }
-    let key = new_key().map_err(|source| InitError::Write {
-        path: path.clone(),
-        source,
-    })?;
+    let key = new_key().map_err(unwritable(&path))?;
     write_key(&path, &key)?;
     Ok(key)
 }
@@ -439,26 +433,24 @@ fn check_free(out: &Path) -> Result<(), InitError> {
 }
 
 fn make_dir(path: &Path) -> Result<(), InitError> {
-    fs::create_dir_all(path).map_err(|source| InitError::Write {
-        path: path.to_owned(),
-        source,
-    })
+    fs::create_dir_all(path).map_err(unwritable(path))
 }
 
 /// Makes a directory that only its owner can enter.
 pub(crate) fn create_private_dir(path: &Path) -> Result<PathBuf, InitError> {
-    private_dir::create(path).map_err(|source| InitError::Write {
-        path: path.to_owned(),
-        source,
-    })?;
+    private_dir::create(path).map_err(unwritable(path))?;
     Ok(path.to_owned())
 }
 
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), InitError> {
-    fs::write(path, text).map_err(|source| InitError::Write {
+    fs::write(path, text).map_err(unwritable(path))
+}
+
+pub(crate) fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> InitError {
+    move |source| InitError::Write {
         path: path.to_owned(),
         source,
-    })
+    }
 }
 
 #[cfg(test)]

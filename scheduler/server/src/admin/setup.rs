@@ -4,7 +4,6 @@
 //! The files are written where the systemd unit expects them, and the unit is started. `init`
 //! prints the commands to run on further schedulers and on nodes. Neither command overwrites a key.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -19,7 +18,9 @@ use trainyard_runtime::tls::{Authority, JoinToken, Role, Site, write_key};
 use trainyard_shared::text::time;
 use trainyard_store::v1::{CreateJoinToken, KeptJoinToken};
 
-use crate::admin::init::{InitError, create_private_dir, new_authority, save_identity, write};
+use crate::admin::init::{
+    InitError, create_private_dir, new_authority, save_identity, unwritable, write,
+};
 use crate::backup::settings_transfer::{self, ADMINISTRATOR};
 use crate::config::housekeeping::NEW_SITE;
 use crate::config::{check_address, listen_at};
@@ -296,13 +297,6 @@ pub async fn join(args: &JoinArgs) -> Result<(), InitError> {
         outln!("note: {note}");
     }
     Ok(())
-}
-
-fn unwritable(path: &Path) -> impl Fn(io::Error) -> InitError {
-    move |source| InitError::Write {
-        path: path.to_owned(),
-        source,
-    }
 }
 
 #[cfg(test)]

@@ -298,10 +298,7 @@ impl AccessService for Accesses {
         &self,
         request: Request<DeleteTokenRequest>,
     ) -> Result<Response<()>, Status> {
-        let command = store::Delete {
-            name: request.into_inner().name,
-            ..store::Delete::default()
-        };
+        let command = resource::deletion(request.into_inner().name, String::new());
         resource::delete::<TokenName>(&self.0, command, Kind::DeleteToken).await?;
         Ok(Response::new(()))
     }

@@ -68,10 +68,7 @@ pub(super) async fn delete(
     context: &Context,
     request: DeleteNodeClassRequest,
 ) -> Result<Response<()>, Status> {
-    let command = store::Delete {
-        name: request.name,
-        ..store::Delete::default()
-    };
+    let command = resource::deletion(request.name, String::new());
     resource::delete::<NodeClassName>(context, command, Kind::DeleteNodeClass).await?;
     Ok(Response::new(()))
 }

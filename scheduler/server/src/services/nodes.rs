@@ -99,10 +99,7 @@ impl NodeService for Nodes {
         &self,
         request: Request<DeleteNodeRequest>,
     ) -> Result<Response<()>, Status> {
-        let command = store::Delete {
-            name: request.into_inner().name,
-            ..store::Delete::default()
-        };
+        let command = resource::deletion(request.into_inner().name, String::new());
         resource::delete::<NodeName>(&self.0, command, Kind::DeleteNode).await?;
         Ok(Response::new(()))
     }

@@ -13,6 +13,7 @@ use trainyard_proto::v1::{Job, Role};
 use trainyard_runtime::daemon::spawn;
 use trainyard_shared::job::accessors::has_ended;
 
+use super::stream::until_end;
 use crate::auth::{Reader, open_streams};
 use crate::context::Context;
 use crate::context::term::Leadership;
@@ -42,25 +43,8 @@ pub fn start(
     let (sender, receiver) = mpsc::channel(1);
     let (name, reader) = (name.to_owned(), Reader::current());
     spawn::spawn(async move {
-        let term_over = async {
-            match &leadership {
-                Some(leadership) => leadership.ended.cancelled().await,
-                None => std::future::pending().await,
-            }
-        };
-        let end = tokio::select! {
-            end = watch(&context, &reader, subscription, (&name, &uid), &sender) => end,
-            () = sender.closed() => None,
-            () = term_over => {
-                let leader = context.leader();
-                Some(status::not_leader(leader.as_ref().map(|(_, address)| address.as_str())))
-            }
-            () = context.stopping.cancelled() => Some(status::stopping()),
-        };
-        if let Some(status) = end {
-            // A client that has left needs no reason.
-            let _ = sender.send(Err(status)).await;
-        }
+        let watch = watch(&context, &reader, subscription, (&name, &uid), &sender);
+        until_end(&context, leadership, &sender, watch).await;
     });
     Ok(ReceiverStream::new(receiver))
 }

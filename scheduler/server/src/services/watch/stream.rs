@@ -139,25 +139,7 @@ impl Watch {
     async fn serve(self, leadership: Option<Arc<Leadership>>) {
         let outbound = self.outbound.clone();
         let context = Arc::clone(&self.context);
-        let term_over = async {
-            match &leadership {
-                Some(leadership) => leadership.ended.cancelled().await,
-                None => std::future::pending().await,
-            }
-        };
-        let end = tokio::select! {
-            end = self.run() => end,
-            () = outbound.closed() => None,
-            () = term_over => {
-                let leader = context.leader();
-                Some(status::not_leader(leader.as_ref().map(|(_, address)| address.as_str())))
-            }
-            () = context.stopping.cancelled() => Some(status::stopping()),
-        };
-        if let Some(status) = end {
-            // A client that has left needs no reason.
-            let _ = outbound.send(Err(status)).await;
-        }
+        until_end(&context, leadership, &outbound, self.run()).await;
     }
 
     /// Sends events until the client has left or everything it asked for was sent (`None`), or it
@@ -260,6 +242,35 @@ fn message(context: &Context, event: Event, next_revision: u64) -> WatchEvent {
 
 fn too_old(overrun: Overrun) -> Status {
     status::out_of_range(overrun.to_string(), overrun.oldest)
+}
+
+/// Runs `watch` until it ends, the client leaves, the term ends or the scheduler stops. Then sends
+/// the client the reason.
+pub(super) async fn until_end<T>(
+    context: &Context,
+    leadership: Option<Arc<Leadership>>,
+    outbound: &mpsc::Sender<Result<T, Status>>,
+    watch: impl Future<Output = Option<Status>>,
+) {
+    let term_over = async {
+        match &leadership {
+            Some(leadership) => leadership.ended.cancelled().await,
+            None => std::future::pending().await,
+        }
+    };
+    let end = tokio::select! {
+        end = watch => end,
+        () = outbound.closed() => None,
+        () = term_over => {
+            let leader = context.leader();
+            Some(status::not_leader(leader.as_ref().map(|(_, address)| address.as_str())))
+        }
+        () = context.stopping.cancelled() => Some(status::stopping()),
+    };
+    if let Some(status) = end {
+        // A client that has left needs no reason.
+        let _ = outbound.send(Err(status)).await;
+    }
 }
 
 #[cfg(test)]

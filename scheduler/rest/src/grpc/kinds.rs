@@ -1,6 +1,7 @@
 //! One interface to the gRPC services for all kinds of resources that both Batch AI and Trainyard
 //! have.
 
+use prost_types::FieldMask;
 use serde_json::Value as Json;
 use tonic::{Response, Status};
 use trainyard_grpc::cluster_service_client::ClusterServiceClient;
@@ -170,4 +171,23 @@ pub(crate) async fn all<K: Kind>(user: &User, parent: &str) -> Result<Vec<K::Mes
             return Ok(all);
         }
     }
+}
+
+/// Updates one field of a workspace.
+pub(crate) async fn update_workspace(
+    user: &User,
+    workspace: Workspace,
+    field: &str,
+) -> Result<Workspace, Status> {
+    let update = || {
+        let request = UpdateWorkspaceRequest {
+            workspace: Some(workspace.clone()),
+            update_mask: Some(FieldMask {
+                paths: vec![field.to_owned()],
+            }),
+        };
+        let mut workspaces = WorkspaceServiceClient::new(user.calls());
+        async move { workspaces.update_workspace(request).await }
+    };
+    with_retries(update).await
 }

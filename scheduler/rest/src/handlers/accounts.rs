@@ -15,16 +15,14 @@
 
 use std::collections::BTreeSet;
 
-use prost_types::FieldMask;
 use tonic::{Code, Status};
 use trainyard_grpc::job_service_client::JobServiceClient;
-use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
-use trainyard_proto::v1::{ListJobsRequest, MountVolumes, UpdateWorkspaceRequest, Workspace};
+use trainyard_proto::v1::{ListJobsRequest, MountVolumes, Workspace};
 use trainyard_shared::job::bindings;
 
 use crate::context::recent::Topic;
 use crate::error::ApiError;
-use crate::grpc::kinds::{Clusters, Jobs, Kind, Workspaces};
+use crate::grpc::kinds::{Clusters, Jobs, Kind, Workspaces, update_workspace};
 use crate::grpc::kinds::{all, all_workspaces};
 use crate::grpc::retry::with_retries;
 use crate::request::ApiRequest;
@@ -134,18 +132,7 @@ async fn add_to_tag(
     };
     workspace.tags.insert(ACCOUNTS_TAG.to_owned(), tag);
     // The etag in it protects concurrent changes of other tags.
-    let request = UpdateWorkspaceRequest {
-        workspace: Some(workspace),
-        update_mask: Some(FieldMask {
-            paths: vec!["tags".to_owned()],
-        }),
-    };
-    let update = || {
-        let mut workspaces = WorkspaceServiceClient::new(req.user.calls());
-        let request = request.clone();
-        async move { workspaces.update_workspace(request).await }
-    };
-    match with_retries(update).await {
+    match update_workspace(&req.user, workspace, "tags").await {
         Err(status) if status.code() == Code::PermissionDenied => {
             recent.set(user, Topic::ReadOnlyWorkspace, &uid, "");
             Ok(())

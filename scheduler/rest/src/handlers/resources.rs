@@ -12,13 +12,14 @@ use trainyard_grpc::cluster_service_client::ClusterServiceClient;
 use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_grpc::node_service_client::NodeServiceClient;
 use trainyard_grpc::usage_service_client::UsageServiceClient;
-use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
 use trainyard_shared::job::accessors::{has_ended, held_nodes};
 use trainyard_shared::names::{ClusterName, WorkspaceName, last_segment};
 
 use crate::error::{ApiError, elsewhere};
-use crate::grpc::kinds::{Clusters, Experiments, FileServers, Jobs, Kind, Workspaces};
+use crate::grpc::kinds::{
+    Clusters, Experiments, FileServers, Jobs, Kind, Workspaces, update_workspace,
+};
 use crate::grpc::retry::{Pauses, once, with_retries};
 use crate::handlers::accounts;
 use crate::handlers::create::{Creatable, create, exists};
@@ -275,22 +276,15 @@ pub(crate) async fn patch_workspace(
     let mut tags = tags(&req.json()?)?;
     let own = current.tags.into_iter();
     tags.extend(own.filter(|(key, _)| OWN_TAGS.contains(&key.as_str())));
-    let request = UpdateWorkspaceRequest {
-        workspace: Some(Workspace {
-            name,
-            tags,
-            ..Workspace::default()
-        }),
-        update_mask: Some(FieldMask {
-            paths: vec!["tags".to_owned()],
-        }),
+    let workspace = Workspace {
+        name,
+        tags,
+        ..Workspace::default()
     };
-    let update = || {
-        let mut workspaces = WorkspaceServiceClient::new(req.user.calls());
-        let request = request.clone();
-        async move { workspaces.update_workspace(request).await }
-    };
-    Ok(shown::<Workspaces>(&with_retries(update).await?, scope))
+    Ok(shown::<Workspaces>(
+        &update_workspace(&req.user, workspace, "tags").await?,
+        scope,
+    ))
 }
 
 /// Describes the nodes, as far as the caller may see them.

@@ -5,21 +5,18 @@
 //! Programs may upload files before they create a workspace. Until then, the site's bindings are
 //! reached through a dedicated workspace.
 
-use prost_types::FieldMask;
 use tonic::{Code, Status};
 use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_http::User;
-use trainyard_proto::v1::{
-    CreateWorkspaceRequest, StorageBinding, UpdateWorkspaceRequest, Workspace,
-};
+use trainyard_proto::v1::{CreateWorkspaceRequest, StorageBinding, Workspace};
 use trainyard_shared::job::bindings;
 
 use super::client::Storage;
 use super::request::FileRequest;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::grpc::kinds::all_workspaces;
 use crate::grpc::kinds::{Kind as _, Workspaces};
+use crate::grpc::kinds::{all_workspaces, update_workspace};
 use crate::grpc::retry::with_retries;
 use crate::handlers::providers::STORAGE_GROUP;
 use crate::wire::GROUP_TAG;
@@ -85,22 +82,12 @@ async fn follow(user: &User, there: Workspace, wanted: &Workspace) -> Result<Wor
     if new.is_empty() || there.tags.get(GROUP_TAG) != wanted.tags.get(GROUP_TAG) {
         return Ok(there);
     }
-    let request = UpdateWorkspaceRequest {
-        workspace: Some(Workspace {
-            name: there.name,
-            storage_bindings: there.storage_bindings.into_iter().chain(new).collect(),
-            ..Workspace::default()
-        }),
-        update_mask: Some(FieldMask {
-            paths: vec!["storage_bindings".to_owned()],
-        }),
+    let workspace = Workspace {
+        name: there.name,
+        storage_bindings: there.storage_bindings.into_iter().chain(new).collect(),
+        ..Workspace::default()
     };
-    let update = || {
-        let mut workspaces = WorkspaceServiceClient::new(user.calls());
-        let request = request.clone();
-        async move { workspaces.update_workspace(request).await }
-    };
-    with_retries(update).await
+    update_workspace(user, workspace, "storage_bindings").await
 }
 
 /// Bindings whose names this workspace does not have.

@@ -12,6 +12,14 @@ pub struct FieldViolation {
     pub message: String,
 }
 
+/// Creates a [`FieldViolation`].
+pub fn violation(field: impl Into<String>, message: impl Into<String>) -> FieldViolation {
+    FieldViolation {
+        field: field.into(),
+        message: message.into(),
+    }
+}
+
 impl FieldViolation {
     /// Prefixes the field's path with `outer`.
     #[must_use]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::limits::{MAX_COMMAND_BYTES, MAX_ISSUES, MAX_PATH_BYTES, MAX_RESOURCE_BYTES};
 use crate::text::escape;
-use crate::violation::FieldViolation;
+use crate::violation::{FieldViolation, violation};
 
 /// Collects violations, and tracks the path of the object being checked.
 pub(super) struct Checker {
@@ -43,10 +43,7 @@ impl Checker {
             return;
         }
         let field = self.field(key);
-        self.found.push(FieldViolation {
-            field,
-            message: message.into(),
-        });
+        self.found.push(violation(field, message));
     }
 
     /// Checks inside an object.

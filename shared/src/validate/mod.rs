@@ -35,4 +35,4 @@ pub use crate::limits::{
     MAX_CLUSTERS, MAX_COMMAND_BYTES, MAX_NODES, MAX_PATH_BYTES, MAX_PROCESSES_PER_NODE,
     MAX_RESOURCE_BYTES,
 };
-pub use crate::violation::FieldViolation;
+pub use crate::violation::{FieldViolation, violation};

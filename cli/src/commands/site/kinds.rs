@@ -12,7 +12,7 @@ use trainyard_shared::names::{
     GroupName, NameError, NodeClassName, UserName, WorkspaceName, check_id, last_segment,
 };
 use trainyard_shared::text::json::to_json;
-use trainyard_shared::validate::{self, FieldViolation};
+use trainyard_shared::validate::{self, FieldViolation, violation};
 
 use super::roles;
 
@@ -71,13 +71,6 @@ pub(super) fn find<'a, K: Kind>(list: &'a [K], id: &str) -> Option<&'a K> {
 /// The workspace in a short name such as `vision/gpu`.
 pub(super) fn workspace_of(id: &str) -> &str {
     id.split('/').next().unwrap_or(id)
-}
-
-pub(super) fn violation(field: impl Into<String>, message: impl Into<String>) -> FieldViolation {
-    FieldViolation {
-        field: field.into(),
-        message: message.into(),
-    }
 }
 
 /// Whether the exemption is for one job. Those end with their job, so they are runtime state.

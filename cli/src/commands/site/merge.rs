@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use trainyard_proto::v1::{Cluster, Quota, SiteFile, SiteUser, SlurmConfig};
 use trainyard_shared::file::site::{ParsedSite, with_keys_of};
 use trainyard_shared::names::TrustedHostName;
-use trainyard_shared::validate::FieldViolation;
+use trainyard_shared::validate::{FieldViolation, violation};
 
 use super::current::Current;
-use super::kinds::{Kind, find, is_for_job, repeated, violation};
+use super::kinds::{Kind, find, is_for_job, repeated};
 use super::{roles, slurm};
 
 /// What is wrong with a file.

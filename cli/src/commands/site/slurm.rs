@@ -3,9 +3,9 @@
 
 use trainyard_proto::v1::{SiteFile, SlurmConfig};
 use trainyard_shared::names::last_segment;
-use trainyard_shared::validate::{self, FieldViolation};
+use trainyard_shared::validate::{self, FieldViolation, violation};
 
-use super::kinds::{Kind, find, violation};
+use super::kinds::{Kind, find};
 
 /// The key in the file, and the name of the resource.
 pub(super) const KEY: &str = "slurm";

@@ -8,10 +8,9 @@ use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::job::remote_storage::bound_bucket;
 use trainyard_shared::job::storage::{self, NONE};
 use trainyard_shared::names::last_segment;
-use trainyard_shared::validate::{FieldViolation, MAX_CLUSTERS};
+use trainyard_shared::validate::{FieldViolation, MAX_CLUSTERS, violation};
 
 use crate::model::job::workspace_of;
-use crate::rules::resolve::violation;
 use crate::state::State;
 
 /// Bytes that the working directories of one array take on the storage by default.

@@ -13,7 +13,7 @@ use trainyard_shared::job::mount_options::{MANAGED_PORT, MountOptions};
 use trainyard_shared::names::{
     ClusterName, FileServerName, NameError, WorkspaceName, last_segment,
 };
-use trainyard_shared::validate::FieldViolation;
+use trainyard_shared::validate::{FieldViolation, violation};
 
 use crate::state::State;
 
@@ -285,13 +285,6 @@ fn volume(mount_path: &str, source: volume::Source) -> Volume {
     Volume {
         relative_mount_path: mount_path.to_owned(),
         source: Some(source),
-    }
-}
-
-pub(super) fn violation(field: &str, message: impl Into<String>) -> FieldViolation {
-    FieldViolation {
-        field: field.to_owned(),
-        message: message.into(),
     }
 }
 

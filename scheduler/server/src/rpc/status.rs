@@ -19,7 +19,7 @@ use trainyard_shared::names::NameError;
 use trainyard_shared::rpc::reason::{DOMAIN, EXPIRED_KEY};
 pub use trainyard_shared::rpc::reason::{LEADERSHIP_LOST, NOT_LEADER, QUOTA_EXCEEDED};
 use trainyard_shared::text::shorten;
-use trainyard_shared::validate::FieldViolation;
+use trainyard_shared::validate::{FieldViolation, violation};
 
 /// Metadata that says where the leader is: `HOST:PORT`.
 pub const LEADER_METADATA: &str = "trainyard-leader";
@@ -83,10 +83,7 @@ pub fn invalid(resource: &str, violations: &[FieldViolation]) -> Status {
 
 /// One field of a request that breaks a rule.
 pub fn invalid_field(field: &str, message: impl Into<String>) -> Status {
-    let violation = FieldViolation {
-        field: field.to_owned(),
-        message: message.into(),
-    };
+    let violation = violation(field, message);
     invalid("", &[violation])
 }
 

@@ -12,7 +12,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::accessors::{detail, has_ended};
 use trainyard_shared::names::JobName;
-use trainyard_shared::validate::FieldViolation;
+use trainyard_shared::validate::{FieldViolation, violation};
 
 use crate::apply::context::{Context, fail_unstarted};
 use crate::model::levels::Feature;
@@ -65,10 +65,9 @@ impl State {
                     dependency.job = Some(ResourceId { id });
                     dependency.array = is_array;
                 }
-                Err(message) => violations.push(FieldViolation {
-                    field: format!("dependsOn[{i}].job.id"),
-                    message,
-                }),
+                Err(message) => {
+                    violations.push(violation(format!("dependsOn[{i}].job.id"), message))
+                }
             }
         }
         violations

@@ -26,7 +26,7 @@ const OPTIONS: &[Opt] = &[
     // Refused in a job.
     Opt::flag("test-only").works("Check the request, and run nothing"),
     Opt::value("relative", "N").short('r').works("Start the step at this node of the job, counted from 0"),
-    // They get SIGTERM, and SIGKILL after 30 seconds.
+    // They get SIGTERM, and SIGKILL after 30 seconds or the job's longer grace time.
     Opt::optional("kill-on-bad-exit", "0|1").short('K').works("Terminate all tasks when one fails"),
     // They get SIGTERM, and SIGKILL after 5 seconds.
     Opt::value("wait", "SECONDS").short('W').works("Terminate all tasks this long after the first has exited; 0 means never"),

@@ -18,7 +18,7 @@
 //! turns out to be the loss of a node, or a request to terminate overrides a failure, a loss, a
 //! preemption or the time limit (so that the job is not queued again). The scheduler owns the
 //! attempt's record. Each node's `status` is owned by that node's agent, except that the scheduler
-//! writes LOST.
+//! writes LOST, and CLEANED for a node that has started nothing.
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{

@@ -8,7 +8,7 @@ use trainyard_shared::job::accessors::detail;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::{NodeRelease, Preemption, ReleaseCause, TerminateCause};
 
-use crate::model::attempt::{advance, mark_lost, node_lost, phase_of, ran_too_long, stop, unsaved};
+use crate::model::attempt::{advance, node_lost, phase_of, ran_too_long, stop, unsaved};
 use crate::model::job::workspace_of;
 use crate::model::levels::Level;
 use crate::model::replay::wording;
@@ -56,10 +56,16 @@ pub(crate) fn shut_down(attempt: &mut Attempt, node: &str) -> bool {
 /// never told to RUN, and no job preparation is under way there.
 pub(crate) fn is_unstarted_on(job: &Job, node: &str) -> bool {
     let prepares = job.spec.iter().any(|spec| spec.job_preparation.is_some());
-    let unstarted = job
-        .attempts
-        .last()
-        .filter(|last| last.phase() == AttemptPhase::Prepare || was_abandoned(last));
+    let unstarted = job.attempts.last().filter(|last| {
+        // RUN needs a report from each of a gang's first nodes.
+        let lacks_report = last
+            .nodes
+            .iter()
+            .any(|part| part.epoch == 0 && part.status.is_none());
+        last.phase() == AttemptPhase::Prepare
+            || was_abandoned(last)
+            || last.nodes.len() > 1 && lacks_report
+    });
     let mut parts = unstarted.into_iter().flat_map(|attempt| &attempt.nodes);
     parts.any(|part| {
         part.node == node && (!prepares || phase_of(part) == AttemptNodePhase::Prepared)
@@ -75,11 +81,12 @@ pub(crate) fn abandon(attempt: &mut Attempt, node: &str) {
         error.details.push(detail("started", "false"));
         stop(attempt, AttemptOutcome::NodeLost, None, vec![error]);
     }
-    attempt
-        .nodes
-        .iter_mut()
-        .filter(|part| part.node == node)
-        .for_each(mark_lost);
+    // Not LOST, which would make readers search the share for logs that it has not reported.
+    for part in attempt.nodes.iter_mut().filter(|part| part.node == node) {
+        part.status
+            .get_or_insert_default()
+            .set_phase(AttemptNodePhase::Cleaned);
+    }
     advance(attempt);
 }
 

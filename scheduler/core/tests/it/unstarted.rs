@@ -85,3 +85,13 @@ fn a_node_that_may_run_a_task_or_a_job_preparation_is_awaited() {
     assert_eq!(w.desired_phase("n1", "j"), Some(AttemptPhase::Run));
     assert_eq!(after_silence(&mut w, "n1", 60_000), None);
 }
+
+#[test]
+fn a_cancelled_job_does_not_wait_for_a_node_that_never_reported_it() {
+    let mut w = placed(spec(2));
+    w.terminate("j");
+    w.report("n2", "j", Cleaned);
+    let command = after_silence(&mut w, "n1", 10_000).unwrap();
+    w.ok(command);
+    assert_eq!(w.error_code("j"), "JobTerminated");
+}

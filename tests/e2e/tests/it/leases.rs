@@ -239,14 +239,15 @@ fn a_gang_leaves_a_node_that_freezes_before_the_start() {
     let mut cluster = Cluster::builder().nodes(3).timing(timing).start().unwrap();
     cluster.open_workspace(3).unwrap();
     let starts = cluster.open_folder("gang").unwrap().join("starts");
-    let job = JobFile::custom(&format!("hostname >>{}", starts.display()));
+    let line = format!("hostname | tee -a {}; sleep 3", starts.display());
     cluster
         .node("node-1")
         .daemon
         .signal(Signal::SIGSTOP)
         .unwrap();
-    cluster.submit("gang", &job.nodes(2)).unwrap();
-    assert_eq!(cluster.wait("gang").unwrap(), 0);
+    let words = ["-n", "gang", "--nodes", "2", "--each-node", "--", &line];
+    let output = cluster.command(in_experiment(&["run"], &words)).unwrap();
+    assert_eq!(output.lines().count(), 2, "{output}");
     assert_eq!(attempts(&cluster.show("gang").unwrap()), 2);
 
     cluster
@@ -258,5 +259,5 @@ fn a_gang_leaves_a_node_that_freezes_before_the_start() {
         .submit("all", &JobFile::custom("true").nodes(3))
         .unwrap();
     assert_eq!(cluster.wait("all").unwrap(), 0);
-    assert_eq!(fs::read_to_string(starts).unwrap(), "node-2\n");
+    assert_eq!(fs::read_to_string(starts).unwrap().lines().count(), 2);
 }

@@ -310,7 +310,18 @@ fn not_enough(it: &NotEnoughNodes) -> String {
         format!("{} not usable", it.unusable),
     ];
     let unsuitable = format!("without {}", it.unmet);
+    let (rule, scattered) = match it.segment {
+        0 | 1 => (
+            String::new(),
+            "of another architecture (a job never mixes architectures)",
+        ),
+        size => (
+            format!(", each {size} in one topology domain"),
+            "free but too few in their domain",
+        ),
+    };
     let passing = [
+        (it.scattered, scattered),
         (it.missing, "missing from the pool"),
         (it.unsuitable, unsuitable.as_str()),
         (it.too_few_cpus, "with too few free CPUs"),
@@ -332,7 +343,7 @@ fn not_enough(it: &NotEnoughNodes) -> String {
             .map(|(number, what)| format!("{number} {what}")),
     );
     format!(
-        "the job needs {}: {}",
+        "the job needs {}{rule}: {}",
         count(it.wanted.into(), "node"),
         parts.join(", ")
     )
@@ -448,6 +459,21 @@ mod tests {
             reason: Some(reason),
             ..Blocker::default()
         })
+    }
+
+    #[test]
+    fn a_job_waits_for_a_domain() {
+        let nodes = NotEnoughNodes {
+            wanted: 4,
+            segment: 2,
+            scattered: 3,
+            ..NotEnoughNodes::default()
+        };
+        let text = said(Reason::NotEnoughNodes(nodes));
+        assert!(
+            text.contains("each 2 in one topology domain") && text.contains("3 free but too few"),
+            "{text}"
+        );
     }
 
     #[test]

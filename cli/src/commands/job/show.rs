@@ -334,6 +334,11 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add("Command", escape::line(slurm.map_or("", |it| &it.command)))
         .add("Notifies", super::create::notify::describe(job))
         .add("Nodes", nodes(job).to_string())
+        .add_all(
+            "Segment",
+            spec.filter(|spec| spec.segment > 1)
+                .map(|spec| format!("{} nodes in one topology domain", spec.segment)),
+        )
         .add(
             "Requires",
             job.spec

@@ -319,7 +319,7 @@ fn node_range(options: &JobOptions, warnings: &mut Vec<String>) -> Result<(u32, 
     }
     if let Some(size) = options.segment.filter(|size| max - max % size < min) {
         return Err(Error::failure(format!(
-            "--segment={size} does not divide the number of nodes, {min}; change --nodes, --segment or SBATCH_SEGMENT_SIZE"
+            "the segment size {size} does not divide the number of nodes, {min}; change --nodes or --segment"
         )));
     }
     if min > MAX_NODES {

@@ -38,6 +38,7 @@ pub(crate) const OPTIONS: &[Opt] = &[
     // With a range such as `2-4` or `-4`, the job gets as many as are free.
     Opt::value("nodes", "N[-MAX]").short('N').works("Number of nodes"),
     Opt::flag("use-min-nodes").works("Prefer the fewest nodes of a range to the most"),
+    // It applies to a new job, which gets `SLURM_JOB_SEGMENT_SIZE`, and not to a step.
     Opt::value("segment", "N").env(&["SEGMENT_SIZE"]).works("Keep each N consecutive nodes in one topology domain"),
     // Default: one on each node.
     Opt::value("ntasks", "N").short('n').works("Number of tasks"),

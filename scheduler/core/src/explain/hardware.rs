@@ -268,7 +268,12 @@ impl State {
         let mut needed = unmet(spec, &all);
         if needed.0.is_empty() {
             needed = Requirements::of(spec);
-            needed.0.retain(|it| !matches!(it, Requirement::AllGpus));
+            needed.0.retain(|it| {
+                !matches!(
+                    it,
+                    Requirement::AllGpus | Requirement::SlurmAgent | Requirement::ContextAgent
+                )
+            });
         }
         let field = needed.0.first().map_or(
             if spec.segment > 1 {

@@ -66,7 +66,7 @@ pub(crate) fn label(blocker: Option<&Blocker>) -> &'static str {
         Some(Why::LargerThanNode(_)) => "Larger than any node",
         // Running jobs cannot free enough nodes.
         Some(Why::NotEnoughNodes(it))
-            if it.free + it.busy + it.avoided + it.preparing < it.wanted
+            if it.free + it.scattered + it.busy + it.avoided + it.preparing < it.wanted
                 && it.reserved + it.unusable > 0 =>
         {
             if it.reserved > 0 {

@@ -55,6 +55,7 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--memory 1.5GiB true", "true", {"memory": "1.5GiB"}),
     ("--memory all --begin 2031-05-17T22:00:00+02:00 true", "true", {"memory": "all", "begin": "2031-05-17T22:00:00+02:00"}),
     ("-g all --time 4:30 true", "true", {"gpus": "all", "time": "4:30"}),
+    ("--nodes 2 --segment 2 true", "true", {"nodes": 2, "segment": 2}),
     (
         "--gpu-model a100,h100 --gpu-memory 40G --node-label ib --exclude 'n1,gpu[1,3]' true",
         "true",

@@ -59,6 +59,7 @@ impl Env {
         conditions.add_lease_features(seed);
         conditions.add_repairs(seed);
         conditions.shutdowns = seed.is_multiple_of(4);
+        conditions.abandons = seed.is_multiple_of(2);
         conditions.racks = seed % 13 < 3 && conditions.shared && conditions.hosts > 2;
         let mut witness = Witness::default();
         witness.rebooted = (conditions.patient && !conditions.witnesses).then(BTreeSet::new);

@@ -61,10 +61,12 @@ impl Duties {
                 earlier_leases_expired: false,
             }));
         }
+        let abandons = desk.env.conditions.abandons;
         let (leases, now_ms) = (self.table.leases(), desk.now_ms);
         desk.state(|state| {
-            witnesses::next_command(state, leases, &[], now_ms)
-                .or_else(|| trainyard_core::unstarted::next_command(state, leases, now_ms))
+            witnesses::next_command(state, leases, &[], now_ms).or_else(|| {
+                trainyard_core::unstarted::next_command(state, leases, now_ms).filter(|_| abandons)
+            })
         })
     }
 

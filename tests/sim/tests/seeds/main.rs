@@ -111,3 +111,15 @@ fn histories_with_segments_hold() {
         check(seed, 1);
     }
 }
+
+#[test]
+fn a_history_with_an_abandoned_start_holds() {
+    let outcome = run_one(100, true);
+    assert_eq!(outcome.violation, None);
+    assert!(
+        outcome
+            .trace
+            .iter()
+            .any(|line| line.contains("AbandonStarts"))
+    );
+}

@@ -58,7 +58,7 @@ fn secret(assignment: &Assignment) -> &str {
     spec.secrets.first().map_or("", |secret| &secret.value)
 }
 
-async fn run_next(agent: &mut FakeAgent) -> Assignment {
+async fn run_next(admin: &Channel, agent: &mut FakeAgent) -> Assignment {
     let desired = agent
         .desired(|d| {
             d.assignments
@@ -67,7 +67,7 @@ async fn run_next(agent: &mut FakeAgent) -> Assignment {
         })
         .await;
     let assignment = desired.assignments.first().unwrap();
-    agent.drive(assignment, 0).await;
+    agent.drive(admin, assignment, 0).await;
     assignment.clone()
 }
 
@@ -100,7 +100,7 @@ async fn a_new_group_continues_from_a_backup_that_was_taken_from_a_follower_unde
         .await
         .unwrap();
     create_job(&old.admin(leader), "done").await;
-    run_next(&mut agent).await;
+    run_next(&old.admin(leader), &mut agent).await;
     create_secretive(&old.admin(leader), "running").await;
     let desired = agent.desired(|d| !d.assignments.is_empty()).await;
     assert_eq!(secret(&desired.assignments[0]), SECRET);
@@ -161,7 +161,7 @@ async fn a_new_group_continues_from_a_backup_that_was_taken_from_a_follower_unde
     let mut fresh = FakeAgent::open(new.channel(leader, "nodes/node-1"), hello)
         .await
         .unwrap();
-    let ran = run_next(&mut fresh).await;
+    let ran = run_next(&admin, &mut fresh).await;
     assert_eq!(secret(&ran), SECRET);
     let ran = ran.job;
     assert_eq!(ran, format!("{EXPERIMENT}/jobs/running"));

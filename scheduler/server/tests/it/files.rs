@@ -137,7 +137,7 @@ async fn logs_are_followed_from_before_the_start_through_a_break_to_the_end() {
         .await
         .unwrap();
     let desired = agent.desired(|d| !d.assignments.is_empty()).await;
-    agent.drive(&desired.assignments[0], 0).await;
+    agent.drive(&admin, &desired.assignments[0], 0).await;
     let (text, offsets) = within("the log", following).await.unwrap().unwrap();
     assert_eq!((text.as_str(), offsets), ("hello world\n", vec![0, 6]));
 

@@ -83,7 +83,7 @@ async fn keep_finished(group: &Group, max_finished_jobs: u32) {
 async fn run_job(admin: &Channel, agent: &mut FakeAgent, id: &str) -> Job {
     let job = create_job(admin, id).await;
     let desired = agent.desired(|d| !d.assignments.is_empty()).await;
-    agent.drive(&desired.assignments[0], 0).await;
+    agent.drive(admin, &desired.assignments[0], 0).await;
     job
 }
 

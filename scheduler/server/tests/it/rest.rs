@@ -412,7 +412,9 @@ async fn what_takes_time_says_how_long_to_wait() {
     assert_eq!(goes.headers["retry-after"], "1");
     let goes = front.send("GET", &location, &front.1, String::new()).await;
     assert_eq!(goes.status, StatusCode::ACCEPTED);
-    agent.drive(&desired.assignments[0], 143).await;
+    agent
+        .drive(&group.admin(0), &desired.assignments[0], 143)
+        .await;
     let done = front.send("GET", &operation, &front.1, String::new()).await;
     let done = done.made();
     assert_eq!(done["status"], "Succeeded");

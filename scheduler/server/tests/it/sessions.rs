@@ -37,14 +37,12 @@ async fn a_job_runs_on_an_agent_to_its_end() {
         (job.uid.as_str(), AttemptPhase::Run)
     );
     assert_eq!(assignment.stop_grace_ms, 10_000);
-    agent.drive(assignment, 0).await;
-    let ended = finished_job(&admin, &job.name).await;
+    let ended = agent.drive(&admin, assignment, 0).await;
     assert_eq!(ended.execution_state(), ExecutionState::Succeeded);
 
-    let job = create_job(&admin, "k").await;
+    create_job(&admin, "k").await;
     let desired = agent.desired(|d| !d.assignments.is_empty()).await;
-    agent.drive(&desired.assignments[0], 3).await;
-    let ended = finished_job(&admin, &job.name).await;
+    let ended = agent.drive(&admin, &desired.assignments[0], 3).await;
     assert_eq!(ended.execution_state(), ExecutionState::Failed);
     assert_eq!(ended.execution_info.unwrap().exit_code, Some(3));
     group.stop().await;
@@ -115,7 +113,7 @@ async fn a_hello_whose_sender_does_not_answer_changes_nothing() {
     let admin = group.admin(0);
     furnish(&admin, 1).await;
     let mut agent = agent(&group, 0).await;
-    let job = create_job(&admin, "j").await;
+    create_job(&admin, "j").await;
     let desired = agent.desired(|d| !d.assignments.is_empty()).await;
     let running = AttemptNodeStatus {
         phase: AttemptNodePhase::Running.into(),
@@ -127,8 +125,7 @@ async fn a_hello_whose_sender_does_not_answer_changes_nothing() {
     let held_back = FakeAgent::greet(channel, FakeAgent::hello("node-1", "127.0.0.1:1"));
     drop(held_back.await.unwrap());
     agent.heartbeat(1).await.unwrap();
-    agent.drive(&desired.assignments[0], 0).await;
-    let ended = finished_job(&admin, &job.name).await;
+    let ended = agent.drive(&admin, &desired.assignments[0], 0).await;
     assert_eq!(ended.execution_state(), ExecutionState::Succeeded);
     assert_eq!(ended.attempts.len(), 1);
     group.stop().await;
@@ -173,8 +170,7 @@ async fn a_silent_node_is_lost_and_its_job_runs_elsewhere() {
         Code::Aborted,
         "no heartbeat of a lost node is acknowledged"
     );
-    other.drive(&desired.assignments[0], 0).await;
-    let ended = finished_job(&admin, &job.name).await;
+    let ended = other.drive(&admin, &desired.assignments[0], 0).await;
     assert_eq!(ended.execution_state(), ExecutionState::Succeeded);
     assert_eq!(ended.attempts[0].outcome(), AttemptOutcome::NodeLost);
     let error = JobServiceClient::new(admin)
@@ -209,7 +205,7 @@ async fn a_session_moves_with_the_leadership_and_the_job_continues() {
 
     furnish(&group.admin(leader), 1).await;
     let mut first = agent(&group, leader).await;
-    let job = create_job(&group.admin(leader), "j").await;
+    create_job(&group.admin(leader), "j").await;
     let before = first.desired(|d| !d.assignments.is_empty()).await;
     group.stop_member(leader).await;
     let leader = group.leader().await;
@@ -220,8 +216,9 @@ async fn a_session_moves_with_the_leadership_and_the_job_continues() {
         after.assignments[0].epoch, before.assignments[0].epoch,
         "the same attempt"
     );
-    second.drive(&after.assignments[0], 0).await;
-    let ended = get_job(&group.admin(leader), &job.name).await.unwrap();
+    let ended = second
+        .drive(&group.admin(leader), &after.assignments[0], 0)
+        .await;
     assert_eq!(ended.execution_state(), ExecutionState::Succeeded);
     assert_eq!(ended.attempts.len(), 1);
     group.stop().await;
@@ -267,17 +264,4 @@ async fn heartbeats_are_answered_while_the_state_is_busy() {
     }
     applying.join().unwrap();
     group.stop().await;
-}
-
-/// The leader's verdict follows the node's last report.
-async fn finished_job(admin: &tonic::transport::Channel, name: &str) -> Job {
-    let finished = async {
-        loop {
-            let job = get_job(admin, name).await.unwrap();
-            if job.execution_state() != ExecutionState::Running {
-                return job;
-            }
-        }
-    };
-    within("the verdict", finished).await
 }

@@ -401,7 +401,7 @@ impl FakeAgent {
     }
 
     /// Drives an assignment from RUN to its end with this exit code.
-    pub async fn drive(&mut self, assignment: &Assignment, exit_code: i32) {
+    pub async fn drive(&mut self, admin: &Channel, assignment: &Assignment, exit_code: i32) -> Job {
         let status = |phase: AttemptNodePhase, exit_code: Option<i32>| AttemptNodeStatus {
             phase: phase.into(),
             exit_code,
@@ -427,5 +427,15 @@ impl FakeAgent {
         )
         .await;
         self.desired(|d| d.assignments.is_empty()).await;
+        // The leader ends the job in another log entry than the node's last report.
+        let finished = async {
+            loop {
+                let job = get_job(admin, &assignment.job).await.unwrap();
+                if job.attempts.last().unwrap().phase() == AttemptPhase::Ended {
+                    return job;
+                }
+            }
+        };
+        within("the end of the job", finished).await
     }
 }

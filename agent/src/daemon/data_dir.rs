@@ -12,8 +12,9 @@
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use crate::attempt::record;
 use crate::layout::{Dirs, attempt_of};
@@ -109,6 +110,15 @@ pub(super) fn note(dir: &Path, node: &str) -> io::Result<()> {
         return Ok(());
     }
     replace_durably(&dir.join(NAME), format!("{AGENT}{node}\n").as_bytes())
+}
+
+/// What a copy of the directory does not share with it: its inode and its time of creation. The
+/// device number is left out, because it can change with each mount.
+pub(super) fn id(directory: &Path) -> io::Result<String> {
+    let found = fs::metadata(directory)?;
+    let created = found.created().unwrap_or(UNIX_EPOCH);
+    let created = created.duration_since(UNIX_EPOCH).unwrap_or_default();
+    Ok(format!("{:x}-{:x}", found.ino(), created.as_nanos()))
 }
 
 /// The node in the note. A scheduler leaves another one of the same name.
@@ -299,6 +309,16 @@ mod tests {
             Err(OwnerError::Foreign { found, .. }) => Some(found.display().to_string()),
             Err(error) => panic!("{error}"),
         }
+    }
+
+    #[test]
+    fn a_directory_keeps_its_id_while_its_files_change() {
+        let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let before = id(one.path()).unwrap();
+        note(one.path(), "node-1").unwrap();
+        note(other.path(), "node-1").unwrap();
+        assert_eq!(id(one.path()).unwrap(), before);
+        assert_ne!(id(other.path()).unwrap(), before);
     }
 
     #[test]

@@ -193,6 +193,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         can_export: config.file_server.enabled && nfs_server::find_program().is_some(),
     });
     inventory.isolation_gaps = isolation_gaps;
+    inventory.data_directory_id = data_dir::id(&dirs.data).map_err(data(&dirs.data))?;
     inventory.image_keep_days = config.image_keep_days;
     spawn::spawn(async {
         for warning in warnings().await {

@@ -14,6 +14,7 @@ use trainyard_proto::v1::{GpuSource, Hello, Inventory, Node};
 use trainyard_shared::text::duration;
 
 use crate::rules::lease::Silence;
+use crate::state::State;
 use crate::state::nodes::is_live;
 
 /// Why an agent is not welcomed.
@@ -24,7 +25,7 @@ pub enum Doubt {
     Undecided(u64),
     /// Another agent answers for the node.
     Served(Twin),
-    /// The node was served by another host, whose tasks may still run.
+    /// The node was served from another host or data directory, whose tasks may still run.
     Unproven(Twin, Silence),
 }
 
@@ -63,8 +64,8 @@ impl fmt::Display for Doubt {
             ),
             Doubt::Unproven(twin, silence) => write!(
                 f,
-                "{} was served by other hardware, at {}, until {} ago, and its tasks may still be running: the host at {} is \
-                 accepted {}if you confirm with `trainyard node lost -n {}` that the other host is off; to \
+                "{} was served from other hardware or another data directory, at {}, until {} ago, and its tasks may still be \
+                 running: the host at {} is accepted {}if you confirm with `trainyard node lost -n {}` that they are dead; to \
                  use both hosts, create a separate certificate for one of them with `trainyard-scheduler issue --node NAME`",
                 twin.node,
                 twin.served_at,
@@ -91,22 +92,26 @@ pub fn speaker(hello: &Hello) -> &str {
 
 /// Whether the newcomer's view of the node may be believed, although no one else answers for it
 /// now.
-pub(crate) fn is_believed(node: &Node, hello: &Hello) -> bool {
+pub(crate) fn is_believed(state: &State, node: &Node, hello: &Hello) -> bool {
+    if has_other_directory(node, hello) {
+        return !state.is_busy(&node.name);
+    }
     !is_live(node)
         || node.boot_id.is_empty()
         || node.boot_id == hello.boot_id
         || !is_other_hardware(node.inventory.as_ref(), hello.inventory.as_ref())
 }
 
-/// Whether the newcomer shares the kernel of a live node but not its network. It may be a copy in a
-/// container, or the node's own agent with a new address.
-pub(crate) fn may_be_container(node: &Node, hello: &Hello) -> bool {
-    let inventories = node.inventory.as_ref().zip(hello.inventory.as_ref());
+/// Whether the newcomer runs on the kernel of a live node with another data directory, as a copy in
+/// a container does. It then has no record of the node's tasks.
+pub(crate) fn has_other_directory(node: &Node, hello: &Hello) -> bool {
+    let [known, new] = [&node.inventory, &hello.inventory].map(|inventory| {
+        let id = &inventory.as_ref()?.data_directory_id;
+        (!id.is_empty()).then_some(id)
+    });
     is_live(node)
         && node.boot_id == hello.boot_id
-        && inventories.is_some_and(|(known, new)| {
-            known.address != new.address || !known.mac.is_empty() && known.mac != new.mac
-        })
+        && known.zip(new).is_some_and(|(known, new)| known != new)
 }
 
 /// Whether two hosts certainly differ: they have no hardware in common. A host may get another

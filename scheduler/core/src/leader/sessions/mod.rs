@@ -145,7 +145,7 @@ impl<T> SessionTable<T> {
         let name = format!("nodes/{}", hello.node);
         let node = state.nodes.get(&name);
         let verdict = match (self.rivalry(&name, identity::speaker(hello), now_ms), node) {
-            (OtherAgent::None, Some(node)) if !identity::is_believed(node, hello) => {
+            (OtherAgent::None, Some(node)) if !identity::is_believed(state, node, hello) => {
                 Err(Doubt::Unproven(
                     Twin::new(node, hello),
                     self.leases.outlook(state, node, now_ms),
@@ -153,7 +153,7 @@ impl<T> SessionTable<T> {
             }
             // The registered agent may be looking for this leader, or restarting.
             (OtherAgent::None, Some(node))
-                if identity::may_be_container(node, hello)
+                if identity::has_other_directory(node, hello)
                     && self.leases.silent_for_ms(&name, now_ms)
                         < self.times.silent_ms().min(self.times.lease_ms / 2) =>
             {

@@ -26,6 +26,12 @@ fn agent(mac: &str, boot: &str, instance: &str) -> Hello {
     }
 }
 
+fn with_directory(mac: &str, id: &str) -> Hello {
+    let mut hello = agent(mac, "1", id);
+    hello.inventory.as_mut().unwrap().data_directory_id = id.into();
+    hello
+}
+
 fn register(state: &mut State, hello: &Hello) -> u64 {
     let index = state.index() + 1;
     let kind = Kind::RegisterNode(RegisterNode {
@@ -130,7 +136,7 @@ fn the_same_host_gets_in_at_once_or_as_soon_as_its_old_session_is_quiet() {
 
 #[test]
 fn a_copy_in_a_container_does_not_win_the_race_to_a_new_leader() {
-    let (real, copy) = (agent("a", "1", "1"), agent("b", "1", "2"));
+    let (real, copy) = (with_directory("a", "real"), with_directory("a", "copy"));
     let (state, _, _) = served(&real);
     let mut table: SessionTable<()> = SessionTable::new(TIMES, 0);
     for now_ms in [0, 9_999] {
@@ -140,8 +146,31 @@ fn a_copy_in_a_container_does_not_win_the_race_to_a_new_leader() {
         );
         assert_eq!(table.admit(&state, &real, now_ms), Ok(()));
     }
-    // An agent whose address has changed looks the same, and must not lose its jobs.
+    // An agent that was installed again looks the same, and the node has no tasks.
     assert_eq!(table.admit(&state, &copy, 10_000), Ok(()));
+}
+
+#[test]
+fn only_the_data_directory_that_records_the_tasks_of_a_node_speaks_for_them() {
+    let (mut state, _, _) = served(&with_directory("a", "real"));
+    state
+        .indexes
+        .holdings
+        .insert("nodes/n".into(), Default::default());
+    let mut table: SessionTable<()> = SessionTable::new(TIMES, 0);
+    for mac in ["a", "b"] {
+        let verdict = table.admit(&state, &with_directory(mac, "copy"), 200_000);
+        assert!(matches!(verdict, Err(Doubt::Unproven(..))), "{verdict:?}");
+        assert_eq!(table.admit(&state, &with_directory(mac, "real"), 0), Ok(()));
+    }
+    let older_release = with_directory("a", "");
+    let rebooted = Hello {
+        boot_id: "2".into(),
+        ..with_directory("a", "copy")
+    };
+    for hello in [older_release, rebooted] {
+        assert_eq!(table.admit(&state, &hello, 0), Ok(()));
+    }
 }
 
 #[test]

@@ -200,4 +200,6 @@ impl Feature {
     pub const SEGMENTS: Self = Self(20);
     /// Any auto-scaling cluster gives up nodes for a job that has its turn.
     pub const TURNS: Self = Self(20);
+    /// A node's inventory identifies the data directory of its agent.
+    pub const DATA_DIRECTORY_ID: Self = Self(20);
 }

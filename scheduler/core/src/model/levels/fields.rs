@@ -1,6 +1,7 @@
 //! The features that a command needs because it sets fields that are newer than its kind. Those of
 //! released levels are in `replay`.
 
+use trainyard_proto::v1::Inventory;
 use trainyard_store::v1::command::Kind;
 
 use super::features::Feature;
@@ -8,13 +9,11 @@ use super::replay::fields::{self as released, Rule};
 
 /// Each feature with the test of whether a command uses it, in any order.
 const RULES: &[Rule] = &[
-    (Feature::JOB_CONTEXTS, |kind| match kind {
-        Kind::RegisterNode(register) => register
-            .hello
-            .iter()
-            .flat_map(|hello| &hello.inventory)
-            .any(|agent| agent.unpacks_contexts),
-        _ => false,
+    (Feature::JOB_CONTEXTS, |kind| {
+        inventory(kind).is_some_and(|agent| agent.unpacks_contexts)
+    }),
+    (Feature::DATA_DIRECTORY_ID, |kind| {
+        inventory(kind).is_some_and(|agent| !agent.data_directory_id.is_empty())
     }),
     (Feature::DEFAULT_STORAGE, names_default),
     (Feature::ALL_NODES, |kind| {
@@ -38,6 +37,13 @@ const RULES: &[Rule] = &[
         _ => false,
     }),
 ];
+
+fn inventory(kind: &Kind) -> Option<&Inventory> {
+    match kind {
+        Kind::RegisterNode(register) => register.hello.as_ref()?.inventory.as_ref(),
+        _ => None,
+    }
+}
 
 pub(super) fn features_of(kind: &Kind) -> impl Iterator<Item = Feature> {
     RULES

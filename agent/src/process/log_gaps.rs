@@ -26,6 +26,9 @@ pub(crate) const NOTICE: &[u8] = b"\ntrainyard: output left out: ";
 const ALIGNMENT: u64 = 64 << 10;
 /// The smallest limit of a stream.
 const LEAST: u64 = 1 << 20;
+/// Growth that is always allowed, so that a quiet task loses nothing when something else fills the
+/// disk.
+const SLACK: u64 = 1 << 20;
 /// Free bytes that no log in a log directory takes beyond the limit of a stream.
 const RESERVE: u64 = 1 << 30;
 
@@ -62,6 +65,26 @@ impl Room {
     }
 }
 
+/// A log as it was when it was last within its limit. The limit falls when something else fills the
+/// disk. The log then keeps the space that it has, and never loses more than it writes later.
+#[derive(Debug, Default)]
+pub(crate) struct Accepted {
+    length: u64,
+    held: u64,
+}
+
+impl Accepted {
+    /// The number of bytes at the start of the log that must go, if it holds more than `most`.
+    pub(crate) fn excess(&mut self, log: &File, length: u64, most: u64) -> Option<u64> {
+        let held = length.saturating_sub(first_byte(log, 0));
+        if held <= most {
+            *self = Self { length, held };
+        }
+        let is_over = length >= self.length.saturating_add(SLACK) && can_free(log, length);
+        is_over.then(|| length - self.held.max(most / 2))
+    }
+}
+
 /// Frees a part of a file. Where the file system cannot do that, nothing changes.
 pub(crate) fn free(file: &File, from: u64, to: u64) -> bool {
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
@@ -70,7 +93,7 @@ pub(crate) fn free(file: &File, from: u64, to: u64) -> bool {
 }
 
 /// Whether [`free`] works on this file, which has this length.
-pub(crate) fn can_free(file: &File, length: u64) -> bool {
+fn can_free(file: &File, length: u64) -> bool {
     let unused = length + (1 << 40);
     free(file, unused, unused + 1)
 }

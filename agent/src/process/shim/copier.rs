@@ -20,7 +20,7 @@ use super::spool_watch::SpoolWatch;
 use crate::isolation::paths::{AsUser, UserPath};
 use crate::isolation::sandbox::Sandbox;
 use crate::os::sys;
-use crate::process::log_gaps::{self, KEPT, Room, free, set_log_aside};
+use crate::process::log_gaps::{self, Accepted, KEPT, Room, free, set_log_aside};
 
 /// Longest wait for the exit of a process that has sent its report.
 const EXIT_WAIT_MS: u16 = 500;
@@ -71,6 +71,7 @@ impl Copier {
                     copied: 0,
                     checked: 0,
                     freed: 0,
+                    accepted: Accepted::default(),
                     kept: KEPT,
                 });
             }
@@ -210,6 +211,7 @@ struct Copy {
     freed: u64,
     /// Most bytes that stay in the spool once they are copied.
     kept: u64,
+    accepted: Accepted,
 }
 
 /// Copies until the task has ended and everything is on the share, or the last try failed.
@@ -306,8 +308,13 @@ impl Copy {
                 free(&self.spool, self.freed, end);
                 self.freed = end;
             }
-            if let Some(room) = room.filter(|_| !is_remote(target)) {
-                limit_local_copy(&self.spool, target, self.copied, room.most_bytes_of_copy());
+            // A log directory on the disk of the spool must not fill it either.
+            if let Some(most) = room.map(Room::most_bytes_of_copy)
+                && !is_remote(target)
+                && is_on_same_disk(&self.spool, target)
+                && let Some(excess) = self.accepted.excess(target, self.copied, most)
+            {
+                log_gaps::leave_out(target, excess);
             }
         }
     }
@@ -326,15 +333,9 @@ impl Copy {
     }
 }
 
-/// A log directory on the disk of the spool must not fill it either. `length`: of the copy.
-fn limit_local_copy(spool: &File, copy: &File, length: u64, most: u64) {
+fn is_on_same_disk(one: &File, other: &File) -> bool {
     let device = |file: &File| file.metadata().ok().map(|found| found.dev());
-    if device(spool) == device(copy)
-        && length.saturating_sub(log_gaps::first_byte(copy, 0)) > most
-        && log_gaps::can_free(copy, length)
-    {
-        log_gaps::leave_out(copy, length - most / 2);
-    }
+    device(one) == device(other)
 }
 
 /// Makes the file on the share. From the second attempt on, an older file is kept under another
@@ -457,6 +458,7 @@ mod tests {
             copied: 0,
             checked: 0,
             freed: 0,
+            accepted: Accepted::default(),
             kept: 1 << 20,
         };
         let own = crate::os::user::Credentials::own();

@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 
 use super::protocol::{Stream, TaskSpec};
 use crate::os::processes::{Process, signal_all};
-use crate::process::log_gaps::{self, KEPT, Room, can_free, first_byte};
+use crate::process::log_gaps::{self, Accepted, KEPT, Room, first_byte};
 
 /// How long a task is paused for a share that takes nothing.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -21,9 +21,6 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const FASTEST: u64 = 8 << 30;
 /// The shortest and the longest time between two checks.
 const INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(5));
-/// Growth that is always allowed, so that a quiet task loses nothing when something else fills the
-/// disk.
-const SLACK: u64 = 1 << 20;
 
 /// The limits of one task's streams.
 pub(super) struct LogLimit {
@@ -48,8 +45,7 @@ enum Consumer {
 struct Spool {
     file: File,
     consumer: Consumer,
-    /// Length at the last check that found it within its limit.
-    accepted: u64,
+    accepted: Accepted,
     /// Its first byte, and since when that has not moved although the spool is over its limit.
     stuck: Option<(u64, Instant)>,
 }
@@ -141,7 +137,7 @@ impl Spool {
         Self {
             file,
             consumer,
-            accepted: 0,
+            accepted: Accepted::default(),
             stuck: None,
         }
     }
@@ -161,13 +157,9 @@ impl Spool {
         let length = self.length();
         let first = first_byte(&self.file, 0);
         self.stuck = self.stuck.filter(|(known, _)| *known == first);
-        if length.saturating_sub(first) <= most {
-            self.accepted = length;
+        let Some(excess) = self.accepted.excess(&self.file, length, most) else {
             return false;
-        }
-        if length < self.accepted.saturating_add(SLACK) || !can_free(&self.file, length) {
-            return false;
-        }
+        };
         let (_, since) = *self.stuck.get_or_insert((first, now));
         let waits = match self.consumer {
             Consumer::Share => now < since + PATIENCE,
@@ -175,7 +167,7 @@ impl Spool {
             Consumer::Nothing => false,
         };
         if !waits {
-            let first = log_gaps::leave_out(&self.file, length - most / 2);
+            let first = log_gaps::leave_out(&self.file, excess);
             self.stuck = Some((first, since));
         }
         waits
@@ -184,8 +176,7 @@ impl Spool {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-    use std::os::unix::fs::MetadataExt as _;
+    use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
     use super::*;
 
@@ -196,7 +187,8 @@ mod tests {
     }
 
     fn print(spool: &mut Spool, mib: usize) {
-        spool.file.write_all(&vec![b'x'; mib << 20]).unwrap();
+        let output = vec![b'x'; mib << 20];
+        spool.file.write_all_at(&output, spool.length()).unwrap();
     }
 
     #[test]
@@ -234,8 +226,23 @@ mod tests {
         let (mut spool, now) = (spool(Consumer::Nothing), Instant::now());
         print(&mut spool, 4);
         assert!(!spool.enforce(100 * MIB, now));
-        spool.file.write_all(b"one more line\n").unwrap();
+        spool
+            .file
+            .write_all_at(b"one more line\n", 4 * MIB)
+            .unwrap();
         assert!(!spool.enforce(MIB, now));
         assert_eq!(first_byte(&spool.file, 0), 0);
+    }
+
+    #[test]
+    fn a_log_keeps_its_space_when_the_disk_fills() {
+        let (mut spool, now) = (spool(Consumer::Nothing), Instant::now());
+        print(&mut spool, 20);
+        assert!(!spool.enforce(100 * MIB, now));
+        for written in [2, 4] {
+            print(&mut spool, 2);
+            assert!(!spool.enforce(MIB, now));
+            assert_eq!(first_byte(&spool.file, 0), written * MIB);
+        }
     }
 }

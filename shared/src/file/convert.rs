@@ -472,13 +472,8 @@ impl Reader<'_> {
             }
             (_, value) => read_integer(kind, value),
         };
-        match result {
-            Ok(value) => Some(value),
-            Err(message) => {
-                self.error(node.position, path, message);
-                None
-            }
-        }
+        let report = |message| self.error(node.position, path, message);
+        result.map_err(report).ok()
     }
 }
 
@@ -508,7 +503,7 @@ fn push(list: &mut Vec<Issue>, issue: Issue) {
     if list.len() < MAX_ISSUES {
         list.push(issue);
     } else if let Some(last) = list.last_mut()
-        && list_is_open(last)
+        && !last.message.ends_with(MORE)
     {
         last.message.push_str(MORE);
     }
@@ -524,10 +519,6 @@ fn twice(earlier: Position) -> String {
 }
 
 const MORE: &str = " (further messages are not shown)";
-
-fn list_is_open(last: &Issue) -> bool {
-    !last.message.ends_with(MORE)
-}
 
 fn join(path: &str, key: &str) -> String {
     if path.is_empty() {

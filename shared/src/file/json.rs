@@ -34,15 +34,9 @@ pub(super) fn parse(text: &str) -> Result<Node, SyntaxError> {
                 Budget::default().count_all(&root, 0, root.position)?;
                 Ok(root)
             }
-            None => Err(SyntaxError {
-                position: Position::START,
-                message: "the file is empty".to_owned(),
-            }),
+            None => Err(Position::START.error("the file is empty")),
         },
-        Err(error) => Err(SyntaxError {
-            position: lines.at(error.range().start),
-            message: explain(&error, text),
-        }),
+        Err(error) => Err(lines.at(error.range().start).error(explain(&error, text))),
     }
 }
 

@@ -14,6 +14,14 @@ pub(super) struct Position {
 
 impl Position {
     pub(super) const START: Position = Position { line: 1, column: 1 };
+
+    /// A syntax error at this position.
+    pub(super) fn error(self, message: impl Into<String>) -> SyntaxError {
+        SyntaxError {
+            position: self,
+            message: message.into(),
+        }
+    }
 }
 
 /// A value and where it begins.

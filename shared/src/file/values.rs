@@ -116,14 +116,12 @@ pub(super) fn read_integer(kind: &Kind, value: &Value) -> Result<Field, String> 
         Value::Text(text) if number(text).is_some() => text,
         other => return Err(format!("expected a whole number, found {}", other.kind())),
     };
-    let number = whole(text).filter(|number| (least..=most).contains(number));
-    let number = number.ok_or_else(|| format!("expected a whole number from {least} to {most}"))?;
-    let field = match kind {
+    let field = whole(text).and_then(|number| match kind {
         Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => i32::try_from(number).ok().map(Field::I32),
         Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => i64::try_from(number).ok().map(Field::I64),
         Kind::Uint64 | Kind::Fixed64 => u64::try_from(number).ok().map(Field::U64),
         _ => u32::try_from(number).ok().map(Field::U32),
-    };
+    });
     field.ok_or_else(|| format!("expected a whole number from {least} to {most}"))
 }
 

@@ -24,19 +24,13 @@ pub(super) fn parse(text: &str) -> Result<Node, SyntaxError> {
             break;
         }
     }
-    let refuse = |position, message: &str| SyntaxError {
-        position,
-        message: message.to_owned(),
-    };
     match builder.root {
-        None => Err(refuse(Position::START, "the file is empty")),
+        None => Err(Position::START.error("the file is empty")),
         Some(Node {
             position,
             value: Value::Text(text),
-        }) if text.contains(':') => Err(refuse(
-            position,
-            "not valid YAML: a space is missing after the `:`, or the file is not YAML",
-        )),
+        }) if text.contains(':') => Err(position
+            .error("not valid YAML: a space is missing after the `:`, or the file is not YAML")),
         Some(root) => Ok(root),
     }
 }
@@ -84,10 +78,7 @@ fn merge(entries: &mut Vec<Entry>, index: usize) -> Result<(), SyntaxError> {
     let mut known: BTreeSet<String> = entries.iter().map(|entry| entry.key.clone()).collect();
     for source in sources {
         let Value::Object(mut added) = source.value else {
-            return Err(SyntaxError {
-                position: key_position,
-                message: "a merge key takes an object or a list of objects; write `<<: *name` or `<<: [*a, *b]`".to_owned(),
-            });
+            return Err(key_position.error("a merge key takes an object or a list of objects; write `<<: *name` or `<<: [*a, *b]`"));
         };
         added.retain(|entry| !known.contains(&entry.key));
         known.extend(added.iter().map(|entry| entry.key.clone()));
@@ -115,10 +106,7 @@ fn scan_error(error: &ScanError) -> SyntaxError {
     } else {
         ""
     };
-    SyntaxError {
-        position: position(error.marker()),
-        message: format!("not valid YAML: {info}{advice}"),
-    }
+    position(error.marker()).error(format!("not valid YAML: {info}{advice}"))
 }
 
 /// A list or object that is not closed yet.
@@ -152,12 +140,7 @@ struct Builder {
 impl Builder {
     /// Takes an event; true at the end of the file.
     fn event(&mut self, event: Event<'_>, position: Position) -> Result<bool, SyntaxError> {
-        let error = |message: &str| {
-            Err(SyntaxError {
-                position,
-                message: message.to_owned(),
-            })
-        };
+        let error = |message: &str| Err(position.error(message));
         match event {
             Event::Nothing | Event::StreamStart | Event::DocumentEnd => {}
             Event::StreamEnd => return Ok(true),
@@ -240,12 +223,7 @@ impl Builder {
         plain_tag: &str,
         position: Position,
     ) -> Result<(), SyntaxError> {
-        let refuse = |message: &str| {
-            Err(SyntaxError {
-                position,
-                message: message.to_owned(),
-            })
-        };
+        let refuse = |message: &str| Err(position.error(message));
         if self.open.len() >= MAX_DEPTH {
             return refuse("nested too deeply");
         }
@@ -266,13 +244,8 @@ impl Builder {
 
     /// Whether the next value is a key.
     fn wants_key(&self) -> bool {
-        matches!(
-            self.open.last(),
-            Some(Open {
-                content: Content::Object { key: None, .. },
-                ..
-            })
-        )
+        let content = self.open.last().map(|open| &open.content);
+        matches!(content, Some(Content::Object { key: None, .. }))
     }
 
     fn key(
@@ -281,15 +254,12 @@ impl Builder {
         style: ScalarStyle,
         position: Position,
     ) -> Result<(), SyntaxError> {
-        if let Some(Open {
-            content:
-                Content::Object {
-                    entries,
-                    key,
-                    merge_key,
-                },
-            ..
-        }) = self.open.last_mut()
+        if let Some(open) = self.open.last_mut()
+            && let Content::Object {
+                entries,
+                key,
+                merge_key,
+            } = &mut open.content
         {
             if text == "<<"
                 && style == ScalarStyle::Plain
@@ -317,10 +287,9 @@ impl Builder {
                         node,
                     }),
                     None => {
-                        return Err(SyntaxError {
-                            position,
-                            message: "a key cannot be an alias; write the key itself".to_owned(),
-                        });
+                        return Err(
+                            position.error("a key cannot be an alias; write the key itself")
+                        );
                     }
                 },
             },
@@ -349,17 +318,12 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
         (None, ScalarStyle::Plain) | (Some(_), _) => plain(text),
         (None, _) => return Ok(Value::Text(text.to_owned())),
     };
-    let fits = match (wanted, &value) {
+    match (wanted, &value) {
         (None, _)
         | (Some("null"), Value::Null)
         | (Some("bool"), Value::Bool(_))
-        | (Some("int" | "float"), Value::Number(_)) => true,
-        (Some(_), _) => false,
-    };
-    if fits {
-        Ok(value)
-    } else {
-        Err("the value does not match its YAML tag; remove the tag".to_owned())
+        | (Some("int" | "float"), Value::Number(_)) => Ok(value),
+        (Some(_), _) => Err("the value does not match its YAML tag; remove the tag".to_owned()),
     }
 }
 

@@ -17,6 +17,7 @@ use super::repair;
 use crate::job::gpu_sharing::card_of;
 use crate::names::last_segment;
 use crate::text::duration;
+use crate::text::time::ms_between;
 
 /// The condition that a node has once for each GPU that it withholds.
 const GPU_WITHHELD: &str = "GpuNotOffered";
@@ -300,16 +301,12 @@ fn of_state(node: &Node, now: &Timestamp) -> Option<Problem> {
 /// For how long the agent has not answered and what follows from that; `None` while it answers.
 #[must_use]
 pub fn silence(node: &Node, now: &Timestamp) -> Option<String> {
-    let ms = |from: &Timestamp, to: &Timestamp| {
-        let at = |t: &Timestamp| i128::from(t.seconds) * 1_000 + i128::from(t.nanos / 1_000_000);
-        u64::try_from(at(to) - at(from)).unwrap_or(0)
-    };
-    let silence = duration::length(ms(node.silent_since.as_ref()?, now) / 1_000);
+    let silence = duration::length(ms_between(node.silent_since.as_ref()?, now) / 1_000);
     let jobs = match node.lost_time {
         _ if node.attempts.is_empty() => String::new(),
         Some(lost) => format!(
             ", and its jobs are queued again in {} unless the agent responds",
-            duration::length(ms(now, &lost).div_ceil(1_000))
+            duration::length(ms_between(now, &lost).div_ceil(1_000))
         ),
         None => ", and its jobs are not queued again automatically, because too few witnesses can confirm that they have stopped".to_owned(),
     };

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use trainyard_proto::v1::{BatchAiError, NameValuePair};
+
 macro_rules! error_codes {
     ($($(#[$doc:meta])* $code:ident,)*) => {
         /// A code that this release creates. The name of a variant is its string.
@@ -154,6 +156,20 @@ impl ErrorCode {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.as_str() == text)
+    }
+
+    /// An error with this code.
+    #[must_use]
+    pub fn error(
+        self,
+        message: impl Into<String>,
+        details: impl IntoIterator<Item = NameValuePair>,
+    ) -> BatchAiError {
+        BatchAiError {
+            code: self.into(),
+            message: message.into(),
+            details: details.into_iter().collect(),
+        }
     }
 }
 

@@ -104,13 +104,12 @@ fn map_key(key: &MapKey) -> String {
 
 /// The short name; the number if a newer program sent a value that this one does not know.
 fn enum_value(field: &FieldDescriptor, number: i32) -> Json {
-    match field.kind() {
-        Kind::Enum(kind) => match kind.get_value(number) {
-            Some(value) => reflect::short_name(&kind, &value).into(),
-            None => number.into(),
-        },
-        _ => number.into(),
+    if let Kind::Enum(kind) = field.kind()
+        && let Some(value) = kind.get_value(number)
+    {
+        return reflect::short_name(&kind, &value).into();
     }
+    number.into()
 }
 
 #[cfg(test)]

@@ -59,28 +59,15 @@ fn bytes(text: &str, default_unit: u64) -> Option<u64> {
 }
 
 /// Whether a job can store this size as it is: a whole number and one of Docker's short units.
-pub(crate) fn is_storable(text: &str) -> bool {
-    split(text, 1).is_some_and(|(digits, _)| {
-        (1..=15).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit())
-    })
-}
-
-/// Splits a size, as a job stores it, into the text of its number and the bytes in its unit.
-/// Returns `None` for an unknown unit.
 ///
 /// Job validation depends on the set of units, and older agents must understand every size that
 /// passes it.
-pub(crate) fn split(text: &str, default_unit: u64) -> Option<(&str, u64)> {
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match text[number.len()..].to_ascii_lowercase().as_str() {
-        "" => default_unit,
-        "b" => 1,
-        "k" | "kb" => 1 << 10,
-        "m" | "mb" => 1 << 20,
-        "g" | "gb" => GIB,
-        _ => return None,
-    };
-    Some((number, unit))
+pub(crate) fn is_storable(text: &str) -> bool {
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = text[digits.len()..].to_ascii_lowercase();
+    matches!(&*unit, "" | "b" | "k" | "kb" | "m" | "mb" | "g" | "gb")
+        && (1..=15).contains(&digits.len())
+        && digits.bytes().all(|b| b.is_ascii_digit())
 }
 
 /// Writes a number of bytes: `640 B`, `1.5 MB`, `48 GB`.

@@ -97,6 +97,13 @@ pub fn seconds_between(from: &Timestamp, to: &Timestamp) -> u64 {
     u64::try_from(to.seconds.saturating_sub(from.seconds)).unwrap_or(0)
 }
 
+/// Whole milliseconds from one time to another; 0 if `to` is earlier.
+#[must_use]
+pub fn ms_between(from: &Timestamp, to: &Timestamp) -> u64 {
+    let ms = |t: &Timestamp| i128::from(t.seconds) * 1_000 + i128::from(t.nanos / 1_000_000);
+    u64::try_from(ms(to) - ms(from)).unwrap_or(0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

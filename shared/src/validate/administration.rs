@@ -32,9 +32,7 @@ pub fn node_class(class: &NodeClass) -> Vec<FieldViolation> {
         );
     }
     for (index, alias) in class.aliases.iter().enumerate() {
-        if let Err(error) = check_id("node class", alias) {
-            c.wrong(&format!("aliases[{index}]"), error.to_string());
-        }
+        c.parsed(&format!("aliases[{index}]"), check_id("node class", alias));
     }
     let folded: Vec<String> = class.aliases.iter().map(|a| a.to_lowercase()).collect();
     for (index, alias) in folded.iter().enumerate() {
@@ -104,9 +102,7 @@ pub fn quota(quota: &Quota) -> Vec<FieldViolation> {
         );
     }
     for (user, limits) in quota.users.iter().take(MAX_USERS) {
-        if let Err(error) = format!("users/{user}").parse::<UserName>() {
-            c.wrong("users", error.to_string());
-        }
+        c.parsed("users", format!("users/{user}").parse::<UserName>());
         c.within("users", |c| user_limits(c, limits));
     }
     c.finish()

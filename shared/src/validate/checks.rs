@@ -54,6 +54,13 @@ impl Checker {
         self.path = outer;
     }
 
+    /// Reports the error, if parsing the value of `key` has failed.
+    pub(super) fn parsed<T>(&mut self, key: &str, result: Result<T, impl ToString>) {
+        if let Err(error) = result {
+            self.wrong(key, error.to_string());
+        }
+    }
+
     /// Checks inside each object of a list.
     pub(super) fn each<T>(&mut self, key: &str, list: &[T], check: impl Fn(&mut Self, &T)) {
         for (index, item) in list.iter().enumerate() {
@@ -62,14 +69,9 @@ impl Checker {
     }
 
     /// Requires the names to be unique. `key` is the field of the list's items that holds them.
-    pub(super) fn unique<'a>(
-        &mut self,
-        list: &str,
-        key: &str,
-        names: impl Iterator<Item = &'a str>,
-    ) {
+    pub(super) fn unique<T>(&mut self, list: &str, key: &str, items: &[T], name: fn(&T) -> &str) {
         let mut first = BTreeMap::new();
-        for (index, name) in names.enumerate() {
+        for (index, name) in items.iter().map(name).enumerate() {
             if name.is_empty() {
                 continue;
             }

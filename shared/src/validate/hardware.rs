@@ -125,9 +125,7 @@ pub(super) fn cluster_id(c: &mut Checker, key: &str, id: &str) {
     // A bare name refers to the job's workspace, which is unknown here. Any workspace works for
     // checking the syntax.
     let checked = WorkspaceName::new("w").and_then(|any| ClusterName::resolve(&any, id));
-    if let Err(error) = checked {
-        c.wrong(key, error.to_string());
-    }
+    c.parsed(key, checked);
 }
 
 #[cfg(test)]

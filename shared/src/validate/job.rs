@@ -263,11 +263,9 @@ fn directories(c: &mut Checker, spec: &JobSpec) {
             mount_path(c, "mountPath", &directory.mount_path);
         },
     );
-    c.unique(
-        "inputDirectories",
-        "id",
-        spec.input_directories.iter().map(|d| d.id.as_str()),
-    );
+    c.unique("inputDirectories", "id", &spec.input_directories, |it| {
+        &it.id
+    });
     c.each(
         "outputDirectories",
         &spec.output_directories,
@@ -285,11 +283,9 @@ fn directories(c: &mut Checker, spec: &JobSpec) {
             c.relative_path("pathSuffix", &directory.path_suffix);
         },
     );
-    c.unique(
-        "outputDirectories",
-        "id",
-        spec.output_directories.iter().map(|d| d.id.as_str()),
-    );
+    c.unique("outputDirectories", "id", &spec.output_directories, |it| {
+        &it.id
+    });
 }
 
 pub(super) fn mount_path(c: &mut Checker, key: &str, path: &str) {
@@ -341,7 +337,7 @@ pub(super) fn secrets(c: &mut Checker, secrets: &[EnvironmentVariableWithSecretV
             c.wrong("valueSecretReference", NO_VAULT);
         }
     });
-    c.unique("secrets", "name", secrets.iter().map(|s| s.name.as_str()));
+    c.unique("secrets", "name", secrets, |it| &it.name);
 }
 
 /// Requires a value for each secret. The schedulers return blank values, and a user may resubmit
@@ -362,11 +358,7 @@ pub(super) fn variables(c: &mut Checker, variables: &[EnvironmentVariable]) {
     c.each("environmentVariables", variables, |c, it| {
         variable(c, &it.name, &it.value);
     });
-    c.unique(
-        "environmentVariables",
-        "name",
-        variables.iter().map(|v| v.name.as_str()),
-    );
+    c.unique("environmentVariables", "name", variables, |it| &it.name);
 }
 
 fn retries(c: &mut Checker, constraints: &JobConstraints) {
@@ -444,18 +436,12 @@ pub(super) fn dependencies(c: &mut Checker, spec: &JobSpec) {
         let has_parameter = id.contains('$') && id.contains(crate::job::sweep::PREFIX);
         if c.required("job.id", id, "the name of a job in the same experiment") && !has_parameter {
             let checked = any.clone().and_then(|any| JobName::resolve(&any, id));
-            if let Err(error) = checked {
-                c.wrong("job.id", error.to_string());
-            }
+            c.parsed("job.id", checked);
         }
     });
-    c.unique(
-        "dependsOn",
-        "job.id",
-        spec.depends_on
-            .iter()
-            .map(|dependency| dependency.job.as_ref().map_or("", |job| job.id.as_str())),
-    );
+    c.unique("dependsOn", "job.id", &spec.depends_on, |dependency| {
+        dependency.job.as_ref().map_or("", |job| job.id.as_str())
+    });
 }
 
 /// A job's grace period in milliseconds. `None` if it is out of range.
@@ -472,6 +458,18 @@ pub fn stop_grace_ms(time: &Duration) -> Option<u64> {
 fn limits(c: &mut Checker, spec: &JobSpec) {
     if let Some(constraints) = &spec.constraints {
         c.within("constraints", |c| retries(c, constraints));
+        times(c, constraints);
+        for (field, problem) in crate::job::progress_signal::problems(constraints) {
+            c.wrong(field, &problem);
+        }
+        let is_slurm = spec.slurm_settings.is_some();
+        c.within("constraints", |c| signals(c, constraints, is_slurm));
+    }
+    if let Some(part) = &spec.resources_per_node {
+        c.within("resourcesPerNode", |c| shapes::resources(c, part));
+    }
+
+    fn times(c: &mut Checker, constraints: &JobConstraints) {
         if constraints
             .begin_time
             .is_some_and(|time| jiff::Timestamp::new(time.seconds, time.nanos).is_err())
@@ -481,36 +479,27 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
                 "is out of range; write a time such as 2031-05-17T08:30:00Z",
             );
         }
-    }
-    let limit = spec
-        .constraints
-        .as_ref()
-        .and_then(|constraints| constraints.max_wall_clock_time.as_ref());
-    if let Some(limit) = limit {
-        let sane = (0..1_000_000_000).contains(&limit.nanos);
-        if limit.seconds < 0 || !sane || (limit.seconds == 0 && limit.nanos == 0) {
+        if let Some(limit) = &constraints.max_wall_clock_time {
+            let sane = (0..1_000_000_000).contains(&limit.nanos);
+            if limit.seconds < 0 || !sane || (limit.seconds == 0 && limit.nanos == 0) {
+                c.wrong(
+                    "constraints.maxWallClockTime",
+                    "must be greater than zero; write a duration such as 7d or 1h30m",
+                );
+            } else if limit.seconds > UNLIMITED_TIME_S {
+                c.wrong(
+                    "constraints.maxWallClockTime",
+                    "must be at most ten years (3650d)",
+                );
+            }
+        }
+        let grace = constraints.stop_grace_time.as_ref();
+        if grace.is_some_and(|grace| stop_grace_ms(grace).is_none()) {
             c.wrong(
-                "constraints.maxWallClockTime",
-                "must be greater than zero; write a duration such as 7d or 1h30m",
-            );
-        } else if limit.seconds > UNLIMITED_TIME_S {
-            c.wrong(
-                "constraints.maxWallClockTime",
-                "must be at most ten years (3650d)",
+                "constraints.stopGraceTime",
+                "must be between a second and an hour, such as 2m",
             );
         }
-    }
-    let grace = spec
-        .constraints
-        .as_ref()
-        .and_then(|constraints| constraints.stop_grace_time.as_ref());
-    if grace.is_some_and(|grace| stop_grace_ms(grace).is_none()) {
-        c.wrong(
-            "constraints.stopGraceTime",
-            "must be between a second and an hour, such as 2m",
-        );
-    }
-    if let Some(constraints) = &spec.constraints {
         if constraints
             .stall_timeout
             .is_some_and(|it| it.nanos != 0 || !(0..=3650 * 86_400).contains(&it.seconds))
@@ -520,14 +509,6 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
                 "must be a whole number of seconds up to ten years, such as 20m, or 0s for no timeout",
             );
         }
-        for (field, problem) in crate::job::progress_signal::problems(constraints) {
-            c.wrong(field, &problem);
-        }
-        let is_slurm = spec.slurm_settings.is_some();
-        c.within("constraints", |c| signals(c, constraints, is_slurm));
-    }
-    if let Some(part) = &spec.resources_per_node {
-        c.within("resourcesPerNode", |c| shapes::resources(c, part));
     }
 }
 

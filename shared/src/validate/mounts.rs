@@ -56,9 +56,7 @@ pub(super) fn check(c: &mut Checker, volumes: &MountVolumes) {
             Some(server) if !server.id.is_empty() => {
                 let checked = WorkspaceName::new("w")
                     .and_then(|any| FileServerName::resolve(&any, &server.id));
-                if let Err(error) = checked {
-                    c.wrong("fileServer.id", error.to_string());
-                }
+                c.parsed("fileServer.id", checked);
             }
             _ => c.wrong("fileServer.id", "required; write the name of a file server"),
         }
@@ -136,49 +134,24 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
 /// No two mount points may be the same, or one inside another: what lies inside would depend on the
 /// order.
 fn disjoint(c: &mut Checker, volumes: &MountVolumes) {
-    let lists: [(&str, Vec<&str>); 4] = [
-        (
-            "azureFileShares",
-            volumes
-                .azure_file_shares
-                .iter()
-                .map(|m| m.relative_mount_path.as_str())
-                .collect(),
-        ),
-        (
-            "azureBlobFileSystems",
-            volumes
-                .azure_blob_file_systems
-                .iter()
-                .map(|m| m.relative_mount_path.as_str())
-                .collect(),
-        ),
-        (
-            "fileServers",
-            volumes
-                .file_servers
-                .iter()
-                .map(|m| m.relative_mount_path.as_str())
-                .collect(),
-        ),
-        (
-            "unmanagedFileSystems",
-            volumes
-                .unmanaged_file_systems
-                .iter()
-                .map(|m| m.relative_mount_path.as_str())
-                .collect(),
-        ),
-    ];
     let mut points: Vec<(Vec<&str>, usize, String)> = Vec::new();
-    for (list, paths) in &lists {
-        for (index, path) in paths.iter().enumerate() {
-            let point: Vec<&str> = segments(path).collect();
-            if !point.is_empty() {
-                let order = points.len();
-                points.push((point, order, format!("{list}[{index}]")));
-            }
+    let mut add = |list: &str, index: usize, path| {
+        let point: Vec<&str> = segments(path).collect();
+        if !point.is_empty() {
+            points.push((point, points.len(), format!("{list}[{index}]")));
         }
+    };
+    for (index, mount) in volumes.azure_file_shares.iter().enumerate() {
+        add("azureFileShares", index, &mount.relative_mount_path);
+    }
+    for (index, mount) in volumes.azure_blob_file_systems.iter().enumerate() {
+        add("azureBlobFileSystems", index, &mount.relative_mount_path);
+    }
+    for (index, mount) in volumes.file_servers.iter().enumerate() {
+        add("fileServers", index, &mount.relative_mount_path);
+    }
+    for (index, mount) in volumes.unmanaged_file_systems.iter().enumerate() {
+        add("unmanagedFileSystems", index, &mount.relative_mount_path);
     }
     // Sorting by segments puts every path directly before the paths inside it, so comparing with
     // the last outermost path is enough.

@@ -89,9 +89,7 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
                             let checked = WorkspaceName::new("w").and_then(|any| {
                                 FileServerName::resolve(&any, &directory.file_server)
                             });
-                            if let Err(error) = checked {
-                                c.wrong("fileServer", error.to_string());
-                            }
+                            c.parsed("fileServer", checked);
                         }
                         let below = directory
                             .directory
@@ -107,10 +105,8 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
     c.unique(
         "storageBindings",
         "share",
-        workspace
-            .storage_bindings
-            .iter()
-            .map(|binding| binding.share.as_str()),
+        &workspace.storage_bindings,
+        |it| &it.share,
     );
     c.each("imageBindings", &workspace.image_bindings, |c, binding| {
         c.required(
@@ -134,14 +130,9 @@ pub fn workspace(workspace: &Workspace) -> Vec<FieldViolation> {
             }
         }
     });
-    c.unique(
-        "imageBindings",
-        "image",
-        workspace
-            .image_bindings
-            .iter()
-            .map(|binding| binding.image.as_str()),
-    );
+    c.unique("imageBindings", "image", &workspace.image_bindings, |it| {
+        &it.image
+    });
     c.finish()
 }
 
@@ -442,9 +433,7 @@ fn managed_server(c: &mut Checker, managed: &ManagedFileServer) {
         } else {
             check_node_id(&managed.node)
         };
-        if let Err(error) = checked {
-            c.wrong("node", error.to_string());
-        }
+        c.parsed("node", checked);
     }
     if !managed.directory.is_empty() {
         c.absolute_path(

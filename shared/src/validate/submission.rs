@@ -158,9 +158,7 @@ pub(super) fn mount_options(c: &mut Checker, options: &str, parse: Parser) {
     if options.len() > MAX_PATH_BYTES || options.contains(char::is_whitespace) {
         return;
     }
-    if let Err(error) = parse(options) {
-        c.wrong("mountOptions", error.to_string());
-    }
+    c.parsed("mountOptions", parse(options));
 }
 
 #[cfg(test)]

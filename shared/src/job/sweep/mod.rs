@@ -23,7 +23,7 @@ use trainyard_proto::v1::{
 
 use crate::job::array_indexes::ArrayIndexes;
 use crate::limits::MAX_RESOURCE_BYTES;
-use crate::violation::FieldViolation;
+use crate::violation::{FieldViolation, violation};
 use values::{DEFAULT_DECIMALS, MAX_DECIMALS, all_values, drawn, number, values_count};
 
 pub use typed::{as_typed, keep_points};
@@ -74,12 +74,10 @@ pub fn expand(sweep: &ParameterSweep) -> Result<Vec<Values>, Vec<FieldViolation>
         }
         bytes += values.iter().map(|(n, v)| n.len() + v.len()).sum::<usize>();
         if bytes > MAX_BYTES {
-            return Err(vec![FieldViolation {
-                field: "parameters".to_owned(),
-                message: format!(
-                    "the parameter values of all jobs together exceed {MAX_BYTES} bytes; use shorter values, or split the sweep"
-                ),
-            }]);
+            let message = format!(
+                "the parameter values of all jobs together exceed {MAX_BYTES} bytes; use shorter values, or split the sweep"
+            );
+            return Err(vec![violation("parameters", message)]);
         }
         jobs.push(values);
     }
@@ -97,12 +95,9 @@ pub fn size_of(spec: &JobSpec, sweep: &ParameterSweep) -> Result<u32, Vec<FieldV
     if sweep.parameters.is_empty() || size(sweep)? == indexes.count() {
         return Ok(indexes.count());
     }
-    Err(vec![FieldViolation {
-        field: "parameters".to_owned(),
-        message:
-            "must produce one job for each of slurmSettings.arrayIndexes; remove the parameters"
-                .to_owned(),
-    }])
+    let message =
+        "must produce one job for each of slurmSettings.arrayIndexes; remove the parameters";
+    Err(vec![violation("parameters", message)])
 }
 
 /// As [`expand`], for an array of this job.
@@ -120,57 +115,51 @@ pub fn expand_for(
 /// The number of jobs in the sweep, or all its violations. Does not generate the values.
 pub fn size(sweep: &ParameterSweep) -> Result<u32, Vec<FieldViolation>> {
     let mut wrong = Vec::new();
-    let mut add = |field: String, message: &str| {
-        wrong.push(FieldViolation {
-            field,
-            message: message.to_owned(),
-        });
+    let mut add = |field: &str, message: &str| {
+        wrong.push(violation(field, message));
     };
     if SweepMode::try_from(sweep.mode).is_err() {
-        add("mode".to_owned(), "write grid, list or random");
+        add("mode", "write grid, list or random");
     }
     if sweep.parameters.is_empty() {
-        add(
-            "parameters".to_owned(),
-            "required; add at least one parameter",
-        );
+        add("parameters", "required; add at least one parameter");
     } else if sweep.parameters.len() > MAX_PARAMETERS {
-        add("parameters".to_owned(), "at most 64 parameters are allowed");
+        add("parameters", "at most 64 parameters are allowed");
     }
     let random = sweep.mode() == SweepMode::Random;
     let mut names = std::collections::BTreeSet::new();
     for (i, parameter) in sweep.parameters.iter().enumerate() {
         let field = format!("parameters[{i}]");
         check_parameter(parameter, random, |key, message| {
-            add(format!("{field}.{key}"), message);
+            add(&format!("{field}.{key}"), message);
         });
         if !names.insert(parameter.name.as_str()) {
             add(
-                format!("{field}.name"),
+                &format!("{field}.name"),
                 "is used twice; each parameter needs a unique name",
             );
         }
     }
     if random && sweep.samples == 0 {
         add(
-            "samples".to_owned(),
+            "samples",
             "required in random mode; write the number of jobs to create",
         );
     } else if !random && sweep.samples != 0 {
         add(
-            "samples".to_owned(),
+            "samples",
             "applies only in random mode; remove it, or set mode to random",
         );
     }
     if sweep.cancel_running_jobs && sweep.max_failed_jobs == 0 {
         add(
-            "cancelRunningJobs".to_owned(),
+            "cancelRunningJobs",
             "applies only with a limit on failures; also set maxFailedJobs (--max-failures)",
         );
     }
     if !random && sweep.seed != 0 {
         add(
-            "seed".to_owned(),
+            "seed",
             "applies only in random mode; remove it, or set mode to random",
         );
     }
@@ -183,13 +172,11 @@ pub fn size(sweep: &ParameterSweep) -> Result<u32, Vec<FieldViolation>> {
         SweepMode::List => {
             let first = sweep.parameters.first().map_or(0, values_count);
             if let Some(i) = counts.clone().position(|count| count != first) {
-                return Err(vec![FieldViolation {
-                    field: format!("parameters[{i}]"),
-                    message: format!(
-                        "the number of values is {}, but the first parameter has {first}; in list mode all parameters need the same number of values",
-                        counts.clone().nth(i).unwrap_or(0)
-                    ),
-                }]);
+                let message = format!(
+                    "the number of values is {}, but the first parameter has {first}; in list mode all parameters need the same number of values",
+                    counts.clone().nth(i).unwrap_or(0)
+                );
+                return Err(vec![violation(format!("parameters[{i}]"), message)]);
             }
             first
         }

@@ -11,6 +11,7 @@
 //! | [`text_file`] | Reading settings, tokens and certificates |
 //! | [`tls`] | Certificates, the certificate authority and join tokens |
 
+mod causes;
 pub mod client;
 pub mod copy;
 pub mod daemon;

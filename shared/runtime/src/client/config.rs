@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use trainyard_shared::text::lookalikes;
 
 use super::config_error::ConfigError;
 use super::credentials::{ApiToken, Credentials, check_private};
@@ -81,13 +83,7 @@ impl ConfigFile {
             path: path.to_owned(),
             what,
         };
-        let mut file: Self = toml::from_str(&text).map_err(|error| {
-            let hint = trainyard_shared::text::lookalikes::hint(
-                &text,
-                error.span().map_or(0, |it| it.start),
-            );
-            content(format!("{}{hint}", error.to_string().trim_end()))
-        })?;
+        let mut file: Self = parse_toml(&text).map_err(content)?;
         if file.servers.is_empty() {
             let unexplained = || content(ConfigError::NoServers.to_string());
             return Err(file
@@ -142,6 +138,14 @@ impl ConfigFile {
             timeout: DEFAULT_TIMEOUT,
         })
     }
+}
+
+/// Parses a file of the client. The error points out a character that only looks right.
+pub(super) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    toml::from_str(text).map_err(|error| {
+        let hint = lookalikes::hint(text, error.span().map_or(0, |span| span.start));
+        format!("{}{hint}", error.to_string().trim_end())
+    })
 }
 
 #[cfg(test)]

@@ -12,9 +12,11 @@ use trainyard_shared::rpc::reason;
 use super::config::{ConfigFile, check_address};
 use super::config_error::ConfigError;
 use super::credentials::{Calls, Credentials};
-use super::failure::{Failure, Kind, chain, has_reason};
+use super::failure::{Failure, Kind};
+use crate::causes::chain;
 use crate::rpc::coalesce::connector;
 use crate::rpc::http2;
+use crate::rpc::overload::is_refused_for;
 
 /// The largest message that a client accepts: a page of a thousand large jobs. Pass it to the
 /// stubs' `max_decoding_message_size`, whose default is 4 MiB.
@@ -205,7 +207,7 @@ impl Servers {
         // scheduler may be the old one.
         if !failure.may_repeat()
             || failure.is_busy()
-            || has_reason(&failure.status, reason::LEADERSHIP_LOST)
+            || is_refused_for(&failure.status, reason::LEADERSHIP_LOST)
         {
             return;
         }

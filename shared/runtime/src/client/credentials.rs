@@ -124,12 +124,8 @@ impl Credentials {
     pub(super) fn tls(&self) -> ClientTlsConfig {
         match self {
             Self::Certificate(identity) => identity.client_tls(Server::Member),
-            Self::Token { authority, .. } => ClientTlsConfig::new()
-                .domain_name(Server::Member.domain_name())
-                .ca_certificate(Certificate::from_pem(authority)),
-            Self::Agent(credential) => ClientTlsConfig::new()
-                .domain_name(Server::Member.domain_name())
-                .ca_certificate(Certificate::from_pem(&credential.authority)),
+            Self::Token { authority, .. } => trusting(authority),
+            Self::Agent(credential) => trusting(&credential.authority),
         }
     }
 
@@ -179,4 +175,11 @@ impl Interceptor for CallMetadata {
         }
         Ok(request)
     }
+}
+
+/// TLS for a client without a certificate, which trusts the schedulers of this authority.
+pub(super) fn trusting(authority: &str) -> ClientTlsConfig {
+    ClientTlsConfig::new()
+        .domain_name(Server::Member.domain_name())
+        .ca_certificate(Certificate::from_pem(authority))
 }

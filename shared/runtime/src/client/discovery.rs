@@ -8,12 +8,11 @@ use std::path::{Path, PathBuf};
 
 use toml::Table;
 
-use super::config::{ClientConfig, ConfigFile, DEFAULT_TIMEOUT};
+use super::config::{ClientConfig, ConfigFile, DEFAULT_TIMEOUT, parse_toml};
 use super::config_error::ConfigError;
 use super::credentials::{ApiToken, Credentials};
 use super::local::{self, AgentCredential};
 use super::site_file;
-use trainyard_shared::text::lookalikes;
 
 /// The client configuration of `trainyard dev`, relative to its data directory.
 const DEV_CONFIG: &str = "clients/admin/config.toml";
@@ -196,10 +195,7 @@ pub fn read_defaults(path: &Path) -> Result<Table, ConfigError> {
         what,
     };
     match crate::text_file::open(path) {
-        Ok(text) => text.parse().map_err(|error: toml::de::Error| {
-            let hint = lookalikes::hint(&text, error.span().map_or(0, |span| span.start));
-            failed(format!("{}{hint}", error.to_string().trim_end()))
-        }),
+        Ok(text) => parse_toml(&text).map_err(failed),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(Table::new())
         }

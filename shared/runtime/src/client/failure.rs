@@ -3,13 +3,14 @@
 
 use std::collections::HashMap;
 use std::error::Error;
-use std::io;
 use std::time::Duration;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
+use crate::causes::{chain, is_refused_by_tls};
 use crate::rpc::overload;
+use crate::rpc::overload::is_refused_for;
 use trainyard_shared::rpc::reason;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +58,7 @@ impl Failure {
 
     /// A connection that could not be made.
     pub(super) fn of_connect(address: &str, error: &(dyn Error + Send + Sync + 'static)) -> Self {
-        let kind = if is_certificate(error) {
+        let kind = if is_refused_by_tls(error) {
             Kind::Certificate
         } else {
             Kind::Broken
@@ -116,7 +117,7 @@ impl Failure {
     pub(super) fn may_be_done(&self) -> bool {
         self.may_repeat()
             && !matches!(self.kind, Kind::Busy(_) | Kind::Expired)
-            && !has_reason(&self.status, reason::NOT_LEADER)
+            && !is_refused_for(&self.status, reason::NOT_LEADER)
     }
 
     /// The error for a change whose outcome is unknown.
@@ -138,7 +139,7 @@ impl Failure {
 
     /// Whether the scheduler answers, but a node that it asked does not.
     pub(super) fn is_of_node(&self) -> bool {
-        has_reason(&self.status, reason::NODE_UNREACHABLE)
+        is_refused_for(&self.status, reason::NODE_UNREACHABLE)
     }
 
     /// Whether the connection must be dropped.
@@ -152,13 +153,13 @@ fn kind_of(status: &Status) -> Kind {
     // scheduler's response, whatever their code: a connection closed for exceeding a limit gives
     // RESOURCE_EXHAUSTED.
     match status.source() {
-        Some(source) if is_certificate(source) => return Kind::Certificate,
+        Some(source) if is_refused_by_tls(source) => return Kind::Certificate,
         Some(_) => return Kind::Broken,
         None => {}
     }
     match status.code() {
         Code::Unavailable => Kind::Unavailable,
-        Code::Aborted if has_reason(status, reason::LEADERSHIP_LOST) => Kind::Unavailable,
+        Code::Aborted if is_refused_for(status, reason::LEADERSHIP_LOST) => Kind::Unavailable,
         Code::ResourceExhausted => overload::delay(status).map_or(Kind::Answer, Kind::Busy),
         Code::Unauthenticated if is_expired(status) => Kind::Expired,
         _ => Kind::Answer,
@@ -168,39 +169,4 @@ fn kind_of(status: &Status) -> Kind {
 fn is_expired(status: &Status) -> bool {
     let info = status.get_details_error_info();
     info.is_some_and(|info| info.metadata.contains_key(reason::EXPIRED_KEY))
-}
-
-pub(crate) fn has_reason(status: &Status, reason: &str) -> bool {
-    let info = status.get_details_error_info();
-    info.is_some_and(|info| info.domain == reason::DOMAIN && info.reason == reason)
-}
-
-/// Whether TLS rejected the connection. It reports its errors and the peer's alerts as invalid
-/// data.
-fn is_certificate(error: &(dyn Error + 'static)) -> bool {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(io) = error.downcast_ref::<io::Error>()
-            && io.kind() == io::ErrorKind::InvalidData
-        {
-            return true;
-        }
-        next = error.source();
-    }
-    false
-}
-
-/// Formats an error and its causes, without duplicates.
-pub(super) fn chain(error: &(dyn Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        let said = cause.to_string();
-        if !text.contains(&said) {
-            text.push_str(": ");
-            text.push_str(&said);
-        }
-        next = cause.source();
-    }
-    text
 }

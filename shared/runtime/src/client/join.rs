@@ -5,7 +5,6 @@
 //! receive the token. They never receive the private key.
 
 use std::error::Error;
-use std::io;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +15,9 @@ use tonic::{Code, Status};
 use trainyard_grpc::certificate_service_client::CertificateServiceClient;
 use trainyard_proto::v1::{JoinGroupRequest, JoinGroupResponse};
 
-use crate::client::{check_address, has_reason};
+use crate::causes::{causes, is_refused_by_tls};
+use crate::client::check_address;
+use crate::rpc::overload::is_refused_for;
 use crate::tls::{self, Identity, JoinToken, PendingKey, TlsError};
 use trainyard_shared::rpc::reason::MEMBER_JOINING;
 
@@ -136,13 +137,8 @@ async fn ask_one(
     request: &JoinGroupRequest,
 ) -> Result<JoinGroupResponse, JoinError> {
     let silent = |why: &(dyn Error + 'static)| {
-        let mut text = format!("{address}: {why}");
-        let mut cause = why.source();
-        while let Some(error) = cause {
-            text = format!("{text}: {error}");
-            cause = error.source();
-        }
-        JoinError::Silent(text)
+        let texts: Vec<String> = causes(why).map(ToString::to_string).collect();
+        JoinError::Silent(format!("{address}: {}", texts.join(": ")))
     };
     let endpoint = Endpoint::from_shared(format!("https://{address}"));
     let endpoint = endpoint.and_then(|endpoint| tls::introduce(endpoint, token));
@@ -161,7 +157,7 @@ async fn ask_one(
         .map(tonic::Response::into_inner)
         .map_err(|status| match repeatable(&status) {
             true => silent(&status),
-            false if has_reason(&status, MEMBER_JOINING) => {
+            false if is_refused_for(&status, MEMBER_JOINING) => {
                 JoinError::NotYet(status.message().to_owned())
             }
             false => JoinError::Refused(status.message().to_owned()),
@@ -174,20 +170,6 @@ pub(super) fn repeatable(status: &Status) -> bool {
             status.code(),
             Code::Unavailable | Code::Aborted | Code::ResourceExhausted
         )
-}
-
-/// Whether TLS rejected the connection. It reports its errors and the peer's alerts as invalid
-/// data.
-pub(super) fn is_refused_by_tls(error: &(dyn Error + 'static)) -> bool {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        let io = error.downcast_ref::<io::Error>();
-        if io.is_some_and(|io| io.kind() == io::ErrorKind::InvalidData) {
-            return true;
-        }
-        next = error.source();
-    }
-    false
 }
 
 /// The content of a new agent's settings file.

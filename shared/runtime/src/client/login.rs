@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 use trainyard_grpc::login_service_client::LoginServiceClient;
 
-use super::failure::chain;
-use super::join::{is_refused_by_tls, repeatable};
-use crate::tls::{self, Server};
+use super::credentials::trusting;
+use super::join::repeatable;
+use crate::causes::{chain, is_refused_by_tls};
+use crate::tls;
 
 /// How long to keep trying while no scheduler responds.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -95,11 +96,7 @@ impl Anonymous {
         let endpoint = Endpoint::from_shared(format!("https://{address}"));
         let endpoint = endpoint.and_then(|endpoint| match &self.trust {
             Trust::Fingerprint(hash) => tls::introduce_by_fingerprint(endpoint, hash),
-            Trust::Authority(pem) => endpoint.tls_config(
-                ClientTlsConfig::new()
-                    .domain_name(Server::Member.domain_name())
-                    .ca_certificate(Certificate::from_pem(pem)),
-            ),
+            Trust::Authority(pem) => endpoint.tls_config(trusting(pem)),
         });
         let endpoint = endpoint
             .map_err(|error| Status::invalid_argument(format!("{address}: {}", chain(&error))))?;

@@ -53,8 +53,6 @@ pub use connect::MAX_MESSAGE_BYTES;
 pub use credentials::{ApiToken, CallMetadata, Calls, Credentials, REQUEST_ID};
 pub use streams::Resumed;
 
-pub(crate) use failure::has_reason;
-
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};

@@ -47,14 +47,6 @@ impl<T> Stream for Resumed<T> {
     }
 }
 
-/// Why one pass over a stream ended.
-enum End {
-    /// The stream is complete, or the reader was dropped.
-    Done,
-    /// The connection or the scheduler failed.
-    Failed(Failure),
-}
-
 /// The state that a stream needs to resume.
 pub(super) trait Source: Send + 'static {
     type Message: Send + 'static;
@@ -96,20 +88,17 @@ async fn drive<S: Source>(
     }
     loop {
         let started = Instant::now();
-        let end = match servers.get(None).await {
+        let failure = match servers.get(None).await {
             Ok(connection) => match source.pass(&connection, &mut retry, sender).await {
-                Ok(()) => End::Done,
+                // The stream is complete, or the reader was dropped.
+                Ok(()) => return,
                 Err(status) => {
                     let failure = Failure::of_call(&connection.address, status);
                     servers.report(&connection, &failure).await;
-                    End::Failed(failure)
+                    failure
                 }
             },
-            Err(failure) => End::Failed(failure),
-        };
-        let failure = match end {
-            End::Done => return,
-            End::Failed(failure) => failure,
+            Err(failure) => failure,
         };
         if source.follows() && started.elapsed() >= ESTABLISHED && !failure.is_of_node() {
             retry.restart();

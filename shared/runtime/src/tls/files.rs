@@ -33,13 +33,14 @@ fn write_error(path: &Path, error: io::Error) -> TlsError {
     }
 }
 
+fn read_error(path: &Path, error: io::Error, hint: &'static str) -> TlsError {
+    let path = path.to_owned();
+    TlsError::Read { path, error, hint }
+}
+
 /// Reads a certificate; `hint` says what to do when it is missing.
 pub(super) fn read(path: &Path, hint: &'static str) -> Result<String, TlsError> {
-    read_inner(path).map_err(|error| TlsError::Read {
-        path: path.to_owned(),
-        error,
-        hint,
-    })
+    read_inner(path).map_err(|error| read_error(path, error, hint))
 }
 
 /// Replaces a private key durably, with mode 0600.
@@ -51,15 +52,8 @@ pub fn write_key(path: &Path, text: &str) -> Result<(), TlsError> {
 /// packages use it. `hint` says what to do if the file is missing.
 pub fn read_key(path: &Path, hint: &'static str) -> Result<String, TlsError> {
     let text = read(path, hint)?;
-    let mode = fs::metadata(path)
-        .map_err(|error| TlsError::Read {
-            path: path.to_owned(),
-            error,
-            hint,
-        })?
-        .permissions()
-        .mode()
-        & 0o777;
+    let metadata = fs::metadata(path).map_err(|error| read_error(path, error, hint))?;
+    let mode = metadata.permissions().mode() & 0o777;
     if mode & 0o007 != 0 {
         return Err(TlsError::KeyExposed {
             path: path.to_owned(),

@@ -222,10 +222,6 @@ impl Identity {
         Self::new(authority, certificate, self.key.clone())
     }
 
-    fn tonic_identity(&self) -> TonicIdentity {
-        TonicIdentity::from_pem(&self.certificate, &self.key)
-    }
-
     /// Server TLS that requires a client certificate from the same CA. The server must authorise
     /// calls itself, with [`peer_role`](super::peer_role). It also presents the CA certificate, for
     /// clients that know only its fingerprint.
@@ -244,7 +240,7 @@ impl Identity {
         ClientTlsConfig::new()
             .domain_name(server.domain_name())
             .ca_certificate(Certificate::from_pem(&self.authority))
-            .identity(self.tonic_identity())
+            .identity(TonicIdentity::from_pem(&self.certificate, &self.key))
             .timeout(HANDSHAKE_TIMEOUT)
     }
 }

@@ -15,13 +15,12 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
@@ -320,28 +319,19 @@ impl Current {
             &[PROTOCOL],
         )
         .map_err(|error| unusable(&error))?;
+        let mut client = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| unusable(&error))?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(own, key()?)
+            .map_err(|error| unusable(&error))?;
+        client.alpn_protocols.push(PROTOCOL.to_vec());
         Ok(Self {
             server,
-            client: Arc::new(
-                client_config(provider, roots, own, key()?).map_err(|e| unusable(&e))?,
-            ),
+            client: Arc::new(client),
             identity,
         })
     }
-}
-
-fn client_config(
-    provider: Arc<CryptoProvider>,
-    roots: Arc<RootCertStore>,
-    own: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<ClientConfig, Error> {
-    let mut client = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(own, key)?;
-    client.alpn_protocols.push(PROTOCOL.to_vec());
-    Ok(client)
 }
 
 /// Records the holder of a rejected certificate for the log. The TLS error has only the reason.

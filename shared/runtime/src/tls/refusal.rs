@@ -9,6 +9,8 @@ use rustls_pki_types::UnixTime;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 use trainyard_shared::text::time::readable_seconds;
 
+use crate::causes::causes;
+
 /// Refusals that are logged in each interval. The others are counted.
 const LOGGED: u32 = 20;
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -40,20 +42,11 @@ pub fn explain_time(error: &(dyn std::error::Error + 'static)) -> Option<String>
 }
 
 fn cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Error> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(found) = error.downcast_ref::<Error>() {
-            return Some(found);
-        }
-        let inner = error
-            .downcast_ref::<io::Error>()
-            .and_then(io::Error::get_ref);
-        if let Some(found) = inner.and_then(|inner| inner.downcast_ref::<Error>()) {
-            return Some(found);
-        }
-        next = error.source();
-    }
-    None
+    causes(error).find_map(|cause| {
+        let of_io = cause.downcast_ref::<io::Error>();
+        let inner = || of_io?.get_ref()?.downcast_ref::<Error>();
+        cause.downcast_ref::<Error>().or_else(inner)
+    })
 }
 
 fn sentence(error: &Error) -> Option<String> {

@@ -24,7 +24,8 @@ use super::ids::{Ratio, TraceId};
 use super::otlp::{Export, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 use super::settings::Settings;
 use super::span::attribute;
-use super::transport::{Collector, chain};
+use super::transport::Collector;
+use crate::causes::chain;
 use crate::daemon::prometheus::Page;
 use crate::daemon::spawn;
 
@@ -48,7 +49,7 @@ const FINISH_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Default)]
 pub struct Traces(Option<Arc<Shared>>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Shared {
     ratio: Ratio,
     queue: Mutex<VecDeque<Span>>,
@@ -72,12 +73,7 @@ impl Traces {
         };
         let shared = Arc::new(Shared {
             ratio: settings.ratio,
-            queue: Mutex::default(),
-            more: Notify::new(),
-            sent: AtomicU64::new(0),
-            dropped: AtomicU64::new(0),
-            ending: watch::Sender::new(false),
-            ended: watch::Sender::new(false),
+            ..Shared::default()
         });
         let exporter = Exporter {
             shared: Arc::clone(&shared),
@@ -203,26 +199,25 @@ impl Exporter {
             if *self.ending.borrow_and_update() {
                 return None;
             }
-            tokio::select! {
-                () = self.shared.more.notified() => {}
-                _ = self.ending.changed() => {}
-            }
+            self.woken().await;
         }
         let until = Instant::now() + GATHER;
         while self.shared.lock().len() < BATCH_MAX && !*self.ending.borrow_and_update() {
-            let more = async {
-                tokio::select! {
-                    () = self.shared.more.notified() => {}
-                    _ = self.ending.changed() => {}
-                }
-            };
-            if timeout_at(until, more).await.is_err() {
+            if timeout_at(until, self.woken()).await.is_err() {
                 break;
             }
         }
         let mut queue = self.shared.lock();
         let count = fitting(&queue);
         Some(queue.drain(..count).collect())
+    }
+
+    /// Waits for more spans or for the end.
+    async fn woken(&mut self) {
+        tokio::select! {
+            () = self.shared.more.notified() => {}
+            _ = self.ending.changed() => {}
+        }
     }
 
     /// Sends spans until the collector has taken or refused them.

@@ -49,7 +49,7 @@ impl SpanId {
     #[must_use]
     pub fn of(uid: &str, part: &[&str]) -> Self {
         let all: Vec<&str> = [uid].into_iter().chain(part.iter().copied()).collect();
-        let [first, ..] = halves(hash(&all));
+        let first = (u128::from_be_bytes(hash(&all)) >> 64) as u64;
         Self(first.max(1))
     }
 
@@ -92,17 +92,8 @@ fn hash(texts: &[&str]) -> [u8; 16] {
         all.push(0);
     }
     let mut first = [0; 16];
-    let digest = digest(&SHA256, &all);
-    for (to, from) in first.iter_mut().zip(digest.as_ref()) {
-        *to = *from;
-    }
+    first.copy_from_slice(&digest(&SHA256, &all).as_ref()[..16]);
     first
-}
-
-fn halves(bytes: [u8; 16]) -> [u64; 2] {
-    let all = u128::from_be_bytes(bytes);
-    let half = |it: u128| u64::try_from(it & u128::from(u64::MAX)).unwrap_or_default();
-    [half(all >> 64), half(all)]
 }
 
 /// A reference to a parent span: W3C's `traceparent`.

@@ -1,6 +1,5 @@
 //! The connection to a collector: OTLP over gRPC, with the configured TLS settings and headers.
 
-use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use tonic_prost::ProstCodec;
 
 use super::otlp::{Export, Exported, PATH};
 use super::settings::Settings;
+use crate::causes::chain;
 use crate::daemon::proxy::Connector;
 
 /// Timeouts for connecting and for a response.
@@ -101,18 +101,4 @@ fn tls(settings: &Settings) -> Result<ClientTlsConfig, String> {
             Ok(tls.identity(Identity::from_pem(certificate, key)))
         }
     }
-}
-
-/// Formats an error and its causes, without duplicates.
-pub(super) fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = error.source();
-    }
-    text
 }

@@ -3,8 +3,6 @@
 //! Placement's plan moves nodes from the pool into a cluster. A node returns to the pool when
 //! nothing of the cluster is left on it. A cluster is never removed while it holds a node.
 
-use std::sync::Arc;
-
 use trainyard_proto::v1::{
     Cluster, DeleteClusterResponse, NodeDeallocationOption, ProvisioningState,
 };
@@ -12,7 +10,7 @@ use trainyard_shared::names::ClusterName;
 use trainyard_shared::validate;
 use trainyard_store::v1::{CreateCluster, Delete, TerminateCause, UpdateCluster};
 
-use crate::apply::context::{Applied, Context, Prepared, check_etag, incomplete, parse};
+use crate::apply::context::{Applied, Context, Prepared, check_etag, parse, paths_of, required};
 use crate::model::levels::POLICY;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::quota::most_nodes;
@@ -29,10 +27,7 @@ impl State {
         context: &Context,
         command: &CreateCluster,
     ) -> Result<Prepared<Cluster>, Refusal> {
-        let wanted = command
-            .cluster
-            .as_ref()
-            .ok_or_else(|| incomplete("cluster"))?;
+        let wanted = required(&command.cluster, "cluster")?;
         let parsed = parse::<ClusterName>(&wanted.name)?;
         let name = parsed.to_string();
         let find = |s: &Self, n: &str| {
@@ -46,10 +41,7 @@ impl State {
         if self.clusters.contains_key(&name) {
             return Err(Refusal::already_exists(&name));
         }
-        let mounts = wanted
-            .node_setup
-            .as_ref()
-            .and_then(|s| s.mount_volumes.as_ref());
+        let mounts = resolve::cluster_mounts(wanted);
         let workspace = self.workspaces.get(&parsed.workspace().to_string());
         if let Some((mounts, workspace)) = mounts.zip(workspace) {
             resolve::volumes(self, workspace, mounts, resolve::CLUSTER_MOUNTS)
@@ -110,23 +102,17 @@ impl State {
         context: &mut Context,
         command: &UpdateCluster,
     ) -> Applied {
-        let wanted = command
-            .cluster
-            .as_ref()
-            .ok_or_else(|| incomplete("cluster"))?;
+        let wanted = required(&command.cluster, "cluster")?;
         let name = &wanted.name;
         let current = Refusal::if_missing(self.clusters.get(name), name)?;
         check_etag(name, &wanted.etag, &current.etag)?;
         if scaling::is_deleting(current) {
-            return Err(Refusal::precondition(
-                name,
-                format!(
-                    "{name} is being deleted; wait until the deletion finishes, then create it again"
-                ),
-            ));
+            let text = format!(
+                "{name} is being deleted; wait until the deletion finishes, then create it again"
+            );
+            return Err(Refusal::precondition(name, text));
         }
-        let paths = command.update_mask.as_ref().map(|m| m.paths.as_slice());
-        let paths = paths.unwrap_or_default();
+        let paths = paths_of(&command.update_mask);
         let scales =
             |path: &String| path == "scale_settings" || path.starts_with("scale_settings.");
         let is_limit = |path: &String| {
@@ -137,13 +123,10 @@ impl State {
         let is_known =
             |path: &String| is_idle(path) || scales(path) || is_limit(path) || path == POLICY;
         if let Some(path) = paths.iter().find(|path| !is_known(path)) {
-            return Err(Refusal::invalid_field(
-                name,
-                "update_mask",
-                format!(
-                    "{path} of a cluster cannot be changed; only scale_settings and scheduling_policy can be changed"
-                ),
-            ));
+            let text = format!(
+                "{path} of a cluster cannot be changed; only scale_settings and scheduling_policy can be changed"
+            );
+            return Err(Refusal::invalid_field(name, "update_mask", text));
         }
         let is_named = |path: &str| paths.iter().any(|named| named == path);
         let limits = job_limits::updated(current.job_limits, wanted.job_limits, is_named);
@@ -207,13 +190,11 @@ impl State {
             && !command.force
             && !scaling::is_deleting(current)
         {
-            return Err(Refusal::precondition(
-                name,
-                format!(
-                    "{} jobs on {name} have not ended, {first} among them; cancel them, wait for them, or force the deletion to cancel them",
-                    jobs.len()
-                ),
-            ));
+            let text = format!(
+                "{} jobs on {name} have not ended, {first} among them; cancel them, wait for them, or force the deletion to cancel them",
+                jobs.len()
+            );
+            return Err(Refusal::precondition(name, text));
         }
         let response = self.begin_cluster_deletion(context, name);
         Ok(Reply::ClusterDeleted(response))
@@ -232,15 +213,8 @@ impl State {
         };
         cluster.set_provisioning_state(ProvisioningState::Deleting);
         cluster.etag = context.etag();
-        let jobs: Vec<Arc<str>> = self
-            .indexes
-            .unfinished
-            .get(name)
-            .into_iter()
-            .flatten()
-            .cloned()
-            .collect();
-        for job in jobs {
+        let jobs = self.indexes.unfinished.get(name).cloned();
+        for job in jobs.unwrap_or_default() {
             let runs = self.indexes.runs.contains(&job);
             if !self.end_job(context, &job, TerminateCause::ClusterDeleted) {
                 continue;
@@ -254,15 +228,8 @@ impl State {
                 response.jobs.push(job.to_string());
             }
         }
-        let nodes: Vec<String> = self
-            .indexes
-            .cluster_nodes
-            .get(name)
-            .into_iter()
-            .flatten()
-            .cloned()
-            .collect();
-        for node in nodes {
+        let nodes = self.indexes.cluster_nodes.get(name).cloned();
+        for node in nodes.unwrap_or_default() {
             self.begin_leaving(context, &node, NodeDeallocationOption::Waitforjobcompletion);
         }
         self.settle_cluster(context, name);

@@ -1,8 +1,10 @@
 //! The context of a log entry, and the checks that all command handlers share.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::str::FromStr;
 
-use prost_types::Timestamp;
+use prost_types::{FieldMask, Timestamp};
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, ProvisioningState};
 use trainyard_shared::names::WorkspaceName;
 use trainyard_store::v1::Command;
@@ -50,6 +52,13 @@ impl Context {
 
     pub(super) fn changed(&mut self, change: Change) {
         self.changes.insert(change);
+    }
+
+    /// The node has changed in a way that concerns its agent and placement.
+    pub(super) fn node_changed(&mut self, name: &str) {
+        self.changed(Change::Node(name.to_owned()));
+        self.changed(Change::Desired(name.to_owned()));
+        self.changed(Change::Placement);
     }
 }
 
@@ -109,17 +118,21 @@ impl State {
         let workspace = Refusal::if_missing(self.workspaces.get(&name), &name)?;
         alive(&name, workspace.provisioning_state())
     }
+
+    /// The reply that shows a node as it is now.
+    pub(super) fn node_reply(&self, name: &str) -> Reply {
+        let node = self.node(name).map(Box::new);
+        node.map_or(Reply::None, Reply::Node)
+    }
 }
 
 /// Refuses a change of, or inside, what is being deleted.
 pub(super) fn alive(name: &str, state: ProvisioningState) -> Result<(), Refusal> {
     if state == ProvisioningState::Deleting {
-        return Err(Refusal::precondition(
-            name,
-            format!(
-                "{name} is being deleted; wait until the deletion finishes, or use another name"
-            ),
-        ));
+        let text = format!(
+            "{name} is being deleted; wait until the deletion finishes, or use another name"
+        );
+        return Err(Refusal::precondition(name, text));
     }
     Ok(())
 }
@@ -134,11 +147,7 @@ pub(super) fn check_etag(resource: &str, given: &str, current: &str) -> Result<(
 }
 
 /// Parses a resource name that a command carries.
-pub(super) fn parse<N>(name: &str) -> Result<N, Refusal>
-where
-    N: std::str::FromStr,
-    N::Err: std::fmt::Display,
-{
+pub(super) fn parse<N: FromStr<Err: Display>>(name: &str) -> Result<N, Refusal> {
     name.parse()
         .map_err(|error: N::Err| Refusal::invalid_field(name, "name", error.to_string()))
 }
@@ -150,6 +159,16 @@ pub(super) fn incomplete(what: &str) -> Refusal {
         what,
         format!("the command carries no {what}"),
     )
+}
+
+/// A part of the command that every writer sets.
+pub(super) fn required<'a, T>(part: &'a Option<T>, what: &str) -> Result<&'a T, Refusal> {
+    part.as_ref().ok_or_else(|| incomplete(what))
+}
+
+/// The fields that an update names.
+pub(super) fn paths_of(mask: &Option<FieldMask>) -> &[String] {
+    mask.as_ref().map_or(&[], |mask| &mask.paths)
 }
 
 /// Ends a job of which nothing runs.

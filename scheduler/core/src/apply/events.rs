@@ -232,16 +232,12 @@ fn of_job(job: &Job) -> String {
                 .map(|attempt| attempt.nodes.iter().map(|n| n.node.as_str()).collect())
                 .unwrap_or_default();
             match nodes.as_slice() {
-                [shown @ .., last] if shown.len() < 4 => {
-                    let mut all = shown.to_vec();
-                    all.push(last);
-                    format!("running on {}", all.join(", "))
-                }
-                [first, second, third, rest @ ..] => format!(
+                [] => "running".to_owned(),
+                [first, second, third, rest @ ..] if rest.len() > 1 => format!(
                     "running on {first}, {second}, {third} and {} more",
                     rest.len()
                 ),
-                _ => "running".to_owned(),
+                all => format!("running on {}", all.join(", ")),
             }
         }
         ExecutionState::Terminating => "cancelling".to_owned(),

@@ -4,7 +4,7 @@ use trainyard_proto::v1::{Experiment, ProvisioningState};
 use trainyard_shared::names::ExperimentName;
 use trainyard_store::v1::{CreateExperiment, Delete};
 
-use crate::apply::context::{Applied, Context, Prepared, alive, check_etag, incomplete, parse};
+use crate::apply::context::{Applied, Context, Prepared, alive, check_etag, parse, required};
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::state::State;
 
@@ -15,10 +15,7 @@ impl State {
         context: &Context,
         command: &CreateExperiment,
     ) -> Result<Prepared<Experiment>, Refusal> {
-        let wanted = command
-            .experiment
-            .as_ref()
-            .ok_or_else(|| incomplete("experiment"))?;
+        let wanted = required(&command.experiment, "experiment")?;
         let parsed = parse::<ExperimentName>(&wanted.name)?;
         let name = parsed.to_string();
         self.parent_workspace(&parsed.workspace())?;

@@ -4,7 +4,7 @@ use trainyard_proto::v1::{FileServer, ProvisioningState, file_server, storage_bi
 use trainyard_shared::names::{FileServerName, WorkspaceName};
 use trainyard_store::v1::{CreateFileServer, Delete};
 
-use crate::apply::context::{Applied, Context, Prepared, check_etag, incomplete, parse};
+use crate::apply::context::{Applied, Context, Prepared, check_etag, parse, required};
 use crate::model::file_server::managed;
 use crate::model::job::workspace_of;
 use crate::model::outcome::{Change, Refusal, Reply};
@@ -18,10 +18,7 @@ impl State {
         context: &Context,
         command: &CreateFileServer,
     ) -> Result<Prepared<FileServer>, Refusal> {
-        let wanted = command
-            .file_server
-            .as_ref()
-            .ok_or_else(|| incomplete("file server"))?;
+        let wanted = required(&command.file_server, "file server")?;
         let parsed = parse::<FileServerName>(&wanted.name)?;
         let name = parsed.to_string();
         let find = |s: &Self, n: &str| {
@@ -49,11 +46,9 @@ impl State {
                 file_server.set_provisioning_state(ProvisioningState::Succeeded);
             }
             None => {
-                return Err(Refusal::invalid_field(
-                    &name,
-                    "external",
-                    "specify the kind of file server: external (address and export) or managed",
-                ));
+                let text =
+                    "specify the kind of file server: external (address and export) or managed";
+                return Err(Refusal::invalid_field(&name, "external", text));
             }
         }
         file_server.etag = context.etag();
@@ -95,12 +90,10 @@ impl State {
         if !command.force
             && let Some(user) = self.user_of_file_server(&parsed.workspace(), name)
         {
-            return Err(Refusal::precondition(
-                name,
-                format!(
-                    "{name} is in use by {user}; remove that reference first, or force the deletion, after which mounts of it fail"
-                ),
-            ));
+            let text = format!(
+                "{name} is in use by {user}; remove that reference first, or force the deletion, after which mounts of it fail"
+            );
+            return Err(Refusal::precondition(name, text));
         }
         self.index_export(name, false);
         self.file_servers.remove(name);
@@ -138,12 +131,7 @@ impl State {
         }
         let clusters = self.clusters.values();
         for cluster in clusters.filter(|it| workspace_of(&it.name) == workspace.name) {
-            if mounts_it(
-                cluster
-                    .node_setup
-                    .as_ref()
-                    .and_then(|s| s.mount_volumes.as_ref()),
-            ) {
+            if mounts_it(resolve::cluster_mounts(cluster)) {
                 return Some(cluster.name.clone());
             }
         }

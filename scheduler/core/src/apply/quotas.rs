@@ -4,7 +4,7 @@ use trainyard_shared::names::QuotaName;
 use trainyard_shared::validate;
 use trainyard_store::v1::UpdateQuota;
 
-use crate::apply::context::{Applied, Context, check_etag, incomplete, parse};
+use crate::apply::context::{Applied, Context, check_etag, parse, paths_of, required};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::user_limits;
@@ -31,7 +31,7 @@ impl State {
     }
 
     pub(super) fn update_quota(&mut self, context: &mut Context, command: &UpdateQuota) -> Applied {
-        let wanted = command.quota.as_ref().ok_or_else(|| incomplete("quota"))?;
+        let wanted = required(&command.quota, "quota")?;
         let parsed = parse::<QuotaName>(&wanted.name)?;
         let name = parsed.to_string();
         if let Some(workspace) = parsed.workspace() {
@@ -39,17 +39,10 @@ impl State {
         }
         let mut quota = self.quota(&name);
         check_etag(&name, &wanted.etag, &quota.etag)?;
-        let paths = command
-            .update_mask
-            .as_ref()
-            .map(|m| m.paths.as_slice())
-            .unwrap_or_default();
+        let paths = paths_of(&command.update_mask);
         if paths.is_empty() {
-            return Err(Refusal::invalid_field(
-                &name,
-                "updateMask",
-                "contains no limit; specify the limits to change",
-            ));
+            let text = "contains no limit; specify the limits to change";
+            return Err(Refusal::invalid_field(&name, "updateMask", text));
         }
         for path in paths {
             match path.as_str() {
@@ -68,13 +61,10 @@ impl State {
                     user_limits::update(&mut quota, wanted, path);
                 }
                 other => {
-                    return Err(Refusal::invalid_field(
-                        &name,
-                        "updateMask",
-                        format!(
-                            "{other} is not a limit; use clusters, nodes, gpus, running_jobs, queued_jobs, gpu_hours or gpu_hours_period"
-                        ),
-                    ));
+                    let text = format!(
+                        "{other} is not a limit; use clusters, nodes, gpus, running_jobs, queued_jobs, gpu_hours or gpu_hours_period"
+                    );
+                    return Err(Refusal::invalid_field(&name, "updateMask", text));
                 }
             }
         }

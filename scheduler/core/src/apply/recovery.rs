@@ -4,12 +4,12 @@
 //! backup does not know. So these jobs do not start until the leader ends the recovery. Jobs
 //! created after the restore do not wait.
 
-use trainyard_proto::v1::{AttemptNodePhase, AttemptPhase, Job, NodeState, ObservedSetup};
+use trainyard_proto::v1::{AttemptNodePhase, Job, NodeState, ObservedSetup};
 use trainyard_store::v1::{Recovery, StartRecovery};
 
-use crate::apply::access::revocation::is_queued;
 use crate::apply::context::{Applied, Context};
 use crate::model::attempt::{advance, is_vacant, mark_lost, phase_of};
+use crate::model::job::{is_queued, is_underway};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Reply};
 use crate::state::State;
@@ -72,11 +72,10 @@ impl State {
     /// A node must not start its part of an attempt now: the lost schedulers may have moved the job
     /// elsewhere since the backup.
     fn write_off_unstarted(&mut self, context: &mut Context, name: &str) {
-        let job = self.jobs.get_mut(name);
-        let Some(attempt) = job.and_then(|job| job.attempts.last_mut()) else {
+        let Some(attempt) = self.jobs.attempt_mut(name) else {
             return;
         };
-        if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
+        if !is_underway(attempt) {
             return;
         }
         let mut changed = false;

@@ -24,8 +24,7 @@ impl State {
         command: &ShareCluster,
     ) -> Applied {
         let name = &command.name;
-        let cluster = self.clusters.get(name);
-        let cluster = cluster.ok_or_else(|| Refusal::not_found(name))?;
+        let cluster = Refusal::if_missing(self.clusters.get(name), name)?;
         self.check_sharing(cluster, command)?;
         let before = cluster.shared_with.clone();
         let kept = before.iter().filter(|it| !command.remove.contains(it));
@@ -193,10 +192,7 @@ impl State {
             redact::in_message(error, &is_visible);
         }
         if errors != attempt.errors
-            && let Some(attempt) = self
-                .jobs
-                .get_mut(name)
-                .and_then(|it| it.attempts.last_mut())
+            && let Some(attempt) = self.jobs.attempt_mut(name)
         {
             attempt.errors = errors;
         }

@@ -5,7 +5,9 @@ use trainyard_shared::job::remote_storage;
 use trainyard_shared::names::WorkspaceName;
 use trainyard_store::v1::{CreateWorkspace, Delete, UpdateWorkspace};
 
-use crate::apply::context::{Applied, Context, Prepared, alive, check_etag, incomplete, parse};
+use crate::apply::context::{
+    Applied, Context, Prepared, alive, check_etag, parse, paths_of, required,
+};
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::resolve;
 use crate::state::State;
@@ -17,10 +19,7 @@ impl State {
         context: &Context,
         command: &CreateWorkspace,
     ) -> Result<Prepared<Workspace>, Refusal> {
-        let wanted = command
-            .workspace
-            .as_ref()
-            .ok_or_else(|| incomplete("workspace"))?;
+        let wanted = required(&command.workspace, "workspace")?;
         let name = parse::<WorkspaceName>(&wanted.name)?.to_string();
         let find = |s: &Self, n: &str| {
             s.workspaces
@@ -69,26 +68,16 @@ impl State {
         context: &mut Context,
         command: &UpdateWorkspace,
     ) -> Applied {
-        let wanted = command
-            .workspace
-            .as_ref()
-            .ok_or_else(|| incomplete("workspace"))?;
+        let wanted = required(&command.workspace, "workspace")?;
         let name = &wanted.name;
         let current = Refusal::if_missing(self.workspaces.get(name), name)?;
         alive(name, current.provisioning_state())?;
         check_etag(name, &wanted.etag, &current.etag)?;
         let mut updated = current.clone();
-        let paths = command
-            .update_mask
-            .as_ref()
-            .map(|m| m.paths.as_slice())
-            .unwrap_or_default();
+        let paths = paths_of(&command.update_mask);
         if paths.is_empty() {
-            return Err(Refusal::invalid_field(
-                name,
-                "updateMask",
-                "contains no field; specify the fields to change",
-            ));
+            let text = "contains no field; specify the fields to change";
+            return Err(Refusal::invalid_field(name, "updateMask", text));
         }
         let mut default_storage = None;
         for path in paths {
@@ -106,13 +95,10 @@ impl State {
                 "weight" => updated.weight = wanted.weight,
                 "guaranteed_nodes" => updated.guaranteed_nodes = wanted.guaranteed_nodes,
                 other => {
-                    return Err(Refusal::invalid_field(
-                        name,
-                        "updateMask",
-                        format!(
-                            "{other} cannot be changed; only tags, storage_bindings, image_bindings, allow_root, retention, weight and guaranteed_nodes can be changed"
-                        ),
-                    ));
+                    let text = format!(
+                        "{other} cannot be changed; only tags, storage_bindings, image_bindings, allow_root, retention, weight and guaranteed_nodes can be changed"
+                    );
+                    return Err(Refusal::invalid_field(name, "updateMask", text));
                 }
             }
         }
@@ -185,11 +171,8 @@ impl State {
 
 fn check_weight(name: &str, weight: Option<u32>) -> Result<(), Refusal> {
     if weight == Some(0) {
-        return Err(Refusal::invalid_field(
-            name,
-            "weight",
-            "must be at least 1; leave it out for 1",
-        ));
+        let text = "must be at least 1; leave it out for 1";
+        return Err(Refusal::invalid_field(name, "weight", text));
     }
     Ok(())
 }
@@ -197,11 +180,8 @@ fn check_weight(name: &str, weight: Option<u32>) -> Result<(), Refusal> {
 fn check_retention(name: &str, retention: Option<&RetentionPolicy>) -> Result<(), Refusal> {
     let age = retention.and_then(|r| r.max_age.as_ref());
     if age.is_some_and(|age| age.seconds < 0 || !(0..1_000_000_000).contains(&age.nanos)) {
-        return Err(Refusal::invalid_field(
-            name,
-            "retention.maxAge",
-            "must not be negative; write 30d, or leave it out to keep jobs of any age",
-        ));
+        let text = "must not be negative; write 30d, or leave it out to keep jobs of any age";
+        return Err(Refusal::invalid_field(name, "retention.maxAge", text));
     }
     Ok(())
 }

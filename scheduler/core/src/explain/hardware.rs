@@ -13,14 +13,14 @@ use trainyard_shared::job::hardware::{self, NodePattern, Requirement, Requiremen
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::{WorkspaceName, last_segment};
 use trainyard_shared::text::plural;
-use trainyard_shared::validate::FieldViolation;
+use trainyard_shared::validate::{FieldViolation, violation};
 
 use crate::explain::phrases::amount;
 use crate::model::architecture::Architecture;
 use crate::model::capacity::{self, Part};
-use crate::model::job::workspace_of;
 use crate::model::levels::Feature;
 use crate::placement::nodes::selection::Selection;
+use crate::rules::teams::is_team;
 use crate::state::State;
 
 /// Kinds of nodes, and other clusters, that a message lists.
@@ -95,12 +95,9 @@ impl State {
         ];
         lists.into_iter().find_map(|(key, names)| {
             let (index, text) = names.iter().enumerate().find(|(_, it)| is_unknown(it))?;
-            Some(FieldViolation {
-                field: format!("nodeSelector.{key}[{index}]"),
-                message: format!(
-                    "no node is named {text}; run `trainyard node list` to see the names"
-                ),
-            })
+            let message =
+                format!("no node is named {text}; run `trainyard node list` to see the names");
+            Some(violation(format!("nodeSelector.{key}[{index}]"), message))
         })
     }
 
@@ -156,11 +153,10 @@ impl State {
         workspace: &WorkspaceName,
         fits: impl Fn(&Cluster) -> bool,
     ) -> Option<String> {
-        let others = self.clusters.values().filter(|it| {
-            (workspace_of(&it.name) == workspace.as_str()
-                || self.is_shared_with(&it.name, workspace.as_str()))
-                && fits(it)
-        });
+        let others = self
+            .clusters
+            .values()
+            .filter(|it| is_team(it, workspace.as_str()) && fits(it));
         let others: Vec<&str> = others
             .map(|it| last_segment(&it.name))
             .take(LISTED)
@@ -185,10 +181,8 @@ impl State {
         let (field, message) = self.shortage(named, spec);
         let others = self.other_clusters(workspace, |it| !is_unfit(&it));
         let remedy = others.as_deref().unwrap_or(REMEDY);
-        Some(FieldViolation {
-            field: field.to_owned(),
-            message: format!("{message}; {remedy}"),
-        })
+        let message = format!("{message}; {remedy}");
+        Some(violation(field, message))
     }
 
     /// The blocker of a job for which the cluster will never have enough suitable nodes.
@@ -215,10 +209,7 @@ impl State {
             field: field.to_owned(),
             message,
         };
-        Some(Blocker {
-            reason: Some(Reason::NoSuitableNodes(reason)),
-            remedy,
-        })
+        Some(super::blocker(Reason::NoSuitableNodes(reason), remedy))
     }
 
     /// `node a has only 3 of its 4 GPUs in service`, for the first nodes that the cluster has or
@@ -250,18 +241,11 @@ impl State {
             let nodes = self.staying(&cluster.name).chain(selection.obtainable());
             let nodes: Vec<&Node> = nodes.collect();
             let name = last_segment(&cluster.name);
+            let kinds = kinds(&nodes, spec);
             offers.push(match (nodes.is_empty(), selection.most_nodes(spec)) {
                 (true, _) => format!("cluster {name} has no nodes"),
-                (false, 0) => format!(
-                    "cluster {name} has none (its nodes: {})",
-                    kinds(&nodes, spec)
-                ),
-                (false, most) => {
-                    format!(
-                        "cluster {name} has {most} (its nodes: {})",
-                        kinds(&nodes, spec)
-                    )
-                }
+                (false, 0) => format!("cluster {name} has none (its nodes: {kinds})"),
+                (false, most) => format!("cluster {name} has {most} (its nodes: {kinds})"),
             });
             all.extend(nodes);
         }

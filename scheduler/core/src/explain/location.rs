@@ -3,12 +3,13 @@
 //! started it yet.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Gpu, Job, Node};
+use trainyard_proto::v1::{AttemptNode, AttemptNodePhase, Gpu, Job, Node};
 use trainyard_shared::job::accessors::held_nodes;
 use trainyard_shared::job::gpu_links::{NUMA, NVLINK, SWITCH, closeness};
 use trainyard_shared::names::last_segment;
 
 use crate::model::attempt::phase_of;
+use crate::model::job::{is_underway, open_attempt};
 use crate::model::time;
 use crate::state::State;
 use crate::state::index::topology::{common, label_of};
@@ -20,9 +21,7 @@ const FIRST_REPORT_MS: u64 = 3_000;
 /// Such as `2 nodes of row1/rack3`, or `GPUs 0, 1 of n1, which NVLink joins`; empty for a job that
 /// holds no node.
 pub(crate) fn of(state: &State, job: &Job) -> String {
-    let running = |attempt: &&Attempt| attempt.phase() != AttemptPhase::Ended;
-    let attempt = job.attempts.last().filter(running);
-    let parts = attempt.into_iter().flat_map(held_nodes);
+    let parts = open_attempt(job).into_iter().flat_map(held_nodes);
     let held: Vec<(&AttemptNode, &Node)> = parts
         .filter_map(|part| Some((part, state.nodes.get(&part.node)?)))
         .collect();
@@ -43,9 +42,7 @@ pub(crate) fn of(state: &State, job: &Job) -> String {
 /// The nodes that the job's tasks wait for, because they have not finished their prolog, mounts or
 /// job preparation.
 pub(crate) fn preparing_nodes(job: &Job, now: &Timestamp) -> Vec<String> {
-    let is_live =
-        |attempt: &&Attempt| matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
-    let Some(attempt) = job.attempts.last().filter(is_live) else {
+    let Some(attempt) = job.attempts.last().filter(|it| is_underway(it)) else {
         return Vec::new();
     };
     let due = time::after_ms(&attempt.start_time.unwrap_or_default(), FIRST_REPORT_MS);

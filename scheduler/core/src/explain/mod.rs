@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    AttemptOutcome, AttemptPhase, BatchAiError, BehindOthers, Blocker, Cluster, ClusterDeleting,
+    AttemptOutcome, BatchAiError, BehindOthers, Blocker, Cluster, ClusterDeleting,
     EndingPreviousAttempt, EstimateBasis, ExecutionState, Job, JobExplanation, JobHeld, RoomKept,
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
@@ -36,7 +36,8 @@ use crate::explain::phrases::{amount, count};
 use crate::model::attempt::phase_of;
 use crate::model::capacity;
 use crate::model::job::{
-    begin_time, clusters_of, has_several_clusters, node_is_involved, queue_key, workspace_of,
+    begin_time, clusters_of, has_several_clusters, node_is_involved, open_attempt, queue_key,
+    workspace_of,
 };
 use crate::placement::pool::growth::grow_clusters;
 use crate::placement::pool::reclaim::are_shares_set;
@@ -124,7 +125,6 @@ impl State {
         queue_position: Option<&QueuePosition>,
         now: &Timestamp,
     ) -> Vec<Blocker> {
-        let mut blockers = Vec::new();
         if !job.waiting_for.is_empty() {
             let remedy = match job
                 .waiting_for
@@ -138,13 +138,12 @@ impl State {
                     "it joins the queue when its dependencies (dependsOn) are satisfied, and fails if one of them can no longer be satisfied"
                 }
             };
-            blockers.push(blocker(
+            return vec![blocker(
                 Reason::WaitingForJobs(WaitingForJobs {
                     jobs: job.waiting_for.clone(),
                 }),
                 remedy,
-            ));
-            return blockers;
+            )];
         }
         if job.held {
             let workspace = workspace_of(&job.name);
@@ -166,24 +165,22 @@ impl State {
                 }
                 None => "run `trainyard job release` to let it start".to_owned(),
             };
-            blockers.push(blocker(Reason::Held(JobHeld {}), remedy));
-            return blockers;
+            return vec![blocker(Reason::Held(JobHeld {}), remedy)];
         }
         if let Some(time) = begin_time(job).filter(|_| job.awaits_begin_time) {
-            blockers.push(blocker(
+            return vec![blocker(
                 Reason::BeginTime(time),
                 "no action is needed: it joins the queue then",
-            ));
-            return blockers;
+            )];
         }
         if job.awaits_recovery {
-            blockers.push(blocker(
+            return vec![blocker(
                 Reason::Held(JobHeld {}),
                 "no action is needed: the job was restored from a backup and is released automatically once it cannot still be running \
                  on a node; `trainyard status` shows when",
-            ));
-            return blockers;
+            )];
         }
+        let mut blockers = Vec::new();
         if let Some(ending) = ending_attempt(job) {
             blockers.push(blocker(
                 Reason::EndingPreviousAttempt(ending),
@@ -353,10 +350,7 @@ fn expectation(estimate: &StartEstimate, now: &Timestamp) -> String {
 }
 
 fn ending_attempt(job: &Job) -> Option<EndingPreviousAttempt> {
-    let attempt = job
-        .attempts
-        .last()
-        .filter(|a| a.phase() != AttemptPhase::Ended)?;
+    let attempt = open_attempt(job)?;
     let nodes = attempt
         .nodes
         .iter()

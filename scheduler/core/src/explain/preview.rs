@@ -6,10 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use prost_types::{Duration, Timestamp};
+use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, ExecutionState, Job, JobPreview, ResourceId};
 use trainyard_shared::job::accessors::{clusters, set_clusters};
 use trainyard_shared::names::WorkspaceName;
+use trainyard_shared::text::duration;
 use trainyard_shared::validate::FieldViolation;
 
 use super::{blocker, limit_remedy, summary};
@@ -81,10 +82,7 @@ impl State {
         let mut preview = JobPreview {
             cluster: cluster.name.clone(),
             gpus: gpus.into(),
-            time_limit: Some(Duration {
-                seconds: i64::try_from(limit_s(job.model())).unwrap_or(i64::MAX),
-                nanos: 0,
-            }),
+            time_limit: Some(duration::from_seconds(limit_s(job.model()).cast_signed())),
             ..JobPreview::default()
         };
         if !spec.depends_on.is_empty() {

@@ -3,13 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prost_types::{Duration, Timestamp};
-use trainyard_proto::v1::{
-    ClusterSchedule, ExecutionState, GetClusterQueueRequest, Job, ScheduledJob,
-};
+use prost_types::Timestamp;
+use trainyard_proto::v1::{ClusterSchedule, GetClusterQueueRequest, Job, ScheduledJob};
 use trainyard_shared::job::stall;
+use trainyard_shared::text::duration;
 
-use crate::model::job::{cluster_of, is_startable, limit_s};
+use crate::model::job::{cluster_of, is_queued, is_startable, limit_s};
 use crate::state::State;
 
 /// Entries of each list.
@@ -46,7 +45,7 @@ impl State {
         let mut running: Vec<ScheduledJob> = (self.indexes.runs.names())
             .filter(|name| unfinished.contains(&***name))
             .filter_map(|name| Some((name, self.jobs.model(name)?)))
-            .filter(|(_, job)| job.execution_state() != ExecutionState::Queued)
+            .filter(|(_, job)| !is_queued(job))
             .map(|(name, job)| ScheduledJob {
                 start_time: job.attempts.last().and_then(|attempt| attempt.start_time),
                 stalled: stall::of(job).is_some(),
@@ -77,9 +76,7 @@ impl State {
         let blocked_count = (unfinished.len() as u64).saturating_sub(running_count + queue.length);
         let blocked = (unfinished.iter())
             .filter_map(|name| Some((name, self.jobs.model(name)?)))
-            .filter(|(_, job)| {
-                job.execution_state() == ExecutionState::Queued && !is_startable(job)
-            })
+            .filter(|(_, job)| is_queued(job) && !is_startable(job))
             .take(blocked_count.min(LISTED as u64) as usize)
             .map(|(name, job)| ScheduledJob {
                 blocker: reason(name),
@@ -105,7 +102,7 @@ impl State {
             .runs
             .names()
             .filter_map(|it| self.jobs.model(it));
-        for job in jobs.filter(|job| job.execution_state() != ExecutionState::Queued) {
+        for job in jobs.filter(|job| !is_queued(job)) {
             *running.entry(cluster_of(job)).or_default() += 1;
         }
         (self.indexes.unfinished.iter())
@@ -129,10 +126,7 @@ fn describe(name: &str, job: &Job) -> ScheduledJob {
         node_count: spec.map_or(0, |spec| spec.node_count),
         gpus_per_node: spec.and_then(|spec| spec.resources_per_node.as_ref()?.gpus),
         priority: spec.map_or(0, |spec| spec.scheduling_priority),
-        time_limit: Some(Duration {
-            seconds: i64::try_from(limit_s(job)).unwrap_or(i64::MAX),
-            nanos: 0,
-        }),
+        time_limit: Some(duration::from_seconds(limit_s(job).cast_signed())),
         held: job.held,
         ..ScheduledJob::default()
     }

@@ -11,10 +11,11 @@
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Attempt, AttemptPhase, Job};
+use trainyard_proto::v1::{Attempt, Job};
+use trainyard_shared::text::time::ms_between;
 use trainyard_store::v1::{ApplyPlan, TerminateCause, TerminateJob};
 
-use crate::model::job::limit_s;
+use crate::model::job::{is_underway, limit_s};
 use crate::model::levels::Feature;
 use crate::model::time;
 use crate::rules::idle_gpus::is_overdue;
@@ -81,7 +82,7 @@ impl State {
         self.indexes.runs.names().filter_map(|name| {
             let job = self.jobs.open(name)?;
             let attempt = job.attempts.last()?;
-            if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
+            if !is_underway(attempt) {
                 return None;
             }
             Some(Limited {
@@ -107,12 +108,6 @@ pub fn postpone_evictions(state: &State, plan: &mut ApplyPlan, now: &Timestamp) 
             deadlines.any(|deadline| time::passed(&deadline, now))
         })
     });
-}
-
-/// Milliseconds from one time to another; 0 if the other was before it.
-fn ms_between(from: &Timestamp, to: &Timestamp) -> u64 {
-    let ms = |t: &Timestamp| i128::from(t.seconds) * 1_000 + i128::from(t.nanos / 1_000_000);
-    u64::try_from(ms(to) - ms(from)).unwrap_or(0)
 }
 
 /// An attempt that may run for so long.

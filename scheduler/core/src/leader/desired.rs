@@ -2,8 +2,8 @@
 //! only on the state (level-triggered).
 
 use trainyard_proto::v1::{
-    Assignment, Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Desired, Endpoint, Job,
-    MountVolumes, Node, NodeSetupOrder, Volume, volume,
+    Assignment, Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Cluster, Desired, Endpoint,
+    Job, MountVolumes, Node, NodeSetupOrder, Volume, volume,
 };
 use trainyard_shared::job::remote_storage::bucket_of;
 use trainyard_shared::job::storage::expand;
@@ -22,25 +22,17 @@ impl State {
     /// The desired state of `node` (a resource name), without the grace time of tasks: see
     /// [`crate::leader::sessions::Session::next_message`].
     pub fn desired(&self, node: &str) -> Desired {
-        let assignments = self
-            .indexes
-            .holdings
-            .get(node)
-            .into_iter()
-            .flat_map(|held| held.keys())
-            .filter_map(|job| self.assignment(node, self.jobs.open(job)?))
-            .collect();
+        let jobs = self.holders(node).filter_map(|job| self.jobs.open(job));
+        let assignments = jobs.filter_map(|job| self.assignment(node, job)).collect();
+        let known = self.nodes.get(node);
         Desired {
             revision: self.index,
             assignments,
             setup: self.setup_order(node),
             exports: self.exports_of(node),
-            dismissed: self
-                .nodes
-                .get(node)
-                .is_some_and(|node| self.is_dismissed(node)),
-            lost: self.nodes.get(node).is_some_and(|node| !is_live(node)),
-            hardware_orders: self.nodes.get(node).and_then(|node| node.hardware_orders),
+            dismissed: known.is_some_and(|node| self.is_dismissed(node)),
+            lost: known.is_some_and(|node| !is_live(node)),
+            hardware_orders: known.and_then(|node| node.hardware_orders),
             witnesses: self.witness_sets().last().cloned(),
             // Only the session knows what the node keeps.
             deleted_jobs: Vec::new(),
@@ -97,13 +89,7 @@ impl State {
         }
         let cluster = self.clusters.get(&node.cluster)?;
         let setup = cluster.node_setup.as_ref()?;
-        let (parent, _) = cluster.name.split_once("/clusters/")?;
-        let mut volumes = setup
-            .mount_volumes
-            .as_ref()
-            .zip(self.workspaces.get(parent))
-            .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, resolve::CLUSTER_MOUNTS))
-            .unwrap_or_default();
+        let mut volumes = self.cluster_volumes(cluster);
         // The agent gives the setup task only read-only stores, but knows no other binding.
         volumes.retain(|volume| {
             !(bucket_of(volume).is_some_and(|bucket| bucket.options.read_only)
@@ -132,17 +118,7 @@ impl State {
         let spec = expand(self.jobs.spec(&job.name)?, Some(workspace));
         let cluster_name = self.cluster_on(node, job);
         let cluster = self.clusters.get(cluster_name);
-        let cluster_mounts = cluster
-            .and_then(|c| c.node_setup.as_ref())
-            .and_then(|s| s.mount_volumes.as_ref());
-        let cluster_workspace = cluster.and_then(|c| {
-            let (parent, _) = c.name.split_once("/clusters/")?;
-            self.workspaces.get(parent)
-        });
-        let mut cluster_volumes = cluster_mounts
-            .zip(cluster_workspace)
-            .map(|(mounts, owner)| self.volumes_or_gaps(owner, mounts, resolve::CLUSTER_MOUNTS))
-            .unwrap_or_default();
+        let mut cluster_volumes = cluster.map_or_else(Vec::new, |it| self.cluster_volumes(it));
         cluster_volumes.retain(|volume| self.job_gets(job, workspace_of(cluster_name), volume));
         let job_volumes = spec
             .mount_volumes
@@ -224,6 +200,14 @@ impl State {
             port: port(attempt, Some(node)),
         };
         attempt.nodes.iter().map(endpoint).collect()
+    }
+
+    fn cluster_volumes(&self, cluster: &Cluster) -> Vec<Volume> {
+        let owner = self.workspaces.get(workspace_of(&cluster.name));
+        match owner.zip(resolve::cluster_mounts(cluster)) {
+            Some((owner, mounts)) => self.volumes_or_gaps(owner, mounts, resolve::CLUSTER_MOUNTS),
+            None => Vec::new(),
+        }
     }
 
     /// Bindings were complete when the job was created. Should one have gone since, the node gets a

@@ -5,7 +5,7 @@ use trainyard_store::v1::{LostNode, MarkNodesLost, command::Kind};
 
 use crate::model::levels::Feature;
 use crate::model::stops::is_unstarted_on;
-use crate::rules::lease::{LeaseTable, live_nodes};
+use crate::rules::lease::{LeaseTable, as_lost, live_nodes};
 use crate::state::State;
 
 /// The command that is due, if any. `now_ms` is a time of the leader's monotonic clock.
@@ -20,11 +20,6 @@ pub fn next_command(state: &State, leases: &LeaseTable, now_ms: u64) -> Option<K
         held.filter_map(|(job, _)| state.jobs.open(job))
             .any(|job| is_unstarted_on(job, &node.name))
     });
-    let nodes: Vec<LostNode> = awaited
-        .map(|node| LostNode {
-            node: node.name.clone(),
-            session_epoch: node.session_epoch,
-        })
-        .collect();
+    let nodes: Vec<LostNode> = awaited.map(as_lost).collect();
     (!nodes.is_empty()).then_some(Kind::AbandonStarts(MarkNodesLost { nodes }))
 }

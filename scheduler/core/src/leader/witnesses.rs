@@ -11,7 +11,7 @@ use trainyard_store::v1::{LostNode, MarkNodesLost, SetWitnesses, command::Kind};
 
 use crate::apply::nodes::witnesses::{MAX_SETS, NOT_RESPONDING};
 use crate::model::levels::Feature;
-use crate::rules::lease::{LeaseTable, live_nodes};
+use crate::rules::lease::{LeaseTable, as_lost, live_nodes};
 use crate::state::State;
 use crate::state::index::topology::label_of;
 
@@ -161,11 +161,7 @@ fn unconfirmed(state: &State, leases: &LeaseTable, now_ms: u64) -> Option<MarkNo
             && !is_marked(node)
             && leases.outlook(state, node, now_ms).lost_in_ms.is_none()
     });
-    let nodes = nodes.map(|node| LostNode {
-        node: node.name.clone(),
-        session_epoch: node.session_epoch,
-    });
-    let nodes: Vec<LostNode> = nodes.collect();
+    let nodes: Vec<LostNode> = nodes.map(as_lost).collect();
     (!nodes.is_empty()).then_some(MarkNodesLost { nodes })
 }
 

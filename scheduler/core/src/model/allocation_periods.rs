@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{AllocationPeriod, Attempt};
+use trainyard_shared::text::time::ms_between;
 
 /// Beyond this many periods, those with the same allocation are merged.
 const KEPT: usize = 64;
@@ -29,10 +30,8 @@ pub(crate) fn gpus(period: &AllocationPeriod) -> u32 {
 
 /// Records that the attempt holds `allocation` from now on.
 pub(crate) fn change(attempt: &mut Attempt, allocation: AllocationPeriod, now: &Timestamp) {
-    let ms =
-        |time: &Timestamp| i128::from(time.seconds) * 1_000 + i128::from(time.nanos / 1_000_000);
     // A new leader's clock may be behind.
-    let elapsed = u64::try_from(ms(now) - ms(&attempt.start_time.unwrap_or(*now))).unwrap_or(0);
+    let elapsed = ms_between(&attempt.start_time.unwrap_or(*now), now);
     let since = of(attempt).last().map_or(0, |(range, _)| range.start);
     let Some(history) = &mut attempt.elastic else {
         return;

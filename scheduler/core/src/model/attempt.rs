@@ -29,6 +29,7 @@ use trainyard_shared::job::accessors::is_held;
 use trainyard_shared::job::accessors::{detail, failed_to_join};
 use trainyard_shared::job::error_code::ErrorCode;
 
+use crate::model::job::is_underway;
 use crate::model::{joins, time, uploads};
 
 /// Most errors that [`killed`] returns.
@@ -56,13 +57,10 @@ pub(crate) fn phase_of(node: &AttemptNode) -> AttemptNodePhase {
 
 /// Stores a node's report, unless the node is CLEANED or LOST. Returns whether anything changed.
 pub(crate) fn merge_status(node: &mut AttemptNode, reported: &AttemptNodeStatus) -> bool {
-    if is_released(node) {
-        return false;
-    }
-    if reported.phase() == AttemptNodePhase::Lost {
-        return false;
-    }
-    if node.status.as_ref() == Some(reported) {
+    if is_released(node)
+        || reported.phase() == AttemptNodePhase::Lost
+        || node.status.as_ref() == Some(reported)
+    {
         return false;
     }
     node.status = Some(reported.clone());
@@ -71,9 +69,8 @@ pub(crate) fn merge_status(node: &mut AttemptNode, reported: &AttemptNodeStatus)
 
 /// Records that the node's tasks are dead, because its lease expired or it rebooted.
 pub(crate) fn mark_lost(node: &mut AttemptNode) {
-    let mut status = node.status.take().unwrap_or_default();
+    let status = node.status.get_or_insert_default();
     status.set_phase(AttemptNodePhase::Lost);
-    node.status = Some(status);
 }
 
 /// Moves the attempt on as far as its nodes' reports allow.
@@ -283,8 +280,7 @@ fn write_off_lost(attempt: &mut Attempt) {
 /// How many nodes an elastic attempt lacks.
 pub(crate) fn missing_nodes(attempt: &Attempt) -> u32 {
     let elastic = attempt.min_nodes > 0;
-    let live = matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
-    if !elastic || !live {
+    if !elastic || !is_underway(attempt) {
         return 0;
     }
     let lost = |node: &&AttemptNode| phase_of(node) == AttemptNodePhase::Lost;
@@ -466,19 +462,12 @@ fn job_failed(node: &str, exit_code: Option<i32>) -> BatchAiError {
             format!("The job ended on {node} without an exit status; its execution log says more.")
         }
     };
-    BatchAiError {
-        code: ErrorCode::JobFailed.into(),
-        message,
-        details: vec![detail("node", node)],
-    }
+    ErrorCode::JobFailed.error(message, [detail("node", node)])
 }
 
 pub(super) fn node_lost(node: &str) -> BatchAiError {
-    BatchAiError {
-        code: ErrorCode::NodeLost.into(),
-        message: format!("{node} was lost while the job ran; the job is queued again."),
-        details: vec![detail("node", node)],
-    }
+    let message = format!("{node} was lost while the job ran; the job is queued again.");
+    ErrorCode::NodeLost.error(message, [detail("node", node)])
 }
 
 /// Whether the tasks have started on all nodes, and some still run.

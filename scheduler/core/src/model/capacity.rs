@@ -128,18 +128,14 @@ pub(crate) fn has(part: Part, free: &Free) -> bool {
 /// Takes such a part, which there must be, out of what is free of the node.
 pub(crate) fn take(part: Part, wanted: WantedGpus<'_>, node: &Node, free: &mut Free) -> StartNode {
     let gpus = if let Some(all) = gpu_sharing::divided(node) {
-        let chosen = gpu_choice::choose_divided(all, &free.gpus, wanted);
-        free.gpus.retain(|gpu| !chosen.contains(gpu));
-        chosen
+        gpu_choice::choose_divided(all, &free.gpus, wanted)
     } else if part.whole_node {
         std::mem::take(&mut free.gpus)
     } else {
         let all = node.inventory.as_ref().map_or(&[][..], |i| &i.gpus);
-        let wanted = usize::try_from(part.gpus).unwrap_or(usize::MAX);
-        let chosen = gpu_choice::choose(all, &free.gpus, wanted);
-        free.gpus.retain(|gpu| !chosen.contains(gpu));
-        chosen
+        gpu_choice::choose(all, &free.gpus, place(part.gpus))
     };
+    free.gpus.retain(|gpu| !gpus.contains(gpu));
     free.lessen(part);
     StartNode {
         node: node.name.clone(),

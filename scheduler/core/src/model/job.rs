@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use prost_types::{Duration, Timestamp};
+use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptPhase, ExecutionState, Job, JobSpec, Quota,
     SchedulingPriority,
@@ -71,15 +71,12 @@ pub(crate) fn is_selective(job: &Job) -> bool {
 /// Whether the job waits only for nodes: it has no open dependency, no hold, and no remains of an
 /// earlier attempt.
 pub(crate) fn is_startable(job: &Job) -> bool {
-    job.execution_state() == ExecutionState::Queued
+    is_queued(job)
         && !job.held
         && !job.awaits_recovery
         && !job.awaits_begin_time
         && job.waiting_for.is_empty()
-        && job
-            .attempts
-            .last()
-            .is_none_or(|a| a.phase() == AttemptPhase::Ended)
+        && open_attempt(job).is_none()
 }
 
 pub(crate) fn begin_time(job: &Job) -> Option<Timestamp> {
@@ -88,8 +85,7 @@ pub(crate) fn begin_time(job: &Job) -> Option<Timestamp> {
 
 /// The value of `Job.awaits_begin_time` at this time.
 pub(crate) fn is_early(job: &Job, now: &Timestamp) -> bool {
-    job.execution_state() == ExecutionState::Queued
-        && begin_time(job).is_some_and(|begin| begin.seconds > now.seconds)
+    is_queued(job) && begin_time(job).is_some_and(|begin| begin.seconds > now.seconds)
 }
 
 /// Place of the job in the queue.
@@ -133,11 +129,7 @@ pub(crate) fn node_is_involved(attempt: &Attempt, phase: AttemptNodePhase) -> bo
 
 /// Whether nothing will happen to the job any more.
 pub(crate) fn is_over(job: &Job) -> bool {
-    has_ended(job)
-        && job
-            .attempts
-            .last()
-            .is_none_or(|a| a.phase() == AttemptPhase::Ended)
+    has_ended(job) && open_attempt(job).is_none()
 }
 
 /// Whether this is a Slurm job with a script.
@@ -176,11 +168,8 @@ pub(crate) fn is_segment_of(segment: &str, name: &str, uid: &str) -> bool {
 
 /// Length of a quota's period in seconds. Whole seconds: `validate::quota` refuses anything else.
 pub(crate) fn period(quota: &Quota) -> i64 {
-    let Duration { seconds, .. } = quota.gpu_hours_period.unwrap_or(Duration {
-        seconds: PERIOD_S,
-        nanos: 0,
-    });
-    seconds.max(1)
+    let period = quota.gpu_hours_period;
+    period.map_or(PERIOD_S, |period| period.seconds.max(1))
 }
 
 /// The start of the period of `length` seconds that contains a time.
@@ -196,7 +185,7 @@ pub(crate) fn member_uid(array: &str, index: u32) -> String {
     for byte in array.bytes() {
         hash = (hash ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b);
     }
-    let (high, low) = halves(hash);
+    let (high, low) = ((hash >> 64) as u64, hash as u64);
     let first = mix(high.wrapping_add(u64::from(index)));
     let second = mix(low ^ first);
     let uid = (u128::from(first) << 64) | u128::from(second);
@@ -211,14 +200,6 @@ pub(crate) fn member_uid(array: &str, index: u32) -> String {
         part(12, 16),
         part(16, 20),
         part(20, 32)
-    )
-}
-
-fn halves(hash: u128) -> (u64, u64) {
-    let low = u128::from(u64::MAX);
-    (
-        u64::try_from(hash >> 64).unwrap_or_default(),
-        u64::try_from(hash & low).unwrap_or_default(),
     )
 }
 
@@ -244,4 +225,19 @@ pub(crate) fn gpus_held(job: &trainyard_proto::v1::Job) -> u64 {
     job.attempts
         .last()
         .map_or(0, |a| a.nodes.iter().map(|n| n.gpus.len() as u64).sum())
+}
+
+pub(crate) fn is_queued(job: &Job) -> bool {
+    job.execution_state() == ExecutionState::Queued
+}
+
+/// Whether the attempt is being prepared or runs, and is not yet being stopped.
+pub(crate) fn is_underway(attempt: &Attempt) -> bool {
+    matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run)
+}
+
+/// The job's last attempt, unless it has ended.
+pub(crate) fn open_attempt(job: &Job) -> Option<&Attempt> {
+    let last = job.attempts.last();
+    last.filter(|attempt| attempt.phase() != AttemptPhase::Ended)
 }

@@ -17,6 +17,7 @@ pub(crate) mod iterators;
 pub(crate) mod job;
 pub(crate) mod joins;
 pub mod levels;
+pub(crate) mod maps;
 pub(crate) mod memory;
 pub(crate) mod outcome;
 pub(crate) mod removal;

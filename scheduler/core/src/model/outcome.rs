@@ -8,7 +8,7 @@ use trainyard_proto::v1::{
     Experiment, FileServer, Job, JoinToken, Node, NodeClass, Quota, Token, User, Workspace,
 };
 use trainyard_shared::text::shorten;
-use trainyard_shared::validate::FieldViolation;
+use trainyard_shared::validate::{FieldViolation, violation};
 
 /// Result of one command.
 #[derive(Debug, Clone, PartialEq)]
@@ -195,24 +195,16 @@ impl Refusal {
 
     /// Fields of the request are at fault.
     pub fn invalid(resource: &str, violations: Vec<FieldViolation>) -> Self {
+        let message = shorten::sentence(&violations);
         Self {
-            kind: RefusalKind::InvalidArgument,
-            resource: resource.to_owned(),
-            message: shorten::sentence(&violations),
             violations,
-            facts: Vec::new(),
+            ..Self::new(RefusalKind::InvalidArgument, resource, message)
         }
     }
 
     /// One field of the request is at fault.
     pub fn invalid_field(resource: &str, field: &str, message: impl Into<String>) -> Self {
-        Self::invalid(
-            resource,
-            vec![FieldViolation {
-                field: field.to_owned(),
-                message: message.into(),
-            }],
-        )
+        Self::invalid(resource, vec![violation(field, message)])
     }
 
     /// The etag does not match.

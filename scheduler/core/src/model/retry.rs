@@ -4,8 +4,7 @@
 //! shrinks.
 
 use trainyard_proto::v1::{
-    Attempt, AttemptOutcome, AttemptPhase, BatchAiError, Job, JobConstraints, ProvisioningState,
-    RetryCause,
+    Attempt, AttemptOutcome, AttemptPhase, Job, JobConstraints, ProvisioningState, RetryCause,
 };
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 
@@ -36,11 +35,8 @@ pub(crate) fn time_out_warned_exit(job: &mut Job) {
     if !has_exited || !errors.any(|error| error.code == ErrorCode::ExitedAfterWarning) {
         return;
     }
-    let error = BatchAiError {
-        code: ErrorCode::JobWallClockTimeExceeded.into(),
-        message: "The job exited after its warning signal, which counts as reaching constraints.maxWallClockTime.".to_owned(),
-        details: Vec::new(),
-    };
+    let message = "The job exited after its warning signal, which counts as reaching constraints.maxWallClockTime.";
+    let error = ErrorCode::JobWallClockTimeExceeded.error(message, []);
     attempt.set_outcome(AttemptOutcome::Terminated);
     attempt.errors.insert(0, error);
 }

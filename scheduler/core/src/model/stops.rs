@@ -9,7 +9,7 @@ use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::{NodeRelease, Preemption, ReleaseCause, TerminateCause};
 
 use crate::model::attempt::{advance, node_lost, phase_of, ran_too_long, stop, unsaved};
-use crate::model::job::workspace_of;
+use crate::model::job::{is_underway, workspace_of};
 use crate::model::levels::Level;
 use crate::model::replay::wording;
 
@@ -38,16 +38,9 @@ pub(crate) fn terminate(attempt: &mut Attempt, cause: TerminateCause, error: Bat
 
 /// Stops an attempt that cannot continue without this node, whose host shuts down.
 pub(crate) fn shut_down(attempt: &mut Attempt, node: &str) -> bool {
-    let stops = attempt.min_nodes == 0
-        && matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
+    let stops = attempt.min_nodes == 0 && is_underway(attempt);
     if stops {
-        stop(
-            attempt,
-            AttemptOutcome::NodeLost,
-            None,
-            vec![node_lost(node)],
-        );
-        advance(attempt);
+        interrupt(attempt, AttemptOutcome::NodeLost, node_lost(node));
     }
     stops
 }
@@ -100,8 +93,7 @@ pub(crate) fn was_abandoned(attempt: &Attempt) -> bool {
 
 /// Fails a running attempt for a reason that the leader found.
 pub(crate) fn fail(attempt: &mut Attempt, error: BatchAiError) {
-    stop(attempt, AttemptOutcome::Failed, None, vec![error]);
-    advance(attempt);
+    interrupt(attempt, AttemptOutcome::Failed, error);
 }
 
 /// The error of a job that was ended on request.
@@ -129,11 +121,8 @@ pub(crate) fn terminated(cause: TerminateCause) -> BatchAiError {
             "A job that this one depends on did not succeed, so it was never started.",
         ),
     };
-    BatchAiError {
-        code: code.into(),
-        message: message.to_owned(),
-        details: Vec::new(),
-    }
+
+    code.error(message, [])
 }
 
 /// The error of a job that was never started because `dependency` did not succeed.
@@ -151,7 +140,7 @@ pub(crate) fn dependency_failed(dependency: &str) -> BatchAiError {
 /// Takes the attempt's nodes away because one of them leaves its cluster: the job is queued again.
 /// Without effect once the attempt is being ended for another cause.
 pub(crate) fn preempt(attempt: &mut Attempt, release: &NodeRelease) -> bool {
-    if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
+    if !is_underway(attempt) {
         return false;
     }
     let node = release.node.as_str();
@@ -175,20 +164,16 @@ pub(crate) fn preempt(attempt: &mut Attempt, release: &NodeRelease) -> bool {
         | ReleaseCause::Deletion
         | ReleaseCause::Pooled => (ErrorCode::NodeRemoved, "left its cluster".to_owned()),
     };
-    let error = BatchAiError {
-        code: code.into(),
-        message: format!("{node} {why} while the job ran; the job is queued again."),
-        details,
-    };
-    stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
-    advance(attempt);
+    let message = format!("{node} {why} while the job ran; the job is queued again.");
+    let error = code.error(message, details);
+    interrupt(attempt, AttemptOutcome::Preempted, error);
     true
 }
 
 /// Preempts the attempt for a job of higher priority, a guarantee or a reservation. Has no effect
 /// once the attempt is stopping.
 pub(crate) fn preempt_for(attempt: &mut Attempt, preemption: &Preemption, level: Level) -> bool {
-    if !matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run) {
+    if !is_underway(attempt) {
         return false;
     }
     let (code, message, detail) = match preemption.node.as_str() {
@@ -213,23 +198,22 @@ pub(crate) fn preempt_for(attempt: &mut Attempt, preemption: &Preemption, level:
             (ErrorCode::NodeReserved, message, detail("node", node))
         }
     };
-    let error = BatchAiError {
-        code: code.into(),
-        message: wording::stored(message, level),
-        details: vec![detail],
-    };
-    stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
-    advance(attempt);
+    let message = wording::stored(message, level);
+    let error = code.error(message, [detail]);
+    interrupt(attempt, AttemptOutcome::Preempted, error);
     true
 }
 
 /// Stops a running attempt at the request of `user`, so that its job is queued again.
 pub(crate) fn requeue(attempt: &mut Attempt, user: &str) {
-    let error = BatchAiError {
-        code: ErrorCode::JobRequeued.into(),
-        message: "The attempt was stopped on request; the job is queued again.".to_owned(),
-        details: Vec::from_iter((!user.is_empty()).then(|| detail("user", user))),
-    };
-    stop(attempt, AttemptOutcome::Preempted, None, vec![error]);
+    let message = "The attempt was stopped on request; the job is queued again.";
+    let error =
+        ErrorCode::JobRequeued.error(message, (!user.is_empty()).then(|| detail("user", user)));
+    interrupt(attempt, AttemptOutcome::Preempted, error);
+}
+
+/// Stops an attempt for a reason other than the exit of a task.
+fn interrupt(attempt: &mut Attempt, outcome: AttemptOutcome, error: BatchAiError) {
+    stop(attempt, outcome, None, vec![error]);
     advance(attempt);
 }

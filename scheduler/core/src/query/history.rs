@@ -89,8 +89,7 @@ impl State {
             }
         }
         for node in samples.0.keys() {
-            let held = self.indexes.holdings.get(node);
-            for name in held.into_iter().flat_map(|held| held.keys()) {
+            for name in self.holders(node) {
                 let Some(job) = self.jobs.open(name) else {
                     continue;
                 };

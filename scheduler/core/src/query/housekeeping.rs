@@ -53,11 +53,7 @@ impl State {
 
     /// The images of all unfinished jobs. Works on a [`State::capture`].
     pub fn needed_images(&self) -> BTreeSet<String> {
-        let scan = Scan {
-            only_open: true,
-            descending: false,
-        };
-        let jobs = self.jobs.by_name(Unbounded, Unbounded, scan);
+        let jobs = self.jobs.by_name(Unbounded, Unbounded, Scan::OPEN);
         jobs.filter_map(|(name, slot)| {
             let workspace = self.workspaces.get(workspace_of(name))?;
             resolve::image(workspace, slot.job(name)?.spec.as_ref()?)

@@ -64,6 +64,16 @@ pub struct ListCursor {
     pub name: String,
 }
 
+impl ListCursor {
+    /// A position in a list that is ordered by name.
+    pub(super) fn at(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            ..Self::default()
+        }
+    }
+}
+
 /// A slice of a list.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Listed<T> {
@@ -125,10 +135,7 @@ impl State {
                 limit,
                 scan_budget,
                 |(name, slot)| scope.holds(name).then(|| take(name, slot))?,
-                |(name, _)| ListCursor {
-                    name: name.to_string(),
-                    ..ListCursor::default()
-                },
+                |(name, _)| ListCursor::at(name),
             )
         }
     }
@@ -139,12 +146,8 @@ impl State {
         let scope = JobScope::of(parent);
         let upper = successor(&scope.prefix);
         let (from, to) = name_bounds(&scope.prefix, &upper, "", false);
-        let open = Scan {
-            only_open: true,
-            ..Scan::default()
-        };
         self.jobs
-            .by_name(from, to, open)
+            .by_name(from, to, Scan::OPEN)
             .filter(|(name, _)| scope.holds(name))
             .filter_map(|(name, slot)| slot.job(name))
             .filter(|job| match job.execution_state() {
@@ -267,10 +270,7 @@ fn by_name<V, T>(
         limit,
         scan_budget,
         |(name, value)| take(name, value),
-        |(name, _)| ListCursor {
-            name: name.clone(),
-            ..ListCursor::default()
-        },
+        |(name, _)| ListCursor::at(name),
     )
 }
 
@@ -306,14 +306,14 @@ pub(crate) fn successor(prefix: &str) -> Option<String> {
     ))
 }
 
-type ClusterSize<'a> = (Bound<&'a str>, Bound<&'a str>);
+type NameBounds<'a> = (Bound<&'a str>, Bound<&'a str>);
 
 pub(crate) fn name_bounds<'a>(
     prefix: &'a str,
     upper: &'a Option<String>,
     after: &'a str,
     descending: bool,
-) -> ClusterSize<'a> {
+) -> NameBounds<'a> {
     let end = upper.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     match (after.is_empty(), descending) {
         (true, _) => (Bound::Included(prefix), end),

@@ -34,9 +34,9 @@ impl State {
     /// start), without that of node tests.
     pub fn workspaces(&self, after: &str, limit: usize) -> Vec<Workspace> {
         page(&self.workspaces, "", after, limit.saturating_add(1))
-            .filter(|(_, w)| w.uid != WORKSPACE_UID)
+            .filter(|w| w.uid != WORKSPACE_UID)
             .take(limit)
-            .map(|(_, w)| w.clone())
+            .cloned()
             .collect()
     }
 
@@ -48,32 +48,24 @@ impl State {
     /// A page of the clusters of `workspaces/{w}`, or of all with `workspaces/-`.
     pub fn clusters(&self, parent: &str, after: &str, limit: usize) -> Vec<Cluster> {
         page(&self.clusters, &children(parent, "clusters"), after, limit)
-            .map(|(_, c)| self.with_counts(c))
+            .map(|c| self.with_counts(c))
             .collect()
     }
 
     /// A page of the file servers of a workspace.
     pub fn file_servers(&self, parent: &str, after: &str, limit: usize) -> Vec<FileServer> {
-        page(
-            &self.file_servers,
-            &children(parent, "fileServers"),
-            after,
-            limit,
-        )
-        .map(|(_, f)| f.clone())
-        .collect()
+        let prefix = children(parent, "fileServers");
+        page(&self.file_servers, &prefix, after, limit)
+            .cloned()
+            .collect()
     }
 
     /// A page of the experiments of a workspace.
     pub fn experiments(&self, parent: &str, after: &str, limit: usize) -> Vec<Experiment> {
-        page(
-            &self.experiments,
-            &children(parent, "experiments"),
-            after,
-            limit,
-        )
-        .map(|(_, e)| e.clone())
-        .collect()
+        let prefix = children(parent, "experiments");
+        page(&self.experiments, &prefix, after, limit)
+            .cloned()
+            .collect()
     }
 
     /// A page of the jobs of `workspaces/{w}/experiments/{e}`; `-` stands for any.
@@ -82,10 +74,7 @@ impl State {
             parent: parent.to_owned(),
             ..JobsQuery::default()
         };
-        let after = ListCursor {
-            name: after.to_owned(),
-            ..ListCursor::default()
-        };
+        let after = ListCursor::at(after);
         self.list_jobs(&query, &after, limit, usize::MAX).items
     }
 
@@ -102,7 +91,7 @@ impl State {
     /// A page of all nodes.
     pub fn nodes(&self, after: &str, limit: usize) -> Vec<Node> {
         page(&self.nodes, "", after, limit)
-            .map(|(_, n)| self.with_attempts(n))
+            .map(|n| self.with_attempts(n))
             .collect()
     }
 
@@ -157,7 +146,7 @@ fn page<'a, T>(
     prefix: &str,
     after: &str,
     limit: usize,
-) -> impl Iterator<Item = (&'a String, &'a T)> {
+) -> impl Iterator<Item = &'a T> {
     let prefix = prefix.to_owned();
     let start = if after > prefix.as_str() {
         Bound::Excluded(after.to_owned())
@@ -167,4 +156,5 @@ fn page<'a, T>(
     map.range((start, Bound::Unbounded))
         .take_while(move |(name, _)| name.starts_with(&prefix))
         .take(limit)
+        .map(|(_, resource)| resource)
 }

@@ -18,7 +18,7 @@ use crate::model::{capacity, time};
 use crate::rules::access::roles::Rights;
 use crate::rules::node_tests::WORKSPACE_UID;
 use crate::rules::{node_reservations, scaling, teams};
-use crate::state::State;
+use crate::state::{State, nodes_of};
 
 /// A [`NodeShape`] that borrows from its node.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -153,11 +153,7 @@ impl State {
             })
         };
         let names = self.indexes.cluster_nodes.get(&cluster.name);
-        for node in names
-            .into_iter()
-            .flatten()
-            .filter_map(|name| self.nodes.get(name))
-        {
+        for node in nodes_of(self, &cluster.name) {
             let shape = index_of(node);
             if let Some(WithNodes { now, annotate }) = with_nodes {
                 let mut node = node.clone();

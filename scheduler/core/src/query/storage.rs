@@ -134,10 +134,7 @@ impl State {
             "AZ_BATCHAI_JOB_MOUNT_ROOT" => resolve(&job.name, self.mounts_of(job).as_ref())?,
             "AZ_BATCHAI_MOUNT_ROOT" => {
                 let cluster = self.clusters.get(cluster_of(job))?;
-                let mut volumes = resolve(
-                    &cluster.name,
-                    cluster.node_setup.as_ref()?.mount_volumes.as_ref(),
-                )?;
+                let mut volumes = resolve(&cluster.name, resolve::cluster_mounts(cluster))?;
                 let owner = workspace_of(&cluster.name);
                 volumes.retain(|volume| {
                     bucket_of(volume).is_some() && self.job_gets(job, owner, volume)
@@ -252,10 +249,7 @@ impl State {
         let mut places = Vec::new();
         places.extend(self.on_exporter(owner, wanted));
         for cluster in clusters {
-            let mounts = cluster
-                .node_setup
-                .as_ref()
-                .and_then(|setup| setup.mount_volumes.as_ref());
+            let mounts = resolve::cluster_mounts(cluster);
             let volumes =
                 mounts.map(|mounts| resolve::volumes(self, owner, mounts, "mountVolumes"));
             let Some(Ok(volumes)) = volumes else { continue };

@@ -33,7 +33,7 @@ use crate::state::State;
 use crate::state::jobs::shared_job::SharedJob;
 
 /// What counts against the limits, as a plan grows.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Admission {
     now: Timestamp,
     /// By workspace, or [`TOTAL`]; counted when there are limits at all.
@@ -237,12 +237,9 @@ impl Admission {
         let limits_all = |quota: &Quota| quota.gpus.is_some() || quota.running_jobs.is_some();
         let mut admission = Self {
             now: *now,
-            accounts: BTreeMap::new(),
             has_claims: counts_users || state.quotas.values().any(limits_all),
             counts_users,
-            arrays: OnceCell::new(),
-            hours: BTreeMap::new(),
-            sizes: BTreeMap::new(),
+            ..Self::default()
         };
         if counts_users {
             for job in running(state) {

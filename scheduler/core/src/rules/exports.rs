@@ -23,7 +23,7 @@ use crate::rules::teams;
 use crate::state::{State, nodes_of};
 
 /// What a file server is by its node's words.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Default)]
 struct Standing {
     state: ProvisioningState,
     mount_settings: Option<MountSettings>,
@@ -98,7 +98,7 @@ impl State {
                 self.export_remedy("there")
             )));
         }
-        if !self.is_exporter_class(node, &managed.vm_size) {
+        if !self.is_of_class(node, &managed.vm_size) {
             return Err(wrong(format!(
                 "{full} is of class {}, and vmSize asks for {}",
                 node.node_class, managed.vm_size
@@ -122,7 +122,7 @@ impl State {
         let fitting = || {
             self.nodes
                 .values()
-                .filter(|node| self.is_exporter_class(node, class))
+                .filter(|node| self.is_of_class(node, class))
         };
         let ready = || fitting().filter(|node| node.state() == NodeState::Ready);
         let exports = |node: &Node| {
@@ -152,10 +152,6 @@ let remedy = self.export_remedy("on one");
                     ),
                 )
             })
-    }
-
-    fn is_exporter_class(&self, node: &Node, class: &str) -> bool {
-        self.is_of_class(node, class)
     }
 
     /// Whether these words about its exports are news.
@@ -292,16 +288,13 @@ pub(crate) fn external_settings(
 fn standing(server: &FileServer, node_name: &str, node: Option<&Node>) -> Standing {
     let failed = |errors| Standing {
         state: ProvisioningState::Failed,
-        mount_settings: None,
         errors,
-        capacity: None,
+        ..Standing::default()
     };
     let lost = |message: String| {
-        failed(vec![BatchAiError {
-            code: ErrorCode::NodeLost.into(),
-            message,
-            details: vec![detail("node", node_name)],
-        }])
+        failed(vec![
+            ErrorCode::NodeLost.error(message, [detail("node", node_name)]),
+        ])
     };
     let Some(node) = node else {
         return lost(format!(
@@ -320,9 +313,7 @@ fn standing(server: &FileServer, node_name: &str, node: Option<&Node>) -> Standi
     let Some(said) = said else {
         return Standing {
             state: ProvisioningState::Updating,
-            mount_settings: None,
-            errors: Vec::new(),
-            capacity: None,
+            ..Standing::default()
         };
     };
     let capacity = (said.capacity_bytes > 0).then_some((said.capacity_bytes, said.free_bytes));

@@ -11,6 +11,7 @@ use trainyard_shared::names::last_segment;
 use trainyard_shared::validate::{FieldViolation, MAX_CLUSTERS, violation};
 
 use crate::model::job::workspace_of;
+use crate::rules::teams::is_team;
 use crate::state::State;
 
 /// Bytes that the working directories of one array take on the storage by default.
@@ -48,10 +49,7 @@ impl State {
         spec: &mut JobSpec,
         suits: impl Fn(&JobSpec) -> bool,
     ) -> Result<(), FieldViolation> {
-        let usable = self.clusters.values().filter(|cluster| {
-            workspace_of(&cluster.name) == workspace
-                || self.is_shared_with(&cluster.name, workspace)
-        });
+        let usable = self.clusters.values().filter(|it| is_team(it, workspace));
         let candidates = if is_selective(spec) {
             usable.collect()
         } else {

@@ -13,7 +13,7 @@ use trainyard_shared::job::{memory, shapes};
 use trainyard_shared::limits::UNLIMITED_TIME_S;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::duration;
-use trainyard_shared::validate::FieldViolation;
+use trainyard_shared::validate::{FieldViolation, violation};
 
 use crate::model::attempt::phase_of;
 use crate::model::job::{DEFAULT_WALL_CLOCK_S, limit_s, workspace_of};
@@ -49,17 +49,15 @@ pub(crate) fn check_time(cluster: &Cluster, time: &Duration) -> Result<(), Field
     let Some(max) = max.filter(|max| (time.seconds, time.nanos) > (max.seconds, max.nanos)) else {
         return Ok(());
     };
-    Err(FieldViolation {
-        field: "constraints.maxWallClockTime".to_owned(),
-        message: format!(
-            "{} is longer than the maximum time of cluster {}, {}; ask for less, or ask an owner of workspace {} to raise the maximum with \
-             `trainyard cluster policy --max-time`",
-            duration::exact(time),
-            last_segment(&cluster.name),
-            duration::exact(&max),
-            last_segment(workspace_of(&cluster.name)),
-        ),
-    })
+    let message = format!(
+        "{} is longer than the maximum time of cluster {}, {}; ask for less, or ask an owner of workspace {} to raise the maximum with \
+         `trainyard cluster policy --max-time`",
+        duration::exact(time),
+        last_segment(&cluster.name),
+        duration::exact(&max),
+        last_segment(workspace_of(&cluster.name)),
+    );
+    Err(violation("constraints.maxWallClockTime", message))
 }
 
 /// The time limit that a spec names.
@@ -222,14 +220,12 @@ fn limit_time(cluster: &Cluster, spec: &mut JobSpec) -> Result<(), FieldViolatio
         .warning_time
         .is_some_and(|warning| warning.seconds >= default.seconds)
     {
-        return Err(FieldViolation {
-            field: "constraints.warningTime".to_owned(),
-            message: format!(
-                "must be shorter than the default time of cluster {}, {}; shorten it, or set maxWallClockTime",
-                last_segment(&cluster.name),
-                duration::exact(&default),
-            ),
-        });
+        let message = format!(
+            "must be shorter than the default time of cluster {}, {}; shorten it, or set maxWallClockTime",
+            last_segment(&cluster.name),
+            duration::exact(&default),
+        );
+        return Err(violation("constraints.warningTime", message));
     }
     constraints.max_wall_clock_time = Some(default);
     Ok(())

@@ -200,10 +200,7 @@ impl LeaseTable {
     pub fn lost(&self, state: &State, now_ms: u64) -> Vec<LostNode> {
         live_nodes(state)
             .filter(|node| self.is_lost(state, node, now_ms))
-            .map(|node| LostNode {
-                node: node.name.clone(),
-                session_epoch: node.session_epoch,
-            })
+            .map(as_lost)
             .collect()
     }
 
@@ -335,4 +332,12 @@ impl LeaseTable {
 
 pub(crate) fn live_nodes(state: &State) -> impl Iterator<Item = &Node> {
     state.nodes.values().filter(|node| is_live(node))
+}
+
+/// Names the node and its current session, for a command that must not affect a later session.
+pub(crate) fn as_lost(node: &Node) -> LostNode {
+    LostNode {
+        node: node.name.clone(),
+        session_epoch: node.session_epoch,
+    }
 }

@@ -47,7 +47,6 @@ impl State {
         let running = self.running(workspace);
         let start = period_start(&quota, hours.now);
         let hours = hours.used(&quota, workspace);
-        let count = |limit: Option<u32>| limit.map(f64::from);
         let usage = |name: &str, used: f64, limit: Option<f64>| Usage {
             name: name.to_owned(),
             unit: "Count".to_owned(),
@@ -56,28 +55,16 @@ impl State {
             workspace: workspace.unwrap_or_default().to_owned(),
             period_start: None,
         };
+        let count =
+            |name, used: u64, limit: Option<u32>| usage(name, used as f64, limit.map(f64::from));
+        let clusters = self.clusters_of(workspace).count() as u64;
+        let queued = self.waiting_jobs(workspace);
         vec![
-            usage(
-                "clusters",
-                self.clusters_of(workspace).count() as f64,
-                count(quota.clusters),
-            ),
-            usage(
-                "nodes",
-                self.nodes_promised(workspace) as f64,
-                count(quota.nodes),
-            ),
-            usage("gpus", running.gpus as f64, count(quota.gpus)),
-            usage(
-                "runningJobs",
-                running.jobs as f64,
-                count(quota.running_jobs),
-            ),
-            usage(
-                "queuedJobs",
-                self.waiting_jobs(workspace) as f64,
-                count(quota.queued_jobs),
-            ),
+            count("clusters", clusters, quota.clusters),
+            count("nodes", self.nodes_promised(workspace), quota.nodes),
+            count("gpus", running.gpus, quota.gpus),
+            count("runningJobs", running.jobs, quota.running_jobs),
+            count("queuedJobs", queued, quota.queued_jobs),
             Usage {
                 unit: "Hours".to_owned(),
                 period_start: Some(start),

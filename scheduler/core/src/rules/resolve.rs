@@ -5,8 +5,8 @@
 //! bind it.
 
 use trainyard_proto::v1::{
-    FileServer, JobSpec, MountVolumes, NfsVolume, RemoteVolume, StorageBinding, Volume, Workspace,
-    file_server, image_binding, storage_binding, volume,
+    Cluster, FileServer, JobSpec, MountVolumes, NfsVolume, RemoteVolume, StorageBinding, Volume,
+    Workspace, file_server, image_binding, storage_binding, volume,
 };
 use trainyard_shared::job::bindings;
 use trainyard_shared::job::mount_options::{MANAGED_PORT, MountOptions};
@@ -61,6 +61,11 @@ pub(crate) fn image(workspace: &Workspace, spec: &JobSpec) -> Option<String> {
     }
 }
 
+/// What every node of the cluster mounts.
+pub(crate) fn cluster_mounts(cluster: &Cluster) -> Option<&MountVolumes> {
+    cluster.node_setup.as_ref()?.mount_volumes.as_ref()
+}
+
 /// The volumes behind a mount list. `prefix` is the path of the list in its file:
 /// [`CLUSTER_MOUNTS`], or that of a job.
 pub(crate) fn volumes(
@@ -71,62 +76,44 @@ pub(crate) fn volumes(
 ) -> Result<Vec<Volume>, Vec<FieldViolation>> {
     let mut found = Vec::new();
     let mut violations = Vec::new();
-    let mut add = |result: Result<Volume, FieldViolation>| match result {
-        Ok(volume) => found.push(volume),
-        Err(violation) => violations.push(violation),
+    let mut add = |field: &str, path: &str, source: Result<volume::Source, String>| match source {
+        Ok(source) => found.push(Volume {
+            relative_mount_path: path.to_owned(),
+            source: Some(source),
+        }),
+        Err(message) => violations.push(violation(format!("{prefix}.{field}"), message)),
     };
     for (i, share) in mounts.azure_file_shares.iter().enumerate() {
-        let field = format!("{prefix}.azureFileShares[{i}].azureFileUrl");
-        let result = match bindings::of_file_share(share) {
-            Some((account, name)) => bound(
-                state,
-                workspace,
-                account,
-                name,
-                &share.relative_mount_path,
-                &field,
-            ),
-            None => Err(violation(
-                &field,
-                "must look like https://ACCOUNT.file.core.windows.net/SHARE",
-            )),
+        let field = format!("azureFileShares[{i}].azureFileUrl");
+        let source = match bindings::of_file_share(share) {
+            Some(share) => bound(state, workspace, share),
+            None => Err("must look like https://ACCOUNT.file.core.windows.net/SHARE".to_owned()),
         };
-        add(result);
+        add(&field, &share.relative_mount_path, source);
     }
     for (i, container) in mounts.azure_blob_file_systems.iter().enumerate() {
-        let field = format!("{prefix}.azureBlobFileSystems[{i}].containerName");
-        let (account, name) = bindings::of_container(container);
-        add(bound(
-            state,
-            workspace,
-            account,
-            name,
-            &container.relative_mount_path,
-            &field,
-        ));
+        let field = format!("azureBlobFileSystems[{i}].containerName");
+        let source = bound(state, workspace, bindings::of_container(container));
+        add(&field, &container.relative_mount_path, source);
     }
     for (i, reference) in mounts.file_servers.iter().enumerate() {
-        let field = format!("{prefix}.fileServers[{i}].fileServer");
+        let field = format!("fileServers[{i}].fileServer");
         let id = reference.file_server.as_ref().map_or("", |r| r.id.as_str());
-        let result = file_server(state, workspace, id)
-            .map_err(|message| violation(&field, message))
-            .map(|server| {
-                let mut nfs = nfs(state, server, &reference.source_directory);
-                let text = &reference.mount_options;
-                let requested = match MountOptions::parse(text) {
-                    Ok(options) if prefix == CLUSTER_MOUNTS => options,
-                    _ => MountOptions::allowed_for_job(text),
-                };
-                add_options(&mut nfs, server, requested);
-                volume(&reference.relative_mount_path, volume::Source::Nfs(nfs))
-            });
-        add(result);
+        let source = file_server(state, workspace, id).map(|server| {
+            let mut nfs = nfs(state, server, &reference.source_directory);
+            let text = &reference.mount_options;
+            let requested = match MountOptions::parse(text) {
+                Ok(options) if prefix == CLUSTER_MOUNTS => options,
+                _ => MountOptions::allowed_for_job(text),
+            };
+            add_options(&mut nfs, server, requested);
+            volume::Source::Nfs(nfs)
+        });
+        add(&field, &reference.relative_mount_path, source);
     }
-    for file_system in &mounts.unmanaged_file_systems {
-        add(Ok(volume(
-            &file_system.relative_mount_path,
-            volume::Source::MountCommand(file_system.mount_command.clone()),
-        )));
+    for other in &mounts.unmanaged_file_systems {
+        let source = volume::Source::MountCommand(other.mount_command.clone());
+        add("", &other.relative_mount_path, Ok(source));
     }
     if violations.is_empty() {
         Ok(found)
@@ -168,24 +155,16 @@ pub(crate) fn binding_target(
 fn bound(
     state: &State,
     workspace: &Workspace,
-    account: &str,
-    share: &str,
-    mount_path: &str,
-    field: &str,
-) -> Result<Volume, FieldViolation> {
+    (account, share): (&str, &str),
+) -> Result<volume::Source, String> {
     let binding = bindings::bind(workspace, account, share).ok_or_else(|| {
-        violation(
-            field,
-            format!(
-                "{share} is not bound in {}; bind it with trainyard workspace update -n {} --bind-storage {share}=hostPath:/DIRECTORY (or {share}=FILE_SERVER:/DIRECTORY)",
-                workspace.name,
-                last_segment(&workspace.name),
-            ),
+        format!(
+            "{share} is not bound in {}; bind it with trainyard workspace update -n {} --bind-storage {share}=hostPath:/DIRECTORY (or {share}=FILE_SERVER:/DIRECTORY)",
+            workspace.name,
+            last_segment(&workspace.name),
         )
     })?;
-    let source =
-        binding_target(state, workspace, binding).map_err(|message| violation(field, message))?;
-    Ok(volume(mount_path, source))
+    binding_target(state, workspace, binding)
 }
 
 fn file_server<'a>(
@@ -279,13 +258,6 @@ fn add_options(nfs: &mut NfsVolume, server: &FileServer, mut requested: MountOpt
         nfs.nfs_version = version;
     }
     nfs.mount_options = fixed.merge(requested).to_string();
-}
-
-fn volume(mount_path: &str, source: volume::Source) -> Volume {
-    Volume {
-        relative_mount_path: mount_path.to_owned(),
-        source: Some(source),
-    }
 }
 
 /// TCP port of NFS.

@@ -28,7 +28,7 @@ impl State {
         let mut errors = Vec::new();
         for node in nodes_of(self, &cluster.name) {
             *self.count_of(node, &mut counts) += 1;
-            if is_unusable(node) {
+            if !scaling::is_usable(node) {
                 errors.push(node_error(node));
             }
             nodes.push(node.name.clone());
@@ -45,19 +45,14 @@ impl State {
 
     /// The count that the node belongs to.
     fn count_of<'a>(&self, node: &Node, counts: &'a mut NodeStateCounts) -> &'a mut u32 {
-        if is_unusable(node) {
-            return &mut counts.unusable_node_count;
-        }
-        if node.leaving {
-            return &mut counts.leaving_node_count;
-        }
         match node.state() {
-            NodeState::Ready if self.is_busy(&node.name) => &mut counts.running_node_count,
-            NodeState::Ready => &mut counts.idle_node_count,
-            NodeState::Cleaning | NodeState::Preparing => &mut counts.preparing_node_count,
             NodeState::Lost | NodeState::Unusable | NodeState::Unspecified => {
                 &mut counts.unusable_node_count
             }
+            _ if node.leaving => &mut counts.leaving_node_count,
+            NodeState::Ready if self.is_busy(&node.name) => &mut counts.running_node_count,
+            NodeState::Ready => &mut counts.idle_node_count,
+            NodeState::Cleaning | NodeState::Preparing => &mut counts.preparing_node_count,
         }
     }
 
@@ -179,27 +174,13 @@ impl State {
     }
 }
 
-/// Whether the node can take nothing and does not get there by itself.
-fn is_unusable(node: &Node) -> bool {
-    matches!(
-        node.state(),
-        NodeState::Lost | NodeState::Unusable | NodeState::Unspecified
-    )
-}
-
 /// What is wrong with an unusable node, as an error of its cluster.
 fn node_error(node: &Node) -> BatchAiError {
     let setup = node.setup.as_ref().and_then(|s| s.errors.first());
     let mut error = match (node.state(), setup) {
         (NodeState::Unusable, Some(error)) => error.clone(),
-        (NodeState::Lost, _) => BatchAiError {
-            code: ErrorCode::NodeLost.into(),
-            ..BatchAiError::default()
-        },
-        _ => BatchAiError {
-            code: ErrorCode::NodeUnusable.into(),
-            ..BatchAiError::default()
-        },
+        (NodeState::Lost, _) => ErrorCode::NodeLost.error("", []),
+        _ => ErrorCode::NodeUnusable.error("", []),
     };
     error.message = format!("{}: {}", node.name, node.state_reason);
     error.details.push(detail("node", &node.name));

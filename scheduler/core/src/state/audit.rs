@@ -40,9 +40,7 @@ impl Audit {
             &mut record.action,
             &mut record.user,
         ] {
-            if text.len() > MAX_TEXT {
-                text.truncate(text.floor_char_boundary(MAX_TEXT));
-            }
+            text.truncate(text.floor_char_boundary(MAX_TEXT));
         }
         self.records.push_back(Arc::new(record));
         while self.records.len() > MAX_RECORDS {

@@ -17,13 +17,14 @@ use crate::model::job::{
     begin_time, cluster_of, clusters_of, end_key, is_over, is_startable, order_key, queue_key,
     workspace_of,
 };
+use crate::model::maps::remove_nested;
 use crate::model::run_time::Run;
 use crate::state::State;
 use crate::state::index::fleet::Fleet;
 use crate::state::index::queue::QueueIndex;
 use crate::state::index::running::RunningJobs;
 use crate::state::index::user_totals::Amount;
-use crate::state::index::{Indexes, remove_holding, set_member, set_name};
+use crate::state::index::{Indexes, set_member, set_name};
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::jobs::variables::Variables;
 
@@ -35,11 +36,7 @@ impl State {
         for (name, node) in self.nodes.iter() {
             self.indexes.failed_checks.insert(node, self.level);
             if node.leaving {
-                *self
-                    .indexes
-                    .leaving
-                    .entry(node.cluster.clone())
-                    .or_default() += 1;
+                self.indexes.count_leaving(&node.cluster, true);
             }
             if node.cluster.is_empty() {
                 self.indexes.pool.insert(name.clone());
@@ -189,7 +186,9 @@ impl State {
                         let held = self.indexes.holdings.entry(part.node.clone());
                         held.or_default().insert(name.to_string(), holding);
                     }
-                    None => remove_holding(&mut self.indexes.holdings, &part.node, name),
+                    None => {
+                        remove_nested(&mut self.indexes.holdings, &part.node, &**name);
+                    }
                 }
                 self.nodes.touch(&part.node);
             }
@@ -229,13 +228,8 @@ impl State {
 
     fn forget_end(&mut self, name: &str, job: &Job) {
         self.indexes.scripts.remove(&end_key(job));
-        let workspace = workspace_of(name);
-        if let Some(ends) = self.indexes.finished.get_mut(workspace) {
-            ends.remove(&end_key(job));
-            if ends.is_empty() {
-                self.indexes.finished.remove(workspace);
-            }
-        }
+        let finished = &mut self.indexes.finished;
+        remove_nested(finished, workspace_of(name), &end_key(job));
     }
 
     /// Takes a job out of the state and all indexes.
@@ -268,7 +262,7 @@ impl State {
         self.forget_end(name, &job);
         if let Some(attempt) = job.attempts.last() {
             for node in &attempt.nodes {
-                remove_holding(&mut self.indexes.holdings, &node.node, name);
+                remove_nested(&mut self.indexes.holdings, &node.node, name);
                 self.nodes.touch(&node.node);
             }
         }
@@ -403,14 +397,8 @@ impl State {
 
     /// Enters a file server into the index of exports, or takes it out.
     pub(crate) fn index_export(&mut self, name: &str, present: bool) {
-        let Some(node) = self
-            .file_servers
-            .get(name)
-            .and_then(managed)
-            .map(|managed| managed.node.clone())
-        else {
-            return;
-        };
-        set_member(&mut self.indexes.exports, &node, name, present);
+        if let Some(managed) = self.file_servers.get(name).and_then(managed) {
+            set_member(&mut self.indexes.exports, &managed.node, name, present);
+        }
     }
 }

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{
-    AllocationPeriod, Attempt, AttemptNode, AttemptOutcome, AttemptPhase, Inventory, Job,
-};
+use trainyard_proto::v1::{AllocationPeriod, Attempt, AttemptNode, AttemptOutcome, Inventory, Job};
 use trainyard_shared::job::accessors::held_nodes;
 use trainyard_shared::job::gpu_sharing::card_of;
 use trainyard_store::v1::{DropUsage, GpuModels};
@@ -15,8 +13,8 @@ use crate::model::allocation_periods;
 use crate::model::attempt::is_vacant;
 use crate::model::capacity;
 use crate::model::goodput;
-use crate::model::job::is_node_test;
 use crate::model::job::period;
+use crate::model::job::{is_node_test, is_underway};
 use crate::model::levels::Feature;
 use crate::model::samples::Samples;
 use crate::model::time;
@@ -114,10 +112,7 @@ impl State {
     /// all its nodes while it stops.
     pub(crate) fn record_allocation(&mut self, name: &str, now: &Timestamp) {
         let attempt = self.jobs.attempt(name);
-        let is_live = |attempt: &&Attempt| {
-            matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run)
-        };
-        let Some(parts) = attempt.filter(is_live).map(held_nodes) else {
+        let Some(parts) = attempt.filter(|it| is_underway(it)).map(held_nodes) else {
             return;
         };
         let allocation = AllocationPeriod {

@@ -7,11 +7,12 @@ use trainyard_proto::v1::{Certificate, JoinTokenKind};
 use trainyard_store::v1::{CreateJoinToken, Delete, IssueCertificate, RevokeCertificate};
 
 use crate::apply::access::revocation::is_issuer;
-use crate::apply::context::{Applied, Context, incomplete};
+use crate::apply::context::{Applied, Context, incomplete, required};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::model::replay::wording;
 use crate::model::time;
+use crate::rules::access::login::has_expired;
 use crate::state::State;
 use crate::state::nodes::is_live;
 
@@ -74,10 +75,7 @@ impl State {
         context: &mut Context,
         command: &IssueCertificate,
     ) -> Applied {
-        let certificate = command
-            .certificate
-            .as_ref()
-            .ok_or_else(|| incomplete("certificate"))?;
+        let certificate = required(&command.certificate, "certificate")?;
         if !command.join_token.is_empty() {
             self.use_join_token(&certificate.name, command, &context.now)?;
             if let Some(issued) = certificate.issue_time {
@@ -86,8 +84,7 @@ impl State {
         }
         let issued = &mut self.certificates.issued;
         forget(issued, |old| {
-            let end = old.expire_time.as_ref();
-            end.is_none_or(|end| time::passed(end, &context.now))
+            has_expired(old.expire_time.as_ref(), &context.now)
         });
         issued.insert(certificate.name.clone(), certificate.clone());
         Ok(Reply::None)
@@ -283,7 +280,7 @@ impl State {
 }
 
 /// Removes the entries that are no longer needed.
-fn forget<T: Clone>(from: &mut OrdMap<String, T>, is_old: impl Fn(&T) -> bool) {
+pub(super) fn forget<T: Clone>(from: &mut OrdMap<String, T>, is_old: impl Fn(&T) -> bool) {
     let old = from.iter().filter(|(_, kept)| is_old(kept));
     let old: Vec<String> = old.map(|(name, _)| name.clone()).collect();
     for name in old {

@@ -8,7 +8,7 @@ use trainyard_shared::names::{GroupName, TrustedHostName, UserName, last_segment
 use trainyard_store::v1::{ChangeGroupRole, MembershipUpdate, RecordMemberships, TrustHost};
 
 use crate::apply::access::roles::{MAX_GRANTS, sort_grants};
-use crate::apply::context::{Applied, Context, incomplete, parse};
+use crate::apply::context::{Applied, Context, parse, required};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Refusal, Reply};
 use crate::rules::access::groups::membership;
@@ -32,7 +32,7 @@ impl State {
     ) -> Applied {
         let group = parse::<GroupName>(&command.group)?;
         let name = group.as_str();
-        let wanted = command.grant.as_ref().ok_or_else(|| incomplete("grant"))?;
+        let wanted = required(&command.grant, "grant")?;
         let mut grants = self.group_grants(&group).to_vec();
         match (command.revoke, grants.contains(wanted)) {
             (true, true) => grants.retain(|grant| grant != wanted),

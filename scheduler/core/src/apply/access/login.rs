@@ -9,9 +9,10 @@ use trainyard_store::v1::{
     LoginPermit, ProviderAccount,
 };
 
+use crate::apply::access::certificates::forget;
 use crate::apply::access::revocation::is_issuer;
 use crate::apply::access::roles::MAX_GRANTS;
-use crate::apply::context::{Applied, Context, incomplete, parse};
+use crate::apply::context::{Applied, Context, incomplete, parse, required};
 use crate::model::outcome::{Refusal, Reply};
 use crate::model::time;
 use crate::rules::access::login::has_expired;
@@ -30,8 +31,7 @@ impl State {
         context: &mut Context,
         command: &CreateInvitation,
     ) -> Applied {
-        let permit = command.permit.as_ref();
-        let permit = permit.ok_or_else(|| incomplete("invitation"))?;
+        let permit = required(&command.permit, "invitation")?;
         let name = parse::<UserName>(&permit.user)?.to_string();
         if self.access.permits.contains_key(&permit.id) {
             return Err(Refusal::already_exists("the invitation"));
@@ -79,20 +79,22 @@ impl State {
     pub(in crate::apply) fn delete_invitations(&mut self, command: &Delete) -> Applied {
         let name = &command.name;
         Refusal::if_missing(self.user(name), name)?;
-        self.drop_permits(|it| it.user == *name && !it.hash.is_empty());
+        forget(&mut self.access.permits, |it| {
+            it.user == *name && !it.hash.is_empty()
+        });
         Ok(Reply::None)
     }
 
     /// Revokes the invitations for and by a user who is being deleted.
     pub(in crate::apply) fn drop_permits_of(&mut self, name: &str) {
         let id = last_segment(name);
-        self.drop_permits(|it| {
+        forget(&mut self.access.permits, |it| {
             it.user == name || it.inviter == id || is_issuer(id, it.origin.as_ref())
         });
     }
 
     pub(in crate::apply) fn login(&mut self, context: &mut Context, command: &Login) -> Applied {
-        let token = command.token.as_ref().ok_or_else(|| incomplete("token"))?;
+        let token = required(&command.token, "token")?;
         let parsed = parse::<TokenName>(&token.name)?;
         let (id, token_id) = (command.id.as_str(), parsed.id());
         let name = match &command.account {
@@ -214,15 +216,8 @@ impl State {
     }
 
     fn keep_permit(&mut self, permit: LoginPermit, now: &Timestamp) {
-        self.drop_permits(|it| is_obsolete(it, now));
+        forget(&mut self.access.permits, |it| is_obsolete(it, now));
         self.access.permits.insert(permit.id.clone(), permit);
-    }
-
-    fn drop_permits(&mut self, is_meant: impl Fn(&LoginPermit) -> bool) {
-        let permits = self.access.permits.values().filter(|it| is_meant(it));
-        for id in permits.map(|it| it.id.clone()).collect::<Vec<_>>() {
-            self.access.permits.remove(&id);
-        }
     }
 }
 

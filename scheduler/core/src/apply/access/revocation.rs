@@ -5,14 +5,14 @@
 
 use std::cmp::Reverse;
 
-use trainyard_proto::v1::{BatchAiError, ExecutionState, Job, Origin};
+use trainyard_proto::v1::{Job, Origin};
 use trainyard_shared::job::accessors::detail;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_store::v1::TerminateCause;
 use trainyard_store::v1::command::Kind;
 
 use crate::apply::context::Context;
-use crate::model::job::{clusters_of, workspace_of};
+use crate::model::job::{clusters_of, is_queued, workspace_of};
 use crate::model::levels::Feature;
 use crate::model::outcome::Refusal;
 use crate::rules::access::Lapsed;
@@ -134,13 +134,10 @@ impl State {
     }
 
     fn cancel_orphan(&mut self, context: &mut Context, name: &str, user: &str) -> bool {
-        let error = BatchAiError {
-            code: ErrorCode::UserDeleted.into(),
-            message: format!(
-                "The job was cancelled because its user {user} was deleted; create it again as another user."
-            ),
-            details: vec![detail("user", user)],
-        };
+        let message = format!(
+            "The job was cancelled because its user {user} was deleted; create it again as another user."
+        );
+        let error = ErrorCode::UserDeleted.error(message, [detail("user", user)]);
         self.end_job_with(context, name, TerminateCause::Requested, error)
     }
 }
@@ -148,8 +145,4 @@ impl State {
 /// Whether a credential with this origin depends on this administrator.
 pub(super) fn is_issuer(user: &str, origin: Option<&Origin>) -> bool {
     issuers(origin).iter().any(|issuer| issuer == user)
-}
-
-pub(in crate::apply) fn is_queued(job: &Job) -> bool {
-    job.execution_state() == ExecutionState::Queued
 }

@@ -4,7 +4,7 @@ use trainyard_proto::v1::{Role, RoleGrant, User};
 use trainyard_shared::names::{UserName, last_segment};
 use trainyard_store::v1::{ChangeRole, EnforceRoles};
 
-use crate::apply::context::{Applied, Context, incomplete, parse};
+use crate::apply::context::{Applied, Context, parse, required};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Refusal, Reply};
 use crate::rules::access::{Rights, name_of};
@@ -107,7 +107,7 @@ impl State {
         command: &ChangeRole,
     ) -> Applied {
         let name = &command.user;
-        let wanted = command.grant.as_ref().ok_or_else(|| incomplete("grant"))?;
+        let wanted = required(&command.grant, "grant")?;
         let mut user = Refusal::if_missing(self.user(name), name)?.clone();
         let has = user.grants.contains(wanted);
         if command.revoke {
@@ -167,10 +167,8 @@ impl State {
         let names = names.collect::<Result<Vec<_>, _>>()?;
         let exists = !names.is_empty() || self.access.users.values().any(is_administrator);
         if !exists {
-            return Err(Refusal::precondition(
-                "users",
-                "there is no administrator yet, so no one could grant roles; make a user an administrator first",
-            ));
+            let text = "there is no administrator yet, so no one could grant roles; make a user an administrator first";
+            return Err(Refusal::precondition("users", text));
         }
         for name in names {
             let mut user = self.user(&name).cloned().unwrap_or_else(|| User {

@@ -3,7 +3,7 @@
 //! `rules::access::credentials` refuses the credentials of a suspended user. This file stops and
 //! holds their jobs.
 
-use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
+use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::accessors::{detail, forbids_requeue};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::names::last_segment;
@@ -84,13 +84,10 @@ impl State {
             let _ = self.requeue_on_request(context, name, false);
             return;
         }
-        let error = BatchAiError {
-            code: ErrorCode::UserSuspended.into(),
-            message: format!(
-                "The job was cancelled because its user {user} was suspended and it does not allow a requeue; submit it again after the suspension."
-            ),
-            details: vec![detail("user", user)],
-        };
+        let message = format!(
+            "The job was cancelled because its user {user} was suspended and it does not allow a requeue; submit it again after the suspension."
+        );
+        let error = ErrorCode::UserSuspended.error(message, [detail("user", user)]);
         self.end_job_with(context, name, TerminateCause::Requested, error);
     }
 

@@ -5,10 +5,10 @@ use trainyard_shared::names::{TokenName, UserName, last_segment};
 use trainyard_store::v1::{ApiToken, CreateToken, CreateUser, Delete, UpdateUser};
 
 use crate::apply::access::roles::{last_administrator, sort_grants};
-use crate::apply::context::{Applied, Context, check_etag, incomplete, parse};
+use crate::apply::context::{Applied, Context, check_etag, parse, paths_of, required};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Refusal, Reply};
-use crate::model::time;
+use crate::rules::access::login::has_expired;
 use crate::state::State;
 
 /// Most API tokens of a user.
@@ -22,7 +22,7 @@ impl State {
         context: &Context,
         command: &CreateUser,
     ) -> Applied {
-        let wanted = command.user.as_ref().ok_or_else(|| incomplete("user"))?;
+        let wanted = required(&command.user, "user")?;
         let name = parse::<UserName>(&wanted.name)?.to_string();
         // A user has no UUID: the entry that made it stands for it.
         let find = |s: &Self, n: &str| {
@@ -47,11 +47,9 @@ impl State {
             description: wanted.description.clone(),
             grants,
             unix_uid: wanted.unix_uid,
-            memberships: Vec::new(),
             creation_time: Some(context.now),
             etag: context.etag(),
-            oidc_identity: None,
-            suspend_time: None,
+            ..User::default()
         };
         self.requests
             .remember(&command.request_id, &name, &context.now.to_string());
@@ -65,13 +63,12 @@ impl State {
         context: &Context,
         command: &UpdateUser,
     ) -> Applied {
-        let wanted = command.user.as_ref().ok_or_else(|| incomplete("user"))?;
+        let wanted = required(&command.user, "user")?;
         let name = &wanted.name;
         let current = Refusal::if_missing(self.user(name), name)?;
         check_etag(name, &wanted.etag, &current.etag)?;
         let mut updated = current.clone();
-        let mask = command.update_mask.as_ref();
-        for path in mask.map(|mask| mask.paths.as_slice()).unwrap_or_default() {
+        for path in paths_of(&command.update_mask) {
             match path.as_str() {
                 "description" => updated.description.clone_from(&wanted.description),
                 "unix_uid" if self.level.has(Feature::GROUPS) => {
@@ -134,8 +131,8 @@ impl State {
         context: &Context,
         command: &CreateToken,
     ) -> Applied {
-        let kept = command.token.as_ref().ok_or_else(|| incomplete("token"))?;
-        let wanted = kept.token.as_ref().ok_or_else(|| incomplete("token"))?;
+        let kept = required(&command.token, "token")?;
+        let wanted = required(&kept.token, "token")?;
         let parsed = parse::<TokenName>(&wanted.name)?;
         let (name, user) = (parsed.to_string(), parsed.user().to_string());
         if !command.by_user && !self.access.users.contains_key(&user) {
@@ -150,27 +147,20 @@ impl State {
         if !wanted.workspace.is_empty() && !self.workspaces.contains_key(&wanted.workspace) {
             return Err(Refusal::not_found(&wanted.workspace));
         }
-        let has_expired = |end: Option<&prost_types::Timestamp>| {
-            end.is_none_or(|end| time::passed(end, &context.now))
-        };
-        if has_expired(wanted.expire_time.as_ref()) {
-            return Err(Refusal::invalid_field(
-                &name,
-                "token.expireTime",
-                "is in the past; choose a later time",
-            ));
+
+        if has_expired(wanted.expire_time.as_ref(), &context.now) {
+            let text = "is in the past; choose a later time";
+            return Err(Refusal::invalid_field(&name, "token.expireTime", text));
         }
         // Creating a token removes the user's expired ones.
         let of_user = self.access.tokens_of(&user);
         let (over, live): (Vec<_>, Vec<_>) =
-            of_user.partition(|token| has_expired(token.expire_time.as_ref()));
+            of_user.partition(|token| has_expired(token.expire_time.as_ref(), &context.now));
         if is_new && live.len() >= MAX_TOKENS {
-            return Err(Refusal::precondition(
-                &user,
-                format!(
-                    "{user} has {MAX_TOKENS} API tokens, which is the maximum; delete some first"
-                ),
-            ));
+            let text = format!(
+                "{user} has {MAX_TOKENS} API tokens, which is the maximum; delete some first"
+            );
+            return Err(Refusal::precondition(&user, text));
         }
         let over: Vec<String> = over.iter().map(|token| token.name.clone()).collect();
         for token in &over {

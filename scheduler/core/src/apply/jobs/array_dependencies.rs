@@ -17,6 +17,7 @@ use trainyard_shared::names::JobName;
 use crate::apply::context::{Context, fail_unstarted};
 use crate::apply::jobs::dependencies::{Waits, needs_result, unmet};
 use crate::state::State;
+use crate::state::index::set_member;
 use crate::state::jobs::{Scan, Slot};
 
 /// The state of an array's members.
@@ -205,11 +206,7 @@ impl State {
                     // Now, because the array's last member may end later in the same cascade of
                     // failures.
                     for entry in entries {
-                        self.indexes
-                            .dependents
-                            .entry(entry)
-                            .or_default()
-                            .insert(name.clone());
+                        set_member(&mut self.indexes.dependents, &entry, name, true);
                     }
                 }
                 Waits::InVain(error) => {

@@ -18,10 +18,10 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::accessors::array_number;
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ExperimentName, JobName};
-use trainyard_shared::validate::{self, FieldViolation, MAX_RESOURCE_BYTES};
+use trainyard_shared::validate::{self, FieldViolation, MAX_RESOURCE_BYTES, violation};
 use trainyard_store::v1::CreateJobArray;
 
-use crate::apply::context::{Applied, Context, Prepared, incomplete, parse};
+use crate::apply::context::{Applied, Context, Prepared, parse, required};
 use crate::model::job::member_uid;
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
@@ -141,8 +141,8 @@ impl State {
         context: &Context,
         command: &CreateJobArray,
     ) -> Result<Prepared<NewArray>, Refusal> {
-        let template = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
-        let swept = command.sweep.as_ref().ok_or_else(|| incomplete("sweep"))?;
+        let template = required(&command.job, "job")?;
+        let swept = required(&command.sweep, "sweep")?;
         let parsed = parse::<JobName>(&template.name)?;
         let invalid = |violations| Refusal::invalid(&template.name, in_sweep(violations));
         let no_spec = JobSpec::default();
@@ -281,13 +281,10 @@ impl State {
             let mut job = self.member(context, wanted, &name, index, spec)?;
             bytes += job.encoded_len();
             if bytes > MAX_BYTES {
-                return Err(Refusal::invalid_field(
-                    &template.name,
-                    "parameterSweep",
-                    format!(
-                        "the jobs of the array take more than {MAX_BYTES} bytes in total; create fewer or smaller jobs at a time"
-                    ),
-                ));
+                let text = format!(
+                    "the jobs of the array take more than {MAX_BYTES} bytes in total; create fewer or smaller jobs at a time"
+                );
+                return Err(invalid(vec![violation("parameterSweep", text)]));
             }
             let variables = Variables::take(&mut job);
             jobs.push((job.into(), variables));

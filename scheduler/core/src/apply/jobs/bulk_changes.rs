@@ -7,7 +7,7 @@ use trainyard_shared::job::accessors::{applies_to, spec_with_clusters};
 use trainyard_shared::validate;
 use trainyard_store::v1::{ChangeJobs, JobReference, TerminateCause, UpdateJob};
 
-use crate::apply::context::{Applied, Context, incomplete};
+use crate::apply::context::{Applied, Context, required};
 use crate::apply::jobs::changes::{CLUSTER, CLUSTERS, CONSTRAINTS, HELD, PRIORITY, does};
 use crate::apply::jobs::running::{can_requeue_while_stopping, only_limits};
 use crate::model::levels::{COMMENT, DISPLAY_NAME};
@@ -21,10 +21,7 @@ impl State {
         context: &mut Context,
         command: &ChangeJobs,
     ) -> Applied {
-        let change = command
-            .change
-            .as_ref()
-            .ok_or_else(|| incomplete("change"))?;
+        let change = required(&command.change, "change")?;
         let mut skipped = Vec::new();
         for id in &command.job_ids {
             let name = format!("{}/jobs/{id}", command.experiment);

@@ -9,7 +9,9 @@ use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::names::JobName;
 use trainyard_store::v1::{JobReference, RetryJob, UpdateJob};
 
-use crate::apply::context::{Applied, Context, alive, check_etag, incomplete, parse, set_state};
+use crate::apply::context::{
+    Applied, Context, alive, check_etag, parse, paths_of, required, set_state,
+};
 use crate::apply::jobs::dependencies::{CONDITION, Waits};
 use crate::apply::jobs::running::check_update;
 use crate::model::job::{has_secrets, is_batch_job, is_early, is_over, order_key};
@@ -44,27 +46,23 @@ impl State {
         context: &mut Context,
         command: &UpdateJob,
     ) -> Result<(), Refusal> {
-        let wanted = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
+        let wanted = required(&command.job, "job")?;
         let name = wanted.name.as_str();
         let parsed = parse::<JobName>(name)?;
-        let job = self.jobs.lean(name);
-        let job = job.ok_or_else(|| Refusal::not_found(name))?;
+        let job = Refusal::if_missing(self.jobs.lean(name), name)?;
         alive(name, job.provisioning_state())?;
         check_etag(name, &wanted.etag, &job.etag)?;
         if job.execution_state() == ExecutionState::Running && self.level.has(Feature::BULK_CHANGES)
         {
             check_update(&job, command)?;
         } else if job.execution_state() != ExecutionState::Queued {
-            return Err(Refusal::precondition(
-                name,
-                format!(
-                    "{name} {}; only a queued job can be changed",
-                    does(job.execution_state())
-                ),
-            ));
+            let text = format!(
+                "{name} {}; only a queued job can be changed",
+                does(job.execution_state())
+            );
+            return Err(Refusal::precondition(name, text));
         }
-        let mask = command.update_mask.as_ref();
-        let paths = mask.map_or(&[][..], |mask| mask.paths.as_slice());
+        let paths = paths_of(&command.update_mask);
         let known = [
             HELD,
             CLUSTER,
@@ -86,12 +84,10 @@ impl State {
         let clusters = match has(CLUSTER) || has(CLUSTERS) {
             // What an attempt holds is counted by its cluster.
             true if self.indexes.runs.contains(name) => {
-                return Err(Refusal::precondition(
-                    name,
-                    format!(
-                        "the last attempt of {name} is still stopping on its nodes; change its cluster after it has stopped"
-                    ),
-                ));
+                let text = format!(
+                    "the last attempt of {name} is still stopping on its nodes; change its cluster after it has stopped"
+                );
+                return Err(Refusal::precondition(name, text));
             }
             true => Some(
                 self.usable_clusters(&parsed, &given)
@@ -181,7 +177,7 @@ impl State {
         context: &mut Context,
         command: &RetryJob,
     ) -> Applied {
-        let meant = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
+        let meant = required(&command.job, "job")?;
         self.apply_retry(context, meant, None, false)?;
         Ok(self.reply_with(&meant.name))
     }
@@ -199,8 +195,7 @@ impl State {
         let parsed = parse::<JobName>(name)?;
         let job = self.jobs.lean(name);
         let same = |job: &Job| meant.uid.is_empty() || meant.uid == job.uid;
-        let job = job.filter(|job| same(job));
-        let job = job.ok_or_else(|| Refusal::not_found(name))?;
+        let job = Refusal::if_missing(job.filter(|job| same(job)), name)?;
         let refuse = |message: String| Err(Refusal::precondition(name, message));
         alive(name, job.provisioning_state())?;
         self.parent_experiment(&parsed.experiment())?;
@@ -304,7 +299,7 @@ impl State {
         Ok(())
     }
 
-    fn reply_with(&self, name: &str) -> Reply {
+    pub(super) fn reply_with(&self, name: &str) -> Reply {
         let job = self.jobs.get(name);
         job.map_or(Reply::None, |job| Reply::Job(Box::new(job.into_owned())))
     }

@@ -8,7 +8,7 @@
 use trainyard_proto::v1::{JobSpec, ResourceId};
 use trainyard_shared::job::accessors::{clusters, has_ended, set_clusters};
 use trainyard_shared::names::JobName;
-use trainyard_shared::validate::FieldViolation;
+use trainyard_shared::validate::{FieldViolation, violation};
 
 use crate::apply::context::Context;
 use crate::model::job::{cluster_of, clusters_of, has_several_clusters};
@@ -39,12 +39,9 @@ impl State {
         if let Some(single) = &spec.cluster {
             let id = self.cluster_meant(&job.workspace(), &single.id)?;
             if !usable.iter().any(|cluster| cluster.id == id) {
-                return Err(FieldViolation {
-                    field: "cluster.id".to_owned(),
-                    message: format!(
-                        "{id} is not among `clusters`; add it there, or remove `cluster`"
-                    ),
-                });
+                let message =
+                    format!("{id} is not among `clusters`; add it there, or remove `cluster`");
+                return Err(violation("cluster.id", message));
             }
         }
         Ok(usable)

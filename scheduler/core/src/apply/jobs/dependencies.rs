@@ -183,12 +183,7 @@ impl State {
             return;
         };
         for dependency in std::mem::take(&mut job.waiting_for) {
-            if let Some(waiting) = self.indexes.dependents.get_mut(&dependency) {
-                waiting.remove(name);
-                if waiting.is_empty() {
-                    self.indexes.dependents.remove(&dependency);
-                }
-            }
+            set_member(&mut self.indexes.dependents, &dependency, name, false);
         }
     }
 }
@@ -226,19 +221,11 @@ pub(in crate::apply) fn unmet(name: &str, state: ExecutionState) -> BatchAiError
 
 /// Full name of a job that `job` names: of its own experiment, or of another of its workspace.
 fn dependency_name(job: &JobName, id: &str) -> Result<String, String> {
-    if id.contains('/') {
-        let name: JobName = id
-            .parse()
-            .map_err(|error: <JobName as std::str::FromStr>::Err| error.to_string())?;
-        if name.workspace() != job.workspace() {
-            return Err(format!(
-                "{name} is in another workspace; a job can depend only on jobs in the same workspace"
-            ));
-        }
-        Ok(name.to_string())
-    } else {
-        JobName::new(&job.experiment(), id)
-            .map(|name| name.to_string())
-            .map_err(|error| error.to_string())
+    let name = JobName::resolve(&job.experiment(), id).map_err(|error| error.to_string())?;
+    if name.workspace() != job.workspace() {
+        return Err(format!(
+            "{name} is in another workspace; a job can depend only on jobs in the same workspace"
+        ));
     }
+    Ok(name.to_string())
 }

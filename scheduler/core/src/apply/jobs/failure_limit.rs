@@ -8,6 +8,7 @@ use trainyard_proto::v1::{AttemptOutcome, BatchAiError, ExecutionState, FailureC
 use trainyard_shared::job::accessors::{array_name, has_ended};
 use trainyard_shared::job::error_code::ErrorCode;
 
+use crate::model::job::is_queued;
 use crate::model::levels::Feature;
 use crate::model::restarts::may_have_run;
 use crate::state::State;
@@ -86,5 +87,5 @@ impl State {
 }
 
 fn has_started(job: &Job) -> bool {
-    job.execution_state() != ExecutionState::Queued || job.attempts.iter().any(may_have_run)
+    !is_queued(job) || job.attempts.iter().any(may_have_run)
 }

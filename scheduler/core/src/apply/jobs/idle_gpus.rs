@@ -1,7 +1,7 @@
 //! Applies a cluster's idle-GPU policy: keeps the warnings of running jobs up to date, and stops
 //! the jobs that a plan names.
 
-use trainyard_proto::v1::{AuditRecord, BatchAiError, IdleGpuPolicy};
+use trainyard_proto::v1::{AuditRecord, IdleGpuPolicy};
 use trainyard_shared::job::accessors::{detail, has_ended};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::idle_gpus;
@@ -62,8 +62,7 @@ impl State {
         if warning.as_ref() == idle_gpus::of(job) {
             return false;
         }
-        let job = self.jobs.get_mut(name);
-        if let Some(attempt) = job.and_then(|job| job.attempts.last_mut()) {
+        if let Some(attempt) = self.jobs.attempt_mut(name) {
             attempt.idle_gpus = warning.filter(|idle| idle.idle_count == 0).map(Box::new);
             attempt.partly_idle_gpus = warning.filter(|idle| idle.idle_count > 0).map(Box::new);
         }
@@ -139,15 +138,12 @@ impl State {
             return self.job_changed(context, &stop.job);
         }
         // The queued job may belong to another workspace, so only the audit trail names it.
-        let error = BatchAiError {
-            code: ErrorCode::GpusIdle.into(),
-            message: format!(
-                "The job was stopped because its GPUs were idle for {idle_time} and a queued job needed them; request no GPUs for \
-                 such work, or ask an operator for an exemption from the idle-GPU policy of cluster {}.",
-                last_segment(&cluster)
-            ),
-            details: vec![detail("cluster", &cluster)],
-        };
+        let message = format!(
+            "The job was stopped because its GPUs were idle for {idle_time} and a queued job needed them; request no GPUs for \
+             such work, or ask an operator for an exemption from the idle-GPU policy of cluster {}.",
+            last_segment(&cluster)
+        );
+        let error = ErrorCode::GpusIdle.error(message, [detail("cluster", &cluster)]);
         // Like a shrink: final, and not on a user's request.
         self.end_job_with(context, &stop.job, TerminateCause::ClusterShrunk, error);
     }

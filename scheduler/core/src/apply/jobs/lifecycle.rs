@@ -33,18 +33,17 @@ use trainyard_shared::job::accessors::{all_parts, has_ended, is_final, set_clust
 use trainyard_shared::job::shapes;
 use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::names::{ExperimentName, JobName};
-use trainyard_shared::validate::FieldViolation;
+use trainyard_shared::validate::{FieldViolation, violation};
 use trainyard_store::v1::{
     CreateJob, Delete, NodeRelease, TerminateCause, TerminateJob, TerminateJobs,
 };
 
-use crate::apply::access::revocation::is_queued;
 use crate::apply::context::{
-    Applied, Context, Prepared, alive, check_etag, fail_unstarted, incomplete, parse, set_state,
+    Applied, Context, Prepared, alive, check_etag, fail_unstarted, parse, required, set_state,
 };
 use crate::apply::jobs::dependencies::Waits;
 use crate::apply::jobs::failure_limit;
-use crate::model::job::{cluster_of, is_early, is_over};
+use crate::model::job::{cluster_of, is_early, is_over, is_queued, open_attempt};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::model::replay::wording;
@@ -63,7 +62,7 @@ impl State {
         context: &Context,
         command: &CreateJob,
     ) -> Result<Prepared<Job>, Refusal> {
-        let wanted = command.job.as_ref().ok_or_else(|| incomplete("job"))?;
+        let wanted = required(&command.job, "job")?;
         let parsed = parse::<JobName>(&wanted.name)?;
         let name = self.name_of_request(&command.request_id, &parsed, command.append_number);
         let find = |s: &Self, n: &str| {
@@ -192,19 +191,17 @@ impl State {
             violations.extend(more);
         }
         if !self.has_feature(Feature::JOB_FIELDS) && resolve::image(workspace, &spec).is_some() {
-            violations.push(FieldViolation {
-                field: "containerSettings.imageSourceRegistry.image".to_owned(),
-                message: "containers need all schedulers to be upgraded; until then bind the image to the host".to_owned(),
-            });
+            let message = "containers need all schedulers to be upgraded; until then bind the image to the host";
+            violations.push(violation(
+                "containerSettings.imageSourceRegistry.image",
+                message,
+            ));
         }
         violations.extend(self.resolve_dependencies(context, name, &mut spec.depends_on));
         let tool_type = match Toolkit::of(&spec) {
             Ok(toolkit) => toolkit.tool_type().to_owned(),
             Err(error) => {
-                violations.push(FieldViolation {
-                    field: String::new(),
-                    message: error.to_string(),
-                });
+                violations.push(violation("", error.to_string()));
                 String::new()
             }
         };
@@ -228,10 +225,8 @@ impl State {
             Some(cluster) if is_deleting(cluster) => "is being deleted; use another cluster",
             Some(_) => return Ok(ResourceId { id }),
         };
-        Err(FieldViolation {
-            field: "cluster.id".to_owned(),
-            message: format!("{id} {problem}"),
-        })
+        let message = format!("{id} {problem}");
+        Err(violation("cluster.id", message))
     }
 
     pub(in crate::apply) fn terminate_job(
@@ -246,10 +241,7 @@ impl State {
         if command.cause() != TerminateCause::WallClock || !job_limits::is_extended(&job) {
             self.end_job(context, &command.name, command.cause());
         }
-        Ok(self
-            .jobs
-            .get(&command.name)
-            .map_or(Reply::None, |job| Reply::Job(Box::new(job.into_owned()))))
+        Ok(self.reply_with(&command.name))
     }
 
     /// Ends those of the jobs that are still the ones that were meant.
@@ -396,22 +388,14 @@ impl State {
             if is_measured {
                 goodput::settle(job, &context.now);
             }
-            let holds_nodes = job
-                .attempts
-                .last()
-                .is_some_and(|last| last.phase() != AttemptPhase::Ended);
+            let holds_nodes = open_attempt(job).is_some();
             if is_queued(job) && !holds_nodes {
                 job.spec.iter_mut().for_each(shapes::select_smallest);
             }
             job.etag = context.etag();
-            let nodes: Vec<String> = job
-                .attempts
-                .last()
-                .map(|a| {
-                    let taken = all_parts(a).filter(|node| !attempt::is_vacant(node));
-                    taken.map(|node| node.node.clone()).collect()
-                })
-                .unwrap_or_default();
+            let parts = job.attempts.last().into_iter().flat_map(all_parts);
+            let taken = parts.filter(|node| !attempt::is_vacant(node));
+            let nodes: Vec<String> = taken.map(|node| node.node.clone()).collect();
             let gone = job.provisioning_state() == ProvisioningState::Deleting && is_over(job);
             let cluster = cluster_of(job).to_owned();
             (job.execution_state(), nodes, gone, cluster)

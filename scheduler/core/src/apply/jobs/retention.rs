@@ -13,6 +13,7 @@ use trainyard_store::v1::RemoveJobs;
 use crate::apply::context::{Applied, Context};
 use crate::model::job::EndKey;
 use crate::model::outcome::{Change, Reply};
+use crate::model::time;
 use crate::state::State;
 
 impl State {
@@ -29,7 +30,8 @@ impl State {
                     .iter()
                     .enumerate()
                     .take_while(|(i, (key, _))| {
-                        *i < excess || retires(retention, key).is_some_and(|at| at <= at_of(now))
+                        *i < excess
+                            || retires(retention, key).is_some_and(|at| at <= time::key(now))
                     })
                     .map(|(_, found)| found)
                     .take(limit),
@@ -62,10 +64,7 @@ impl State {
     pub fn newest_end(&self) -> Option<Timestamp> {
         let ends = self.indexes.finished.values();
         let newest = ends.filter_map(|ends| ends.last_key_value()).max();
-        newest.map(|((seconds, nanos, _, _), _)| Timestamp {
-            seconds: *seconds,
-            nanos: *nanos,
-        })
+        newest.map(|(&(seconds, nanos, ..), _)| Timestamp { seconds, nanos })
     }
 
     pub(in crate::apply) fn remove_jobs(
@@ -112,8 +111,4 @@ fn retires(retention: &RetentionPolicy, (seconds, nanos, _, _): &EndKey) -> Opti
     let carry = i64::from(nanos >= 1_000_000_000);
     let seconds = seconds.saturating_add(age.seconds).saturating_add(carry);
     Some((seconds, nanos - if carry > 0 { 1_000_000_000 } else { 0 }))
-}
-
-fn at_of(time: &Timestamp) -> (i64, i32) {
-    (time.seconds, time.nanos)
 }

@@ -15,11 +15,12 @@ use trainyard_store::v1::UpdateJob;
 use crate::apply::context::{Context, set_state};
 use crate::apply::jobs::changes::CONSTRAINTS;
 use crate::model::attempt::{self, phase_of};
-use crate::model::job::{DEFAULT_WALL_CLOCK_S, workspace_of};
+use crate::model::job::{DEFAULT_WALL_CLOCK_S, is_underway, workspace_of};
 use crate::model::levels::{COMMENT, DISPLAY_NAME, Feature};
 use crate::model::outcome::Refusal;
 use crate::model::stops;
 use crate::rules::job_admission::Request;
+use crate::rules::job_limits::time_of;
 use crate::rules::node_reservations;
 use crate::state::State;
 
@@ -54,7 +55,7 @@ impl State {
             Request::default().holding(hold.then_some(true)),
         );
         // A preemption stays one.
-        let attempt = self.last_attempt_mut(name);
+        let attempt = self.jobs.attempt_mut(name);
         if let Some(attempt) = attempt.filter(|it| it.outcome() != AttemptOutcome::Preempted) {
             stops::requeue(attempt, &context.user);
         }
@@ -90,7 +91,7 @@ impl State {
             let message = format!("{name} is still starting; send the signal when its tasks run");
             return Err(Refusal::precondition(name, message));
         }
-        if let Some(attempt) = self.last_attempt_mut(name) {
+        if let Some(attempt) = self.jobs.attempt_mut(name) {
             let last = attempt.signals.last().map_or(0, |last| last.number);
             if attempt.signals.len() >= KEPT_SIGNALS {
                 attempt.signals.remove(0);
@@ -122,10 +123,7 @@ impl State {
             return Ok(());
         };
         let end = |spec: &JobSpec| {
-            let limit = spec
-                .constraints
-                .as_ref()
-                .and_then(|it| it.max_wall_clock_time);
+            let limit = time_of(spec);
             let start = attempt.start_time.unwrap_or_default().seconds;
             start.saturating_add(limit.map_or(DEFAULT_WALL_CLOCK_S, |it| it.seconds))
         };
@@ -145,10 +143,6 @@ impl State {
             }
         }
         Ok(())
-    }
-
-    fn last_attempt_mut(&mut self, name: &str) -> Option<&mut Attempt> {
-        self.jobs.get_mut(name)?.attempts.last_mut()
     }
 }
 
@@ -212,7 +206,7 @@ pub(in crate::apply) fn can_requeue_while_stopping(job: &Job) -> bool {
 /// The attempt of a running job, unless it is being stopped.
 fn live_attempt(job: &Job) -> Result<&Attempt, Refusal> {
     let attempt = job.attempts.last();
-    let live = attempt.filter(|it| matches!(it.phase(), AttemptPhase::Prepare | AttemptPhase::Run));
+    let live = attempt.filter(|it| is_underway(it));
     live.ok_or_else(|| {
         let message = format!(
             "{} is already stopping; trainyard job wait shows its result",

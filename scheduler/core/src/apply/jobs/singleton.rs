@@ -9,9 +9,10 @@
 
 use std::collections::BTreeSet;
 
-use trainyard_proto::v1::{ExecutionState, Job};
+use trainyard_proto::v1::Job;
 use trainyard_shared::job::accessors::SINGLETON_SUFFIX;
 
+use crate::model::job::is_queued;
 use crate::state::State;
 use crate::state::index::set_member;
 
@@ -55,7 +56,7 @@ impl State {
     /// Replaces the entry of a queued job. [`State::job_changed`] must follow.
     pub(in crate::apply) fn renew_singleton_wait(&mut self, name: &str, is_out_of_order: bool) {
         let queued = self.jobs.model(name);
-        let Some(job) = queued.filter(|job| job.execution_state() == ExecutionState::Queued) else {
+        let Some(job) = queued.filter(|job| is_queued(job)) else {
             return;
         };
         let (old, new) = (

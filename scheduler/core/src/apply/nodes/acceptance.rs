@@ -21,7 +21,7 @@ use trainyard_shared::names::{JobName, last_segment};
 use trainyard_shared::text::shorten::cut;
 use trainyard_store::v1::{RecordNodeTest, Start, StartNodeTest};
 
-use crate::apply::context::{Applied, Context, alive, incomplete, parse};
+use crate::apply::context::{Applied, Context, alive, incomplete, parse, required};
 use crate::model::capacity::{self, Part};
 use crate::model::job::NODE_TEST_CLUSTER;
 use crate::model::levels::Feature;
@@ -42,7 +42,7 @@ impl State {
         command: &StartNodeTest,
     ) -> Applied {
         let name = parse::<JobName>(&format!("{EXPERIMENT}/jobs/{}", command.id))?.to_string();
-        let spec = command.spec.as_ref().ok_or_else(|| incomplete("spec"))?;
+        let spec = required(&command.spec, "spec")?;
         let toolkit = Toolkit::of(spec).map_err(|_| incomplete("toolkit"))?;
         self.check_test_workspace()?;
         if self.jobs.lean(&name).is_some() {
@@ -152,10 +152,7 @@ impl State {
     ) -> Applied {
         let name = &command.node;
         let node = Refusal::if_missing(self.nodes.get(name), name)?;
-        let found = command
-            .status
-            .as_ref()
-            .ok_or_else(|| incomplete("status"))?;
+        let found = required(&command.status, "status")?;
         let held = is_held(node);
         let before = node.last_test.clone().filter(|_| held).unwrap_or_default();
         let earlier = node

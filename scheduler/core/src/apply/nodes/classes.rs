@@ -8,7 +8,7 @@ use trainyard_proto::v1::{Cluster, Inventory, Node, NodeClass};
 use trainyard_shared::names::NodeClassName;
 use trainyard_store::v1::{CreateNodeClass, Delete};
 
-use crate::apply::context::{Applied, Context, check_etag, incomplete, parse};
+use crate::apply::context::{Applied, Context, check_etag, parse, required};
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::node_class;
 use crate::state::{State, nodes_of};
@@ -19,10 +19,7 @@ impl State {
         context: &mut Context,
         command: &CreateNodeClass,
     ) -> Applied {
-        let wanted = command
-            .node_class
-            .as_ref()
-            .ok_or_else(|| incomplete("node_class"))?;
+        let wanted = required(&command.node_class, "node_class")?;
         let parsed = parse::<NodeClassName>(&wanted.name)?;
         let name = parsed.to_string();
         // A class has no UUID: the entry that declared it stands for it.
@@ -37,11 +34,8 @@ impl State {
         for (i, alias) in wanted.aliases.iter().enumerate() {
             let field = format!("aliases[{i}]");
             if alias.is_empty() {
-                return Err(Refusal::invalid_field(
-                    &name,
-                    &field,
-                    "is empty; leave it out",
-                ));
+                let text = "is empty; leave it out";
+                return Err(Refusal::invalid_field(&name, &field, text));
             }
             if names.iter().any(|known| known.eq_ignore_ascii_case(alias)) {
                 let message = format!("{alias} is listed twice; list it only once");
@@ -88,14 +82,12 @@ impl State {
             .values()
             .filter(|c| !c.vm_size.is_empty() && node_class::is_known_as(current, &c.vm_size));
         if let Some(first) = users.next() {
-            return Err(Refusal::precondition(
-                name,
-                format!(
-                    "{} cluster(s) use this node class as their vmSize, {} among them; delete them first",
-                    users.count() + 1,
-                    first.name
-                ),
-            ));
+            let text = format!(
+                "{} cluster(s) use this node class as their vmSize, {} among them; delete them first",
+                users.count() + 1,
+                first.name
+            );
+            return Err(Refusal::precondition(name, text));
         }
         self.node_classes.remove(name);
         self.resolve_classes(context);

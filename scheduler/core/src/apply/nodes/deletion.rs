@@ -12,7 +12,7 @@ use trainyard_store::v1::Delete;
 
 use crate::apply::context::{Applied, Context};
 use crate::model::levels::Feature;
-use crate::model::outcome::{Change, Refusal, Reply};
+use crate::model::outcome::{Refusal, Reply};
 use crate::rules::node_reservations::is_drain;
 use crate::state::State;
 use crate::state::nodes::is_live;
@@ -81,9 +81,7 @@ impl State {
             });
         }
         let in_cluster = !node.cluster.is_empty() && !node.leaving;
-        context.changed(Change::Node(name.to_owned()));
-        context.changed(Change::Desired(name.to_owned()));
-        context.changed(Change::Placement);
+        context.node_changed(name);
         if in_cluster {
             let option = NodeDeallocationOption::Waitforjobcompletion;
             self.begin_leaving(context, name, option);
@@ -127,9 +125,7 @@ impl State {
         self.failures.remove(name);
         self.node_records.remove(name);
         self.settle_cluster(context, &cluster);
-        context.changed(Change::Node(name.to_owned()));
-        context.changed(Change::Desired(name.to_owned()));
-        context.changed(Change::Placement);
+        context.node_changed(name);
     }
 }
 

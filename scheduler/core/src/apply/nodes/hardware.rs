@@ -204,9 +204,7 @@ impl State {
                 node.hardware_orders.get_or_insert_default().accept_epoch = context.index;
             }
         }
-        context.changed(Change::Node(name.clone()));
-        context.changed(Change::Desired(name.clone()));
-        context.changed(Change::Placement);
+        context.node_changed(name);
         let node = self.node(name).ok_or_else(|| incomplete("node"))?;
         Ok(Reply::Node(Box::new(node)))
     }

@@ -50,9 +50,7 @@ impl State {
         }
         context.changed(Change::Node(command.node.clone()));
         context.changed(Change::Placement);
-        Ok(self
-            .node(&command.node)
-            .map_or(Reply::None, |n| Reply::Node(Box::new(n))))
+        Ok(self.node_reply(&command.node))
     }
 
     /// Sets an unusable node up again, or lets it be switched on again.
@@ -107,16 +105,12 @@ impl State {
             );
             return Err(Refusal::precondition(name, message));
         } else {
-            return Err(Refusal::precondition(
-                name,
-                format!(
-                    "{name} is not in the state unusable, so there is nothing to retry; run `trainyard node show` to see its state"
-                ),
-            ));
+            let text = format!(
+                "{name} is not in the state unusable, so there is nothing to retry; run `trainyard node show` to see its state"
+            );
+            return Err(Refusal::precondition(name, text));
         }
-        Ok(self
-            .node(name)
-            .map_or(Reply::None, |n| Reply::Node(Box::new(n))))
+        Ok(self.node_reply(name))
     }
 }
 

@@ -29,8 +29,7 @@ impl State {
         command: &AdvanceRepair,
     ) -> Applied {
         let name = &command.node;
-        let node = self.nodes.get(name);
-        let node = node.ok_or_else(|| Refusal::not_found(name))?;
+        let node = Refusal::if_missing(self.nodes.get(name), name)?;
         let (from, to) = (repair::phase(node), command.phase());
         let is_allowed = match (from, to) {
             (_, Phase::Unspecified) => false,

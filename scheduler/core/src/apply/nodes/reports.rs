@@ -13,7 +13,7 @@ use trainyard_shared::health::reboot::SHUTTING_DOWN;
 use trainyard_shared::names::NodeName;
 use trainyard_store::v1::{MarkNodesLost, RegisterNode, ReportAttempts};
 
-use crate::apply::context::{Applied, Context, incomplete, parse};
+use crate::apply::context::{Applied, Context, incomplete, parse, required};
 use crate::apply::jobs::joins;
 use crate::apply::nodes::deletion::AgentResources;
 use crate::apply::nodes::setup;
@@ -32,7 +32,7 @@ impl State {
         context: &mut Context,
         command: &RegisterNode,
     ) -> Applied {
-        let hello = command.hello.as_ref().ok_or_else(|| incomplete("hello"))?;
+        let hello = required(&command.hello, "hello")?;
         let name = parse::<NodeName>(&format!("nodes/{}", hello.node))?.to_string();
         let nothing = Observed::default();
         let seen = hello.observed.as_ref().unwrap_or(&nothing);
@@ -79,9 +79,7 @@ impl State {
         if moved {
             self.tell_companions(context, &name);
         }
-        context.changed(Change::Node(name.clone()));
-        context.changed(Change::Desired(name.clone()));
-        context.changed(Change::Placement);
+        context.node_changed(&name);
         let node = self.node(&name).ok_or_else(|| incomplete("node"))?;
         Ok(Reply::Node(Box::new(node)))
     }
@@ -209,10 +207,7 @@ impl State {
     /// All ranks get their stop signal together, so that they can save a checkpoint.
     fn stop_for_shutdown(&mut self, context: &mut Context, node: &str) {
         for name in self.jobs_on(node) {
-            let attempt = self
-                .jobs
-                .get_mut(&name)
-                .and_then(|job| job.attempts.last_mut());
+            let attempt = self.jobs.attempt_mut(&name);
             if attempt.is_some_and(|attempt| stops::shut_down(attempt, node)) {
                 self.job_changed(context, &name);
             }
@@ -297,8 +292,7 @@ impl State {
 
     /// The other nodes of its attempts want to know where a node's agent is.
     fn tell_companions(&self, context: &mut Context, node: &str) {
-        let held = self.indexes.holdings.get(node);
-        for job in held.into_iter().flat_map(|held| held.keys()) {
+        for job in self.holders(node) {
             let attempt = self.jobs.attempt(job);
             for companion in attempt.into_iter().flat_map(|attempt| &attempt.nodes) {
                 context.changed(Change::Desired(companion.node.clone()));

@@ -1,13 +1,13 @@
 //! Creates and releases node reservations: drains, maintenance windows, and nodes for one
 //! workspace. [`crate::rules::node_reservations`] defines their effect on jobs.
 
-use trainyard_proto::v1::{Node, NodeRepairPhase, NodeReservation};
+use trainyard_proto::v1::{NodeRepairPhase, NodeReservation};
 use trainyard_shared::health::{reboot, repair};
 use trainyard_store::v1::{ReserveNode, UnreserveNode};
 
-use crate::apply::context::{Applied, Context, incomplete};
+use crate::apply::context::{Applied, Context, required};
 use crate::model::levels::Feature;
-use crate::model::outcome::{Change, Refusal, Reply};
+use crate::model::outcome::{Refusal, Reply};
 use crate::model::time;
 use crate::rules::node_reservations::{self, is_drain};
 use crate::rules::reboots::has_drain;
@@ -25,10 +25,7 @@ impl State {
     ) -> Applied {
         let name = &command.node;
         let node = Refusal::if_missing(self.nodes.get(name), name)?;
-        let wanted = command
-            .reservation
-            .as_ref()
-            .ok_or_else(|| incomplete("reservation"))?;
+        let wanted = required(&command.reservation, "reservation")?;
         let start = wanted.start_time.unwrap_or(context.now);
         let kept = NodeReservation {
             start_time: Some(start),
@@ -87,21 +84,17 @@ impl State {
                 "" => "nobody's jobs",
                 workspace => workspace,
             };
-            return Err(Refusal::precondition(
-                name,
-                format!(
-                    "{name} is already reserved for {whose} at that time ({}); release it first",
-                    other.reason
-                ),
-            ));
+            let text = format!(
+                "{name} is already reserved for {whose} at that time ({}); release it first",
+                other.reason
+            );
+            return Err(Refusal::precondition(name, text));
         }
         if all.len() >= MAX_RESERVATIONS {
-            return Err(Refusal::precondition(
-                name,
-                format!(
-                    "{name} has {MAX_RESERVATIONS} reservations, which is the maximum; release some first"
-                ),
-            ));
+            let text = format!(
+                "{name} has {MAX_RESERVATIONS} reservations, which is the maximum; release some first"
+            );
+            return Err(Refusal::precondition(name, text));
         }
         all.push(kept);
         all.sort_by_key(|kept| kept.start_time.as_ref().map(time::key));
@@ -126,12 +119,10 @@ impl State {
             .cloned()
             .collect();
         if left.len() == node.reservations.len() {
-            return Err(Refusal::precondition(
-                name,
-                format!(
-                    "{name} has no such reservation; run `trainyard node show` to list its reservations"
-                ),
-            ));
+            let text = format!(
+                "{name} has no such reservation; run `trainyard node show` to list its reservations"
+            );
+            return Err(Refusal::precondition(name, text));
         }
         if reboot::is_active(node) && !has_drain(&left, &context.now) {
             let remedy = match reboot::is_ordered(node) {
@@ -163,10 +154,7 @@ impl State {
             }
             node.reservations = reservations;
         }
-        context.changed(Change::Node(name.to_owned()));
-        context.changed(Change::Desired(name.to_owned()));
-        context.changed(Change::Placement);
-        self.node(name)
-            .map_or(Reply::None, |node: Node| Reply::Node(Box::new(node)))
+        context.node_changed(name);
+        self.node_reply(name)
     }
 }

@@ -64,32 +64,18 @@ pub(in crate::apply) fn state(node: &Node) -> (NodeState, String) {
 impl State {
     /// Orders the set-up that the node's cluster wants, from the beginning.
     pub(in crate::apply) fn order_setup(&mut self, context: &mut Context, name: &str) {
-        let Some(node) = self.nodes.get(name) else {
-            return;
-        };
-        let needed = self.clusters.get(&node.cluster).is_some_and(is_needed);
         let Some(node) = self.nodes.get_mut(name) else {
             return;
         };
+        let needed = self.clusters.get(&node.cluster).is_some_and(is_needed);
         node.setup = needed.then(|| NodeSetupStatus {
             epoch: context.index,
             ..NodeSetupStatus::default()
         });
         let cluster = node.cluster.clone();
         self.weigh_checks(context, &cluster);
-        let Some(node) = self.nodes.get(name) else {
-            return;
-        };
-        context.changed(Change::Node(name.to_owned()));
-        context.changed(Change::Desired(name.to_owned()));
-        context.changed(Change::Placement);
-        if matches!(
-            node.state(),
-            NodeState::Ready | NodeState::Preparing | NodeState::Unusable
-        ) {
-            let (state, reason) = state(node);
-            self.set_node_state(context, name, state, reason);
-        }
+        context.node_changed(name);
+        self.conditions_changed(context, name);
     }
 
     /// Stores the agent's report of its setup. A report for another cluster or an older order means

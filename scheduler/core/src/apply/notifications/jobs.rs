@@ -21,7 +21,7 @@ use trainyard_store::v1::{ArrayNotifications, ArraySummary, Notification, WarnOf
 
 use crate::apply::context::{Applied, Context};
 use crate::model::attempt::was_requeued;
-use crate::model::job::{cluster_of, limit_s};
+use crate::model::job::{cluster_of, is_queued, limit_s};
 use crate::model::outcome::{Change, Reply};
 use crate::rules::notifications::wanted;
 use crate::state::State;
@@ -45,7 +45,7 @@ impl State {
         arrays: &mut FinishedMembers,
     ) {
         let old = before.map(SharedJob::model);
-        let is_queued = |job: &Job| job.execution_state() == ExecutionState::Queued;
+
         let stays_queued =
             old.is_none_or(is_queued) && self.jobs.model(name).is_some_and(is_queued);
         if stays_queued || old.is_some_and(has_ended) {
@@ -170,11 +170,7 @@ impl State {
         let (from, to) = (format!("{}-0", summary.name), format!("{}-:", summary.name));
         let (from, to) = (Bound::Included(&*from), Bound::Excluded(&*to));
         let is_member = |job: &Job| job.array.as_ref().is_some_and(|it| it.uid == array.uid);
-        let open = Scan {
-            only_open: true,
-            descending: false,
-        };
-        let is_running = self.jobs.by_name(from, to, open).any(|(name, slot)| {
+        let is_running = self.jobs.by_name(from, to, Scan::OPEN).any(|(name, slot)| {
             !is_final(slot.state()) && self.jobs.model(name).is_some_and(is_member)
         });
         if is_running {

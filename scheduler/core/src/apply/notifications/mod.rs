@@ -14,7 +14,7 @@ use trainyard_shared::names::last_segment;
 use trainyard_store::v1::command::Kind;
 use trainyard_store::v1::{Command, CreateSubscription, Delete, SettleNotification};
 
-use crate::apply::context::{Applied, Context, incomplete};
+use crate::apply::context::{Applied, Context, required};
 use crate::model::levels::asks_for_notifications;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::state::State;
@@ -88,8 +88,7 @@ impl State {
         context: &mut Context,
         command: &CreateSubscription,
     ) -> Applied {
-        let wanted = command.subscription.as_ref();
-        let wanted = wanted.ok_or_else(|| incomplete("subscription"))?;
+        let wanted = required(&command.subscription, "subscription")?;
         let name = &wanted.name;
         let find = |state: &Self, name: &str| Some((state.subscription(name)?.uid, Reply::None));
         if let Some(reply) = self.replay(&command.request_id, name, find) {

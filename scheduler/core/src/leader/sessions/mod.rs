@@ -30,7 +30,7 @@ use trainyard_store::v1::{LostNode, ReportAttempts};
 
 use crate::leader::identity::{self, Doubt, Twin};
 use crate::model::levels::{Feature, Level, strip_status};
-use crate::rules::lease::{LeaseTable, LeaseTimes, Silence};
+use crate::rules::lease::{LeaseTable, LeaseTimes, Silence, as_lost};
 use crate::state::State;
 use crate::state::nodes::is_live;
 
@@ -317,10 +317,7 @@ impl<T> SessionTable<T> {
         if for_ms < self.times.silent_ms() {
             return Err(StillHeard(for_ms));
         }
-        let lost = LostNode {
-            node: node.name.clone(),
-            session_epoch: node.session_epoch,
-        };
+        let lost = as_lost(node);
         let session = self.live.remove(&node.name);
         Ok((Some(lost), session.map(|live| live.handle)))
     }

@@ -16,9 +16,8 @@ pub(super) fn bound(status: &mut AttemptNodeStatus) {
     let surplus = status.steps.len().saturating_sub(MAX_LISTED_STEPS);
     status.steps.drain(..surplus);
     for step in &mut status.steps {
-        let mut ends = (0..=MAX_NAME_BYTES).rev();
-        let end = ends.find(|end| step.name.is_char_boundary(*end));
-        step.name.truncate(end.unwrap_or(0));
+        let end = step.name.floor_char_boundary(MAX_NAME_BYTES);
+        step.name.truncate(end);
         step.nodes.truncate(MAX_NODES as usize);
     }
 }

@@ -2,8 +2,8 @@
 //! waiting jobs, and looks only as far ahead as those jobs require.
 
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasherDefault, Hasher};
 
+use foldhash::fast::FixedState;
 use trainyard_proto::v1::EstimateBasis;
 
 use crate::model::capacity::Part;
@@ -246,7 +246,7 @@ fn free_from(part: Part, size: Part, ends: &[End], now: i64) -> i64 {
 /// How long jobs take by user and GPUs. Very many ask, so that the usual way to hash would cost
 /// more than the answer.
 #[derive(Debug, Clone, Default)]
-struct RunTimeCache(HashMap<(usize, u32), Option<RunTimes>, BuildHasherDefault<NumberHasher>>);
+struct RunTimeCache(HashMap<(usize, u32), Option<RunTimes>, FixedState>);
 
 impl RunTimeCache {
     fn of(&mut self, state: &State, workspace: &str, earlier: &EarlierJobs) -> Option<RunTimes> {
@@ -264,33 +264,5 @@ impl RunTimeCache {
         // The same user is mostly the same text in memory.
         let key = (user.as_ptr().addr(), *gpus);
         *self.0.entry(key).or_insert_with(|| learn(workspace))
-    }
-}
-
-/// Multiplies numbers into each other.
-#[derive(Debug, Default)]
-struct NumberHasher(u64);
-
-impl Hasher for NumberHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.write_u64((*byte).into());
-        }
-    }
-
-    fn write_u32(&mut self, number: u32) {
-        self.write_u64(number.into());
-    }
-
-    fn write_u64(&mut self, number: u64) {
-        self.0 = (self.0.rotate_left(29) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
-
-    fn write_usize(&mut self, number: usize) {
-        self.write_u64(number as u64);
     }
 }

@@ -14,7 +14,7 @@ use trainyard_proto::v1::{AttemptPhase, Cluster, Job, SchedulingPriority};
 use trainyard_store::v1::Preemption;
 
 use crate::model::capacity::{Part, Shape, place};
-use crate::model::job::{is_automatic_test, queue_key, workspace_of};
+use crate::model::job::{is_automatic_test, is_underway, queue_key, workspace_of};
 use crate::model::levels::Feature;
 use crate::placement::policy::Policy;
 use crate::placement::pool::reclaim::left_alone_for;
@@ -306,8 +306,7 @@ pub(crate) fn evictions(state: &State, now: &Timestamp) -> Vec<Preemption> {
     let reserved = names.filter_map(|name| state.nodes.get(name));
     let mut found = Vec::new();
     for node in reserved {
-        let held = state.indexes.holdings.get(&node.name);
-        for job in held.into_iter().flat_map(|held| held.keys()) {
+        for job in state.holders(&node.name) {
             if node_reservations::must_leave(node, workspace_of(job), now)
                 && let Some(job) = state.jobs.open(job)
                 && let Some(eviction) = ended(job)
@@ -325,8 +324,7 @@ pub(crate) fn evictions(state: &State, now: &Timestamp) -> Vec<Preemption> {
 /// The end of a job's attempt; `None`: it has been told to end already.
 pub(super) fn ended(job: &Job) -> Option<Preemption> {
     let attempt = job.attempts.last()?;
-    let runs = matches!(attempt.phase(), AttemptPhase::Prepare | AttemptPhase::Run);
-    runs.then(|| Preemption {
+    is_underway(attempt).then(|| Preemption {
         job: job.name.clone(),
         uid: job.uid.clone(),
         attempt: attempt.number,

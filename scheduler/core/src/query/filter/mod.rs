@@ -240,22 +240,15 @@ impl Kind {
                 .collect()
         }
         Some(match (self, field) {
-            (Self::Job, Field::State) => {
-                listed::<ExecutionState>("EXECUTION_STATE_", ExecutionState::as_str_name)
-            }
-            (Self::Node, Field::State) => {
-                listed::<NodeState>("NODE_STATE_", NodeState::as_str_name)
-            }
-            (_, Field::Priority) => listed::<SchedulingPriority>(
-                "SCHEDULING_PRIORITY_",
-                SchedulingPriority::as_str_name,
-            ),
-            (_, Field::PowerState) => listed::<PowerState>("POWER_STATE_", PowerState::as_str_name),
+            (Self::Job, Field::State) => listed("EXECUTION_STATE_", ExecutionState::as_str_name),
+            (Self::Node, Field::State) => listed("NODE_STATE_", NodeState::as_str_name),
+            (_, Field::Priority) => listed("SCHEDULING_PRIORITY_", SchedulingPriority::as_str_name),
+            (_, Field::PowerState) => listed("POWER_STATE_", PowerState::as_str_name),
             (_, Field::AllocationState) => {
-                listed::<AllocationState>("ALLOCATION_STATE_", AllocationState::as_str_name)
+                listed("ALLOCATION_STATE_", AllocationState::as_str_name)
             }
             (_, Field::ProvisioningState) => {
-                listed::<ProvisioningState>("PROVISIONING_STATE_", ProvisioningState::as_str_name)
+                listed("PROVISIONING_STATE_", ProvisioningState::as_str_name)
             }
             _ => return None,
         })
@@ -492,28 +485,16 @@ impl Term {
 
     fn matches(&self, actual: Actual<'_>) -> bool {
         let order = match (&self.value, &actual) {
-            (Value::Name(wanted), Actual::Text(name)) => {
-                let name = if wanted.contains('/') {
-                    name
-                } else {
-                    last_segment(name)
-                };
-                if self.operator == Operator::Contains {
-                    return name.contains(wanted.as_str());
-                }
-                if self.operator == Operator::Matches {
-                    return glob::matches(wanted, name);
-                }
-                name.cmp(wanted.as_str())
-            }
-            (Value::Text(wanted), Actual::Text(text)) => {
+            (Value::Name(wanted) | Value::Text(wanted), &Actual::Text(text)) => {
+                let is_id = matches!(self.value, Value::Name(_)) && !wanted.contains('/');
+                let text = if is_id { last_segment(text) } else { text };
                 if self.operator == Operator::Contains {
                     return text.contains(wanted.as_str());
                 }
                 if self.operator == Operator::Matches {
                     return glob::matches(wanted, text);
                 }
-                (*text).cmp(wanted.as_str())
+                text.cmp(wanted.as_str())
             }
             (Value::Number(wanted), Actual::Number(number)) => number.cmp(wanted),
             (Value::Time(wanted), Actual::Time(time)) => {

@@ -300,14 +300,10 @@ fn in_period<'a>(
     request: &ListJobSummariesRequest,
     after: Option<OrderKey>,
 ) -> Vec<(OrderKey, &'a Arc<str>)> {
-    let scan = Scan {
-        only_open: true,
-        descending: false,
-    };
     let open = state.jobs.by_creation(
         after.map_or(Bound::Unbounded, Bound::Excluded),
         Bound::Unbounded,
-        scan,
+        Scan::OPEN,
     );
     let mut found: Vec<_> = open.map(|(key, name)| (*key, name)).collect();
     if let Some(since) = request.finished_since {

@@ -8,6 +8,7 @@ use trainyard_proto::v1::Job;
 
 use crate::model::capacity::Shape;
 use crate::model::job::workspace_of;
+use crate::model::maps::{decrement, edit_nested};
 
 /// Numbers of jobs by user, and then by workspace and shape.
 type Counts = BTreeMap<String, BTreeMap<(String, Shape), u32>>;
@@ -50,17 +51,9 @@ impl Demand {
 
     /// Forgets a job that leaves the queue.
     pub(crate) fn remove(&mut self, job: &Job, shape: Shape) {
-        let Some(counts) = self.0.get_mut() else {
-            return;
-        };
-        let Some(kinds) = counts.get_mut(&job.user) else {
-            return;
-        };
-        let kind = (workspace_of(&job.name).to_owned(), shape);
-        if let Some(count) = kinds.remove(&kind).filter(|count| *count > 1) {
-            kinds.insert(kind, count - 1);
-        } else if kinds.is_empty() {
-            counts.remove(&job.user);
+        if let Some(counts) = self.0.get_mut() {
+            let kind = (workspace_of(&job.name).to_owned(), shape);
+            edit_nested(counts, &job.user, |kinds| decrement(kinds, &kind));
         }
     }
 }

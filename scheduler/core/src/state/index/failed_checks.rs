@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use trainyard_proto::v1::{Node, NodeCondition, NodeConditionSeverity};
 
 use crate::model::levels::{Feature, Level};
+use crate::model::maps::remove_nested;
 
 /// Conditions of severity *error* that leave no doubt.
 const CERTAIN: [&str; 5] = [
@@ -45,12 +46,8 @@ impl FailedChecks {
 
     /// Call before a node changes.
     pub(crate) fn remove(&mut self, node: &Node, level: Level) {
-        if let (Some((since, _)), Some(nodes)) = (entry(node, level), self.0.get_mut(&node.cluster))
-        {
-            nodes.remove(&since);
-            if nodes.is_empty() {
-                self.0.remove(&node.cluster);
-            }
+        if let Some((since, _)) = entry(node, level) {
+            remove_nested(&mut self.0, &node.cluster, &since);
         }
     }
 

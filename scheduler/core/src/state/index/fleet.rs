@@ -9,6 +9,7 @@ use trainyard_proto::v1::Node;
 use crate::model::architecture::Architecture;
 use crate::model::capacity::{self, Holding, Part};
 use crate::model::gang::{Located, Location};
+use crate::model::maps::decrement;
 use crate::model::run_time::Run;
 use crate::state::index::end_times::EndTimes;
 use crate::state::index::topology::{self, Domains};
@@ -146,7 +147,9 @@ impl Fleet {
         };
         if old != Some(size) {
             *self.sizes.entry(size).or_default() += 1;
-            self.forget(old);
+            if let Some(old) = old {
+                decrement(&mut self.sizes, &old);
+            }
         }
     }
 
@@ -154,7 +157,7 @@ impl Fleet {
         if let Ok(place) = self.place(name) {
             self.shift();
             let gone = self.fleet_nodes.remove(place);
-            self.forget(Some(gone.size));
+            decrement(&mut self.sizes, &gone.size);
         }
     }
 
@@ -162,17 +165,5 @@ impl Fleet {
     fn shift(&mut self) {
         self.domains = OnceLock::new();
         self.end_times = OnceLock::new();
-    }
-
-    fn forget(&mut self, size: Option<Part>) {
-        let Some(size) = size else {
-            return;
-        };
-        if let Some(count) = self.sizes.get_mut(&size) {
-            *count -= 1;
-            if *count == 0 {
-                self.sizes.remove(&size);
-            }
-        }
     }
 }

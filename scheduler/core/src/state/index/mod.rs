@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use crate::model::capacity::Holding;
 use crate::model::job::{EndKey, QueueKey, is_selective};
+use crate::model::maps::{edit_nested, remove_nested};
 use crate::state::index::failed_checks::FailedChecks;
 use crate::state::index::fleet::Fleet;
 use crate::state::index::namesakes::Namesakes;
@@ -103,14 +104,9 @@ pub(crate) struct Indexes {
 impl Indexes {
     pub(super) fn add_to_queue(&mut self, cluster: &str, key: QueueKey, job: &SharedJob) {
         self.note_selective(cluster, job);
-        let old = match self.queues.get_mut(cluster) {
-            Some(jobs) => jobs.insert(key, job.clone()),
-            None => self
-                .queues
-                .entry(cluster.to_owned())
-                .or_default()
-                .insert(key, job.clone()),
-        };
+        let old = edit_nested(&mut self.queues, cluster, |jobs| {
+            jobs.insert(key, job.clone())
+        });
         let queue_index = match self.queue_indexes.get_mut(cluster) {
             Some(queue_index) => queue_index,
             None => self.queue_indexes.entry(cluster.to_owned()).or_default(),
@@ -131,15 +127,9 @@ impl Indexes {
 
     /// Takes a job out of what waits for nodes, if it is there.
     pub(crate) fn remove_from_queue(&mut self, cluster: &str, key: &QueueKey) {
-        let Some(queue) = self.queues.get_mut(cluster) else {
+        let Some(job) = remove_nested(&mut self.queues, cluster, key) else {
             return;
         };
-        let Some(job) = queue.remove(key) else {
-            return;
-        };
-        if queue.is_empty() {
-            self.queues.remove(cluster);
-        }
         if let Some(jobs) = self.selective.get_mut(cluster) {
             jobs.remove(key);
             if jobs.is_empty() {
@@ -206,18 +196,5 @@ pub(crate) fn set_name(
             map.insert(key.to_owned(), BTreeSet::from([Arc::clone(name)]));
         }
         None => {}
-    }
-}
-
-pub(crate) fn remove_holding(
-    holdings: &mut BTreeMap<String, BTreeMap<String, Holding>>,
-    node: &str,
-    job: &str,
-) {
-    if let Some(held) = holdings.get_mut(node) {
-        held.remove(job);
-        if held.is_empty() {
-            holdings.remove(node);
-        }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use trainyard_proto::v1::Job;
 
 use crate::model::job::OrderKey;
+use crate::model::maps::remove_nested;
 
 /// Job names in order of creation.
 pub(crate) type Group = BTreeMap<OrderKey, Arc<str>>;
@@ -29,13 +30,8 @@ impl Namesakes {
     }
 
     pub(crate) fn remove(&mut self, job: &Job, order: OrderKey) {
-        if let Some(key) = key(job)
-            && let Some(group) = self.0.get_mut(&key)
-        {
-            group.remove(&order);
-            if group.is_empty() {
-                self.0.remove(&key);
-            }
+        if let Some(key) = key(job) {
+            remove_nested(&mut self.0, &key, &order);
         }
     }
 }

@@ -11,6 +11,7 @@ use foldhash::fast::FixedState;
 
 use crate::model::capacity::Shape;
 use crate::model::job::{DEFAULT_WALL_CLOCK_S, OrderKey, QueueKey, workspace_of};
+use crate::model::maps::{decrement, edit_nested};
 use crate::model::run_time::{limit_class, own_limit};
 use crate::state::index::demand::Demand;
 use crate::state::jobs::shared_job::SharedJob;
@@ -224,15 +225,11 @@ impl QueueIndex {
         let (model, shape, class) = (job.model(), entry.shape, limit_class(entry.limit));
         let lengths = self.shapes.entry(shape).or_default();
         *lengths.0.entry(entry.limit_or_default()).or_default() += 1;
-        let old = self.change(
-            job.queue_key().0,
-            workspace_of(&model.name),
-            &model.user,
-            |streams| {
-                let jobs = streams.entry(shape).or_default().entry(class).or_default();
-                jobs.insert(job.order_key(), entry)
-            },
-        );
+        let (rank, workspace) = (job.queue_key().0, workspace_of(&model.name));
+        let old = self.change(rank, workspace, &model.user, |streams| {
+            let jobs = streams.entry(shape).or_default().entry(class).or_default();
+            jobs.insert(job.order_key(), entry)
+        });
         match old {
             Some(old) => self.forget(&old),
             None => self.length += 1,
@@ -245,16 +242,12 @@ impl QueueIndex {
             return;
         };
         let model = job.model();
-        let old = self.change(
-            job.queue_key().0,
-            workspace_of(&model.name),
-            &model.user,
-            |streams| {
-                change(streams, &shape, |classes| {
-                    change(classes, &class, |jobs| jobs.remove(&job.order_key()))
-                })
-            },
-        );
+        let (rank, workspace) = (job.queue_key().0, workspace_of(&model.name));
+        let old = self.change(rank, workspace, &model.user, |streams| {
+            edit_nested(streams, &shape, |classes| {
+                edit_nested(classes, &class, |jobs| jobs.remove(&job.order_key()))
+            })
+        });
         if let Some(old) = old {
             self.length -= 1;
             self.forget(&old);
@@ -268,8 +261,10 @@ impl QueueIndex {
         user: &str,
         edit: impl FnOnce(&mut Streams) -> R,
     ) -> R {
-        change(&mut self.users, &rank, |workspaces| {
-            change(workspaces, workspace, |users| change(users, user, edit))
+        edit_nested(&mut self.users, &rank, |workspaces| {
+            edit_nested(workspaces, workspace, |users| {
+                edit_nested(users, user, edit)
+            })
         })
     }
 
@@ -286,34 +281,8 @@ fn subtract(shapes: &mut BTreeMap<Shape, TimeLimits>, shape: Shape, limit: i64) 
     let Some(TimeLimits(counts)) = shapes.get_mut(&shape) else {
         return;
     };
-    if let Some(count) = counts.get_mut(&limit) {
-        *count -= 1;
-        if *count == 0 {
-            counts.remove(&limit);
-        }
-    }
+    decrement(counts, &limit);
     if counts.is_empty() {
         shapes.remove(&shape);
     }
-}
-
-/// Edits an inner map, which is created if it is missing and removed if it ends up empty. The key
-/// is copied only for a new map.
-fn change<K, A, B, R>(
-    maps: &mut BTreeMap<K::Owned, BTreeMap<A, B>>,
-    key: &K,
-    edit: impl FnOnce(&mut BTreeMap<A, B>) -> R,
-) -> R
-where
-    K: Ord + ToOwned<Owned: Ord> + ?Sized,
-{
-    let map = match maps.get_mut(key) {
-        Some(map) => map,
-        None => maps.entry(key.to_owned()).or_default(),
-    };
-    let result = edit(map);
-    if map.is_empty() {
-        maps.remove(key);
-    }
-    result
 }

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use prost_types::Timestamp;
-use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job};
+use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::accessors::has_ended;
 
 use crate::model::allocation_periods;
-use crate::model::job::{cluster_of, gpus_held, workspace_of};
+use crate::model::job::{cluster_of, gpus_held, open_attempt, workspace_of};
+use crate::model::maps::edit_nested;
 use crate::model::outcome::AttemptTurn;
 
 /// Attempts that have not ended.
@@ -104,8 +105,7 @@ impl Sum {
 impl Counted {
     /// `None`: nothing of the job runs.
     fn of(job: &Job) -> Option<Self> {
-        let attempt = job.attempts.last();
-        let attempt = attempt.filter(|attempt| attempt.phase() != AttemptPhase::Ended)?;
+        let attempt = open_attempt(job)?;
         let start = i128::from(attempt.start_time.unwrap_or_default().seconds);
         let gpus = gpus_held(job);
         let mut charged_gpus = gpus.max(1);
@@ -220,20 +220,9 @@ impl RunningJobs {
     }
 
     fn count(&mut self, name: &str, job: &Job, before: Option<Counted>, now: Option<Counted>) {
-        let cluster = cluster_of(job);
-        match self.users.get_mut(cluster) {
-            Some(users) => {
-                change(users, &job.user, before, now);
-                if users.is_empty() {
-                    self.users.remove(cluster);
-                }
-            }
-            None => {
-                let mut users = Sums::new();
-                change(&mut users, &job.user, before, now);
-                self.users.insert(cluster.to_owned(), users);
-            }
-        }
+        edit_nested(&mut self.users, cluster_of(job), |users| {
+            change(users, &job.user, before, now);
+        });
         change(&mut self.workspaces, workspace_of(name), before, now);
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use trainyard_proto::v1::JobSize;
 
+use crate::model::maps::remove_nested;
+
 /// Bytes of a finished job's specification that do not count. Retention bounds them, and an
 /// ordinary history must not block its user.
 const FREE_WHEN_FINISHED: u32 = 8 << 10;
@@ -82,17 +84,11 @@ impl UserTotals {
     }
 
     pub(in crate::state) fn subtract(&mut self, user: &str, workspace: &str, amount: Amount) {
-        let Some(all) = self.0.get_mut(user) else {
-            return;
-        };
-        if let Some(total) = all.get_mut(workspace) {
+        if let Some(total) = self.0.get_mut(user).and_then(|all| all.get_mut(workspace)) {
             *total = total.minus(amount);
             if *total == Amount::default() {
-                all.remove(workspace);
+                remove_nested(&mut self.0, user, workspace);
             }
-        }
-        if all.is_empty() {
-            self.0.remove(user);
         }
     }
 }

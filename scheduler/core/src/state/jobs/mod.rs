@@ -67,6 +67,14 @@ pub(crate) struct Scan {
     pub(crate) descending: bool,
 }
 
+impl Scan {
+    /// Only the open jobs, in ascending order.
+    pub(crate) const OPEN: Self = Self {
+        only_open: true,
+        descending: false,
+    };
+}
+
 impl JobTable {
     /// All jobs as they are now, without their order of creation.
     pub(crate) fn capture(&self) -> Self {

@@ -1,0 +1,49 @@
+//! Changes of maps that leave no empty entry behind, so that an index equals one that was rebuilt.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+
+/// Edits an inner map, which is created if it is missing and removed if it ends up empty. The key
+/// is copied only for a new map.
+pub(crate) fn edit_nested<K, A, B, R>(
+    maps: &mut BTreeMap<K::Owned, BTreeMap<A, B>>,
+    key: &K,
+    edit: impl FnOnce(&mut BTreeMap<A, B>) -> R,
+) -> R
+where
+    K: Ord + ToOwned<Owned: Ord> + ?Sized,
+{
+    let map = match maps.get_mut(key) {
+        Some(map) => map,
+        None => maps.entry(key.to_owned()).or_default(),
+    };
+    let result = edit(map);
+    if map.is_empty() {
+        maps.remove(key);
+    }
+    result
+}
+
+/// Removes an entry of an inner map, and that map with its last entry.
+pub(crate) fn remove_nested<K: Ord + ?Sized, I: Ord + ?Sized, V>(
+    maps: &mut BTreeMap<impl Borrow<K> + Ord, BTreeMap<impl Borrow<I> + Ord, V>>,
+    key: &K,
+    inner: &I,
+) -> Option<V> {
+    let map = maps.get_mut(key)?;
+    let removed = map.remove(inner);
+    if map.is_empty() {
+        maps.remove(key);
+    }
+    removed
+}
+
+/// Lowers a count by one, and removes it at zero.
+pub(crate) fn decrement<K: Ord>(counts: &mut BTreeMap<K, u32>, key: &K) {
+    match counts.get_mut(key) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => {
+            counts.remove(key);
+        }
+    }
+}

@@ -6,8 +6,8 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+use trainyard_runtime::client::Client;
 use trainyard_runtime::client::discovery::Overrides;
-use trainyard_runtime::client::{Client, ConfigError};
 
 use crate::api::Api;
 use crate::args::{GlobalArgs, OutputFlag};
@@ -58,15 +58,14 @@ impl Context {
     /// client of them. Fails with the way out when one of them is missing. Connects at the first
     /// call only.
     pub(crate) fn api(&self) -> Result<Api, Error> {
-        let failure = |error: ConfigError| Error::failure(error.to_string());
         let overrides = Overrides {
             config: self.global.config.clone(),
             servers: self.global.servers.clone(),
             tls_dir: self.global.tls_dir.clone(),
         };
-        let found = overrides.discover().map_err(failure)?;
+        let found = overrides.discover().map_err(Error::failure)?;
         let servers = found.config.servers.clone();
-        let client = Client::new(found.config).map_err(failure)?;
+        let client = Client::new(found.config).map_err(Error::failure)?;
         crate::api::clock::follow(&client);
         client.wait_through_outages(|text| note(&format!("trainyard: {text}")));
         if let Some(path) = found.named_by {

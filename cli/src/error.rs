@@ -1,9 +1,12 @@
 //! How a command fails: one clear sentence on stderr that includes the remedy, and an exit status.
 //! It must never print to stdout, or panic when stderr is closed.
 
+use std::fmt::Display;
 use std::io::{self, Write};
+use std::path::Path;
 
 use tonic::Status;
+use trainyard_shared::names::NameError;
 use trainyard_shared::validate::FieldViolation;
 
 use crate::api::errors;
@@ -42,20 +45,12 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    pub(crate) fn failure(message: impl Into<String>) -> Self {
-        Self::Failure(message.into())
+    pub(crate) fn failure(message: impl Display) -> Self {
+        Self::Failure(message.to_string())
     }
 
-    /// Flags that make no valid resource.
-    pub(crate) fn violations(violations: &[FieldViolation]) -> Self {
-        let lines = violations
-            .iter()
-            .map(|violation| format!("{}: {}", violation.field, violation.message));
-        Self::Usage(lines.collect::<Vec<_>>().join("\n"))
-    }
-
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self::Usage(message.into())
+    pub(crate) fn usage(message: impl Display) -> Self {
+        Self::Usage(message.to_string())
     }
 
     /// Whether the reader of stdout has gone, as after `| head`.
@@ -91,6 +86,28 @@ impl Error {
             Self::Output(_) if self.is_closed_pipe() => CLOSED_PIPE,
             Self::Failure(_) | Self::File(_) | Self::Remote(_) | Self::Output(_) => FAILURE,
         }
+    }
+}
+
+/// Turns the error of an operation on a file into a sentence.
+pub(crate) fn cannot<E: Display>(verb: &str, path: &Path) -> impl FnOnce(E) -> Error {
+    move |error| Error::failure(format!("cannot {verb} {}: {error}", path.display()))
+}
+
+/// Fails with a usage error that has a line for each violation, if there is any.
+pub(crate) fn refuse(violations: &[FieldViolation]) -> Result<(), Error> {
+    if violations.is_empty() {
+        return Ok(());
+    }
+    let lines = violations
+        .iter()
+        .map(|violation| format!("{}: {}", violation.field, violation.message));
+    Err(Error::Usage(lines.collect::<Vec<_>>().join("\n")))
+}
+
+impl From<NameError> for Error {
+    fn from(error: NameError) -> Self {
+        Self::usage(error)
     }
 }
 

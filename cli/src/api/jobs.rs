@@ -52,6 +52,19 @@ impl Api {
         })
     }
 
+    /// The first job that matches. A page can be empty without being the last one.
+    pub(crate) async fn first_job(&self, query: &Query) -> Result<Option<Job>, Status> {
+        let mut request = query.request();
+        request.page_size = 1;
+        loop {
+            let page = self.list_jobs(request.clone()).await?;
+            if !page.jobs.is_empty() || page.next_page_token.is_empty() {
+                return Ok(page.jobs.into_iter().next());
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
     /// Like [`query_jobs`](Self::query_jobs), but fails if the parent does not exist.
     pub(crate) async fn query_jobs_checked(&self, query: &Query) -> Result<Listing, Status> {
         let listing = self.query_jobs(query).await?;

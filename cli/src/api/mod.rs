@@ -24,7 +24,7 @@ use trainyard_grpc::summary_service_client::SummaryServiceClient;
 use trainyard_grpc::usage_service_client::UsageServiceClient;
 use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::*;
-use trainyard_runtime::client::{Client, MAX_MESSAGE_BYTES};
+use trainyard_runtime::client::{Client, MAX_MESSAGE_BYTES, new_request_id};
 
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -40,28 +40,14 @@ pub(crate) struct Api {
     client: Client,
 }
 
-macro_rules! unary {
-    ($($client:ident { $($method:ident($request:ty) -> $reply:ty;)* })*) => {
-        $($(
-            pub(crate) fn $method(&self, request: $request) -> Reply<'_, $reply> {
-                Box::pin(self.client.unary(move |channel| {
-                    let request = request.clone();
-                    let mut stub = $client::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-                    async move { stub.$method(request).await }
-                }))
-            }
-        )*)*
-    };
-}
-
-/// Defines update methods, which are not retried if they may have been applied.
-macro_rules! updates {
-    ($($client:ident: $method:ident($request:ty) -> $reply:ty;)*) => {
+/// Defines methods that go through the named method of [`Client`], which decides when to retry.
+macro_rules! methods {
+    (through $send:ident; $($client:ident: $method:ident($request:ident) -> $reply:ty;)*) => {
         $(
             pub(crate) fn $method(&self, request: $request) -> Reply<'_, $reply> {
-                Box::pin(self.client.update(move |channel| {
+                Box::pin(self.client.$send(move |channel| {
                     let request = request.clone();
-                    let mut stub = $client::new(channel);
+                    let mut stub = $client::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
                     async move { stub.$method(request).await }
                 }))
             }
@@ -69,14 +55,15 @@ macro_rules! updates {
     };
 }
 
-/// Defines delete methods, for which NOT_FOUND after a lost response is success.
-macro_rules! deletes {
-    ($($client:ident: $method:ident($request:ty);)*) => {
+/// Like `methods`, for requests that need only the name of a resource.
+macro_rules! methods_by_name {
+    (through $send:ident; $($client:ident: $method:ident($request:ident) -> $reply:ty;)*) => {
         $(
-            pub(crate) fn $method(&self, request: $request) -> Reply<'_, ()> {
-                Box::pin(self.client.delete(move |channel| {
+            pub(crate) fn $method(&self, name: &str) -> Reply<'_, $reply> {
+                let request = $request { name: name.to_owned(), ..$request::default() };
+                Box::pin(self.client.$send(move |channel| {
                     let request = request.clone();
-                    let mut stub = $client::new(channel);
+                    let mut stub = $client::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
                     async move { stub.$method(request).await }
                 }))
             }
@@ -110,116 +97,90 @@ impl Api {
         &self.client
     }
 
-    unary! {
-        WorkspaceServiceClient {
-            create_workspace(CreateWorkspaceRequest) -> Workspace;
-            get_workspace(GetWorkspaceRequest) -> Workspace;
-            list_workspaces(ListWorkspacesRequest) -> ListWorkspacesResponse;
-        }
-        CertificateServiceClient {
-            create_join_token(CreateJoinTokenRequest) -> CreateJoinTokenResponse;
-            list_join_tokens(ListJoinTokensRequest) -> ListJoinTokensResponse;
-            list_certificates(ListCertificatesRequest) -> ListCertificatesResponse;
-            revoke_certificate(RevokeCertificateRequest) -> Certificate;
-            list_authorities(ListAuthoritiesRequest) -> ListAuthoritiesResponse;
-        }
-        ClusterServiceClient {
-            create_cluster(CreateClusterRequest) -> Cluster;
-            get_cluster(GetClusterRequest) -> Cluster;
-            get_cluster_queue(GetClusterQueueRequest) -> ClusterQueue;
-            list_clusters(ListClustersRequest) -> ListClustersResponse;
-        }
-        FileServerServiceClient {
-            create_file_server(CreateFileServerRequest) -> FileServer;
-            get_file_server(GetFileServerRequest) -> FileServer;
-            list_file_servers(ListFileServersRequest) -> ListFileServersResponse;
-        }
-        ExperimentServiceClient {
-            create_experiment(CreateExperimentRequest) -> Experiment;
-            get_experiment(GetExperimentRequest) -> Experiment;
-            list_experiments(ListExperimentsRequest) -> ListExperimentsResponse;
-        }
-        JobServiceClient {
-            create_job(CreateJobRequest) -> Job;
-            create_job_array(CreateJobArrayRequest) -> CreateJobArrayResponse;
-            get_job(GetJobRequest) -> Job;
-            list_jobs(ListJobsRequest) -> ListJobsResponse;
-            terminate_job(TerminateJobRequest) -> Job;
-            explain_job(ExplainJobRequest) -> JobExplanation;
-            list_job_files(ListJobFilesRequest) -> ListJobFilesResponse;
-        }
-        InsideServiceClient {
-            get_job_stacks(GetJobStacksRequest) -> JobStacks;
-        }
-        NodeServiceClient {
-            get_node(GetNodeRequest) -> Node;
-            list_nodes(ListNodesRequest) -> ListNodesResponse;
-            list_node_metrics(ListNodeMetricsRequest) -> ListNodeMetricsResponse;
-            retry_node(RetryNodeRequest) -> Node;
-            mark_node_lost(MarkNodeLostRequest) -> Node;
-            reserve_node(ReserveNodeRequest) -> Node;
-            unreserve_node(UnreserveNodeRequest) -> Node;
-            change_node_hardware(ChangeNodeHardwareRequest) -> Node;
-            reboot_nodes(RebootNodesRequest) -> RebootNodesResponse;
-            cancel_reboots(CancelRebootsRequest) -> CancelRebootsResponse;
-            pause_site(PauseSiteRequest) -> SitePause;
-            resume_site(ResumeSiteRequest) -> ResumeSiteResponse;
-            get_site_pause(GetSitePauseRequest) -> GetSitePauseResponse;
-            get_node_class(GetNodeClassRequest) -> NodeClass;
-            list_node_classes(ListNodeClassesRequest) -> ListNodeClassesResponse;
-            create_node_class(CreateNodeClassRequest) -> NodeClass;
-        }
-        SummaryServiceClient {
-            list_job_summaries(ListJobSummariesRequest) -> ListJobSummariesResponse;
-        }
-        UsageServiceClient {
-            get_quota(GetQuotaRequest) -> Quota;
-            list_usages(ListUsagesRequest) -> ListUsagesResponse;
-            report_usage(ReportUsageRequest) -> ReportUsageResponse;
-            get_job_usage(GetJobUsageRequest) -> JobUsage;
-            get_usage_history(GetUsageHistoryRequest) -> UsageHistory;
-            list_gpu_allocations(ListGpuAllocationsRequest) -> ListGpuAllocationsResponse;
-        }
-        AccessServiceClient {
-            create_user(CreateUserRequest) -> User;
-            get_user(GetUserRequest) -> User;
-            list_users(ListUsersRequest) -> ListUsersResponse;
-            grant_role(GrantRoleRequest) -> User;
-            revoke_role(RevokeRoleRequest) -> User;
-            enforce_roles(EnforceRolesRequest) -> EnforceRolesResponse;
-            create_token(CreateTokenRequest) -> CreateTokenResponse;
-            list_tokens(ListTokensRequest) -> ListTokensResponse;
-            list_audit_records(ListAuditRecordsRequest) -> ListAuditRecordsResponse;
-            who_am_i(WhoAmIRequest) -> WhoAmIResponse;
-        }
-        GroupServiceClient {
-            list_groups(ListGroupsRequest) -> ListGroupsResponse;
-            grant_group_role(GrantGroupRoleRequest) -> Group;
-            revoke_group_role(RevokeGroupRoleRequest) -> Group;
-            create_trusted_host(CreateTrustedHostRequest) -> TrustedHost;
-            list_trusted_hosts(ListTrustedHostsRequest) -> ListTrustedHostsResponse;
-        }
-        SlurmSiteServiceClient {
-            get_slurm_config(GetSlurmConfigRequest) -> SlurmConfig;
-            update_slurm_config(UpdateSlurmConfigRequest) -> SlurmConfig;
-        }
-        LoginServiceClient {
-            create_invitation(CreateInvitationRequest) -> CreateInvitationResponse;
-            delete_invitations(DeleteInvitationsRequest) -> ();
-            link_user(LinkUserRequest) -> User;
-            get_login_options(GetLoginOptionsRequest) -> LoginOptions;
-        }
-        NotificationServiceClient {
-            create_subscription(CreateSubscriptionRequest) -> CreateSubscriptionResponse;
-            list_subscriptions(ListSubscriptionsRequest) -> ListSubscriptionsResponse;
-            test_subscription(TestSubscriptionRequest) -> TestSubscriptionResponse;
-        }
-        MemberServiceClient {
-            list_members(ListMembersRequest) -> ListMembersResponse;
-        }
+    methods! {
+        through unary;
+        WorkspaceServiceClient: create_workspace(CreateWorkspaceRequest) -> Workspace;
+        WorkspaceServiceClient: list_workspaces(ListWorkspacesRequest) -> ListWorkspacesResponse;
+        CertificateServiceClient: create_join_token(CreateJoinTokenRequest) -> CreateJoinTokenResponse;
+        CertificateServiceClient: list_join_tokens(ListJoinTokensRequest) -> ListJoinTokensResponse;
+        CertificateServiceClient: list_certificates(ListCertificatesRequest) -> ListCertificatesResponse;
+        CertificateServiceClient: revoke_certificate(RevokeCertificateRequest) -> Certificate;
+        CertificateServiceClient: list_authorities(ListAuthoritiesRequest) -> ListAuthoritiesResponse;
+        ClusterServiceClient: create_cluster(CreateClusterRequest) -> Cluster;
+        ClusterServiceClient: get_cluster_queue(GetClusterQueueRequest) -> ClusterQueue;
+        ClusterServiceClient: list_clusters(ListClustersRequest) -> ListClustersResponse;
+        FileServerServiceClient: create_file_server(CreateFileServerRequest) -> FileServer;
+        FileServerServiceClient: list_file_servers(ListFileServersRequest) -> ListFileServersResponse;
+        ExperimentServiceClient: create_experiment(CreateExperimentRequest) -> Experiment;
+        ExperimentServiceClient: list_experiments(ListExperimentsRequest) -> ListExperimentsResponse;
+        JobServiceClient: create_job(CreateJobRequest) -> Job;
+        JobServiceClient: create_job_array(CreateJobArrayRequest) -> CreateJobArrayResponse;
+        JobServiceClient: list_jobs(ListJobsRequest) -> ListJobsResponse;
+        JobServiceClient: list_job_files(ListJobFilesRequest) -> ListJobFilesResponse;
+        InsideServiceClient: get_job_stacks(GetJobStacksRequest) -> JobStacks;
+        NodeServiceClient: list_nodes(ListNodesRequest) -> ListNodesResponse;
+        NodeServiceClient: list_node_metrics(ListNodeMetricsRequest) -> ListNodeMetricsResponse;
+        NodeServiceClient: reserve_node(ReserveNodeRequest) -> Node;
+        NodeServiceClient: unreserve_node(UnreserveNodeRequest) -> Node;
+        NodeServiceClient: change_node_hardware(ChangeNodeHardwareRequest) -> Node;
+        NodeServiceClient: reboot_nodes(RebootNodesRequest) -> RebootNodesResponse;
+        NodeServiceClient: cancel_reboots(CancelRebootsRequest) -> CancelRebootsResponse;
+        NodeServiceClient: pause_site(PauseSiteRequest) -> SitePause;
+        NodeServiceClient: resume_site(ResumeSiteRequest) -> ResumeSiteResponse;
+        NodeServiceClient: get_site_pause(GetSitePauseRequest) -> GetSitePauseResponse;
+        NodeServiceClient: list_node_classes(ListNodeClassesRequest) -> ListNodeClassesResponse;
+        NodeServiceClient: create_node_class(CreateNodeClassRequest) -> NodeClass;
+        SummaryServiceClient: list_job_summaries(ListJobSummariesRequest) -> ListJobSummariesResponse;
+        UsageServiceClient: list_usages(ListUsagesRequest) -> ListUsagesResponse;
+        UsageServiceClient: report_usage(ReportUsageRequest) -> ReportUsageResponse;
+        UsageServiceClient: get_usage_history(GetUsageHistoryRequest) -> UsageHistory;
+        UsageServiceClient: list_gpu_allocations(ListGpuAllocationsRequest) -> ListGpuAllocationsResponse;
+        AccessServiceClient: create_user(CreateUserRequest) -> User;
+        AccessServiceClient: list_users(ListUsersRequest) -> ListUsersResponse;
+        AccessServiceClient: grant_role(GrantRoleRequest) -> User;
+        AccessServiceClient: revoke_role(RevokeRoleRequest) -> User;
+        AccessServiceClient: enforce_roles(EnforceRolesRequest) -> EnforceRolesResponse;
+        AccessServiceClient: create_token(CreateTokenRequest) -> CreateTokenResponse;
+        AccessServiceClient: list_tokens(ListTokensRequest) -> ListTokensResponse;
+        AccessServiceClient: list_audit_records(ListAuditRecordsRequest) -> ListAuditRecordsResponse;
+        AccessServiceClient: who_am_i(WhoAmIRequest) -> WhoAmIResponse;
+        GroupServiceClient: list_groups(ListGroupsRequest) -> ListGroupsResponse;
+        GroupServiceClient: grant_group_role(GrantGroupRoleRequest) -> Group;
+        GroupServiceClient: revoke_group_role(RevokeGroupRoleRequest) -> Group;
+        GroupServiceClient: list_trusted_hosts(ListTrustedHostsRequest) -> ListTrustedHostsResponse;
+        SlurmSiteServiceClient: get_slurm_config(GetSlurmConfigRequest) -> SlurmConfig;
+        SlurmSiteServiceClient: update_slurm_config(UpdateSlurmConfigRequest) -> SlurmConfig;
+        LoginServiceClient: create_invitation(CreateInvitationRequest) -> CreateInvitationResponse;
+        LoginServiceClient: delete_invitations(DeleteInvitationsRequest) -> ();
+        LoginServiceClient: link_user(LinkUserRequest) -> User;
+        LoginServiceClient: get_login_options(GetLoginOptionsRequest) -> LoginOptions;
+        NotificationServiceClient: create_subscription(CreateSubscriptionRequest) -> CreateSubscriptionResponse;
+        NotificationServiceClient: list_subscriptions(ListSubscriptionsRequest) -> ListSubscriptionsResponse;
+        MemberServiceClient: list_members(ListMembersRequest) -> ListMembersResponse;
+    }
+    methods_by_name! {
+        through unary;
+        WorkspaceServiceClient: get_workspace(GetWorkspaceRequest) -> Workspace;
+        ClusterServiceClient: get_cluster(GetClusterRequest) -> Cluster;
+        FileServerServiceClient: get_file_server(GetFileServerRequest) -> FileServer;
+        ExperimentServiceClient: get_experiment(GetExperimentRequest) -> Experiment;
+        JobServiceClient: get_job(GetJobRequest) -> Job;
+        JobServiceClient: terminate_job(TerminateJobRequest) -> Job;
+        JobServiceClient: explain_job(ExplainJobRequest) -> JobExplanation;
+        NodeServiceClient: get_node(GetNodeRequest) -> Node;
+        NodeServiceClient: retry_node(RetryNodeRequest) -> Node;
+        NodeServiceClient: mark_node_lost(MarkNodeLostRequest) -> Node;
+        NodeServiceClient: get_node_class(GetNodeClassRequest) -> NodeClass;
+        UsageServiceClient: get_quota(GetQuotaRequest) -> Quota;
+        UsageServiceClient: get_job_usage(GetJobUsageRequest) -> JobUsage;
+        AccessServiceClient: get_user(GetUserRequest) -> User;
+        GroupServiceClient: create_trusted_host(CreateTrustedHostRequest) -> TrustedHost;
+        NotificationServiceClient: test_subscription(TestSubscriptionRequest) -> TestSubscriptionResponse;
     }
 
-    updates! {
+    // Not retried if they may have been applied.
+    methods! {
+        through update;
         WorkspaceServiceClient: update_workspace(UpdateWorkspaceRequest) -> Workspace;
         ClusterServiceClient: update_cluster(UpdateClusterRequest) -> Cluster;
         ClusterServiceClient: share_cluster(ShareClusterRequest) -> Cluster;
@@ -236,18 +197,23 @@ impl Api {
         MemberServiceClient: transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse;
     }
 
-    deletes! {
-        CertificateServiceClient: delete_join_token(DeleteJoinTokenRequest);
-        WorkspaceServiceClient: delete_workspace(DeleteWorkspaceRequest);
-        FileServerServiceClient: delete_file_server(DeleteFileServerRequest);
-        ExperimentServiceClient: delete_experiment(DeleteExperimentRequest);
-        JobServiceClient: delete_job(DeleteJobRequest);
-        NodeServiceClient: delete_node(DeleteNodeRequest);
-        NodeServiceClient: delete_node_class(DeleteNodeClassRequest);
-        AccessServiceClient: delete_token(DeleteTokenRequest);
-        GroupServiceClient: delete_trusted_host(DeleteTrustedHostRequest);
-        NotificationServiceClient: delete_subscription(DeleteSubscriptionRequest);
-        MemberServiceClient: remove_member(RemoveMemberRequest);
+    // NOT_FOUND after a lost response is success.
+    methods! {
+        through delete;
+        FileServerServiceClient: delete_file_server(DeleteFileServerRequest) -> ();
+        MemberServiceClient: remove_member(RemoveMemberRequest) -> ();
+    }
+    methods_by_name! {
+        through delete;
+        CertificateServiceClient: delete_join_token(DeleteJoinTokenRequest) -> ();
+        WorkspaceServiceClient: delete_workspace(DeleteWorkspaceRequest) -> ();
+        ExperimentServiceClient: delete_experiment(DeleteExperimentRequest) -> ();
+        JobServiceClient: delete_job(DeleteJobRequest) -> ();
+        NodeServiceClient: delete_node(DeleteNodeRequest) -> ();
+        NodeServiceClient: delete_node_class(DeleteNodeClassRequest) -> ();
+        AccessServiceClient: delete_token(DeleteTokenRequest) -> ();
+        GroupServiceClient: delete_trusted_host(DeleteTrustedHostRequest) -> ();
+        NotificationServiceClient: delete_subscription(DeleteSubscriptionRequest) -> ();
     }
 
     children! {
@@ -275,12 +241,11 @@ impl Api {
         let parts: Vec<&str> = parent.split('/').collect();
         match parts[..] {
             [_, workspace, _, experiment] if workspace != "-" && experiment != "-" => {
-                let name = parent.to_owned();
-                self.get_experiment(GetExperimentRequest { name }).await?;
+                self.get_experiment(parent).await?;
             }
             [_, workspace, ..] if workspace != "-" => {
                 let name = format!("workspaces/{workspace}");
-                self.get_workspace(GetWorkspaceRequest { name }).await?;
+                self.get_workspace(&name).await?;
             }
             _ => {}
         }
@@ -318,6 +283,93 @@ impl Api {
                 }
             })
             .await
+    }
+
+    /// Creates a workspace with a new request ID.
+    pub(crate) fn add_workspace(&self, id: &str, workspace: Workspace) -> Reply<'_, Workspace> {
+        self.create_workspace(CreateWorkspaceRequest {
+            workspace_id: id.to_owned(),
+            workspace: Some(workspace),
+            request_id: new_request_id(),
+            validate_only: false,
+        })
+    }
+
+    /// Creates a cluster whose other settings are the defaults.
+    pub(crate) fn add_cluster(
+        &self,
+        parent: &str,
+        id: &str,
+        scale: ScaleSettings,
+    ) -> Reply<'_, Cluster> {
+        self.create_cluster(CreateClusterRequest {
+            parent: parent.to_owned(),
+            cluster_id: id.to_owned(),
+            cluster: Some(Cluster {
+                scale_settings: Some(scale),
+                ..Cluster::default()
+            }),
+            request_id: new_request_id(),
+            validate_only: false,
+        })
+    }
+
+    /// Replaces the scale settings of a cluster.
+    pub(crate) fn scale_cluster(&self, name: &str, scale: ScaleSettings) -> Reply<'_, Cluster> {
+        let paths = vec!["scale_settings".to_owned()];
+        self.update_cluster(UpdateClusterRequest {
+            cluster: Some(Cluster {
+                name: name.to_owned(),
+                scale_settings: Some(scale),
+                ..Cluster::default()
+            }),
+            update_mask: Some(prost_types::FieldMask { paths }),
+        })
+    }
+
+    /// All API tokens of a user, or of all users for `users/-`.
+    pub(crate) async fn all_tokens(&self, parent: &str) -> Result<Vec<Token>, Status> {
+        let request = ListTokensRequest {
+            parent: parent.to_owned(),
+            ..ListTokensRequest::default()
+        };
+        self.list(request).await
+    }
+
+    /// Grants a role to a user.
+    pub(crate) fn grant_to_user(&self, name: &str, grant: RoleGrant) -> Reply<'_, User> {
+        self.grant_role(GrantRoleRequest {
+            name: name.to_owned(),
+            role: grant.role,
+            workspace: grant.workspace,
+        })
+    }
+
+    /// Grants a role to a group.
+    pub(crate) fn grant_to_group(&self, name: &str, grant: RoleGrant) -> Reply<'_, Group> {
+        self.grant_group_role(GrantGroupRoleRequest {
+            name: name.to_owned(),
+            role: grant.role,
+            workspace: grant.workspace,
+        })
+    }
+
+    /// Revokes a role from a user.
+    pub(crate) fn revoke_from_user(&self, name: &str, grant: RoleGrant) -> Reply<'_, User> {
+        self.revoke_role(RevokeRoleRequest {
+            name: name.to_owned(),
+            role: grant.role,
+            workspace: grant.workspace,
+        })
+    }
+
+    /// Revokes a role from a group.
+    pub(crate) fn revoke_from_group(&self, name: &str, grant: RoleGrant) -> Reply<'_, Group> {
+        self.revoke_group_role(RevokeGroupRoleRequest {
+            name: name.to_owned(),
+            role: grant.role,
+            workspace: grant.workspace,
+        })
     }
 
     /// All nodes that match a filter.

@@ -85,7 +85,7 @@ pub(crate) fn table() -> Result<Table, Error> {
 }
 
 fn read(path: &Path) -> Result<Table, Error> {
-    discovery::read_defaults(path).map_err(|error| Error::failure(error.to_string()))
+    discovery::read_defaults(path).map_err(Error::failure)
 }
 
 /// The key's value from the environment, or else from the user's file, or else from the host's.

@@ -20,10 +20,6 @@ use crate::output::text::last_segment;
 /// Stands for any workspace or experiment in the parent of a list.
 const ANY: &str = "-";
 
-fn bad_name(error: &NameError) -> Error {
-    Error::usage(error.to_string())
-}
-
 /// `given` is a full name, the ids of one, or the last segment for `make`.
 fn full_or<N>(
     given: &str,
@@ -34,9 +30,7 @@ where
     N: FromStr<Err = NameError>,
 {
     if given.contains('/') {
-        spelled_out(given, collections)
-            .parse()
-            .map_err(|error| bad_name(&error))
+        Ok(spelled_out(given, collections).parse()?)
     } else {
         make()
     }
@@ -50,8 +44,7 @@ pub(crate) fn reference_to_job(given: &str) -> String {
 
 /// Resolves a job's reference to a cluster. A bare name is in the job's workspace.
 pub(crate) fn reference_to_cluster(job: &JobName, given: &str) -> Result<ClusterName, Error> {
-    ClusterName::resolve(&job.workspace(), &spelled_out(given, CLUSTER))
-        .map_err(|error| bad_name(&error))
+    ClusterName::resolve(&job.workspace(), &spelled_out(given, CLUSTER)).map_err(Error::usage)
 }
 
 /// The clusters of a list such as `a,b`, each as [`reference_to_cluster`] reads it.
@@ -63,9 +56,7 @@ pub(crate) fn references_to_clusters(job: &JobName, list: &str) -> Result<Vec<Re
 }
 
 pub(crate) fn workspace_name(name: &str) -> Result<WorkspaceName, Error> {
-    full_or(name, &[], || {
-        WorkspaceName::new(name).map_err(|error| bad_name(&error))
-    })
+    full_or(name, &[], || Ok(WorkspaceName::new(name)?))
 }
 
 /// The workspace that `-w` names, or the default one.
@@ -113,6 +104,18 @@ pub(crate) async fn or_only_workspace(
     Ok(arg.clone())
 }
 
+/// Like [`or_only_workspace`], but sends no request if `name` includes its workspace.
+pub(crate) async fn workspace_for(
+    context: &Context,
+    arg: &WorkspaceArg,
+    name: &str,
+) -> Result<WorkspaceArg, Error> {
+    if name.contains('/') {
+        return Ok(arg.clone());
+    }
+    or_only_workspace(context, arg).await
+}
+
 /// The experiment of a new job if none is selected.
 pub(crate) const DEFAULT_EXPERIMENT: &str = "runs";
 
@@ -129,19 +132,19 @@ pub(crate) fn experiment(arg: &ExperimentArg) -> Result<ExperimentName, Error> {
 
 pub(crate) fn experiment_name(arg: &WorkspaceArg, name: &str) -> Result<ExperimentName, Error> {
     full_or(name, EXPERIMENT, || {
-        ExperimentName::new(&workspace(arg)?, name).map_err(|error| bad_name(&error))
+        Ok(ExperimentName::new(&workspace(arg)?, name)?)
     })
 }
 
 pub(crate) fn cluster_name(arg: &WorkspaceArg, name: &str) -> Result<ClusterName, Error> {
     full_or(name, CLUSTER, || {
-        ClusterName::new(&workspace(arg)?, name).map_err(|error| bad_name(&error))
+        Ok(ClusterName::new(&workspace(arg)?, name)?)
     })
 }
 
 pub(crate) fn file_server_name(arg: &WorkspaceArg, name: &str) -> Result<FileServerName, Error> {
     full_or(name, FILE_SERVER, || {
-        FileServerName::new(&workspace(arg)?, name).map_err(|error| bad_name(&error))
+        Ok(FileServerName::new(&workspace(arg)?, name)?)
     })
 }
 
@@ -151,15 +154,11 @@ pub(crate) fn job_name(arg: &ExperimentArg, name: &str) -> Result<JobName, Error
         Some((job, attempt)) if attempt.parse::<u32>().is_ok() => job,
         _ => name,
     };
-    full_or(name, JOB, || {
-        JobName::new(&experiment(arg)?, name).map_err(|error| bad_name(&error))
-    })
+    full_or(name, JOB, || Ok(JobName::new(&experiment(arg)?, name)?))
 }
 
 pub(crate) fn node_name(name: &str) -> Result<NodeName, Error> {
-    full_or(name, &[], || {
-        NodeName::new(name).map_err(|error| bad_name(&error))
-    })
+    full_or(name, &[], || Ok(NodeName::new(name)?))
 }
 
 /// The parent of a list: the workspace of `-w`, or any.

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use trainyard_proto::v1::{AuditRecord, ListAuditRecordsRequest};
+use trainyard_shared::text::json::to_json;
 
 use crate::args::Format;
 use crate::context::Context;
@@ -39,20 +40,18 @@ pub(crate) async fn run(context: &Context, args: AuditArgs) -> Result<u8, Error>
     });
     while let Some(page) = pages.next().await? {
         for record in &page.records {
-            write(&shape(record, format)?)?;
+            write(&shape(record, format))?;
         }
     }
     Ok(0)
 }
 
-fn shape(record: &AuditRecord, format: Format) -> Result<String, Error> {
-    Ok(match format {
+fn shape(record: &AuditRecord, format: Format) -> String {
+    match format {
         Format::Table => line(record),
         Format::Name => format!("{}\n", record.resource),
-        Format::Json | Format::Yaml => {
-            stream_item(format, &trainyard_shared::text::json::to_json(record))?
-        }
-    })
+        Format::Json | Format::Yaml => stream_item(format, &to_json(record)),
+    }
 }
 
 fn line(record: &AuditRecord) -> String {

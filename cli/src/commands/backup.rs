@@ -3,7 +3,7 @@
 //! synced and then renamed.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ use trainyard_shared::text::time;
 
 use crate::args::Format;
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, cannot};
 use crate::output::console::note;
 use crate::output::text;
 use crate::output::write;
@@ -132,7 +132,7 @@ impl PartialFile {
             .truncate(true)
             .mode(0o600)
             .open(&partial)
-            .map_err(|error| cannot_write(path, &error))?;
+            .map_err(cannot("write", path))?;
         Ok(Self {
             path: path.to_owned(),
             partial,
@@ -142,7 +142,7 @@ impl PartialFile {
 
     fn write(&mut self, data: &[u8]) -> Result<(), Error> {
         let written = self.file.write_all(data);
-        written.map_err(|error| cannot_write(&self.path, &error))
+        written.map_err(cannot("write", &self.path))
     }
 
     fn finish(self) -> Result<(), Error> {
@@ -154,7 +154,7 @@ impl PartialFile {
             .sync_all()
             .and_then(|()| std::fs::rename(&self.partial, &self.path))
             .and_then(|()| File::open(dir)?.sync_all())
-            .map_err(|error| cannot_write(&self.path, &error))
+            .map_err(cannot("write", &self.path))
     }
 }
 
@@ -163,10 +163,6 @@ impl Drop for PartialFile {
         // After the rename there is nothing to remove.
         let _ = std::fs::remove_file(&self.partial);
     }
-}
-
-fn cannot_write(path: &Path, error: &io::Error) -> Error {
-    Error::failure(format!("cannot write {}: {error}", path.display()))
 }
 
 #[cfg(test)]

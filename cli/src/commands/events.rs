@@ -4,6 +4,7 @@
 use clap::Args;
 use tonic::{Code, Status};
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
+use trainyard_shared::text::json::to_json;
 
 use crate::api::Api;
 use crate::api::errors::describe;
@@ -70,7 +71,7 @@ async fn print(
     let mut events = api.client().watch(args.request());
     while let Some(event) = events.message().await.map_err(explain)? {
         if event.r#type() != WatchEventType::Progress {
-            console.out(shape(&event, format)?.as_bytes())?;
+            console.out(shape(&event, format).as_bytes())?;
         }
     }
     Ok(())
@@ -88,14 +89,12 @@ fn explain(status: Status) -> Error {
     }
 }
 
-fn shape(event: &WatchEvent, format: Format) -> Result<String, Error> {
-    Ok(match format {
+fn shape(event: &WatchEvent, format: Format) -> String {
+    match format {
         Format::Table => line(event),
         Format::Name => format!("{}\n", event.name),
-        Format::Json | Format::Yaml => {
-            stream_item(format, &trainyard_shared::text::json::to_json(event))?
-        }
-    })
+        Format::Json | Format::Yaml => stream_item(format, &to_json(event)),
+    }
 }
 
 fn line(event: &WatchEvent) -> String {

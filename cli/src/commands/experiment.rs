@@ -3,15 +3,15 @@
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    CreateExperimentRequest, DeleteExperimentRequest, ExecutionState, Experiment,
-    GetExperimentRequest, Job, TerminateJobsRequest,
+    CreateExperimentRequest, ExecutionState, Experiment, Job, TerminateJobsRequest,
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::job::accessors::{array_name, is_cancelled};
 use trainyard_shared::names::ExperimentName;
+use trainyard_shared::text::json::to_json;
 
 use crate::api::{Api, Query};
-use crate::args::scope::{experiment_name, or_only_workspace, workspace};
+use crate::args::scope::{experiment_name, or_only_workspace, workspace, workspace_for};
 use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
 use crate::commands::job::metrics::Objective;
 use crate::commands::job::outcome::result;
@@ -22,7 +22,6 @@ use crate::error::Error;
 use crate::output::console::{Console, confirm_delete, note, warn};
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, count, ids, last_segment, now, time};
-use crate::output::write;
 use crate::wait::deletion;
 use crate::wait::interruptible;
 
@@ -100,7 +99,7 @@ pub(crate) struct DeleteArgs {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Create(args) => {
-            let name = named(context, &args.workspace, &args.name).await?;
+            let name = args.find(context).await?;
             let request = CreateExperimentRequest {
                 parent: name.parent().to_string(),
                 experiment_id: name.id().to_owned(),
@@ -115,19 +114,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             best: Some(goal),
             array,
         }) => {
-            let parent = named(context, &args.workspace, &args.name)
-                .await?
-                .to_string();
+            let parent = args.find(context).await?.to_string();
             show_best(context, parent, array.as_deref(), &goal).await?;
         }
         Command::Show(ShowArgs { name: args, .. }) => {
-            let name = named(context, &args.workspace, &args.name)
-                .await?
-                .to_string();
-            let experiment = context
-                .api()?
-                .get_experiment(GetExperimentRequest { name })
-                .await?;
+            let name = args.find(context).await?.to_string();
+            let experiment = context.api()?.get_experiment(&name).await?;
             context.output().one(&experiment, details)?;
         }
         Command::List(args) => {
@@ -138,33 +130,22 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 .list(&experiments, |items| table(items, &now()))?;
         }
         Command::Terminate(args) => {
-            let name = named(context, &args.name.workspace, &args.name.name)
-                .await?
-                .to_string();
+            let name = args.name.find(context).await?.to_string();
             let request = TerminateJobsRequest {
                 parent: name,
                 filter: args.filter,
             };
             let answer = context.api()?.terminate_jobs(request).await?;
-            match context.output().format() {
-                Format::Table | Format::Name => {
-                    write(&format!("cancelled {}\n", count(answer.terminated, "job")))?
-                }
-                Format::Json | Format::Yaml => context
-                    .output()
-                    .value(&trainyard_shared::text::json::to_json(&answer))?,
-            }
+            let text = format!("cancelled {}\n", count(answer.terminated, "job"));
+            context.output().text_or_value(&text, &to_json(&answer))?;
         }
         Command::Wait(args) => {
-            let name = named(context, &args.workspace, &args.name)
-                .await?
-                .to_string();
+            let name = args.find(context).await?.to_string();
             let api = context.api()?;
             let tally = interruptible(wait(&api, &name, &mut Console::standard())).await?;
-            match context.output().format() {
-                Format::Table | Format::Name => write(&tally.text())?,
-                Format::Json | Format::Yaml => context.output().value(&tally.json())?,
-            }
+            context
+                .output()
+                .text_or_value(&tally.text(), &tally.json())?;
             return Ok(u8::from(
                 !tally.failed.is_empty() || !tally.cancelled.is_empty(),
             ));
@@ -173,11 +154,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let name = experiment_name(&args.name.workspace, &args.name.name)?;
             let api = context.api()?;
             confirm_delete(args.yes.yes, name.as_str())?;
-            api.delete_experiment(DeleteExperimentRequest {
-                name: name.to_string(),
-                etag: String::new(),
-            })
-            .await?;
+            api.delete_experiment(name.as_str()).await?;
             if args.wait.no_wait {
                 return Ok(0);
             }
@@ -351,15 +328,11 @@ fn details(experiment: &Experiment) -> String {
     details.render()
 }
 
-/// The experiment of that name, in the only workspace if none is selected.
-async fn named(
-    context: &Context,
-    within: &WorkspaceArg,
-    name: &str,
-) -> Result<ExperimentName, Error> {
-    match name.contains('/') {
-        true => experiment_name(within, name),
-        false => experiment_name(&or_only_workspace(context, within).await?, name),
+impl NameArg {
+    /// The experiment of that name, in the only workspace if none is selected.
+    async fn find(&self, context: &Context) -> Result<ExperimentName, Error> {
+        let within = workspace_for(context, &self.workspace, &self.name).await?;
+        experiment_name(&within, &self.name)
     }
 }
 

@@ -294,8 +294,8 @@ fn table(files: &[FileInfo]) -> String {
 async fn rm(context: &Context, args: RmArgs) -> Result<(), Error> {
     let names: Vec<String> = args.files.iter().map(ToString::to_string).collect();
     let question = format!("Delete {}?", names.join(", "));
-    if args.recursive && !confirm(args.yes.yes, &question)? {
-        return Err(Error::failure("nothing was deleted"));
+    if args.recursive {
+        confirm(args.yes.yes, &question, "nothing was deleted")?;
     }
     for file in &args.files {
         let storage = args.place.storage(context, &file.storage).await?;

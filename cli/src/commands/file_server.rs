@@ -8,7 +8,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::file_server::Kind;
 use trainyard_proto::v1::{
     CreateFileServerRequest, DataDisks, DeleteFileServerRequest, ExternalFileServer, FileServer,
-    GetFileServerRequest, ManagedFileServer, ProvisioningState,
+    ManagedFileServer, ProvisioningState,
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::text::size::parse_gigabytes;
@@ -18,10 +18,10 @@ use crate::args::scope::{file_server_name, workspace};
 use crate::args::{WorkspaceArg, YesArg};
 use crate::context::Context;
 use crate::error::Error;
-use crate::input::job_file::Source;
+use crate::input::job_file::OptionalFile;
 use crate::output::console::confirm_delete;
 use crate::output::table::{Details, Table};
-use crate::output::text::{age, bytes, last_segment, now, short, time};
+use crate::output::text::{age, bytes, error_line, last_segment, now, short, time};
 
 /// How long `create` waits for a managed file server.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -115,10 +115,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Create(args) => create(context, args).await?,
         Command::Show(args) => {
             let name = file_server_name(&args.workspace, &args.name)?.to_string();
-            let server = context
-                .api()?
-                .get_file_server(GetFileServerRequest { name })
-                .await?;
+            let server = context.api()?.get_file_server(&name).await?;
             context.output().one(&server, details)?;
         }
         Command::List(args) => {
@@ -146,23 +143,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
 
 async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
     let name = file_server_name(&args.name.workspace, &args.name.name)?;
-    let source = args.file.as_deref().map(Source::read).transpose()?;
-    let parsed = source
-        .as_ref()
-        .map(Source::parse::<FileServer>)
-        .transpose()?;
+    let parsed = OptionalFile::<FileServer>::read(args.file.as_deref())?;
     let dry_run = args.dry_run;
-    let server = match &parsed {
-        Some(parsed) => parsed.message().clone(),
-        None => by_flags(args),
-    };
-    let violations = validate::file_server(&server);
-    if !violations.is_empty() {
-        return Err(match &parsed {
-            Some(parsed) => parsed.refusal(violations),
-            None => Error::violations(&violations),
-        });
-    }
+    let server = parsed.message().unwrap_or_else(|| by_flags(args));
+    parsed.refuse(validate::file_server(&server))?;
     let request = CreateFileServerRequest {
         parent: name.parent().to_string(),
         file_server_id: name.id().to_owned(),
@@ -171,11 +155,7 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
         validate_only: dry_run,
     };
     let created = context.api()?.create_file_server(request).await;
-    let created = match (created, &parsed) {
-        (Ok(created), _) => created,
-        (Err(status), Some(parsed)) => return Err(parsed.explain(status)),
-        (Err(status), None) => return Err(status.into()),
-    };
+    let created = created.map_err(|status| parsed.explain(status))?;
     if dry_run {
         return context.output().done("would create", &created);
     }
@@ -197,9 +177,7 @@ async fn started(context: &Context, mut server: FileServer) -> Result<FileServer
             )));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
-        server = api
-            .get_file_server(GetFileServerRequest { name: name.clone() })
-            .await?;
+        server = api.get_file_server(&name).await?;
     }
     Ok(server)
 }
@@ -303,13 +281,7 @@ fn details(server: &FileServer) -> String {
         .add("Name", &server.name)
         .add("Kind", kind(server))
         .add("State", state(server))
-        .add_all(
-            "Error",
-            server
-                .errors
-                .iter()
-                .map(|error| format!("{}: {}", error.code, error.message)),
-        );
+        .add_all("Error", server.errors.iter().map(error_line));
     match &server.kind {
         Some(Kind::External(external)) => {
             details

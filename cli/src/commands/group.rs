@@ -2,9 +2,7 @@
 //! members; Trainyard stores only their roles.
 
 use clap::{Args, Subcommand};
-use trainyard_proto::v1::{
-    GrantGroupRoleRequest, Group, ListGroupsRequest, RevokeGroupRoleRequest, RoleGrant,
-};
+use trainyard_proto::v1::{Group, ListGroupsRequest, RoleGrant};
 use trainyard_shared::names::GroupName;
 
 use crate::api::Api;
@@ -82,9 +80,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Delete(args) => {
             let name = args.name.name;
             let group = find(&api, &name).await?;
-            if !confirm(args.yes.yes, &format!("Revoke all roles of {name}?"))? {
-                return Err(Error::failure("nothing was changed"));
-            }
+            let question = format!("Revoke all roles of {name}?");
+            confirm(args.yes.yes, &question, "nothing was changed")?;
             change(&api, &name, Vec::new(), group.grants).await?;
             output.deleted(name.as_str())?;
         }
@@ -110,23 +107,11 @@ async fn change(
     revoked: Vec<RoleGrant>,
 ) -> Result<Option<Group>, Error> {
     let mut changed = None;
-    for RoleGrant { role, workspace } in granted {
-        let name = name.to_string();
-        let request = GrantGroupRoleRequest {
-            name,
-            role,
-            workspace,
-        };
-        changed = Some(api.grant_group_role(request).await?);
+    for grant in granted {
+        changed = Some(api.grant_to_group(name.as_str(), grant).await?);
     }
-    for RoleGrant { role, workspace } in revoked {
-        let name = name.to_string();
-        let request = RevokeGroupRoleRequest {
-            name,
-            role,
-            workspace,
-        };
-        changed = Some(api.revoke_group_role(request).await?);
+    for grant in revoked {
+        changed = Some(api.revoke_from_group(name.as_str(), grant).await?);
     }
     Ok(changed)
 }

@@ -5,10 +5,11 @@ use clap::{Args, Subcommand};
 use prost_types::Duration;
 use serde_json::json;
 use trainyard_proto::v1::{
-    CreateJoinTokenRequest, CreateJoinTokenResponse, DeleteJoinTokenRequest, JoinToken,
-    JoinTokenKind, ListJoinTokensRequest,
+    CreateJoinTokenRequest, CreateJoinTokenResponse, JoinToken, JoinTokenKind,
+    ListJoinTokensRequest,
 };
 use trainyard_shared::text::duration;
+use trainyard_shared::text::json::to_json;
 
 use crate::args::Format;
 use crate::context::Context;
@@ -69,8 +70,7 @@ pub(crate) async fn run(
         }
         Command::Delete { name } => {
             let name = format!("joinTokens/{}", last_segment(&name));
-            let request = DeleteJoinTokenRequest { name: name.clone() };
-            api.delete_join_token(request).await?;
+            api.delete_join_token(&name).await?;
             context.output().deleted(&name)?;
         }
     }
@@ -93,7 +93,7 @@ fn print_new(output: Output, new: &CreateJoinTokenResponse) -> Result<(), Error>
             write(&format!("{}\n", line(&token, new)))
         }
         Format::Json | Format::Yaml => output.value(&json!({
-            "joinToken": trainyard_shared::text::json::to_json(&token),
+            "joinToken": to_json(&token),
             "value": new.value,
             "schedulers": new.schedulers,
         })),

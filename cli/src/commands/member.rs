@@ -126,9 +126,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 name: name.clone(),
                 incarnation: meant.map_or(0, |member| member.incarnation),
             };
-            if !confirm(args.yes.yes, &format!("Remove {name}?"))? {
-                return Err(Error::failure(format!("{name} was not removed")));
-            }
+            let question = format!("Remove {name}?");
+            let refusal = format!("{name} was not removed");
+            confirm(args.yes.yes, &question, &refusal)?;
             api.remove_member(request).await?;
             context.output().deleted(&name)?;
         }
@@ -168,11 +168,7 @@ fn table(members: &[Member]) -> String {
             last_segment(&member.name).to_owned(),
             member.address.clone(),
             role,
-            if member.healthy {
-                "yes".to_owned()
-            } else {
-                "no".to_owned()
-            },
+            if member.healthy { "yes" } else { "no" }.to_owned(),
             member.lag_entries.to_string(),
             member.version.clone(),
             match member.disk_bytes {

@@ -4,8 +4,7 @@
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    CreateNodeClassRequest, DeleteNodeClassRequest, GetNodeClassRequest, ListNodeClassesRequest,
-    NodeClass, NodeClassMatch,
+    CreateNodeClassRequest, ListNodeClassesRequest, NodeClass, NodeClassMatch,
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::job::memory::GB;
@@ -15,7 +14,7 @@ use trainyard_shared::validate;
 
 use crate::args::YesArg;
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::output::console::confirm_delete;
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, bytes, last_segment, now, time};
@@ -81,17 +80,13 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         }
         Command::Show(args) => {
             let name = name(&args.name)?.to_string();
-            let request = GetNodeClassRequest { name };
-            let class = context.api()?.get_node_class(request).await?;
+            let class = context.api()?.get_node_class(&name).await?;
             context.output().one(&class, details)?;
         }
         Command::Create(args) => {
             let name = name(&args.name.name)?;
             let class = declared(args);
-            let violations = validate::node_class(&class);
-            if !violations.is_empty() {
-                return Err(Error::violations(&violations));
-            }
+            refuse(&validate::node_class(&class))?;
             let request = CreateNodeClassRequest {
                 node_class_id: name.id().to_owned(),
                 node_class: Some(class),
@@ -104,8 +99,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let name = name(&args.name.name)?.to_string();
             let api = context.api()?;
             confirm_delete(args.yes.yes, &name)?;
-            let request = DeleteNodeClassRequest { name: name.clone() };
-            api.delete_node_class(request).await?;
+            api.delete_node_class(&name).await?;
             context.output().deleted(&name)?;
         }
     }
@@ -118,7 +112,7 @@ fn name(given: &str) -> Result<NodeClassName, Error> {
     } else {
         NodeClassName::new(given)
     };
-    parsed.map_err(|error| Error::usage(error.to_string()))
+    parsed.map_err(Error::usage)
 }
 
 /// Builds a class from the flags. Without criteria, it contains only nodes whose agents name it in
@@ -181,6 +175,7 @@ fn table(classes: &[NodeClass], now: &Timestamp) -> String {
 
 fn details(class: &NodeClass) -> String {
     let criteria = class.r#match.clone().unwrap_or_default();
+    let (cpus, memory) = (criteria.min_cpus, criteria.min_memory_bytes);
     let mut details = Details::default();
     details
         .add("Name", &class.name)
@@ -190,31 +185,11 @@ fn details(class: &NodeClass) -> String {
         .add("In the pool", class.pool_node_count.to_string())
         .add("Hardware", hardware(class))
         .add("GPU model", &criteria.gpu_model)
-        .add(
-            "GPUs",
-            criteria
-                .gpu_count
-                .map_or_else(String::new, |n| n.to_string()),
-        )
-        .add("Minimum CPUs", positive(criteria.min_cpus.into()))
-        .add(
-            "Minimum memory",
-            if criteria.min_memory_bytes == 0 {
-                String::new()
-            } else {
-                bytes(criteria.min_memory_bytes)
-            },
-        )
+        .add_all("GPUs", criteria.gpu_count.map(|count| count.to_string()))
+        .add_all("Minimum CPUs", (cpus > 0).then(|| cpus.to_string()))
+        .add_all("Minimum memory", (memory > 0).then(|| bytes(memory)))
         .add("Created", time(class.creation_time.as_ref()));
     details.render()
-}
-
-fn positive(number: u64) -> String {
-    if number == 0 {
-        String::new()
-    } else {
-        number.to_string()
-    }
 }
 
 /// `GB` is the unit in which nodes are listed. The other spellings keep the meaning that scripts

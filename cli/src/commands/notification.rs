@@ -4,9 +4,8 @@
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use trainyard_proto::v1::{
-    CreateSubscriptionRequest, CreateSubscriptionResponse, DeleteSubscriptionRequest,
-    ListSubscriptionsRequest, NotificationChannel as Channel, NotificationEvent, Subscription,
-    TestSubscriptionRequest,
+    CreateSubscriptionRequest, CreateSubscriptionResponse, ListSubscriptionsRequest,
+    NotificationChannel as Channel, NotificationEvent, Subscription,
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::job::notifications::{event_name, subscriber, subscription_name};
@@ -135,27 +134,19 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Delete { name, yes } => {
             let name = name.resolve(&api).await?;
             confirm_delete(yes.yes, &name)?;
-            api.delete_subscription(DeleteSubscriptionRequest { name: name.clone() })
-                .await?;
+            api.delete_subscription(&name).await?;
             output.deleted(&name)?;
         }
         Command::Test(name) => {
             let name = name.resolve(&api).await?;
-            let request = TestSubscriptionRequest { name: name.clone() };
-            let error = api.test_subscription(request).await?.error;
+            let error = api.test_subscription(&name).await?.error;
             if !error.is_empty() {
                 return Err(Error::failure(format!(
                     "the test message for {name} was not delivered: {error}"
                 )));
             }
-            match output.format() {
-                Format::Table | Format::Name => {
-                    write(&format!("delivered a test message for {name}\n"))?
-                }
-                Format::Json | Format::Yaml => {
-                    output.value(&json!({ "name": name, "delivered": true }))?
-                }
-            }
+            let text = format!("delivered a test message for {name}\n");
+            output.text_or_value(&text, &json!({ "name": name, "delivered": true }))?;
         }
     }
     Ok(0)
@@ -165,8 +156,7 @@ impl UserArg {
     async fn resolve(self, api: &Api) -> Result<UserName, Error> {
         match self.user {
             Some(user) => Ok(user),
-            None => UserName::new(last_segment(&me(api).await?.name))
-                .map_err(|it| Error::failure(it.to_string())),
+            None => UserName::new(last_segment(&me(api).await?.name)).map_err(Error::failure),
         }
     }
 }
@@ -178,7 +168,7 @@ impl NameArgs {
             Some((user, id)) => user.parse().and_then(|user| subscription_name(&user, id)),
             None => subscription_name(&self.user.resolve(api).await?, &self.name),
         };
-        name.map_err(|error| Error::usage(error.to_string()))
+        name.map_err(Error::usage)
     }
 }
 

@@ -4,12 +4,12 @@
 use clap::{Args, Subcommand};
 use prost_types::{Duration, Timestamp};
 use serde_json::json;
-use trainyard_proto::v1::{
-    CreateTokenRequest, CreateTokenResponse, DeleteTokenRequest, ListTokensRequest, Token,
-};
+use trainyard_proto::v1::{CreateTokenRequest, CreateTokenResponse, Token};
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
 use trainyard_shared::text::duration;
+use trainyard_shared::text::json::to_json;
+use trainyard_shared::text::time::from_seconds;
 
 use crate::api::Api;
 use crate::args::{Format, YesArg};
@@ -83,10 +83,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     match command {
         Command::Create(args) => {
             // For older schedulers, which ignore `lifetime`.
-            let end = |after: Duration| Timestamp {
-                seconds: now().seconds.saturating_add(after.seconds),
-                nanos: 0,
-            };
+            let end = |after: Duration| from_seconds(now().seconds.saturating_add(after.seconds));
             let request = CreateTokenRequest {
                 dashboard_session: false,
                 parent: whose(&api, args.user).await?,
@@ -110,11 +107,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 true => "users/-".to_owned(),
                 false => whose(&api, user).await?,
             };
-            let request = ListTokensRequest {
-                parent,
-                ..ListTokensRequest::default()
-            };
-            let tokens = api.list(request).await?;
+            let tokens = api.all_tokens(&parent).await?;
             context
                 .output()
                 .list(&tokens, |tokens| table(tokens, &now()))?;
@@ -124,13 +117,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 true => args.name.parse(),
                 false => format!("{}/tokens/{}", whose(&api, args.user).await?, args.name).parse(),
             };
-            let name: TokenName = name.map_err(|error: trainyard_shared::names::NameError| {
-                Error::usage(error.to_string())
-            })?;
+            let name: TokenName = name.map_err(Error::usage)?;
             let name = name.to_string();
             confirm_delete(args.yes.yes, &name)?;
-            api.delete_token(DeleteTokenRequest { name: name.clone() })
-                .await?;
+            api.delete_token(&name).await?;
             context.output().deleted(&name)?;
         }
     }
@@ -163,7 +153,7 @@ fn print_new(output: Output, new: &CreateTokenResponse) -> Result<(), Error> {
             write(&format!("{}\n", new.value))
         }
         Format::Json | Format::Yaml => output.value(&json!({
-            "token": trainyard_shared::text::json::to_json(&token),
+            "token": to_json(&token),
             "value": new.value,
         })),
     }

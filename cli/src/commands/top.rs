@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use trainyard_proto::v1::{
-    AttemptMetrics, ExecutionState, GetJobRequest, GetJobUsageRequest, GpuMetrics, Job,
-    ListNodeMetricsRequest, NodeMetrics,
+    AttemptMetrics, ExecutionState, GpuMetrics, Job, ListNodeMetricsRequest, NodeMetrics,
 };
 use trainyard_shared::job::accessors::has_ended;
 
@@ -69,7 +68,7 @@ pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Err
         let has_error = nodes.iter().any(|node| !node.error.is_empty());
         let mut holds_nodes = false;
         let reason = if is_one {
-            let job = api.get_job(GetJobRequest { name: job }).await?;
+            let job = api.get_job(&job).await?;
             holds_nodes = !has_ended(&job) && job.execution_state() != ExecutionState::Queued;
             why_no_usage(&job, has_error)
         } else {
@@ -107,8 +106,7 @@ async fn history(context: &Context, name: String) -> Result<(), Error> {
     if name.is_empty() {
         return Err(Error::usage("--history shows one job: pass -n JOB"));
     }
-    let request = GetJobUsageRequest { name };
-    let usage = context.api()?.get_job_usage(request).await?;
+    let usage = context.api()?.get_job_usage(&name).await?;
     context.output().one(&usage, |usage| {
         super::goodput::table(usage).unwrap_or_else(|| {
             note("nothing was measured: the job has not run for more than a few seconds");

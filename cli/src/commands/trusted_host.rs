@@ -2,9 +2,7 @@
 //! their uid.
 
 use clap::{Args, Subcommand};
-use trainyard_proto::v1::{
-    CreateTrustedHostRequest, DeleteTrustedHostRequest, ListTrustedHostsRequest, TrustedHost,
-};
+use trainyard_proto::v1::{ListTrustedHostsRequest, TrustedHost};
 use trainyard_shared::names::TrustedHostName;
 
 use crate::context::Context;
@@ -42,8 +40,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     let output = context.output();
     match command {
         Command::Add(args) => {
-            let name = args.name.to_string();
-            let host = api.create_trusted_host(CreateTrustedHostRequest { name });
+            let host = api.create_trusted_host(args.name.as_str());
             output.done("added", &host.await?)?;
         }
         Command::List => {
@@ -51,9 +48,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             output.list(&hosts, table)?;
         }
         Command::Remove(args) => {
-            let name = args.name.to_string();
-            api.delete_trusted_host(DeleteTrustedHostRequest { name })
-                .await?;
+            api.delete_trusted_host(args.name.as_str()).await?;
             output.deleted(args.name.as_str())?;
         }
     }

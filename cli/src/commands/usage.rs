@@ -2,14 +2,15 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use prost_types::{FieldMask, Timestamp};
-use serde_json::json;
 use trainyard_proto::v1::{
-    GetQuotaRequest, ListUsagesRequest, Quota, ReportUsageRequest, ReportUsageResponse,
-    SchedulingPriority, UpdateQuotaRequest, Usage, UsageGrouping, UsageRow, UserLimits,
+    ListUsagesRequest, Quota, ReportUsageRequest, ReportUsageResponse, SchedulingPriority,
+    UpdateQuotaRequest, Usage, UsageGrouping, UsageRow, UserLimits,
 };
 use trainyard_shared::job::goodput::{Part, PerPart, parts};
 use trainyard_shared::names::QuotaName;
 use trainyard_shared::text::duration;
+use trainyard_shared::text::json::to_json;
+use trainyard_shared::text::time::from_seconds;
 use trainyard_shared::validate;
 
 use super::goodput::{self, number};
@@ -19,11 +20,11 @@ use crate::args::limit::{Limit, limit};
 use crate::args::scope::workspace_name;
 use crate::args::{Format, WorkspaceArg};
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::output::console::note;
 use crate::output::table::{Details, Table};
 use crate::output::text::{count, time};
-use crate::output::write;
+use crate::output::{write, write_lines};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -180,20 +181,10 @@ async fn execute(context: &Context, command: Command) -> Result<u8, Error> {
             }
             match context.output().format() {
                 Format::Table => write(&usages_table(&usages))?,
-                Format::Name => {
-                    write(
-                        &usages
-                            .iter()
-                            .map(|u| format!("{}\n", u.name))
-                            .collect::<String>(),
-                    )?;
-                }
-                Format::Json | Format::Yaml => context.output().value(&json!(
-                    usages
-                        .iter()
-                        .map(trainyard_shared::text::json::to_json)
-                        .collect::<Vec<_>>()
-                ))?,
+                Format::Name => write_lines(usages.iter().map(|usage| &usage.name))?,
+                Format::Json | Format::Yaml => context
+                    .output()
+                    .value(&usages.iter().map(to_json).collect())?,
             }
         }
         Command::Report(args) => report(context, args).await?,
@@ -201,15 +192,12 @@ async fn execute(context: &Context, command: Command) -> Result<u8, Error> {
         Command::Gpus(args) => usage_history::gpus(context, &args).await?,
         Command::Quota(QuotaCommand::Show(args)) => {
             let name = quota_name(&args)?.to_string();
-            let quota = context.api()?.get_quota(GetQuotaRequest { name }).await?;
+            let quota = context.api()?.get_quota(&name).await?;
             context.output().one(&quota, quota_details)?;
         }
         Command::Quota(QuotaCommand::Set(args)) => {
             let (quota, paths) = wanted(&args)?;
-            let violations = validate::quota(&quota);
-            if !violations.is_empty() {
-                return Err(Error::violations(&violations));
-            }
+            refuse(&validate::quota(&quota))?;
             let request = UpdateQuotaRequest {
                 quota: Some(quota),
                 update_mask: Some(FieldMask { paths }),
@@ -226,7 +214,7 @@ fn quota_name(arg: &WorkspaceArg) -> Result<QuotaName, Error> {
         None => Ok(QuotaName::total()),
         Some(name) => format!("{}/quota", workspace_name(name)?)
             .parse()
-            .map_err(|error: trainyard_shared::names::NameError| Error::usage(error.to_string())),
+            .map_err(Error::usage),
     }
 }
 
@@ -307,10 +295,10 @@ async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
         GroupBy::Month => UsageGrouping::Month,
         GroupBy::Day => UsageGrouping::Day,
     };
-    let at = |seconds| Timestamp { seconds, nanos: 0 };
+    let month = args.month.as_ref();
     let request = ReportUsageRequest {
-        start_time: args.from.or(args.month.as_ref().map(|it| at(it.start))),
-        end_time: args.to.or(args.month.as_ref().map(|it| at(it.end))),
+        start_time: args.from.or(month.map(|month| from_seconds(month.start))),
+        end_time: args.to.or(month.map(|month| from_seconds(month.end))),
         group_by: group_by.into(),
         parent: usage_history::parent(&args.workspace)?,
     };
@@ -329,13 +317,8 @@ async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
     }
     match context.output().format() {
         Format::Table => write(&report_table(&report)),
-        Format::Name => {
-            let names = report.rows.iter().map(|row| format!("{}\n", row.name));
-            write(&names.collect::<String>())
-        }
-        Format::Json | Format::Yaml => context
-            .output()
-            .value(&trainyard_shared::text::json::to_json(&report)),
+        Format::Name => write_lines(report.rows.iter().map(|row| &row.name)),
+        Format::Json | Format::Yaml => context.output().value(&to_json(&report)),
     }
 }
 

@@ -10,6 +10,7 @@ use trainyard_proto::v1::{
     UsageHistoryPoint,
 };
 use trainyard_shared::text::json::to_json;
+use trainyard_shared::text::time::from_seconds;
 use trainyard_shared::text::{duration, escape, time as times};
 
 use super::goodput::number;
@@ -20,7 +21,7 @@ use crate::error::Error;
 use crate::output::console::note;
 use crate::output::table::Table;
 use crate::output::text::{age, ids, last_segment, length, now, time};
-use crate::output::write;
+use crate::output::{write, write_lines};
 
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
@@ -53,10 +54,9 @@ pub(super) fn parent(arg: &WorkspaceArg) -> Result<String, Error> {
 
 /// Runs `usage history`.
 pub(super) async fn history(context: &Context, args: HistoryArgs) -> Result<(), Error> {
-    let since = args.since.map(|since| Timestamp {
-        seconds: now().seconds.saturating_sub(since.seconds).max(0),
-        nanos: 0,
-    });
+    let since = args
+        .since
+        .map(|since| from_seconds(now().seconds.saturating_sub(since.seconds).max(0)));
     let request = GetUsageHistoryRequest {
         name: match &args.cluster {
             Some(cluster) => cluster_name(&args.workspace, cluster)?.to_string(),
@@ -69,10 +69,7 @@ pub(super) async fn history(context: &Context, args: HistoryArgs) -> Result<(), 
     match context.output().format() {
         _ if args.csv => write(&csv(&history)),
         Format::Json | Format::Yaml => context.output().value(&to_json(&history)),
-        Format::Name => {
-            let names = history.series.iter().map(|it| format!("{}\n", it.name));
-            write(&names.collect::<String>())
-        }
+        Format::Name => write_lines(history.series.iter().map(|series| &series.name)),
         Format::Table if history.series.iter().all(|it| it.points.is_empty()) => {
             note("nothing was recorded in this period");
             Ok(())

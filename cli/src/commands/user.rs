@@ -7,9 +7,9 @@ use clap::{Args, Subcommand};
 use prost_types::{FieldMask, Timestamp};
 use tonic::metadata::MetadataMap;
 use trainyard_proto::v1::{
-    CreateUserRequest, DeleteUserRequest, EnforceRolesRequest, GetUserRequest, GrantRoleRequest,
-    ListTokensRequest, ListUsersRequest, Membership, ResumeUserRequest, RevokeRoleRequest, Role,
-    RoleGrant, SuspendUserRequest, Token, UpdateUserRequest, User, WhoAmIRequest,
+    CreateUserRequest, DeleteUserRequest, EnforceRolesRequest, ListUsersRequest, Membership,
+    ResumeUserRequest, Role, RoleGrant, SuspendUserRequest, Token, UpdateUserRequest, User,
+    WhoAmIRequest,
 };
 use trainyard_runtime::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS, new_request_id};
 use trainyard_shared::names::{GroupName, UserName, WorkspaceName};
@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::{confirm, confirm_delete, note};
 use crate::output::table::{Details, Table};
-use crate::output::text::{age, last_segment, now, short, time};
+use crate::output::text::{age, id_list, last_segment, now, short, time};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -187,10 +187,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         }
         Command::Show { name } => {
             let user = match name {
-                Some(name) => {
-                    let name = name.to_string();
-                    api.get_user(GetUserRequest { name }).await?
-                }
+                Some(name) => api.get_user(name.as_str()).await?,
                 None => me(&api).await?,
             };
             output.one(&user, details)?;
@@ -206,21 +203,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 true => "Make every user who never had a role an administrator?",
                 false => "Deny all access to users without a role?",
             };
-            if !confirm(args.yes.yes, question)? {
-                return Err(Error::failure("nothing was changed"));
-            }
+            confirm(args.yes.yes, question, "nothing was changed")?;
             let request = EnforceRolesRequest { off: args.off };
             let answer = api.enforce_roles(request).await?;
-            let names: Vec<&str> = answer
-                .administrators
-                .iter()
-                .map(|n| last_segment(n))
-                .collect();
             note(&match args.off {
                 true => "roles are no longer enforced".to_owned(),
                 false => format!(
                     "roles are now enforced; administrators: {}",
-                    names.join(", ")
+                    id_list(&answer.administrators, ", ")
                 ),
             });
         }
@@ -228,9 +218,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let name = args.name.name.to_string();
             name_dependents(&api, &args.name.name).await;
             let question = format!("Suspend {name} and stop their running jobs?");
-            if !confirm(args.yes.yes, &question)? {
-                return Err(Error::failure("nothing was changed"));
-            }
+            confirm(args.yes.yes, &question, "nothing was changed")?;
             let user = api.suspend_user(SuspendUserRequest { name }).await?;
             output.done("suspended", &user)?;
         }
@@ -286,11 +274,7 @@ fn jobs_of_deleted(answer: &MetadataMap) -> Vec<String> {
 
 /// Names the users whose API tokens work only while this user is an administrator.
 async fn name_dependents(api: &Api, user: &UserName) {
-    let request = ListTokensRequest {
-        parent: "users/-".to_owned(),
-        ..ListTokensRequest::default()
-    };
-    let tokens: Vec<Token> = api.list(request).await.unwrap_or_default();
+    let tokens: Vec<Token> = api.all_tokens("users/-").await.unwrap_or_default();
     let depends = |token: &&Token| {
         let mut issuers = token.origin.iter().flat_map(|origin| &origin.issuers);
         issuers.any(|issuer| issuer == user.id())
@@ -330,20 +314,10 @@ async fn update(api: &Api, args: UpdateArgs) -> Result<User, Error> {
         updated = Some(api.update_user(request).await?);
     }
     for grant in args.grants {
-        let request = GrantRoleRequest {
-            name: name.clone(),
-            role: grant.role,
-            workspace: grant.workspace,
-        };
-        updated = Some(api.grant_role(request).await?);
+        updated = Some(api.grant_to_user(&name, grant).await?);
     }
     for grant in args.revoked {
-        let request = RevokeRoleRequest {
-            name: name.clone(),
-            role: grant.role,
-            workspace: grant.workspace,
-        };
-        updated = Some(api.revoke_role(request).await?);
+        updated = Some(api.revoke_from_user(&name, grant).await?);
     }
     updated
         .ok_or_else(|| Error::usage("nothing to change: pass --grant, --revoke or --description"))
@@ -396,16 +370,12 @@ fn details(user: &User) -> String {
         .add("Name", &user.name)
         .add("Roles", roles(user))
         .add("Description", &user.description)
-        .add("Created", time(user.creation_time.as_ref()));
-    if user.suspend_time.is_some() {
-        details.add("Suspended", time(user.suspend_time.as_ref()));
-    }
+        .add("Created", time(user.creation_time.as_ref()))
+        .add("Suspended", time(user.suspend_time.as_ref()));
     if user.unix_uid > 0 {
         details.add("Unix uid", user.unix_uid.to_string());
     }
-    if !user.memberships.is_empty() {
-        details.add("Groups", groups(user).join(", "));
-    }
+    details.add("Groups", groups(user).join(", "));
     if let Some(account) = &user.oidc_identity {
         let text = format!("{} at {}", account.subject, account.issuer);
         details.add("Single sign-on", text);

@@ -43,12 +43,8 @@ pub(super) fn make(files: &[Entry], extra: &[(String, String)]) -> Result<Archiv
         checks.extend(check.map(|check| (file.below.clone(), check)));
     }
     for (path, text) in extra {
-        let mut header = Header::new_gnu();
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mode(0o644);
+        let mut header = new_header(0o644, text.len() as u64);
         header.set_mtime(DIRECTORY_TIME);
-        header.set_size(text.len() as u64);
         builder
             .append_data(&mut header, path, text.as_bytes())
             .map_err(temporary)?;
@@ -56,14 +52,20 @@ pub(super) fn make(files: &[Entry], extra: &[(String, String)]) -> Result<Archiv
     finish(builder, checks).map_err(temporary)
 }
 
-fn append(builder: &mut Builder<BufWriter<File>>, file: &Entry) -> io::Result<Option<FileCheck>> {
+/// The header of an entry that belongs to root.
+fn new_header(mode: u32, size: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_uid(0);
     header.set_gid(0);
-    header.set_mode(file.attributes.mode);
+    header.set_mode(mode);
+    header.set_size(size);
+    header
+}
+
+fn append(builder: &mut Builder<BufWriter<File>>, file: &Entry) -> io::Result<Option<FileCheck>> {
+    let mut header = new_header(file.attributes.mode, file.size);
     // `tar` warns about times up to 0.
     header.set_mtime(file.attributes.modified_seconds.max(1).unsigned_abs());
-    header.set_size(file.size);
     let name = header_name(builder, &file.below)?;
     match &file.kind {
         Kind::Link(target) => {
@@ -106,12 +108,8 @@ fn header_name<'a>(builder: &mut Builder<BufWriter<File>>, path: &'a Path) -> io
         return Ok(path);
     }
     let name = [path.as_os_str().as_encoded_bytes(), b"\0"].concat();
-    let mut header = Header::new_gnu();
+    let mut header = new_header(0o644, name.len() as u64);
     header.set_entry_type(EntryType::GNULongName);
-    header.set_mode(0o644);
-    header.set_uid(0);
-    header.set_gid(0);
-    header.set_size(name.len() as u64);
     builder.append_data(&mut header, "@LongLink", name.as_slice())?;
     Ok(Path::new("long-name"))
 }

@@ -14,7 +14,7 @@ use trainyard_shared::text::file as text_file;
 use trainyard_shared::validate::FieldViolation;
 
 use crate::api::errors;
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::output::console::note;
 
 /// A file as it was read.
@@ -114,6 +114,35 @@ impl Source {
 fn warn(warnings: &[Issue]) {
     for warning in warnings {
         note(&format!("warning: {warning}"));
+    }
+}
+
+/// The file of a resource that flags alone can also describe. Errors point into it.
+pub(crate) struct OptionalFile<M>(pub(crate) Option<ParsedFile<M>>);
+
+impl<M: Message + Name + Default + Clone> OptionalFile<M> {
+    pub(crate) fn read(path: Option<&Path>) -> Result<Self, Error> {
+        let file = path.map(|path| Source::read(path)?.parse());
+        file.transpose().map(Self)
+    }
+
+    pub(crate) fn message(&self) -> Option<M> {
+        self.0.as_ref().map(|file| file.message().clone())
+    }
+
+    /// Fails if there is any violation.
+    pub(crate) fn refuse(&self, violations: Vec<FieldViolation>) -> Result<(), Error> {
+        match &self.0 {
+            Some(file) if !violations.is_empty() => Err(file.refusal(violations)),
+            _ => refuse(&violations),
+        }
+    }
+
+    pub(crate) fn explain(&self, status: Status) -> Error {
+        match &self.0 {
+            Some(file) => file.explain(status),
+            None => status.into(),
+        }
     }
 }
 

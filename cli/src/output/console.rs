@@ -54,12 +54,8 @@ impl Console {
 
     /// Prints a permanent line to stderr.
     pub(crate) fn line(&mut self, text: &str) {
-        let stderr = &mut self.stderr;
-        suspended(self.spinner.as_ref(), || {
-            // A failure of stderr cannot be reported.
-            let _ = writeln!(stderr, "{}", terminal_safe(text));
-            let _ = stderr.flush();
-        });
+        // A failure of stderr cannot be reported.
+        let _ = self.err(format!("{}\n", terminal_safe(text)).as_bytes());
     }
 
     /// Shows what the command is waiting for: in the spinner or, without a terminal, as a line
@@ -95,22 +91,12 @@ impl Console {
 
     /// Bytes for stdout. Fails when they cannot be written, as when the reader has gone.
     pub(crate) fn out(&mut self, data: &[u8]) -> Result<(), Error> {
-        let stdout = &mut self.stdout;
-        suspended(self.spinner.as_ref(), || {
-            stdout.write_all(data)?;
-            stdout.flush()
-        })?;
-        Ok(())
+        write_through(self.spinner.as_ref(), &mut self.stdout, data)
     }
 
     /// Bytes for stderr. Fails when they cannot be written.
     pub(crate) fn err(&mut self, data: &[u8]) -> Result<(), Error> {
-        let stderr = &mut self.stderr;
-        suspended(self.spinner.as_ref(), || {
-            stderr.write_all(data)?;
-            stderr.flush()
-        })?;
-        Ok(())
+        write_through(self.spinner.as_ref(), &mut self.stderr, data)
     }
 }
 
@@ -128,7 +114,12 @@ fn new_spinner() -> ProgressBar {
     spinner
 }
 
-fn suspended<T>(spinner: Option<&ProgressBar>, write: impl FnOnce() -> T) -> T {
+fn write_through(
+    spinner: Option<&ProgressBar>,
+    to: &mut dyn Write,
+    data: &[u8],
+) -> Result<(), Error> {
+    let mut write = || Ok(to.write_all(data).and_then(|()| to.flush())?);
     match spinner {
         Some(spinner) => spinner.suspend(write),
         None => write(),
@@ -149,7 +140,7 @@ pub(crate) fn warn(warnings: &[String]) {
 
 /// Asks before something is deleted. True without asking when `yes` is given or there is no
 /// terminal to ask on.
-pub(crate) fn confirm(yes: bool, question: &str) -> Result<bool, Error> {
+fn is_confirmed(yes: bool, question: &str) -> Result<bool, Error> {
     if yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }
@@ -164,11 +155,16 @@ pub(crate) fn confirm(yes: bool, question: &str) -> Result<bool, Error> {
     ))
 }
 
+/// Asks a question on a terminal, and fails with `refusal` if the user declines.
+pub(crate) fn confirm(yes: bool, question: &str, refusal: &str) -> Result<(), Error> {
+    if !is_confirmed(yes, question)? {
+        return Err(Error::failure(refusal));
+    }
+    Ok(())
+}
+
 /// Asks for confirmation, and fails if the user declines.
 pub(crate) fn confirm_delete(yes: bool, name: &str) -> Result<(), Error> {
-    if confirm(yes, &format!("Delete {name}?"))? {
-        Ok(())
-    } else {
-        Err(Error::failure(format!("{name} was not deleted")))
-    }
+    let refusal = format!("{name} was not deleted");
+    confirm(yes, &format!("Delete {name}?"), &refusal)
 }

@@ -5,6 +5,7 @@ pub(crate) mod console;
 pub(crate) mod table;
 pub(crate) mod text;
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 use prost::Message;
@@ -12,6 +13,8 @@ use trainyard_proto::v1::{
     Certificate, Cluster, Experiment, FileInfo, FileServer, Job, JoinToken, Member, Node,
     NodeClass, NodeMetrics, Quota, Token, User, Workspace,
 };
+use trainyard_shared::text::json::to_json;
+use trainyard_shared::text::yaml;
 
 use crate::args::Format;
 use crate::error::Error;
@@ -93,10 +96,7 @@ impl Output {
                 write_exact(&names.collect::<String>())
             }
             Format::Json | Format::Yaml => self.value(&serde_json::Value::Array(
-                items
-                    .iter()
-                    .map(trainyard_shared::text::json::to_json)
-                    .collect(),
+                items.iter().map(to_json).collect(),
             )),
         }
     }
@@ -110,7 +110,7 @@ impl Output {
         match self.format {
             Format::Table => write(&details(item)),
             Format::Name => write_exact(&format!("{}\n", item.resource_name())),
-            Format::Json | Format::Yaml => self.value(&trainyard_shared::text::json::to_json(item)),
+            Format::Json | Format::Yaml => self.value(&to_json(item)),
         }
     }
 
@@ -129,10 +129,18 @@ impl Output {
         }
     }
 
+    /// Prints `value` if JSON or YAML was requested, and otherwise `text`.
+    pub(crate) fn text_or_value(self, text: &str, value: &serde_json::Value) -> Result<(), Error> {
+        match self.format {
+            Format::Table | Format::Name => write(text),
+            Format::Json | Format::Yaml => self.value(value),
+        }
+    }
+
     /// A value as JSON or YAML.
     pub(crate) fn value(self, value: &serde_json::Value) -> Result<(), Error> {
         let text = if self.format == Format::Yaml {
-            trainyard_shared::text::yaml::to_string(value)
+            yaml::to_string(value)
         } else {
             escaped(&format!("{value:#}\n"))
         };
@@ -141,13 +149,10 @@ impl Output {
 }
 
 /// One value of a stream: a YAML document, or else one line of JSON.
-pub(crate) fn stream_item(format: Format, value: &serde_json::Value) -> Result<String, Error> {
+pub(crate) fn stream_item(format: Format, value: &serde_json::Value) -> String {
     match format {
-        Format::Yaml => Ok(format!(
-            "---\n{}",
-            trainyard_shared::text::yaml::to_string(value)
-        )),
-        Format::Json | Format::Table | Format::Name => Ok(json_line(value)),
+        Format::Yaml => format!("---\n{}", yaml::to_string(value)),
+        Format::Json | Format::Table | Format::Name => json_line(value),
     }
 }
 
@@ -174,6 +179,12 @@ fn escaped(json: &str) -> String {
 /// and other users choose parts of the text.
 pub(crate) fn write(text: &str) -> Result<(), Error> {
     write_unfiltered(&terminal_safe(text))
+}
+
+/// Like [`write`], with a line for each item.
+pub(crate) fn write_lines(items: impl IntoIterator<Item = impl Display>) -> Result<(), Error> {
+    let lines = items.into_iter().map(|item| format!("{item}\n"));
+    write(&lines.collect::<String>())
 }
 
 /// As [`write()`], but a pipe or a file gets the text unchanged. Only for YAML and file names,

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use jiff::tz::TimeZone;
 use prost_types::Timestamp;
-use trainyard_proto::v1::{EstimateBasis, StartEstimate};
+use trainyard_proto::v1::{BatchAiError, EstimateBasis, StartEstimate};
 use trainyard_shared::rpc::redact;
 use trainyard_shared::text::escape::is_unsafe;
 
@@ -39,6 +39,26 @@ pub(crate) fn ids(name: &str) -> String {
         return redact::JOB_TEXT.to_owned();
     }
     trainyard_shared::names::ids(name)
+}
+
+/// The ID of a resource, optionally after the IDs of its parents.
+pub(crate) fn short_name(name: &str, with_parents: bool) -> String {
+    if with_parents {
+        ids(name)
+    } else {
+        last_segment(name).to_owned()
+    }
+}
+
+/// The IDs of resources, as one text.
+pub(crate) fn id_list(names: &[String], separator: &str) -> String {
+    let ids: Vec<&str> = names.iter().map(|name| last_segment(name)).collect();
+    ids.join(separator)
+}
+
+/// The code and message of an error.
+pub(crate) fn error_line(error: &BatchAiError) -> String {
+    format!("{}: {}", error.code, error.message)
 }
 
 /// An enum value as it is written in files: `EXECUTION_STATE_RUNNING` with the prefix

@@ -1,6 +1,5 @@
 //! Shows the progress of a copy: a bar on a terminal, and otherwise one line at the end.
 
-use std::io::IsTerminal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,21 +13,19 @@ use crate::output::text::{bytes, count, terminal_safe};
 pub(crate) struct Progress {
     /// For example `sent`.
     verb: &'static str,
-    bar: Option<ProgressBar>,
+    /// Draws nothing unless stderr is a terminal.
+    bar: ProgressBar,
     moved: Arc<AtomicU64>,
 }
 
 impl Progress {
     /// `verb` describes the bytes in the summary, such as `sent`.
     pub(crate) fn begin(verb: &'static str) -> Self {
-        let bar = std::io::stderr().is_terminal().then(|| {
-            let bar = ProgressBar::new(0);
-            let style = "{wide_msg} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
-            if let Ok(style) = ProgressStyle::with_template(style) {
-                bar.set_style(style);
-            }
-            bar
-        });
+        let bar = ProgressBar::new(0);
+        let style = "{wide_msg} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
+        if let Ok(style) = ProgressStyle::with_template(style) {
+            bar.set_style(style);
+        }
         Self {
             verb,
             bar,
@@ -38,23 +35,17 @@ impl Progress {
 
     /// Sets the total number of bytes.
     pub(crate) fn expect(&self, total: u64) {
-        if let Some(bar) = &self.bar {
-            bar.set_length(total);
-        }
+        self.bar.set_length(total);
     }
 
     /// Shows the name of the current file.
     pub(crate) fn name(&self, name: &str) {
-        if let Some(bar) = &self.bar {
-            bar.set_message(terminal_safe(name).into_owned());
-        }
+        self.bar.set_message(terminal_safe(name).into_owned());
     }
 
     /// Counts bytes that the destination already had.
     pub(crate) fn skip(&self, count: u64) {
-        if let Some(bar) = &self.bar {
-            bar.inc(count);
-        }
+        self.bar.inc(count);
     }
 
     /// Counts transferred bytes.
@@ -77,8 +68,6 @@ impl Progress {
 
     /// Takes the bar away.
     pub(crate) fn stop(&self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
+        self.bar.finish_and_clear();
     }
 }

@@ -4,10 +4,7 @@
 use std::fmt::Display;
 
 use tonic::Status;
-use trainyard_proto::v1::{
-    GetClusterRequest, GetExperimentRequest, GetNodeRequest, GetWorkspaceRequest, WatchEvent,
-    WatchEventType,
-};
+use trainyard_proto::v1::{WatchEvent, WatchEventType};
 use trainyard_shared::names::{ClusterName, ExperimentName, NodeName, WorkspaceName};
 
 use crate::api::Api;
@@ -30,27 +27,25 @@ pub(crate) trait Deletable: Display {
 }
 
 macro_rules! deletable {
-    ($($name:ident: $method:ident($request:ident);)*) => {
+    ($($name:ident: $method:ident;)*) => {
         $(
             impl Deletable for $name {
                 async fn get(&self, api: &Api) -> Result<(), Status> {
-                    let name = self.to_string();
-                    api.$method($request { name }).await.map(drop)
+                    api.$method(self.as_str()).await.map(drop)
                 }
             }
         )*
     };
 }
 deletable! {
-    WorkspaceName: get_workspace(GetWorkspaceRequest);
-    ClusterName: get_cluster(GetClusterRequest);
-    ExperimentName: get_experiment(GetExperimentRequest);
+    WorkspaceName: get_workspace;
+    ClusterName: get_cluster;
+    ExperimentName: get_experiment;
 }
 
 impl Deletable for NodeName {
     async fn get(&self, api: &Api) -> Result<(), Status> {
-        let name = self.to_string();
-        api.get_node(GetNodeRequest { name }).await.map(drop)
+        api.get_node(self.as_str()).await.map(drop)
     }
 
     fn tell(&self, console: &mut Console) {

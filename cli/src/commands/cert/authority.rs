@@ -80,11 +80,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 true => "Lock them out and trust only the new CA?",
                 false => "Trust only the new CA?",
             };
-            if !confirm(yes.yes, question)? {
-                return Err(Error::failure(
-                    "nothing was changed; both CAs are still trusted",
-                ));
-            }
+            let refusal = "nothing was changed; both CAs are still trusted";
+            confirm(yes.yes, question, refusal)?;
             let request = RemoveAuthorityRequest {
                 validate_only: false,
                 force: locks_out,

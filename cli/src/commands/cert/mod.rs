@@ -73,9 +73,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Revoke(args) => {
             let name = args.name;
             let question = format!("Revoke {name} and close its connections?");
-            if !confirm(args.yes.yes, &question)? {
-                return Err(Error::failure(format!("{name} was not changed")));
-            }
+            let refusal = format!("{name} was not changed");
+            confirm(args.yes.yes, &question, &refusal)?;
             let request = RevokeCertificateRequest { name };
             let revoked = api.revoke_certificate(request).await?;
             context.output().done("revoked", &revoked)?;
@@ -96,11 +95,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 let text = "this client uses an API token and has no certificate to renew; to get a new token, run `trainyard token create`";
                 return Err(Error::failure(text));
             };
-            let failure = |error: &dyn std::fmt::Display| Error::failure(error.to_string());
-            let old = Identity::load(dir).map_err(|error| failure(&error))?;
+            let old = Identity::load(dir).map_err(Error::failure)?;
             let new = renewal::renew(&old, servers).await;
-            let new = new.map_err(|error| failure(&error))?;
-            new.save(dir).map_err(|error| failure(&error))?;
+            let new = new.map_err(Error::failure)?;
+            new.save(dir).map_err(Error::failure)?;
             note(&format!(
                 "renewed the certificate of {}; it expires at {}",
                 new.role(),

@@ -15,7 +15,7 @@ use super::name::NameArg;
 use crate::args::scope::cluster_name;
 use crate::context::Context;
 use crate::error::Error;
-use crate::input::job_file::{ParsedFile, Source};
+use crate::input::job_file::{OptionalFile, ParsedFile};
 
 /// The mount options that `az batchai` used.
 const NFS_OPTIONS: &str = "rw";
@@ -95,23 +95,13 @@ pub(crate) enum Priority {
 
 pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<(), Error> {
     let name = cluster_name(&args.name.workspace, &args.name.name)?;
-    let source = args.file.as_deref().map(Source::read).transpose()?;
-    let mut parsed = source.as_ref().map(Source::parse::<Cluster>).transpose()?;
-    if let Some(parsed) = &mut parsed {
+    let mut parsed = OptionalFile::<Cluster>::read(args.file.as_deref())?;
+    if let Some(parsed) = &mut parsed.0 {
         name_flags(parsed, &args);
     }
-    let mut cluster = parsed
-        .as_ref()
-        .map(|parsed| parsed.message().clone())
-        .unwrap_or_default();
+    let mut cluster = parsed.message().unwrap_or_default();
     override_by_flags(&mut cluster, &args)?;
-    let violations = validate::cluster(&cluster);
-    if !violations.is_empty() {
-        return Err(match &parsed {
-            Some(parsed) => parsed.refusal(violations),
-            None => Error::violations(&violations),
-        });
-    }
+    parsed.refuse(validate::cluster(&cluster))?;
     let request = CreateClusterRequest {
         parent: name.parent().to_string(),
         cluster_id: name.id().to_owned(),
@@ -120,11 +110,7 @@ pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<(), Error
         validate_only: args.dry_run,
     };
     let created = context.api()?.create_cluster(request).await;
-    let created = match (created, &parsed) {
-        (Ok(created), _) => created,
-        (Err(status), Some(parsed)) => return Err(parsed.explain(status)),
-        (Err(status), None) => return Err(status.into()),
-    };
+    let created = created.map_err(|status| parsed.explain(status))?;
     let what = if args.dry_run {
         "would create"
     } else {

@@ -3,9 +3,7 @@
 
 use clap::Args;
 use prost_types::Duration;
-use trainyard_proto::v1::{
-    Cluster, GetClusterRequest, GetWorkspaceRequest, IdleExemption, IdleGpuPolicy, ListUsersRequest,
-};
+use trainyard_proto::v1::{Cluster, IdleExemption, IdleGpuPolicy, ListUsersRequest};
 use trainyard_shared::job::idle_gpus::warning_seconds;
 use trainyard_shared::names::{JobName, UserName, WorkspaceName};
 use trainyard_shared::text::duration;
@@ -56,11 +54,7 @@ impl IdleArgs {
         };
         let changes_exemptions = !self.idle_exempt.is_empty() || !self.idle_unexempt.is_empty();
         if changes_exemptions {
-            let name = cluster.name.clone();
-            let current = context
-                .api()?
-                .get_cluster(GetClusterRequest { name })
-                .await?;
+            let current = context.api()?.get_cluster(&cluster.name).await?;
             // The list is replaced as a whole, so a concurrent change must not be overwritten.
             cluster.etag = current.etag;
             let exemptions = current.idle_gpu_policy.unwrap_or_default().exemptions;
@@ -87,8 +81,7 @@ impl IdleArgs {
                 let users = api.list(ListUsersRequest::default()).await;
                 users.is_ok_and(|users| users.iter().all(|it| it.name != *name))
             } else if name.parse::<WorkspaceName>().is_ok() {
-                let request = GetWorkspaceRequest { name: name.clone() };
-                let found = api.get_workspace(request).await;
+                let found = api.get_workspace(name).await;
                 found.is_err_and(|status| is_not_found(&status))
             } else {
                 false

@@ -2,10 +2,7 @@
 //! cluster.
 
 use clap::{Args, ValueEnum};
-use prost_types::FieldMask;
-use trainyard_proto::v1::{
-    Cluster, ManualScaleSettings, NodeDeallocationOption, ScaleSettings, UpdateClusterRequest,
-};
+use trainyard_proto::v1::{ManualScaleSettings, NodeDeallocationOption, ScaleSettings};
 use trainyard_shared::text::duration;
 
 use super::create::auto;
@@ -95,16 +92,7 @@ pub(super) async fn auto_scale(context: &Context, args: &AutoScaleArgs) -> Resul
 
 async fn update(context: &Context, name: &NameArg, settings: ScaleSettings) -> Result<(), Error> {
     let name = cluster_name(&name.workspace, &name.name)?;
-    let request = UpdateClusterRequest {
-        cluster: Some(Cluster {
-            name: name.to_string(),
-            scale_settings: Some(settings),
-            ..Cluster::default()
-        }),
-        update_mask: Some(FieldMask {
-            paths: vec!["scale_settings".to_owned()],
-        }),
-    };
-    let updated = context.api()?.update_cluster(request).await?;
+    let api = context.api()?;
+    let updated = api.scale_cluster(name.as_str(), settings).await?;
     context.output().done("updated", &updated)
 }

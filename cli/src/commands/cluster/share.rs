@@ -2,7 +2,7 @@
 
 use clap::Args;
 use tonic::Code;
-use trainyard_proto::v1::{Cluster, GetClusterRequest, ShareClusterRequest};
+use trainyard_proto::v1::{Cluster, ShareClusterRequest};
 use trainyard_shared::job::default_cluster::preferred;
 use trainyard_shared::names::ClusterName;
 
@@ -12,7 +12,7 @@ use crate::args::scope::{cluster_name, workspace_name};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::note;
-use crate::output::text::{ids, last_segment};
+use crate::output::text::{id_list, ids, last_segment};
 
 #[derive(Debug, Args)]
 pub(crate) struct ShareArgs {
@@ -62,7 +62,7 @@ pub(super) async fn unshare(context: &Context, args: &ShareArgs) -> Result<(), E
     }
     let cluster = api.share_cluster(request).await?;
     if !cluster.unshared_from.is_empty() {
-        let workspaces = names(&cluster.unshared_from);
+        let workspaces = id_list(&cluster.unshared_from, ",");
         note(&format!(
             "running jobs of {workspaces} continue until they finish"
         ));
@@ -70,19 +70,10 @@ pub(super) async fn unshare(context: &Context, args: &ShareArgs) -> Result<(), E
     context.output().done("unshared", &cluster)
 }
 
-/// Workspaces as `--with` takes them.
-pub(super) fn names(workspaces: &[String]) -> String {
-    let ids: Vec<&str> = workspaces.iter().map(|it| last_segment(it)).collect();
-    ids.join(",")
-}
-
 /// The cluster with this name or, if its workspace has none, the cluster with the same short name
 /// that was shared with it first.
 pub(super) async fn find(api: &Api, name: &ClusterName) -> Result<Cluster, Error> {
-    let request = GetClusterRequest {
-        name: name.to_string(),
-    };
-    let missing = match api.get_cluster(request).await {
+    let missing = match api.get_cluster(name.as_str()).await {
         Err(status) if status.code() == Code::NotFound => status,
         found => return Ok(found?),
     };

@@ -4,9 +4,8 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{AllocationState, Cluster, Node, NodeStateCounts, ProvisioningState};
 use trainyard_shared::health::{self, Finding};
 
-use super::share;
 use crate::output::table::{Details, Table, one_line};
-use crate::output::text::{age, ids, last_segment, short, time};
+use crate::output::text::{age, error_line, id_list, last_segment, short, short_name, time};
 
 /// `deleting`, or the allocation state.
 fn state(cluster: &Cluster) -> String {
@@ -62,11 +61,7 @@ pub(super) fn table(clusters: &[Cluster], several_workspaces: bool, now: &Timest
     for cluster in clusters {
         let counts = cluster.node_state_counts.unwrap_or_default();
         let row = [
-            if several_workspaces {
-                ids(&cluster.name)
-            } else {
-                last_segment(&cluster.name).to_owned()
-            },
+            short_name(&cluster.name, several_workspaces),
             class(cluster),
             state(cluster),
             target(cluster),
@@ -78,7 +73,7 @@ pub(super) fn table(clusters: &[Cluster], several_workspaces: bool, now: &Timest
             counts.unusable_node_count.to_string(),
             age(cluster.creation_time.as_ref(), now),
         ];
-        let shared = any_shared.then(|| share::names(&cluster.shared_with));
+        let shared = any_shared.then(|| id_list(&cluster.shared_with, ","));
         table.row(row.into_iter().chain(shared));
     }
     table.render()
@@ -112,7 +107,7 @@ pub(super) fn details(cluster: &Cluster) -> String {
         .add("State", state(cluster))
         .add("Node class", class(cluster))
         .add("Target", target(cluster))
-        .add("Shared with", share::names(&cluster.shared_with))
+        .add("Shared with", id_list(&cluster.shared_with, ","))
         .add("Waiting", &cluster.allocation_reason)
         .add(
             "Nodes",
@@ -126,13 +121,7 @@ pub(super) fn details(cluster: &Cluster) -> String {
                 .map(|node| last_segment(node).to_owned()),
         )
         .add("Created", time(cluster.creation_time.as_ref()))
-        .add_all(
-            "Error",
-            cluster
-                .errors
-                .iter()
-                .map(|error| format!("{}: {}", error.code, error.message)),
-        );
+        .add_all("Error", cluster.errors.iter().map(error_line));
     super::policy::describe(&mut details, cluster);
     super::limits::describe(&mut details, &cluster.job_limits.unwrap_or_default());
     if let Some(policy) = &cluster.idle_gpu_policy {

@@ -13,8 +13,8 @@ use crate::args::scope::{any_experiment, any_workspace, is_any};
 use crate::args::{ExperimentArg, WorkspaceArg};
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::text::{ids, last_segment};
-use crate::output::write;
+use crate::output::text::{ids, last_segment, short_name};
+use crate::output::{Resource, write_lines};
 
 /// The longest wait after the user presses Tab.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -96,9 +96,7 @@ pub(crate) async fn run(
         return Ok(0);
     };
     let names = timeout(TIMEOUT, names(context, kind, &command.words)).await;
-    for name in names.into_iter().flatten().flatten() {
-        write(&format!("{name}\n"))?;
-    }
+    write_lines(names.into_iter().flatten().flatten())?;
     Ok(0)
 }
 
@@ -117,37 +115,24 @@ async fn names(
             .or_else(|| std::env::var("TRAINYARD_EXPERIMENT").ok()),
     };
     let parent = any_workspace(&scope.workspace)?;
-    let shown = |name: &str| match is_any(&parent) {
-        true => ids(name),
-        false => last_segment(name).to_owned(),
-    };
     Ok(match kind {
         ResourceKind::Workspace => {
-            let all = api.list(ListWorkspacesRequest::default()).await?;
-            all.iter().map(|it| shown(&it.name)).collect()
+            shown(&api.list(ListWorkspacesRequest::default()).await?, &parent)
         }
-        ResourceKind::Cluster => {
-            let all = api.all_clusters(&parent).await?;
-            all.iter().map(|it| shown(&it.name)).collect()
-        }
-        ResourceKind::Experiment => {
-            let all = api.all_experiments(&parent).await?;
-            all.iter().map(|it| shown(&it.name)).collect()
-        }
-        ResourceKind::FileServer => {
-            let all = api.all_file_servers(&parent).await?;
-            all.iter().map(|it| shown(&it.name)).collect()
-        }
-        ResourceKind::Node => {
-            let all = api.all_nodes("").await?;
-            all.iter().map(|it| shown(&it.name)).collect()
-        }
+        ResourceKind::Cluster => shown(&api.all_clusters(&parent).await?, &parent),
+        ResourceKind::Experiment => shown(&api.all_experiments(&parent).await?, &parent),
+        ResourceKind::FileServer => shown(&api.all_file_servers(&parent).await?, &parent),
+        ResourceKind::Node => shown(&api.all_nodes("").await?, &parent),
         ResourceKind::NodeClass => {
-            let all = api.list(ListNodeClassesRequest::default()).await?;
-            all.iter().map(|it| shown(&it.name)).collect()
+            shown(&api.list(ListNodeClassesRequest::default()).await?, &parent)
         }
         ResourceKind::Job => jobs(&api, any_experiment(&scope)?).await?,
     })
+}
+
+fn shown(resources: &[impl Resource], parent: &str) -> Vec<String> {
+    let names = resources.iter().map(Resource::resource_name);
+    names.map(|name| short_name(name, is_any(parent))).collect()
 }
 
 /// The names of the newest jobs.

@@ -19,7 +19,7 @@ use trainyard_runtime::tls::write_key;
 use super::layout::{CLIENT, Layout};
 use super::{link, ports};
 use crate::api::Api;
-use crate::error::Error;
+use crate::error::{Error, cannot};
 
 /// Name of the configuration with the port.
 const CONFIG: &str = "scheduler-http.toml";
@@ -79,8 +79,7 @@ impl Http {
     /// Writes the configuration with the HTTP port. `None` if no port should be added.
     pub(super) fn prepare(layout: &Layout, args: &HttpArgs) -> Result<Option<Self>, Error> {
         let original = layout.scheduler_config(1);
-        let text =
-            crate::input::read_text(&original).map_err(|error| wrong("read", &original, error))?;
+        let text = crate::input::read_text(&original).map_err(cannot("read", &original))?;
         // An `[http]` table that the user has added stays in effect.
         let is_configured = text
             .parse::<Table>()
@@ -101,10 +100,9 @@ impl Http {
         for (_, dir) in &args.shares {
             make_share(dir)?;
         }
-        let text =
-            with_port(&text, plain_port, args).map_err(|error| wrong("use", &original, error))?;
+        let text = with_port(&text, plain_port, args).map_err(cannot("use", &original))?;
         let config = original.with_file_name(CONFIG);
-        fs::write(&config, text).map_err(|error| wrong("write", &config, error))?;
+        fs::write(&config, text).map_err(cannot("write", &config))?;
         Ok(Some(Self {
             plain_port,
             tls_port: args.http,
@@ -137,9 +135,7 @@ impl Http {
     /// Creates an API token of the administrator, unless a recent run has, and says how to use it.
     async fn introduce_batch_ai(&self, api: &Api, port: u16) -> Result<String, Error> {
         let file = self.client.join("token");
-        let keep = |path: &Path, text: String| {
-            write_key(path, &text).map_err(|error| Error::failure(error.to_string()))
-        };
+        let keep = |path: &Path, text: String| write_key(path, &text).map_err(Error::failure);
         let written = fs::metadata(&file).and_then(|file| file.modified());
         let is_old = written.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > TOKEN_REUSE));
         let token = match fs::read_to_string(&file) {
@@ -178,10 +174,6 @@ fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn wrong(what: &str, path: &Path, error: impl std::fmt::Display) -> Error {
-    Error::failure(format!("cannot {what} {}: {error}", path.display()))
-}
-
 /// Jobs write there as another user than this one.
 fn make_share(dir: &Path) -> Result<(), Error> {
     if dir.is_dir() {
@@ -189,7 +181,7 @@ fn make_share(dir: &Path) -> Result<(), Error> {
     }
     fs::create_dir_all(dir)
         .and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(0o1777)))
-        .map_err(|error| wrong("create", dir, error))
+        .map_err(cannot("create", dir))
 }
 
 /// Adds the port and the share bindings to the configuration. Every VM size maps to any node.

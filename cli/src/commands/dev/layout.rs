@@ -14,7 +14,7 @@ use std::process::Command;
 use trainyard_shared::text::plural;
 
 use crate::args::dev_site::STORAGE_LINK;
-use crate::error::Error;
+use crate::error::{Error, cannot};
 
 /// Schedulers of a new directory.
 const DEFAULT_SCHEDULERS: u32 = 3;
@@ -51,8 +51,7 @@ impl Layout {
         wanted: LayoutOptions,
         scheduler: &Path,
     ) -> Result<Self, Error> {
-        let data = std::path::absolute(data)
-            .map_err(|error| Error::failure(format!("cannot use {}: {error}", data.display())))?;
+        let data = std::path::absolute(data).map_err(cannot("use", data))?;
         if !data.join("authority/ca.pem").exists() {
             create(&data, wanted, scheduler)?;
         }
@@ -138,9 +137,7 @@ impl Layout {
                 false => std::os::unix::fs::symlink("../../storage", &link),
             }
         };
-        create().map_err(|error| {
-            Error::failure(format!("cannot create {}: {error}", storage.display()))
-        })
+        create().map_err(cannot("create", &storage))
     }
 
     /// Creates a directory with Slurm's commands, as links to this program.
@@ -155,19 +152,13 @@ impl Layout {
     fn make_own_directories(&self) -> Result<(), Error> {
         for name in ["logs", "pids", "nodes"] {
             let path = self.data.join(name);
-            fs::create_dir_all(&path).map_err(|error| {
-                Error::failure(format!("cannot create {}: {error}", path.display()))
-            })?;
+            fs::create_dir_all(&path).map_err(cannot("create", &path))?;
         }
         let nodes = self.data.join("nodes");
         let each = self.nodes.iter().map(|node| nodes.join(node));
         for path in [self.data.clone(), nodes.clone()].into_iter().chain(each) {
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o711)).map_err(|error| {
-                Error::failure(format!(
-                    "cannot set the mode of {}: {error}",
-                    path.display()
-                ))
-            })?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o711))
+                .map_err(cannot("set the mode of", &path))?;
         }
         Ok(())
     }
@@ -212,7 +203,7 @@ fn share_account(data: &Path, node: &str) -> Result<(), Error> {
     let line = |user: &str| format!("shared_account_users = [\"{user}\"]");
     crate::input::read_text(&path)
         .and_then(|text| fs::write(&path, text.replace(&line(CLIENT), &line("*"))))
-        .map_err(|error| Error::failure(format!("cannot change {}: {error}", path.display())))
+        .map_err(cannot("change", &path))
 }
 
 /// Runs a program to its end; its output is shown only if it fails.

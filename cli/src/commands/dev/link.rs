@@ -5,7 +5,7 @@ use std::fs::{File, Permissions};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 
-use trainyard_proto::v1::{CreateTokenRequest, DeleteTokenRequest, ListTokensRequest, Token};
+use trainyard_proto::v1::{CreateTokenRequest, Token};
 use trainyard_runtime::client::new_request_id;
 
 use crate::api::Api;
@@ -19,11 +19,7 @@ const DESCRIPTION: &str = "sign-in link of the dashboard";
 /// `https://HOST:PORT`.
 pub(crate) async fn create(api: &Api, user: &str, base_url: &str) -> Result<String, Error> {
     let parent = format!("users/{user}");
-    let request = ListTokensRequest {
-        parent: parent.clone(),
-        ..ListTokensRequest::default()
-    };
-    let earlier = match api.list(request).await {
+    let earlier = match api.all_tokens(&parent).await {
         // The first token creates its user.
         Err(status) if status.code() == tonic::Code::NotFound => Vec::new(),
         listed => listed?,
@@ -32,8 +28,7 @@ pub(crate) async fn create(api: &Api, user: &str, base_url: &str) -> Result<Stri
         .into_iter()
         .filter(|token| token.description == DESCRIPTION)
     {
-        api.delete_token(DeleteTokenRequest { name: token.name })
-            .await?;
+        api.delete_token(&token.name).await?;
     }
     let request = CreateTokenRequest {
         parent,

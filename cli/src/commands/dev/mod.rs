@@ -22,7 +22,7 @@ use trainyard_proto::v1::{ListMembersRequest, ListMembersResponse, NodeState};
 use trainyard_runtime::client::{Client, ConfigFile, discovery};
 
 use crate::api::Api;
-use crate::error::Error;
+use crate::error::{Error, cannot};
 use crate::output;
 use crate::output::console::note;
 use crate::output::text::{count, last_segment};
@@ -127,7 +127,7 @@ fn lock(layout: &Layout) -> Result<Flock<std::fs::File>, Error> {
         .write(true)
         .truncate(false)
         .open(&path)
-        .map_err(|error| Error::failure(format!("cannot open {}: {error}", path.display())))?;
+        .map_err(cannot("open", &path))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|_| {
         Error::failure(format!(
             "another `trainyard dev` is using {}; stop it, or pass `--data DIR --port BASE` to start a second one",
@@ -169,12 +169,8 @@ fn start(
         if let Some(user) = &command.task_user {
             arguments.extend(["--task-user".into(), user.into()]);
         }
-        daemons.push(Daemon::start(plan(
-            layout,
-            agent_name(node),
-            agent,
-            arguments,
-        ))?);
+        let name = agent_name(node);
+        daemons.push(Daemon::start(plan(layout, name, agent, arguments))?);
     }
     Ok(())
 }
@@ -242,9 +238,7 @@ async fn watch(
     stop: &mut StopSignals,
 ) -> Result<(), Error> {
     let config = ConfigFile::load(&layout.client_config()).and_then(|file| file.client_config());
-    let client = config
-        .and_then(Client::new)
-        .map_err(|error| Error::failure(error.to_string()))?;
+    let client = config.and_then(Client::new).map_err(Error::failure)?;
     let api = Api::new(client);
     let slow = tokio::time::Instant::now() + SLOW_START;
     let (mut is_ready, mut is_slow) = (false, false);
@@ -401,10 +395,9 @@ impl StopSignals {
             SignalKind::hangup(),
         ];
         let signals: Result<Vec<_>, _> = kinds.into_iter().map(signal).collect();
-        match signals {
-            Ok(signals) => Ok(Self { signals }),
-            Err(error) => Err(Error::failure(format!("cannot wait for signals: {error}"))),
-        }
+        let signals =
+            signals.map_err(|error| Error::failure(format!("cannot wait for signals: {error}")))?;
+        Ok(Self { signals })
     }
 
     pub(super) async fn received(&mut self) {

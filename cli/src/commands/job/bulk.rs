@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::{note, warn};
 use crate::output::text::count;
-use crate::output::write;
+use crate::output::write_lines;
 
 /// A terminal shows a line for each changed job up to this number, and otherwise only their count.
 const MAX_LINES: usize = 20;
@@ -106,8 +106,7 @@ pub(super) fn print_names(
         Format::Name => String::new(),
         Format::Table | Format::Json | Format::Yaml => return Ok(()),
     };
-    let lines = result.jobs.iter().map(|name| format!("{prefix}{name}\n"));
-    write(&lines.collect::<String>())
+    write_lines(result.jobs.iter().map(|name| format!("{prefix}{name}")))
 }
 
 fn is_abridged(context: &Context, jobs: usize) -> bool {

@@ -52,12 +52,6 @@ pub(crate) struct ChangeArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct JobsArgs {
-    #[command(flatten)]
-    jobs: SelectionArgs,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     experiment: ExperimentArg,
@@ -127,17 +121,12 @@ pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<u8, E
 /// `job hold`, `job release` and `job requeue`. `verb` is what was done to the jobs.
 pub(super) async fn simple(
     context: &Context,
-    args: &JobsArgs,
+    jobs: &SelectionArgs,
     what: JobAction,
     verb: &str,
 ) -> Result<u8, Error> {
-    bulk::run(
-        context,
-        &args.jobs.target(context).await?,
-        &action(what),
-        verb,
-    )
-    .await
+    let target = jobs.target(context).await?;
+    bulk::run(context, &target, &action(what), verb).await
 }
 
 pub(super) async fn signal(context: &Context, args: &SignalArgs) -> Result<u8, Error> {

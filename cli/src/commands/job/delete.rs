@@ -3,7 +3,7 @@
 
 use clap::Args;
 use tonic::Status;
-use trainyard_proto::v1::{DeleteJobRequest, GetJobRequest, JobAction};
+use trainyard_proto::v1::JobAction;
 use trainyard_shared::names::JobName;
 
 use super::bulk::{self, action};
@@ -69,11 +69,7 @@ pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Erro
 }
 
 async fn delete(api: &Api, name: &JobName, wait: bool, console: &mut Console) -> Result<(), Error> {
-    let request = DeleteJobRequest {
-        name: name.to_string(),
-        etag: String::new(),
-    };
-    api.delete_job(request).await?;
+    api.delete_job(name.as_str()).await?;
     if wait {
         deletion::wait(api, name, console).await?;
     }
@@ -82,8 +78,7 @@ async fn delete(api: &Api, name: &JobName, wait: bool, console: &mut Console) ->
 
 impl Deletable for JobName {
     async fn get(&self, api: &Api) -> Result<(), Status> {
-        let name = self.to_string();
-        api.get_job(GetJobRequest { name }).await.map(drop)
+        api.get_job(self.as_str()).await.map(drop)
     }
 
     fn tell(&self, console: &mut Console) {

@@ -5,13 +5,14 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::start_option::Change;
 use trainyard_proto::v1::{
-    Blocker, EstimateBasis, ExecutionState, ExplainJobRequest, GetJobRequest, JobExplanation,
-    NodeProblem, NotEnoughNodes, OverQuota, SilentNode, StartEstimate,
+    Blocker, EstimateBasis, ExecutionState, JobExplanation, NodeProblem, NotEnoughNodes, OverQuota,
+    SilentNode, StartEstimate,
 };
 use trainyard_shared::health::outage;
 use trainyard_shared::job::accessors::is_final;
 use trainyard_shared::names::host_list;
 use trainyard_shared::text::duration;
+use trainyard_shared::text::json::to_json;
 
 use super::outcome::reasons;
 use super::selection::as_array;
@@ -22,7 +23,8 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::output;
 use crate::output::table::one_line;
-use crate::output::text::{abbreviated_list, age, count, ids, last_segment, now, time};
+use crate::output::text::{abbreviated_list, age, count, id_list, ids, last_segment, now, time};
+use crate::output::write_lines;
 
 /// Explains one job.
 pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> {
@@ -34,21 +36,16 @@ pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> 
             last_segment(&first.name)
         )));
     }
-    let explanation = api
-        .explain_job(ExplainJobRequest { name: name.clone() })
-        .await?;
+    let explanation = api.explain_job(&name).await?;
     match context.output().format() {
         Format::Table if is_final(explanation.execution_state()) => {
-            let job = api.get_job(GetJobRequest { name }).await?;
-            let lines = reasons(&job).into_iter().map(|line| line + "\n");
-            output::write(&lines.collect::<String>())?;
+            let job = api.get_job(&name).await?;
+            write_lines(reasons(&job))?;
         }
         Format::Table => output::write(&text(&explanation, &now()))?,
         Format::Name => output::write(&format!("{}\n", explanation.job))?,
         Format::Json | Format::Yaml => {
-            context
-                .output()
-                .value(&trainyard_shared::text::json::to_json(&explanation))?;
+            context.output().value(&to_json(&explanation))?;
         }
     }
     Ok(0)
@@ -248,11 +245,10 @@ fn blocker_text(blocker: &Blocker) -> String {
             )
         }
         Some(Reason::EndingPreviousAttempt(it)) => {
-            let nodes: Vec<&str> = it.nodes.iter().map(|node| last_segment(node)).collect();
             format!(
                 "attempt {} is still being stopped on {}",
                 it.attempt,
-                nodes.join(", ")
+                id_list(&it.nodes, ", ")
             )
         }
         Some(Reason::WaitingForJobs(it)) => {

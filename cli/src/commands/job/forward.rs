@@ -18,9 +18,10 @@ use trainyard_proto::v1::{
     forward_response,
 };
 use trainyard_runtime::daemon::spawn;
+use trainyard_shared::job::accessors::has_ended;
 
 use super::exec::JobNodeArgs;
-use super::state::{is_finished, shown_state};
+use super::state::shown_state;
 use super::wait::running;
 use crate::api::Api;
 use crate::args::job_name::{NameArg, flags};
@@ -68,7 +69,7 @@ pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Erro
     }
     let mut job = api.client().watch_job(name.to_string());
     let first = job.message().await?;
-    if first.as_ref().is_none_or(is_finished) {
+    if first.as_ref().is_none_or(has_ended) {
         return Err(Error::failure(format!(
             "{name} has finished, so its ports cannot be forwarded"
         )));
@@ -95,7 +96,7 @@ pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Erro
     loop {
         tokio::select! {
             now = job.message() => match now? {
-                Some(job) if !is_finished(&job) => {}
+                Some(job) if !has_ended(&job) => {}
                 Some(job) => {
                     note(&format!("{name} has finished: {}", shown_state(&job)));
                     return Ok(0);

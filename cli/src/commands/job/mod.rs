@@ -61,12 +61,12 @@ pub(crate) enum Command {
     /// running jobs
     Update(Box<change::UpdateArgs>),
     /// Hold queued jobs so that they do not start
-    Hold(change::JobsArgs),
+    Hold(selection::SelectionArgs),
     /// Release held jobs so that they can start
-    Release(change::JobsArgs),
+    Release(selection::SelectionArgs),
     /// Stop running jobs, with their grace period, and queue them again; this does not count as a
     /// retry
-    Requeue(change::JobsArgs),
+    Requeue(selection::SelectionArgs),
     /// Send a signal to the tasks of running jobs, on all their nodes
     Signal(change::SignalArgs),
     /// Wait until jobs finish, and exit with the job's exit code

@@ -1,6 +1,6 @@
 //! Says where a job's results are and how to download them, for `job show` and the end of `run`.
 
-use trainyard_proto::v1::{GetJobRequest, Job, ListJobFilesRequest};
+use trainyard_proto::v1::{Job, ListJobFilesRequest};
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::storage::{OUTPUT, directory, expanded, is_on_node};
@@ -39,11 +39,8 @@ fn download(name: &JobName, id: &str) -> String {
 /// Prints where the results of a job that was followed are. A directory is named only if the job
 /// has written to it.
 pub(crate) async fn announce(api: &Api, name: &JobName) {
-    let request = GetJobRequest {
-        name: name.to_string(),
-    };
     // The job's result was reported already, so an error here changes nothing.
-    let Ok(job) = api.get_job(request).await else {
+    let Ok(job) = api.get_job(name.as_str()).await else {
         return;
     };
     let spec = &expanded(&job);

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use tonic::Status;
-use trainyard_proto::v1::{GetJobRequest, Job};
+use trainyard_proto::v1::Job;
+use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::names::JobName;
 
-use super::state::is_finished;
 use crate::api::errors::is_not_found;
 use crate::api::{Api, Query};
 use crate::args::ExperimentArg;
@@ -19,7 +19,7 @@ use crate::error::Error;
 /// Jobs by name, or those of an experiment that match a filter.
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
-pub(super) struct SelectionArgs {
+pub(crate) struct SelectionArgs {
     #[command(flatten)]
     pub(super) experiment: ExperimentArg,
     /// Names of one or more jobs or arrays
@@ -87,12 +87,7 @@ pub(super) enum Target {
 
 /// The jobs of the array that `name` stands for. Empty if a job has that name, or nothing has.
 pub(super) async fn as_array(api: &Api, name: &JobName) -> Result<Vec<Job>, Status> {
-    match api
-        .get_job(GetJobRequest {
-            name: name.to_string(),
-        })
-        .await
-    {
+    match api.get_job(name.as_str()).await {
         Err(status) if is_not_found(&status) => array_members(api, name).await,
         // Other errors are reported by the next call about this job.
         _ => Ok(Vec::new()),
@@ -125,7 +120,7 @@ pub(crate) async fn unfinished(
         order_by: String::new(),
     };
     let listing = api.query_jobs_checked(&query).await?;
-    let unfinished = listing.jobs.into_iter().filter(|job| !is_finished(job));
+    let unfinished = listing.jobs.into_iter().filter(|job| !has_ended(job));
     Ok(unfinished.map(|job| job.name).collect())
 }
 

@@ -3,7 +3,6 @@
 //! environment variable selects an experiment.
 
 use clap::Args;
-use trainyard_proto::v1::ListJobsRequest;
 
 use super::selection::Target;
 use super::{list, logs, terminate};
@@ -56,23 +55,10 @@ pub(crate) async fn ps(context: &Context, mut args: PsArgs) -> Result<u8, Error>
 pub(crate) async fn logs(context: &Context, mut args: logs::LogsArgs) -> Result<u8, Error> {
     let within = &args.name.experiment;
     args.name.name = if args.name.name.is_empty() {
-        let mut request = ListJobsRequest {
-            page_size: 1,
-            ..own_jobs(context, within, "").await?.request()
-        };
-        let api = context.api()?;
-        loop {
-            let page = api.list_jobs(request.clone()).await?;
-            if let Some(job) = page.jobs.into_iter().next() {
-                break job.name;
-            }
-            if page.next_page_token.is_empty() {
-                return Err(Error::failure(
-                    "you have no jobs; start one with `trainyard run`, or pass the name of another user's job",
-                ));
-            }
-            request.page_token = page.next_page_token;
-        }
+        let query = own_jobs(context, within, "").await?;
+        let latest = context.api()?.first_job(&query).await?;
+        let text = "you have no jobs; start one with `trainyard run`, or pass the name of another user's job";
+        latest.ok_or_else(|| Error::failure(text))?.name
     } else {
         let name = find_anywhere(context, within, &args.name.name).await?;
         name.to_string()
@@ -92,7 +78,7 @@ pub(crate) async fn cancel(context: &Context, args: terminate::TerminateArgs) ->
             Target::Named(all_to_change(context, within, &args.jobs.names, Lookup::Anywhere).await?)
         }
     };
-    terminate::terminate(context, &target, args.no_wait, terminate::CANCEL).await
+    terminate::terminate(context, &target, args.no_wait).await
 }
 
 /// The jobs that match a filter, newest first: the caller's, unless the filter compares the user.

@@ -6,10 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    DependencyCondition, ExecutionState, ExplainJobRequest, GetJobRequest, GetJobUsageRequest, Job,
-    JobCredential, JobExplanation, StreamLogsRequest,
+    DependencyCondition, ExecutionState, Job, JobCredential, JobExplanation, StreamLogsRequest,
 };
-use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::accessors::{clusters, has_ended};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
@@ -21,7 +20,7 @@ use trainyard_shared::text::escape;
 use super::attempt_lines::attempt_lines;
 use super::logs::path;
 use super::outcome::error_text;
-use super::state::{is_finished, shown_state};
+use super::state::shown_state;
 use super::{file, results};
 use crate::api::Api;
 use crate::api::errors::is_not_found;
@@ -32,7 +31,8 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::table::Details;
-use crate::output::text::{abbreviated_list, age, ids, last_segment, now, time};
+use crate::output::text::{abbreviated_list, age, ids, last_segment, now, short_name, time};
+use crate::output::write_lines;
 
 /// See [`super::Command::Show`].
 #[derive(Debug, Args)]
@@ -51,7 +51,7 @@ pub(crate) struct ShowArgs {
 pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error> {
     let found = args.name.find(context).await?;
     let (name, api) = (found.to_string(), context.api()?);
-    let mut job = match api.get_job(GetJobRequest { name: name.clone() }).await {
+    let mut job = match api.get_job(&name).await {
         Err(status) if is_not_found(&status) && !args.env => {
             let members = array_members(&api, &found).await?;
             if members.is_empty() {
@@ -80,7 +80,7 @@ pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error>
     );
     let explained = if context.output().format() == Format::Table && is_explained {
         // The explanation is optional, so its failure does not fail the command.
-        let explained = api.explain_job(ExplainJobRequest { name }).await;
+        let explained = api.explain_job(&name).await;
         explained.unwrap_or_default()
     } else {
         JobExplanation::default()
@@ -94,11 +94,7 @@ pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error>
         .one(&job, |job| details(job, &explained, &files, &now()))?;
     if context.output().format() == Format::Table {
         let warnings = super::whole_nodes::warnings(&api, &job).await;
-        let lines: Vec<String> = warnings
-            .iter()
-            .map(|it| format!("Warning: {it}\n"))
-            .collect();
-        crate::output::write(&lines.concat())?;
+        write_lines(warnings.iter().map(|warning| format!("Warning: {warning}")))?;
     }
     Ok(0)
 }
@@ -108,8 +104,7 @@ async fn add_usage(api: &Api, job: &mut Job) {
     if job.attempts.is_empty() {
         return;
     }
-    let name = job.name.clone();
-    let usage = api.get_job_usage(GetJobUsageRequest { name }).await;
+    let usage = api.get_job_usage(&job.name).await;
     for found in usage.unwrap_or_default().attempts {
         let mut attempts = job.attempts.iter_mut();
         if let Some(attempt) = attempts.find(|it| it.number == found.number) {
@@ -147,11 +142,7 @@ pub(super) fn cluster(job: &Job) -> String {
 fn cluster_text(job: &Job, id: &str) -> String {
     let workspace = job.name.split('/').nth(1);
     // A cluster of another workspace keeps its workspace.
-    if id.split('/').nth(1) == workspace {
-        last_segment(id).to_owned()
-    } else {
-        ids(id)
-    }
+    short_name(id, id.split('/').nth(1) != workspace)
 }
 
 pub(super) fn nodes(job: &Job) -> u32 {
@@ -207,14 +198,6 @@ fn credential(job: &Job) -> &'static str {
         Some(JobCredential::Reader) => "reader",
         Some(JobCredential::None) => "none",
         _ => "",
-    }
-}
-
-fn waits_for(job: &Job) -> String {
-    if job.waiting_for.is_empty() {
-        String::new()
-    } else {
-        abbreviated_list(&job.waiting_for, "job")
     }
 }
 
@@ -289,11 +272,13 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         ExecutionState::Queued => explained.summary.as_str(),
         _ => "",
     };
+    let waits_for = (waits.is_empty() && !job.waiting_for.is_empty())
+        .then(|| abbreviated_list(&job.waiting_for, "job"));
     let info = job.execution_info.clone().unwrap_or_default();
     let since = age(job.execution_state_transition_time.as_ref(), now);
     let mut state = shown_state(job);
     if !since.is_empty() {
-        state = match is_finished(job) {
+        state = match has_ended(job) {
             true => format!("{state} {since} ago"),
             false => format!("{state} for {since}"),
         };
@@ -312,23 +297,13 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add("Comment", escape::line(spec.map_or("", |it| &it.comment)))
         .add("State", state)
         .add("Waiting", waits)
-        .add(
-            "Stalled",
-            stall::of(job).map(stall::describe).unwrap_or_default(),
-        )
+        .add_all("Stalled", stall::of(job).map(stall::describe))
         .add_all(
             "Last progress",
             explained.progress.as_ref().map(stall::describe_progress),
         )
         .add("Running on", &explained.location)
-        .add(
-            "Waiting for",
-            if waits.is_empty() {
-                waits_for(job)
-            } else {
-                String::new()
-            },
-        )
+        .add_all("Waiting for", waits_for)
         .add("Cluster", cluster(job))
         .add("Tool", &job.tool_type)
         .add("Command", escape::line(slurm.map_or("", |it| &it.command)))
@@ -341,17 +316,15 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         )
         .add(
             "Requires",
-            job.spec
-                .as_ref()
-                .map(|spec| {
-                    let mut stated = Requirements::of(spec);
-                    stated
-                        .0
-                        .retain(|it| !matches!(it, Requirement::AllGpus | Requirement::SlurmAgent));
-                    stated
-                })
-                .unwrap_or_default()
-                .to_string(),
+            spec.map(|spec| {
+                let mut stated = Requirements::of(spec);
+                stated
+                    .0
+                    .retain(|it| !matches!(it, Requirement::AllGpus | Requirement::SlurmAgent));
+                stated
+            })
+            .unwrap_or_default()
+            .to_string(),
         )
         .add_all(
             "Memory",

@@ -3,7 +3,7 @@
 
 use clap::Args;
 use trainyard_proto::v1::{
-    Attempt, AttemptPhase, GetJobRequest, GetJobStacksRequest, Job, JobProgress, StreamLogsRequest,
+    Attempt, AttemptPhase, GetJobStacksRequest, Job, JobProgress, StreamLogsRequest,
 };
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::stall::{report, stacks_file};
@@ -32,7 +32,7 @@ pub(crate) struct StacksArgs {
 pub(super) async fn run(context: &Context, args: &StacksArgs) -> Result<u8, Error> {
     let name = args.name.find(context).await?.to_string();
     let api = context.api()?;
-    let job = api.get_job(GetJobRequest { name: name.clone() }).await?;
+    let job = api.get_job(&name).await?;
     let format = context.output().format();
     let Some(attempt) = saved(&job, args.attempt)? else {
         let stacks = api

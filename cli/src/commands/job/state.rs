@@ -5,15 +5,9 @@
 //! none, for example because it was cancelled.
 
 use trainyard_proto::v1::{ExecutionState, Job};
-use trainyard_shared::job::accessors::is_final;
 use trainyard_shared::job::displayed_state::DisplayedState;
 
 use crate::error::FAILURE;
-
-/// Whether a job will not change its state any more.
-pub(crate) fn is_finished(job: &Job) -> bool {
-    is_final(job.execution_state())
-}
 
 /// An execution state in one word.
 pub(crate) fn state(state: ExecutionState) -> String {

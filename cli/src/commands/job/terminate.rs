@@ -5,23 +5,17 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use trainyard_proto::v1::{ChangeJobsResponse, Job, JobAction, SkippedJobs};
-use trainyard_shared::job::accessors::is_cancelled;
+use trainyard_shared::job::accessors::{has_ended, is_cancelled};
 
 use super::bulk::{self, action};
 use super::selection::{SelectionArgs, Target};
-use super::state::{is_finished, state};
+use super::state::state;
 use super::wait::many::{JobEnd, fetch, until_ended};
 use crate::api::Api;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::text::count;
-
-/// What the output calls a job that is stopping, and one that has stopped.
-type Words = [&'static str; 2];
-const TERMINATE: Words = ["cancelling", "cancelled"];
-/// The words of `trainyard cancel`.
-pub(super) const CANCEL: Words = ["cancelling", "cancelled"];
 
 #[derive(Debug, Args)]
 pub(crate) struct TerminateArgs {
@@ -37,7 +31,7 @@ pub(crate) struct TerminateArgs {
 
 pub(super) async fn run(context: &Context, args: &TerminateArgs) -> Result<u8, Error> {
     let target = args.jobs.target(context).await?;
-    terminate(context, &target, args.no_wait, TERMINATE).await
+    terminate(context, &target, args.no_wait).await
 }
 
 /// Cancels the jobs and prints the result.
@@ -45,7 +39,6 @@ pub(super) async fn terminate(
     context: &Context,
     target: &Target,
     no_wait: bool,
-    words: Words,
 ) -> Result<u8, Error> {
     let api = context.api()?;
     let mut result = bulk::apply(&api, target, &action(JobAction::Terminate)).await?;
@@ -56,18 +49,17 @@ pub(super) async fn terminate(
     };
     let jobs: Vec<Job> = jobs.into_iter().filter_map(|(_, job)| job).collect();
     bulk::print_jobs(context, target, &jobs, |job| {
-        format!("{}\n", outcome_line(job, words))
+        format!("{}\n", outcome_line(job))
     })?;
     if result.changed > 1 {
         skip_finished(&mut result, &jobs);
     }
-    let [stopping, stopped] = words;
-    bulk::conclude(&result, if no_wait { stopping } else { stopped })
+    bulk::conclude(&result, if no_wait { "cancelling" } else { "cancelled" })
 }
 
 /// Whether the job finished before it could be cancelled.
 fn finished_by_itself(job: &Job) -> bool {
-    is_finished(job) && !is_cancelled(job)
+    has_ended(job) && !is_cancelled(job)
 }
 
 /// Counts the jobs that finished by themselves as skipped, not as changed.
@@ -81,7 +73,7 @@ fn skip_finished(result: &mut ChangeJobsResponse, jobs: &[Job]) {
     result.changed = result.changed.saturating_sub(finished.len() as u64);
     result.skipped.push(SkippedJobs {
         count: finished.len() as u64,
-        reason: outcome_line(first, TERMINATE),
+        reason: outcome_line(first),
         refused: false,
     });
 }
@@ -117,14 +109,14 @@ pub(super) async fn wait_for_ends(
 }
 
 /// The message for a job that was to be cancelled, which may have finished first.
-fn outcome_line(job: &Job, [stopping, stopped]: Words) -> String {
+fn outcome_line(job: &Job) -> String {
     if finished_by_itself(job) {
         let state = state(job.execution_state());
         format!("{} had already finished: {state}", job.name)
-    } else if is_finished(job) {
-        format!("{stopped} {}", job.name)
+    } else if has_ended(job) {
+        format!("cancelled {}", job.name)
     } else {
-        format!("{stopping} {}", job.name)
+        format!("cancelling {}", job.name)
     }
 }
 
@@ -142,10 +134,7 @@ mod tests {
             execution_state: ExecutionState::Succeeded.into(),
             ..Job::default()
         };
-        assert_eq!(
-            outcome_line(&job, TERMINATE),
-            "j had already finished: succeeded"
-        );
+        assert_eq!(outcome_line(&job), "j had already finished: succeeded");
         job.set_execution_state(ExecutionState::Failed);
         let error = BatchAiError {
             code: "JobTerminated".into(),
@@ -155,9 +144,9 @@ mod tests {
             errors: vec![error],
             ..ExecutionInfo::default()
         });
-        assert_eq!(outcome_line(&job, TERMINATE), "cancelled j");
+        assert_eq!(outcome_line(&job), "cancelled j");
         job.set_execution_state(ExecutionState::Terminating);
-        assert_eq!(outcome_line(&job, TERMINATE), "cancelling j");
+        assert_eq!(outcome_line(&job), "cancelling j");
     }
 
     #[test]
@@ -201,7 +190,7 @@ mod tests {
         scheduler.delete("a");
         let jobs = wait.await.unwrap().unwrap();
         assert_eq!(jobs[0], (name_of("a"), None));
-        assert!(jobs[1].1.as_ref().is_some_and(is_finished));
+        assert!(jobs[1].1.as_ref().is_some_and(has_ended));
     }
 
     #[tokio::test]

@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::input::job_file::{ParsedFile, Source};
 use crate::output::text::count;
-use crate::output::write;
+use crate::output::{write, write_lines};
 
 #[derive(Debug, Args)]
 #[command(
@@ -60,10 +60,7 @@ pub(super) fn run(context: &Context, args: &ValidateArgs) -> Result<u8, Error> {
     let output = context.output();
     match output.format() {
         Format::Table => write(&verdicts.iter().map(line).collect::<String>())?,
-        Format::Name => {
-            let names = verdicts.iter().map(|verdict| format!("{}\n", verdict.file));
-            write(&names.collect::<String>())?;
-        }
+        Format::Name => write_lines(verdicts.iter().map(|verdict| &verdict.file))?,
         Format::Json | Format::Yaml => {
             output.value(&Value::Array(verdicts.iter().map(to_json).collect()))?;
         }

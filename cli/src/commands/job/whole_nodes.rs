@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use trainyard_proto::v1::{AttemptNode, GetClusterRequest, Job};
+use trainyard_proto::v1::{AttemptNode, Job};
 use trainyard_shared::job::gpu_sharing::card_of;
 use trainyard_shared::names::last_segment;
 
@@ -16,8 +16,7 @@ pub(super) async fn warnings(api: &Api, job: &Job) -> Vec<String> {
     let Some(cluster) = cluster.filter(|_| nodes.iter().any(|it| it.whole_node)) else {
         return Vec::new();
     };
-    let name = cluster.id.clone();
-    let cluster = api.get_cluster(GetClusterRequest { name }).await;
+    let cluster = api.get_cluster(&cluster.id).await;
     let cluster = cluster.unwrap_or_default();
     let class = match cluster.vm_size.as_str() {
         "" => &cluster.node_class,

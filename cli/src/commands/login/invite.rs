@@ -9,6 +9,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::names::UserName;
 use trainyard_shared::text::duration;
+use trainyard_shared::text::json::to_json;
 
 use crate::api::Api;
 use crate::args::Format;
@@ -90,7 +91,7 @@ pub(crate) async fn invite(api: &Api, output: Output, args: InviteArgs) -> Resul
     );
     if matches!(output.format(), Format::Json | Format::Yaml) {
         return output.value(&json!({
-            "user": trainyard_shared::text::json::to_json(&user),
+            "user": to_json(&user),
             "command": line,
             "value": new.value,
             "schedulers": new.schedulers,

@@ -7,13 +7,12 @@ mod single_sign_on;
 use clap::Args;
 use serde_json::json;
 use tonic::{Code, Status};
-use trainyard_proto::v1::{
-    CreateTokenRequest, DeleteTokenRequest, ListTokensRequest, LoginRequest, LoginResponse, Token,
-};
+use trainyard_proto::v1::{CreateTokenRequest, LoginRequest, LoginResponse, Token};
 use trainyard_runtime::client::login::{Anonymous, Trust};
 use trainyard_runtime::client::{ApiToken, check_address, new_request_id};
-use trainyard_runtime::tls::{Invitation, NoInvitation};
+use trainyard_runtime::tls::Invitation;
 use trainyard_shared::text::hex;
+use trainyard_shared::text::json::to_json;
 
 use crate::api::Api;
 use crate::args::Format;
@@ -55,7 +54,7 @@ pub(crate) struct LoginArgs {
 pub(super) async fn login(context: &Context, args: LoginArgs) -> Result<u8, Error> {
     let invitation = args.invitation.as_deref().map(str::parse::<Invitation>);
     let invitation = invitation.transpose();
-    let invitation = invitation.map_err(|error: NoInvitation| Error::usage(error.to_string()))?;
+    let invitation = invitation.map_err(Error::usage)?;
     let fingerprint = match &invitation {
         Some(invitation) => Some(invitation.authority().to_vec()),
         None => (args.fingerprint.as_deref().map(parse_fingerprint)).transpose()?,
@@ -110,7 +109,7 @@ pub(super) async fn login(context: &Context, args: LoginArgs) -> Result<u8, Erro
         Format::Name => write(&format!("users/{user}\n")),
         Format::Json | Format::Yaml => context.output().value(&json!({
             "user": user,
-            "token": trainyard_shared::text::json::to_json(&token),
+            "token": to_json(&token),
         })),
     }?;
     Ok(0)
@@ -150,7 +149,7 @@ fn site(
         ));
     };
     for server in &servers {
-        check_address(server).map_err(|error| Error::usage(error.to_string()))?;
+        check_address(server).map_err(Error::usage)?;
     }
     Ok(Anonymous { servers, trust })
 }
@@ -168,11 +167,7 @@ async fn own_token(api: &Api, id: &str) -> Result<Option<Token>, Error> {
         Err(Error::Remote(status)) if is_rejected(&status) => return Ok(None),
         Err(error) => return Err(error),
     };
-    let request = ListTokensRequest {
-        parent,
-        ..ListTokensRequest::default()
-    };
-    let tokens = api.list(request).await?;
+    let tokens = api.all_tokens(&parent).await?;
     Ok(tokens.into_iter().find(|it| last_segment(&it.name) == id))
 }
 
@@ -234,7 +229,7 @@ async fn revoke(api: &Api, id: &str) -> Result<(), Error> {
     let Some(Token { name, .. }) = own_token(api, id).await? else {
         return Ok(());
     };
-    match api.delete_token(DeleteTokenRequest { name }).await {
+    match api.delete_token(&name).await {
         // The repeat of a request whose response was lost has no valid token.
         Err(status) if !is_rejected(&status) => Err(status.into()),
         _ => Ok(()),

@@ -9,22 +9,22 @@ use prost_types::Timestamp;
 use tokio::signal::unix::{SignalKind, signal};
 use trainyard_grpc::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::{
-    GetClusterRequest, ListJobsRequest, Node, NodeCheckOutcome, NodeTestReport, NodeTestResult,
-    TestNodesRequest, TestedNode,
+    ListJobsRequest, Node, NodeCheckOutcome, NodeTestReport, NodeTestResult, TestNodesRequest,
+    TestedNode,
 };
 use trainyard_runtime::client::MAX_MESSAGE_BYTES;
 use trainyard_shared::text::{duration, json, plural};
 
 use super::targets::NodesArg;
 use crate::api::Api;
-use crate::args::scope::{cluster_name, or_only_workspace};
+use crate::args::scope::{cluster_name, workspace_for};
 use crate::args::{Format, WorkspaceArg};
 use crate::context::Context;
 use crate::error::{Error, FAILURE};
 use crate::output::console::{Console, note};
 use crate::output::table::Table;
-use crate::output::text::{age, last_segment, short};
-use crate::output::{self, Output};
+use crate::output::text::{age, id_list, last_segment, short};
+use crate::output::{self, Output, write_lines};
 
 /// Exit status when nothing failed, but a node was not tested or too much was skipped.
 const INCOMPLETE: u8 = 3;
@@ -135,11 +135,7 @@ pub(super) async fn run(context: &Context, args: TestArgs) -> Result<u8, Error> 
                 .nodes
                 .iter()
                 .filter(|it| it.result() != NodeTestResult::Passed);
-            output::write(
-                &others
-                    .map(|it| format!("{}\n", it.name))
-                    .collect::<String>(),
-            )?;
+            write_lines(others.map(|node| &node.name))?;
         }
     }
     saved?;
@@ -160,12 +156,9 @@ fn unwritable(path: &Path, error: &std::io::Error) -> Error {
 /// Resource names of the nodes; none for all.
 async fn chosen(context: &Context, api: &Api, args: &TestArgs) -> Result<Vec<String>, Error> {
     if let Some(cluster) = &args.cluster {
-        let workspace = match cluster.contains('/') {
-            true => args.workspace.clone(),
-            false => or_only_workspace(context, &args.workspace).await?,
-        };
+        let workspace = workspace_for(context, &args.workspace, cluster).await?;
         let name = cluster_name(&workspace, cluster)?.to_string();
-        let cluster = api.get_cluster(GetClusterRequest { name }).await?;
+        let cluster = api.get_cluster(&name).await?;
         if cluster.nodes.is_empty() {
             return Err(Error::failure(format!(
                 "{} has no nodes; name the nodes, or test all of them with --all",
@@ -332,7 +325,6 @@ fn overview(report: &NodeTestReport) -> String {
 fn pairs(report: &NodeTestReport) -> String {
     let mut table = Table::new(&["ALL-REDUCE", ">GBIT/S", "TRANSPORT", "NOTE"]);
     for pair in &report.pairs {
-        let nodes: Vec<&str> = pair.nodes.iter().map(|it| last_segment(it)).collect();
         let (bandwidth, note) = match pair.error.is_empty() {
             true => (
                 format!("{:.2}", pair.bandwidth_gbps),
@@ -341,7 +333,7 @@ fn pairs(report: &NodeTestReport) -> String {
             false => (String::new(), "failed"),
         };
         table.row([
-            nodes.join(" + "),
+            id_list(&pair.nodes, " + "),
             bandwidth,
             pair.transport.clone(),
             note.to_owned(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    ChangeNodeHardwareRequest, GetNodeRequest, HardwareAction, Node, WithheldGpu, WithheldGpuCause,
+    ChangeNodeHardwareRequest, HardwareAction, Node, WithheldGpu, WithheldGpuCause,
 };
 use trainyard_shared::health::repair;
 
@@ -63,7 +63,7 @@ pub(super) async fn accept(api: &Api, name: String) -> Result<(Node, String), Er
             break;
         }
         tokio::time::sleep(ACCEPT_PACE).await;
-        node = api.get_node(GetNodeRequest { name: name.clone() }).await?;
+        node = api.get_node(&name).await?;
     }
     let note = if is_pending(&node) {
         "; its agent has not confirmed that yet, see `trainyard node show`".to_owned()

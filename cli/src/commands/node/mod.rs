@@ -17,8 +17,8 @@ use prost_types::Timestamp;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use trainyard_proto::v1::{
-    ExecStart, GetNodeRequest, Gpu, GpuSource, Inventory, JoinTokenKind, Node, NodeSetupPhase,
-    NodeState, PowerState, RetryNodeRequest,
+    ExecStart, Gpu, GpuSource, Inventory, JoinTokenKind, Node, NodeSetupPhase, NodeState,
+    PowerState,
 };
 use trainyard_shared::health;
 use trainyard_shared::rpc::redact;
@@ -31,7 +31,7 @@ use crate::context::Context;
 use crate::error::{Error, INTERRUPTED};
 use crate::output::console::note;
 use crate::output::table::{Details, Table};
-use crate::output::text::{age, bytes, ids, last_segment, now, short, time};
+use crate::output::text::{age, bytes, error_line, ids, last_segment, now, short, time};
 use crate::remote_exec::{self, ExecTarget, StreamArgs};
 use reservation::{DrainArgs, ReleaseArgs, ReserveArgs, UndrainArgs};
 use targets::{NodesArg, done};
@@ -128,7 +128,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 } else {
                     "\n"
                 };
-                let node = api.get_node(GetNodeRequest { name }).await?;
+                let node = api.get_node(&name).await?;
                 let text = format!("{gap}{}", details(&node, &now()));
                 Ok((node, text))
             };
@@ -139,23 +139,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Top(args) => usage(context, &args).await.map(|()| 0),
         Command::Drain(args) => reservation::drain(context, &args).await,
         Command::Undrain(args) => reservation::undrain(context, &args).await,
-        Command::Accept(args) => {
-            args.targets(context)
-                .await?
-                .each(context, hardware::accept)
-                .await
-        }
+        Command::Accept(args) => args.each(context, hardware::accept).await,
         Command::Reboot(args) => reboot::run(context, args).await.map(|()| 0),
         Command::Reserve(args) => reservation::reserve(context, &args).await,
         Command::Release(args) => reservation::release(context, &args).await,
         Command::Retry(args) => {
-            let retry = async |api: &Api, name: String| {
-                Ok(done(
-                    "retrying",
-                    api.retry_node(RetryNodeRequest { name }).await?,
-                ))
-            };
-            args.targets(context).await?.each(context, retry).await
+            let retry =
+                async |api: &Api, name: String| Ok(done("retrying", api.retry_node(&name).await?));
+            args.each(context, retry).await
         }
         Command::Exec(args) => exec(context, args).await,
         Command::Lost(args) => removal::lost(context, &args).await,
@@ -396,12 +387,9 @@ fn details(node: &Node, now: &Timestamp) -> String {
         .add("Setup", setup(node))
         .add_all(
             "Setup error",
-            node.setup.iter().flat_map(|setup| {
-                setup
-                    .errors
-                    .iter()
-                    .map(|error| format!("{}: {}", error.code, error.message))
-            }),
+            node.setup
+                .iter()
+                .flat_map(|setup| setup.errors.iter().map(error_line)),
         )
         .add("Last test", acceptance::last_test(node, now))
         .add("Reboot", reboot::progress(node))

@@ -81,9 +81,8 @@ pub(super) async fn run(context: &Context, args: RebootArgs) -> Result<(), Error
     };
     let max_at_once = args.rolling.unwrap_or(1);
     let what = format!("{}, at most {max_at_once} at a time", targets.describe());
-    if !confirm(args.yes.yes, &format!("Reboot {what}?"))? {
-        return Err(Error::failure("no node was rebooted"));
-    }
+    let question = format!("Reboot {what}?");
+    confirm(args.yes.yes, &question, "no node was rebooted")?;
     let request = RebootNodesRequest {
         nodes: targets.names.clone(),
         max_at_once,

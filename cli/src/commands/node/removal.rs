@@ -1,7 +1,6 @@
 //! `trainyard node lost` and `delete`, which ask once for all their nodes.
 
 use clap::Args;
-use trainyard_proto::v1::{DeleteNodeRequest, MarkNodeLostRequest};
 
 use super::targets::{NodesArg, done};
 use crate::api::Api;
@@ -44,15 +43,8 @@ pub(super) async fn lost(context: &Context, args: &ConfirmedArgs) -> Result<u8, 
     let question = format!(
         "Is {host} powered off, or are its tasks certainly dead? If they are still running, its jobs will run twice."
     );
-    if !confirm(args.yes.yes, &question)? {
-        return Err(Error::failure(unchanged));
-    }
-    let mark = async |api: &Api, name: String| {
-        Ok(done(
-            "lost",
-            api.mark_node_lost(MarkNodeLostRequest { name }).await?,
-        ))
-    };
+    confirm(args.yes.yes, &question, &unchanged)?;
+    let mark = async |api: &Api, name: String| Ok(done("lost", api.mark_node_lost(&name).await?));
     targets.each(context, mark).await
 }
 
@@ -63,10 +55,7 @@ pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<u8, E
     confirm_delete(args.sure.yes.yes, &targets.describe())?;
     let (mut started, mut status) = (Vec::new(), 0);
     for name in &targets.names {
-        match api
-            .delete_node(DeleteNodeRequest { name: name.clone() })
-            .await
-        {
+        match api.delete_node(name).await {
             Ok(()) => started.push(node_name(name)?),
             Err(error) => status = targets.tolerate(error.into())?,
         }

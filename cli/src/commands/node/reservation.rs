@@ -4,10 +4,11 @@
 use clap::Args;
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{
-    GetNodeRequest, HardwareAction, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
+    HardwareAction, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
 };
 use trainyard_shared::health::effective_start;
 use trainyard_shared::text::duration;
+use trainyard_shared::text::time::from_seconds;
 
 use super::drain_wait;
 use super::hardware::change_gpus;
@@ -101,10 +102,9 @@ pub(crate) struct ReleaseArgs {
 pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<u8, Error> {
     let targets = args.nodes.targets(context).await?;
     // For older schedulers, which ignore `deadline_after`.
-    let deadline = args.deadline.map(|after| Timestamp {
-        seconds: now().seconds.saturating_add(after.seconds),
-        nanos: 0,
-    });
+    let deadline = args
+        .deadline
+        .map(|after| from_seconds(now().seconds.saturating_add(after.seconds)));
     let reservation = NodeReservation {
         reason: args.reason.clone(),
         deadline,
@@ -138,7 +138,7 @@ pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<u8,
         if !args.gpu.is_empty() {
             return change_gpus(api, name, action, &args.gpu, "").await;
         }
-        let node = api.get_node(GetNodeRequest { name: name.clone() }).await?;
+        let node = api.get_node(&name).await?;
         let drains = node.reservations.iter().filter(|kept| is_drain(kept));
         if let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) {
             let start_time = drain.start_time;
@@ -176,11 +176,7 @@ pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<u8,
     let reserve = async |api: &Api, name: String| {
         reserve_node(api, name, &reservation, None, "reserved").await
     };
-    args.nodes
-        .targets(context)
-        .await?
-        .each(context, reserve)
-        .await
+    args.nodes.each(context, reserve).await
 }
 
 /// Removes reservations.
@@ -190,11 +186,7 @@ pub(crate) async fn release(context: &Context, args: &ReleaseArgs) -> Result<u8,
         let request = UnreserveNodeRequest { name, start_time };
         Ok(done("released", api.unreserve_node(request).await?))
     };
-    args.nodes
-        .targets(context)
-        .await?
-        .each(context, release)
-        .await
+    args.nodes.each(context, release).await
 }
 
 async fn reserve_node(

@@ -49,7 +49,7 @@ impl NodesArg {
             return Ok(api.all_nodes(filter).await?);
         }
         let list = host_list::expand(&self.name.join(","));
-        let list = list.map_err(|error| Error::usage(error.to_string()))?;
+        let list = list.map_err(Error::usage)?;
         let names = list.iter().map(|it| Ok(node_name(it)?.to_string()));
         let names: Vec<String> = names.collect::<Result<_, Error>>()?;
         let mut known = fetch(api, &names).await?;
@@ -94,6 +94,15 @@ impl NodesArg {
             ))),
             false => Ok(nodes),
         }
+    }
+
+    /// Applies `change` to each selected node; see [`Targets::each`].
+    pub(super) async fn each(
+        &self,
+        context: &Context,
+        change: impl AsyncFn(&Api, String) -> Result<(Node, String), Error>,
+    ) -> Result<u8, Error> {
+        self.targets(context).await?.each(context, change).await
     }
 
     /// The nodes of a command that has no default.

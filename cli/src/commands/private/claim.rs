@@ -9,9 +9,9 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::site_dir::{SiteDir, cannot, write};
+use super::site_dir::{SiteDir, write};
 use super::slurm::{JobState, SlurmJob};
-use crate::error::Error;
+use crate::error::{Error, cannot};
 use crate::output::console::note;
 
 /// Files of a claim: the Slurm job, the dashboard's address once the site is ready, a request to

@@ -13,11 +13,11 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 use toml::Table;
 
-use super::site_dir::{SiteDir, cannot, path_value, table, write};
+use super::site_dir::{SiteDir, path_value, table, write};
 use super::slurm::output;
 use crate::commands::dev::daemon::{Daemon, DaemonSpec};
 use crate::commands::dev::sibling;
-use crate::error::Error;
+use crate::error::{Error, cannot};
 use crate::output::console::note;
 
 const SCHEDULER: &str = "trainyard-scheduler";

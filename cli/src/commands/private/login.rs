@@ -11,7 +11,6 @@ use super::claim::{Claim, DASHBOARD, ENDED, ENDING, STOP};
 use super::daemons;
 use super::site_dir::{SiteDir, connect};
 use super::slurm::{self, JobState};
-use crate::args::Format;
 use crate::commands::dev::link;
 use crate::context::Context;
 use crate::error::Error;
@@ -112,36 +111,26 @@ fn look(site: &SiteDir) -> Option<(u32, Phase)> {
 }
 
 pub(super) async fn status(context: &Context, site: &SiteDir) -> Result<u8, Error> {
-    let Report {
-        phase,
-        message,
-        claim,
-    } = report(site).await?;
-    if matches!(context.output().format(), Format::Json | Format::Yaml) {
-        context.output().value(&serde_json::json!({
-            "state": format!("{phase:?}").to_lowercase(),
-            "slurmJobId": claim.map(|claim| claim.job.id),
-            "config": site.client_config().to_string_lossy(),
-            "message": message,
-        }))?;
-    } else {
-        output::write(&format!("{message}\n"))?;
-    }
-    Ok(u8::from(phase != Phase::Running))
+    let report = report(site).await?;
+    let value = serde_json::json!({
+        "state": format!("{:?}", report.phase).to_lowercase(),
+        "slurmJobId": report.claim.map(|claim| claim.job.id),
+        "config": site.client_config().to_string_lossy(),
+        "message": report.message,
+    });
+    let text = format!("{}\n", report.message);
+    context.output().text_or_value(&text, &value)?;
+    Ok(u8::from(report.phase != Phase::Running))
 }
 
 pub(super) async fn wait(site: &SiteDir) -> Result<u8, Error> {
     let (first, mut has_told) = (look(site), false);
     loop {
         let before = look(site);
-        let Report {
-            phase,
-            message,
-            claim,
-        } = report(site).await?;
-        if phase == Phase::Running {
+        let report = report(site).await?;
+        if report.phase == Phase::Running {
             let config = site.client_config();
-            output::write(&format!("{message}\n"))?;
+            output::write_lines([&report.message])?;
             if discovery::config_path().as_ref() != Some(&config) {
                 note(&format!(
                     "to send commands to it: export TRAINYARD_CONFIG={}",
@@ -150,10 +139,12 @@ pub(super) async fn wait(site: &SiteDir) -> Result<u8, Error> {
             }
             return Ok(0);
         }
-        let has_failed =
-            before != first && claim.is_some_and(|claim| claim.read(DASHBOARD).is_none());
-        if phase == Phase::Stopped && (has_failed || !slurm::has_jobs().await?) {
-            return Err(Error::failure(message));
+        let has_failed = before != first
+            && report
+                .claim
+                .is_some_and(|claim| claim.read(DASHBOARD).is_none());
+        if report.phase == Phase::Stopped && (has_failed || !slurm::has_jobs().await?) {
+            return Err(Error::failure(report.message));
         }
         if !std::mem::replace(&mut has_told, true) {
             note("trainyard: waiting for one of your Slurm jobs to start the site");
@@ -163,16 +154,12 @@ pub(super) async fn wait(site: &SiteDir) -> Result<u8, Error> {
 }
 
 pub(super) async fn stop(site: &SiteDir) -> Result<u8, Error> {
-    let Report {
-        phase,
-        message,
-        claim,
-    } = report(site).await?;
-    let Some(claim) = claim else {
-        return Err(Error::failure(message));
+    let report = report(site).await?;
+    let Some(claim) = report.claim else {
+        return Err(Error::failure(report.message));
     };
-    if phase == Phase::Stopped {
-        return output::write(&format!("{message}\n")).map(|()| 0);
+    if report.phase == Phase::Stopped {
+        return output::write_lines([&report.message]).map(|()| 0);
     }
     claim.write(STOP, "")?;
     note("trainyard: stopping; running jobs get their warning time and their grace time");
@@ -192,15 +179,12 @@ pub(super) async fn stop(site: &SiteDir) -> Result<u8, Error> {
 }
 
 pub(super) async fn dashboard(site: &SiteDir) -> Result<u8, Error> {
-    let Report {
-        phase,
-        message,
-        claim,
-    } = report(site).await?;
-    let address = claim
-        .filter(|_| phase != Phase::Stopped)
+    let report = report(site).await?;
+    let address = report
+        .claim
+        .filter(|_| report.phase != Phase::Stopped)
         .and_then(|claim| claim.read(DASHBOARD));
-    let address = address.ok_or_else(|| Error::failure(message))?;
+    let address = address.ok_or_else(|| Error::failure(report.message))?;
     link::make_stdout_private()?;
     let api = connect(&site.client_config())?;
     let link = link::create(&api, &daemons::user(), &format!("https://{address}")).await?;

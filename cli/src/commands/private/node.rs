@@ -15,10 +15,10 @@ use toml::Table;
 
 use super::daemons::{self, Supervised};
 use super::resources::NODE_CLASS;
-use super::site_dir::{SiteDir, cannot, path_value, table, write};
+use super::site_dir::{SiteDir, path_value, table, write};
 use super::{claim, slurm};
 use crate::commands::dev::StopSignals;
-use crate::error::Error;
+use crate::error::{Error, cannot};
 use crate::output::console::note;
 
 /// More than the longest grace time of a job. The agent exits when its tasks have.

@@ -5,11 +5,9 @@ use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 use trainyard_proto::v1::storage_binding::Target;
 use trainyard_proto::v1::{
-    Cluster, CreateClusterRequest, CreateWorkspaceRequest, DeleteNodeRequest, Job,
-    ManualScaleSettings, MarkNodeLostRequest, NodeReservation, ReserveNodeRequest, ScaleSettings,
-    StorageBinding, UpdateClusterRequest, Workspace,
+    Job, ManualScaleSettings, NodeReservation, ReserveNodeRequest, ScaleSettings, StorageBinding,
+    Workspace,
 };
-use trainyard_runtime::client::new_request_id;
 
 use super::site_dir::SiteDir;
 use crate::api::{Api, Query};
@@ -23,17 +21,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Removes a node whose Slurm step has ended. Its jobs are queued again, and keep their retries.
 pub(super) async fn remove_node(api: &Api, name: &str) -> Result<(), Status> {
-    let (started, name) = (Instant::now(), name.to_owned());
+    let started = Instant::now();
     loop {
-        match api
-            .mark_node_lost(MarkNodeLostRequest { name: name.clone() })
-            .await
-        {
+        match api.mark_node_lost(name).await {
             Ok(_) => {
-                return except(
-                    Code::NotFound,
-                    api.delete_node(DeleteNodeRequest { name }).await,
-                );
+                return except(Code::NotFound, api.delete_node(name).await);
             }
             Err(status)
                 if status.code() == Code::FailedPrecondition && started.elapsed() < SILENCE_MAX =>
@@ -51,43 +43,24 @@ pub(super) async fn fit_cluster(api: &Api, site: &SiteDir, nodes: usize) -> Resu
         share: "files".to_owned(),
         target: Some(Target::HostPath(site.storage().display().to_string())),
     };
-    let request = CreateWorkspaceRequest {
-        workspace_id: DEFAULT.to_owned(),
-        workspace: Some(Workspace {
-            storage_bindings: vec![storage],
-            ..Workspace::default()
-        }),
-        request_id: new_request_id(),
-        validate_only: false,
+    let workspace = Workspace {
+        storage_bindings: vec![storage],
+        ..Workspace::default()
     };
-    except(Code::AlreadyExists, api.create_workspace(request).await)?;
+    let created = api.add_workspace(DEFAULT, workspace).await;
+    except(Code::AlreadyExists, created)?;
     let manual = ManualScaleSettings {
         target_node_count: u32::try_from(nodes).unwrap_or(u32::MAX),
         ..ManualScaleSettings::default()
     };
-    let mut cluster = Cluster {
-        scale_settings: Some(ScaleSettings {
-            manual: Some(manual),
-            auto_scale: None,
-        }),
-        ..Cluster::default()
+    let scale = ScaleSettings {
+        manual: Some(manual),
+        auto_scale: None,
     };
-    let request = CreateClusterRequest {
-        parent: WORKSPACE.to_owned(),
-        cluster_id: DEFAULT.to_owned(),
-        cluster: Some(cluster.clone()),
-        request_id: new_request_id(),
-        validate_only: false,
-    };
-    except(Code::AlreadyExists, api.create_cluster(request).await)?;
-    cluster.name = format!("{WORKSPACE}/clusters/{DEFAULT}");
-    let request = UpdateClusterRequest {
-        cluster: Some(cluster),
-        update_mask: Some(prost_types::FieldMask {
-            paths: vec!["scale_settings".to_owned()],
-        }),
-    };
-    api.update_cluster(request).await.map(drop)
+    let created = api.add_cluster(WORKSPACE, DEFAULT, scale).await;
+    except(Code::AlreadyExists, created)?;
+    let name = format!("{WORKSPACE}/clusters/{DEFAULT}");
+    api.scale_cluster(&name, scale).await.map(drop)
 }
 
 /// Lets no job start, and has the running ones stopped and queued again after `stop_s` seconds.

@@ -19,7 +19,7 @@ use trainyard_runtime::client::{Client, ConfigFile};
 use trainyard_runtime::daemon::atomic_file;
 
 use crate::api::Api;
-use crate::error::Error;
+use crate::error::{Error, cannot};
 
 const ALLOCATIONS: &str = "allocations";
 
@@ -119,8 +119,7 @@ impl SiteDir {
     /// Adds the user's settings in the file `name` to the generated ones.
     pub(super) fn add_settings(&self, name: &str, settings: &mut Table) -> Result<(), Error> {
         let path = self.0.join(name);
-        let own =
-            discovery::read_defaults(&path).map_err(|error| Error::failure(error.to_string()))?;
+        let own = discovery::read_defaults(&path).map_err(Error::failure)?;
         for (key, value) in own {
             if settings.insert(key.clone(), value).is_some() {
                 return Err(cannot("use", &path)(format!(
@@ -143,14 +142,7 @@ pub(super) fn connect(config: &Path) -> Result<Api, Error> {
             timeout: DEFAULT_TIMEOUT,
         })
     });
-    client
-        .map(Api::new)
-        .map_err(|error| Error::failure(error.to_string()))
-}
-
-/// Turns the error of an operation on a file into a sentence.
-pub(super) fn cannot<E: Display>(verb: &str, path: &Path) -> impl FnOnce(E) -> Error {
-    move |error| Error::failure(format!("cannot {verb} {}: {error}", path.display()))
+    client.map(Api::new).map_err(Error::failure)
 }
 
 /// Replaces a file in one step.

@@ -11,9 +11,10 @@ use trainyard_proto::v1::JobSpec;
 use trainyard_shared::text::duration;
 
 use super::args::RunArgs;
-use super::python::{Python, Target, file_name, is_python};
+use super::python::{Python, Target, is_python};
 use super::working_dir::WorkingDir;
 use crate::error::Error;
+use crate::output::text::last_segment;
 
 /// Programs whose misspellings are recognized.
 const PROGRAMS: [&str; 4] = ["python", "python3", "torchrun", "nvidia-smi"];
@@ -125,7 +126,9 @@ fn script<'a>(words: &'a [&'a str], torchrun: bool) -> Option<&'a str> {
     let found = match words {
         [first, rest @ ..] if is_python(first) => of_python(rest),
         _ if torchrun => of_python(words),
-        [shell, script, ..] if matches!(file_name(shell), "bash" | "sh") && is_script(script) => {
+        [shell, script, ..]
+            if matches!(last_segment(shell), "bash" | "sh") && is_script(script) =>
+        {
             Some(*script)
         }
         [first, ..] if first.starts_with("./") => Some(*first),

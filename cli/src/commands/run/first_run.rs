@@ -7,10 +7,8 @@
 use tonic::{Code, Status};
 use trainyard_proto::v1::storage_binding::Target;
 use trainyard_proto::v1::{
-    AutoScaleSettings, Cluster, CreateClusterRequest, CreateWorkspaceRequest,
-    ListWorkspacesRequest, ScaleSettings, StorageBinding, Workspace,
+    AutoScaleSettings, ListWorkspacesRequest, ScaleSettings, StorageBinding, Workspace,
 };
-use trainyard_runtime::client::new_request_id;
 use trainyard_shared::validate::MAX_NODES;
 
 use super::args::RunArgs;
@@ -66,16 +64,11 @@ async fn create_workspace(api: &Api) -> Result<(), Error> {
         share: STORAGE.to_owned(),
         target: Some(Target::HostPath(directory.clone())),
     });
-    let request = CreateWorkspaceRequest {
-        workspace_id: DEFAULT.to_owned(),
-        workspace: Some(Workspace {
-            storage_bindings: binding.collect(),
-            ..Workspace::default()
-        }),
-        request_id: new_request_id(),
-        validate_only: false,
+    let workspace = Workspace {
+        storage_bindings: binding.collect(),
+        ..Workspace::default()
     };
-    if is_new(api.create_workspace(request).await)? {
+    if is_new(api.add_workspace(DEFAULT, workspace).await)? {
         let storage = storage.map(|directory| format!(" with the storage {STORAGE} ({directory})"));
         note(&format!(
             "trainyard: the site had no workspace; created the workspace {DEFAULT}{}",
@@ -89,23 +82,14 @@ async fn create_cluster(api: &Api) -> Result<(), Error> {
     // A cluster's maximum counts against quotas, so it is no larger than the site.
     let nodes = u32::try_from(api.all_nodes("").await?.len());
     let nodes = nodes.unwrap_or(MAX_NODES).clamp(1, MAX_NODES);
-    let request = CreateClusterRequest {
-        parent: WORKSPACE.to_owned(),
-        cluster_id: DEFAULT.to_owned(),
-        cluster: Some(Cluster {
-            scale_settings: Some(ScaleSettings {
-                manual: None,
-                auto_scale: Some(AutoScaleSettings {
-                    maximum_node_count: nodes,
-                    ..AutoScaleSettings::default()
-                }),
-            }),
-            ..Cluster::default()
+    let scale = ScaleSettings {
+        manual: None,
+        auto_scale: Some(AutoScaleSettings {
+            maximum_node_count: nodes,
+            ..AutoScaleSettings::default()
         }),
-        request_id: new_request_id(),
-        validate_only: false,
     };
-    if is_new(api.create_cluster(request).await)? {
+    if is_new(api.add_cluster(WORKSPACE, DEFAULT, scale).await)? {
         note(&format!(
             "trainyard: created the cluster {DEFAULT}, which auto-scales up to {}",
             count(nodes.into(), "node")

@@ -7,14 +7,14 @@
 
 use std::time::Duration;
 
-use tokio::signal::unix::{SignalKind, signal};
-use trainyard_proto::v1::{ExecStart, ExecutionState, TerminateJobRequest};
+use trainyard_proto::v1::{ExecStart, ExecutionState};
+use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::job::shell::quote;
 use trainyard_shared::names::JobName;
 
 use crate::api::Api;
+use crate::commands::dev::StopSignals;
 use crate::commands::job::follow::{Follow, Options};
-use crate::commands::job::state::is_finished;
 use crate::commands::job::wait::running;
 use crate::error::Error;
 use crate::output::console::{Console, note};
@@ -82,10 +82,7 @@ pub(super) async fn attach(
     }
     let finished = tokio::time::timeout(FINISH_TIMEOUT, finished(&api, &name));
     if result.is_err() || finished.await != Ok(true) {
-        let request = TerminateJobRequest {
-            name: name.to_string(),
-        };
-        let cancelled = tokio::time::timeout(CANCEL_TIMEOUT, api.terminate_job(request));
+        let cancelled = tokio::time::timeout(CANCEL_TIMEOUT, api.terminate_job(name.as_str()));
         if matches!(cancelled.await, Ok(Ok(_))) {
             note(&format!("trainyard: cancelled {}", name.id()));
         }
@@ -95,15 +92,11 @@ pub(super) async fn attach(
 
 /// Waits until the job is running, or until the user leaves.
 async fn start(api: &Api, name: &JobName) -> Result<(), Error> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut hangup = signal(SignalKind::hangup())?;
+    let mut stop = StopSignals::new()?;
     let mut console = Console::standard();
     tokio::select! {
         started = running::wait(api, name, &mut console) => started,
-        _ = interrupt.recv() => Err(Error::Interrupted),
-        _ = terminate.recv() => Err(Error::Interrupted),
-        _ = hangup.recv() => Err(Error::Interrupted),
+        () = stop.received() => Err(Error::Interrupted),
     }
 }
 
@@ -112,7 +105,7 @@ async fn start(api: &Api, name: &JobName) -> Result<(), Error> {
 async fn finished(api: &Api, name: &JobName) -> bool {
     let mut changes = api.client().watch_job(name.to_string());
     while let Ok(Some(job)) = changes.message().await {
-        if is_finished(&job) {
+        if has_ended(&job) {
             return true;
         }
         if job.attempts.len() > 1 || job.execution_state() == ExecutionState::Queued {

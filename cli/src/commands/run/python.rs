@@ -1,6 +1,8 @@
 //! Splits the arguments of a Python interpreter into its options, the script or module, and that
 //! program's arguments. Pure.
 
+use crate::output::text::last_segment;
+
 /// What the interpreter runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target<'a> {
@@ -57,13 +59,8 @@ fn is_option(letters: &str) -> bool {
     !letters.is_empty() && (rest.is_empty() || rest.len() > 1 && rest.starts_with(['W', 'X']))
 }
 
-/// The last component of a path.
-pub(super) fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
-}
-
 /// Whether the word names a Python interpreter.
 pub(super) fn is_python(word: &str) -> bool {
-    let name = file_name(word);
+    let name = last_segment(word);
     name.starts_with("python") && !name.ends_with(".py") && !word.contains(char::is_whitespace)
 }

@@ -106,7 +106,7 @@ async fn named(
         wrong if wrong.is_empty() => status.into(),
         wrong => missing_default(&status).unwrap_or_else(|| refusal(wrong, &plan.given)),
     })?;
-    let name = JobName::new(experiment, &id).map_err(|error| Error::failure(error.to_string()))?;
+    let name = JobName::new(experiment, &id).map_err(Error::failure)?;
     Ok((name, response))
 }
 

@@ -4,9 +4,10 @@ use trainyard_proto::v1::TorchrunSettings;
 use trainyard_shared::job::programs::Program;
 use trainyard_shared::job::shell::quote;
 
-use super::python::{Python, Target, file_name, is_python};
+use super::python::{Python, Target, is_python};
 use crate::commands::job::create::literal;
 use crate::error::Error;
+use crate::output::text::last_segment;
 
 const EXAMPLE: &str = "trainyard run --torchrun -- python train.py --lr 0.1";
 
@@ -29,7 +30,7 @@ pub(super) fn settings(words: &[String]) -> Result<TorchrunSettings, Error> {
         }
     };
     let name = if module.is_empty() {
-        file_name(script)
+        last_segment(script)
     } else {
         module
     };

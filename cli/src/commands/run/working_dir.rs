@@ -93,10 +93,7 @@ fn local_file(command: &[String], here: &Path) -> Option<String> {
     };
     let mut before = "";
     for word in words {
-        let value = match word.split_once('=') {
-            Some((_, value)) => value,
-            None => word,
-        };
+        let value = word.split_once('=').map_or(word, |(_, value)| value);
         let module = value.replace('.', "/");
         let found = if before == "-m" {
             is_here(&module) || is_here(&format!("{module}.py"))

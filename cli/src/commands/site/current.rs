@@ -42,8 +42,7 @@ impl Current {
         };
         current.read_resources(api).await?;
         if current.may(Role::Reader, "") {
-            let name = "quota".to_owned();
-            let mut quota = api.get_quota(GetQuotaRequest { name }).await?;
+            let mut quota = api.get_quota("quota").await?;
             quota.name.clear();
             current.site.site_quota = Some(quota);
             current.read_access(api).await?;
@@ -81,7 +80,7 @@ impl Current {
             // Absent means unlimited here, but the schedulers' default in a new workspace.
             workspace.retention.get_or_insert_default();
             let name = format!("{}/quota", workspace.name);
-            let quota = api.get_quota(GetQuotaRequest { name }).await?;
+            let quota = api.get_quota(&name).await?;
             site.quotas.extend(shortened(vec![quota]));
             site.workspaces.extend(shortened(vec![workspace]));
         }

@@ -34,7 +34,9 @@ pub(super) trait Kind: Message + Name + Default + Clone {
     /// The short name.
     fn id(&self) -> &str;
     /// The resource name.
-    fn resource(&self) -> String;
+    fn resource(&self) -> String {
+        format!("{}/{}", Self::LIST, self.id())
+    }
     /// Shortens the entry's name and its references. Fails if the name is not valid.
     fn shorten(&mut self) -> Result<(), String>;
     /// Takes from the existing resource what a file cannot say or need not say.
@@ -157,9 +159,6 @@ impl Kind for NodeClass {
     fn id(&self) -> &str {
         &self.name
     }
-    fn resource(&self) -> String {
-        format!("nodeClasses/{}", self.name)
-    }
     fn shorten(&mut self) -> Result<(), String> {
         strip(&mut self.name, "nodeClasses/");
         checked(&self.name, NodeClassName::new)
@@ -187,9 +186,6 @@ impl Kind for Workspace {
     }
     fn id(&self) -> &str {
         &self.name
-    }
-    fn resource(&self) -> String {
-        format!("workspaces/{}", self.name)
     }
     fn shorten(&mut self) -> Result<(), String> {
         strip(&mut self.name, "workspaces/");
@@ -393,9 +389,6 @@ impl Kind for SiteUser {
     fn id(&self) -> &str {
         &self.name
     }
-    fn resource(&self) -> String {
-        format!("users/{}", self.name)
-    }
     fn shorten(&mut self) -> Result<(), String> {
         roles::shorten(&mut self.roles);
         strip(&mut self.name, "users/");
@@ -422,9 +415,6 @@ impl Kind for SiteGroup {
 
     fn id(&self) -> &str {
         &self.name
-    }
-    fn resource(&self) -> String {
-        format!("groups/{}", self.name)
     }
     fn shorten(&mut self) -> Result<(), String> {
         roles::shorten(&mut self.roles);

@@ -98,10 +98,9 @@ pub(crate) async fn apply(context: &Context, args: &ApplyArgs) -> Result<u8, Err
             .iter()
             .filter(|it| args.prune || it.action() == "delete");
         let removed: Vec<String> = removed.filter_map(Step::removes).collect();
-        if !removed.is_empty()
-            && !confirm(args.yes.yes, &format!("Delete {}?", removed.join(", ")))?
-        {
-            return Err(Error::failure("nothing was changed"));
+        if !removed.is_empty() {
+            let question = format!("Delete {}?", removed.join(", "));
+            confirm(args.yes.yes, &question, "nothing was changed")?;
         }
         execute(&api, output, &steps, &current).await?;
     }

@@ -10,7 +10,7 @@ use trainyard_shared::names::{ClusterName, last_segment};
 
 use super::roles;
 use super::steps::{Deleted, Request, Step};
-use crate::api::Api;
+use crate::api::{Api, Query};
 use crate::error::Error;
 use crate::output::console::Console;
 use crate::wait::deletion;
@@ -34,20 +34,11 @@ pub(super) async fn send(api: &Api, step: &Step) -> Result<(), Error> {
             };
             api.create_node_class(request).await.map(drop)
         }
-        Request::CreateWorkspace(workspace) => {
-            let request = CreateWorkspaceRequest {
-                workspace_id: id,
-                workspace: Some(*workspace),
-                request_id,
-                validate_only: false,
-            };
-            api.create_workspace(request).await.map(drop)
-        }
+        Request::CreateWorkspace(workspace) => api.add_workspace(&id, *workspace).await.map(drop),
         Request::UpdateWorkspace(workspace) => {
-            let etag = String::new();
             let workspace = Some(Workspace {
                 name,
-                etag,
+                etag: String::new(),
                 ..*workspace
             });
             let request = UpdateWorkspaceRequest {
@@ -78,10 +69,10 @@ pub(super) async fn send(api: &Api, step: &Step) -> Result<(), Error> {
         }
         Request::UpdateCluster(cluster) => {
             // A cluster's etag also changes with its nodes.
-            let etag = String::new();
+
             let cluster = Some(Cluster {
                 name,
-                etag,
+                etag: String::new(),
                 ..*cluster
             });
             let request = UpdateClusterRequest {
@@ -98,10 +89,9 @@ pub(super) async fn send(api: &Api, step: &Step) -> Result<(), Error> {
                 .map(drop)
         }
         Request::UpdateQuota(quota) => {
-            let etag = String::new();
             let quota = Some(Quota {
                 name,
-                etag,
+                etag: String::new(),
                 ..*quota
             });
             api.update_quota(UpdateQuotaRequest { quota, update_mask })
@@ -122,46 +112,11 @@ pub(super) async fn send(api: &Api, step: &Step) -> Result<(), Error> {
                 .await
                 .map(drop)
         }
-        Request::Grant(RoleGrant { role, workspace }) => match is_group {
-            true => api
-                .grant_group_role(GrantGroupRoleRequest {
-                    name,
-                    role,
-                    workspace,
-                })
-                .await
-                .map(drop),
-            false => api
-                .grant_role(GrantRoleRequest {
-                    name,
-                    role,
-                    workspace,
-                })
-                .await
-                .map(drop),
-        },
-        Request::Revoke(RoleGrant { role, workspace }) => match is_group {
-            true => api
-                .revoke_group_role(RevokeGroupRoleRequest {
-                    name,
-                    role,
-                    workspace,
-                })
-                .await
-                .map(drop),
-            false => api
-                .revoke_role(RevokeRoleRequest {
-                    name,
-                    role,
-                    workspace,
-                })
-                .await
-                .map(drop),
-        },
-        Request::Trust => api
-            .create_trusted_host(CreateTrustedHostRequest { name })
-            .await
-            .map(drop),
+        Request::Grant(grant) if is_group => api.grant_to_group(&name, grant).await.map(drop),
+        Request::Grant(grant) => api.grant_to_user(&name, grant).await.map(drop),
+        Request::Revoke(grant) if is_group => api.revoke_from_group(&name, grant).await.map(drop),
+        Request::Revoke(grant) => api.revoke_from_user(&name, grant).await.map(drop),
+        Request::Trust => api.create_trusted_host(&name).await.map(drop),
         Request::UpdateSlurmConfig(config) => {
             let config = Some(*config);
             api.update_slurm_config(UpdateSlurmConfigRequest { config })
@@ -187,10 +142,7 @@ async fn delete(api: &Api, kind: Deleted, name: String) -> Result<(), Error> {
     let (etag, force) = (String::new(), false);
     match kind {
         Deleted::User => drop(api.delete_user(DeleteUserRequest { name, etag }).await?),
-        Deleted::TrustedHost => {
-            api.delete_trusted_host(DeleteTrustedHostRequest { name })
-                .await?
-        }
+        Deleted::TrustedHost => api.delete_trusted_host(&name).await?,
         Deleted::Cluster => drop(
             api.delete_cluster(DeleteClusterRequest { name, etag, force })
                 .await?,
@@ -199,10 +151,7 @@ async fn delete(api: &Api, kind: Deleted, name: String) -> Result<(), Error> {
             api.delete_file_server(DeleteFileServerRequest { name, etag, force })
                 .await?
         }
-        Deleted::NodeClass => {
-            api.delete_node_class(DeleteNodeClassRequest { name })
-                .await?
-        }
+        Deleted::NodeClass => api.delete_node_class(&name).await?,
         Deleted::Workspace => {
             // The schedulers would delete a job that was submitted since the file was checked.
             if let Some(job) = any_job(api, &name).await? {
@@ -211,8 +160,7 @@ async fn delete(api: &Api, kind: Deleted, name: String) -> Result<(), Error> {
                     job.name
                 )));
             }
-            api.delete_workspace(DeleteWorkspaceRequest { name, etag })
-                .await?;
+            api.delete_workspace(&name).await?;
         }
     }
     Ok(())
@@ -237,18 +185,11 @@ pub(super) async fn wait_for_deletions(api: &Api, clusters: &[String]) -> Result
 
 /// A job of the workspace, in any state.
 pub(super) async fn any_job(api: &Api, workspace: &str) -> Result<Option<Job>, Status> {
-    let mut request = ListJobsRequest {
+    let query = Query {
         parent: format!("{workspace}/experiments/-"),
-        page_size: 1,
-        ..ListJobsRequest::default()
+        ..Query::default()
     };
-    loop {
-        let mut page = api.list_jobs(request.clone()).await?;
-        if !page.jobs.is_empty() || page.next_page_token.is_empty() {
-            return Ok(page.jobs.pop());
-        }
-        request.page_token = page.next_page_token;
-    }
+    api.first_job(&query).await
 }
 
 /// The update mask for the changes of a step.

@@ -14,15 +14,15 @@ use trainyard_proto::v1::{
     NodeState, SitePause,
 };
 use trainyard_shared::health::{self, Finding, Severity, last_backup};
-use trainyard_shared::names::last_segment;
+use trainyard_shared::text::json::to_json;
 
 use crate::api::Api;
 use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::table::{Details, one_line};
-use crate::output::text::{age, bytes, count, now, time};
-use crate::output::write;
+use crate::output::text::{age, bytes, count, id_list, now, time};
+use crate::output::{write, write_lines};
 use queues::Queue;
 
 /// The exit status if there are warnings but no errors.
@@ -104,10 +104,7 @@ pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> 
     let output = context.output();
     match output.format() {
         Format::Table => write(&text(&site, &found, &notices, &now))?,
-        Format::Name => {
-            let names = found.iter().flat_map(|finding| &finding.resources);
-            write(&names.map(|name| format!("{name}\n")).collect::<String>())?;
-        }
+        Format::Name => write_lines(found.iter().flat_map(|finding| &finding.resources))?,
         Format::Json | Format::Yaml => output.value(&value(&site, &found, &notices, &now))?,
     }
     Ok(match found.first().map(|worst| worst.severity) {
@@ -160,9 +157,9 @@ fn summary(site: &Site, now: &Timestamp) -> String {
             "Schedulers",
             format!("{healthy} of {} responding; {leads}", members.len()),
         )
-        .add(
+        .add_all(
             "Disks",
-            least_free.map_or_else(String::new, |free| format!("at least {} free", bytes(free))),
+            least_free.map(|free| format!("at least {} free", bytes(free))),
         )
         .add(
             "Certificates",
@@ -183,8 +180,7 @@ fn summary(site: &Site, now: &Timestamp) -> String {
     if let Some((nodes, _)) = &site.rest {
         details.add("Nodes", nodes_text(nodes, now));
     }
-    let witnesses: Vec<&str> = site.witnesses.iter().map(|it| last_segment(it)).collect();
-    details.add("Witnesses", witnesses.join(", "));
+    details.add("Witnesses", id_list(&site.witnesses, ", "));
     details.render()
 }
 
@@ -234,12 +230,6 @@ fn value(site: &Site, found: &[Finding], notices: &[Finding], now: &Timestamp) -
             "resources": finding.resources,
         })
     };
-    let resources = |messages: &[Member]| -> Vec<Value> {
-        messages
-            .iter()
-            .map(trainyard_shared::text::json::to_json)
-            .collect()
-    };
     let mut value = json!({
         "state": match found.first().map(|worst| worst.severity) {
             None => "ok",
@@ -247,12 +237,12 @@ fn value(site: &Site, found: &[Finding], notices: &[Finding], now: &Timestamp) -
         },
         "findings": found.iter().map(finding).collect::<Vec<_>>(),
         "notices": notices.iter().map(finding).collect::<Vec<_>>(),
-        "members": resources(&site.members),
+        "members": site.members.iter().map(to_json).collect::<Vec<_>>(),
         "witnesses": site.witnesses,
         "lastBackupTime": time(last_backup(&site.members).as_ref()),
     });
     if let Some(pause) = &site.pause {
-        value["pause"] = trainyard_shared::text::json::to_json(pause);
+        value["pause"] = to_json(pause);
     }
     if let Some((nodes, queues)) = &site.rest {
         let in_state = |state| nodes.iter().filter(|node| node.state() == state).count();

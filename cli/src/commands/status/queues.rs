@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
-use trainyard_proto::v1::{ExplainJobRequest, GetClusterQueueRequest};
+use trainyard_proto::v1::GetClusterQueueRequest;
 
 use crate::api::Api;
 use crate::output::table::Table;
@@ -65,7 +65,7 @@ async fn ask_one(api: Api, cluster: String) -> Result<Option<Queue>, Status> {
     let Some(first) = queue.jobs.into_iter().next() else {
         return Ok(None);
     };
-    let explained = api.explain_job(ExplainJobRequest { name: first.job });
+    let explained = api.explain_job(&first.job);
     let reason = match explained.await {
         Ok(explanation) => explanation.summary,
         Err(status) if status.code() == Code::NotFound => String::new(),

@@ -5,7 +5,6 @@
 
 mod redact;
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use trainyard_shared::text::json::to_json;
 
 use crate::api::Api;
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, cannot};
 use crate::output::text::now;
 use crate::output::write;
 
@@ -89,30 +88,17 @@ pub(crate) async fn run(context: &Context, args: &SupportArgs) -> Result<u8, Err
     let mut text = format!("trainyard {} at {taken}\n", env!("TRAINYARD_VERSION"));
     match context.api() {
         Ok(api) => site(&api, &mut text).await,
-        Err(error) => section(
-            &mut text,
-            "the schedulers could not be queried",
-            &error.to_string(),
-        ),
+        Err(error) => text += &section("the schedulers could not be queried", &error.to_string()),
     }
     for path in SETTINGS.iter().map(Path::new) {
         if let Ok(settings) = crate::input::read_text(path) {
-            section(
-                &mut text,
-                &path.display().to_string(),
-                &redact::settings(&settings),
-            );
+            text += &section(&path.display().to_string(), &redact::settings(&settings));
         }
     }
     for words in COMMANDS {
-        section(
-            &mut text,
-            &words.join(" "),
-            &redact::log(&said(words).await),
-        );
+        text += &section(&words.join(" "), &redact::log(&said(words).await));
     }
-    replace(&file, text.as_bytes(), 0o600)
-        .map_err(|error| Error::failure(format!("cannot write {}: {error}", file.display())))?;
+    replace(&file, text.as_bytes(), 0o600).map_err(cannot("write", &file))?;
     write(&format!(
         "wrote {}; review it before you send it\n",
         file.display()
@@ -120,9 +106,8 @@ pub(crate) async fn run(context: &Context, args: &SupportArgs) -> Result<u8, Err
     Ok(0)
 }
 
-fn section(text: &mut String, title: &str, body: &str) {
-    // Writing to a String cannot fail.
-    let _ = write!(text, "\n==== {title}\n{}\n", body.trim_end());
+fn section(title: &str, body: &str) -> String {
+    format!("\n==== {title}\n{}\n", body.trim_end())
 }
 
 /// Appends the schedulers' state. A failed section does not stop the others.
@@ -154,7 +139,7 @@ async fn site(api: &Api, text: &mut String) {
             lines.collect::<String>()
         });
         let body = body.unwrap_or_else(|status| format!("not available: {}", status.message()));
-        section(text, title, &redact::log(&body));
+        *text += &section(title, &redact::log(&body));
     }
 }
 

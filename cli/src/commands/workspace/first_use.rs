@@ -1,10 +1,7 @@
 //! The options of `workspace create` that make a new workspace ready for jobs.
 
 use clap::Args;
-use trainyard_proto::v1::{
-    Cluster, CreateClusterRequest, GrantGroupRoleRequest, ManualScaleSettings, Role, ScaleSettings,
-};
-use trainyard_runtime::client::new_request_id;
+use trainyard_proto::v1::{GrantGroupRoleRequest, ManualScaleSettings, Role, ScaleSettings};
 use trainyard_shared::names::GroupName;
 
 use crate::api::Api;
@@ -51,20 +48,11 @@ impl FirstUseArgs {
                 all_nodes: true,
                 ..ManualScaleSettings::default()
             });
-            let request = CreateClusterRequest {
-                parent: workspace.to_owned(),
-                cluster_id: "all".to_owned(),
-                cluster: Some(Cluster {
-                    scale_settings: Some(ScaleSettings {
-                        manual,
-                        auto_scale: None,
-                    }),
-                    ..Cluster::default()
-                }),
-                request_id: new_request_id(),
-                validate_only: false,
+            let scale = ScaleSettings {
+                manual,
+                auto_scale: None,
             };
-            api.create_cluster(request)
+            api.add_cluster(workspace, "all", scale)
                 .await
                 .map_err(|status| failed("cluster create", status))?;
         }

@@ -7,10 +7,8 @@ mod update;
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    CreateWorkspaceRequest, DeleteWorkspaceRequest, GetWorkspaceRequest, ImageBinding,
-    ListWorkspacesRequest, RetentionPolicy, StorageBinding, Workspace,
+    ImageBinding, ListWorkspacesRequest, RetentionPolicy, StorageBinding, Workspace,
 };
-use trainyard_runtime::client::new_request_id;
 use trainyard_shared::text::duration;
 use trainyard_shared::validate;
 
@@ -19,7 +17,7 @@ use crate::args::limit::{Limit, time_limit};
 use crate::args::scope::{workspace, workspace_name};
 use crate::args::{WaitArg, WorkspaceArg, YesArg};
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::output::console::{Console, confirm_delete};
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, last_segment, now, time};
@@ -196,7 +194,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     match command {
         Command::Create(args) => create(context, args).await?,
         Command::Show(args) => {
-            let workspace = get(context, &args.name).await?;
+            let name = workspace_name(&args.name)?;
+            let workspace = context.api()?.get_workspace(name.as_str()).await?;
             context.output().one(&workspace, details)?;
         }
         Command::List => {
@@ -211,10 +210,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Update(args) => update(context, &args).await?,
         Command::Binding(BindingCommand::List(args)) => {
             let name = workspace(&args)?.to_string();
-            let workspace = context
-                .api()?
-                .get_workspace(GetWorkspaceRequest { name })
-                .await?;
+            let workspace = context.api()?.get_workspace(&name).await?;
             context.output().one(&workspace, bindings_table)?;
         }
         Command::Binding(BindingCommand::Set(args)) => {
@@ -237,11 +233,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             let name = workspace_name(&args.name.name)?;
             let api = context.api()?;
             confirm_delete(args.yes.yes, name.as_str())?;
-            api.delete_workspace(DeleteWorkspaceRequest {
-                name: name.to_string(),
-                etag: String::new(),
-            })
-            .await?;
+            api.delete_workspace(name.as_str()).await?;
             if args.wait.no_wait {
                 return Ok(0);
             }
@@ -278,14 +270,6 @@ fn bindings_table(workspace: &Workspace) -> String {
     table.render()
 }
 
-async fn get(context: &Context, name: &str) -> Result<Workspace, Error> {
-    let name = workspace_name(name)?.to_string();
-    Ok(context
-        .api()?
-        .get_workspace(GetWorkspaceRequest { name })
-        .await?)
-}
-
 async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
     let name = workspace_name(&args.name.name)?;
     let workspace = Workspace {
@@ -300,29 +284,11 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
         guaranteed_nodes: args.settings.guaranteed_nodes.unwrap_or(0),
         ..Workspace::default()
     };
-    check(&workspace)?;
-    let request = CreateWorkspaceRequest {
-        workspace_id: name.id().to_owned(),
-        workspace: Some(workspace),
-        request_id: new_request_id(),
-        ..CreateWorkspaceRequest::default()
-    };
-    let created = context.api()?.create_workspace(request).await?;
+    refuse(&validate::workspace(&workspace))?;
+    let created = context.api()?.add_workspace(name.id(), workspace).await?;
     shares::warn(&created);
     args.first_use.apply(&context.api()?, &created.name).await?;
     context.output().done("created", &created)
-}
-
-/// Refuses what the scheduler would refuse, before it is sent.
-fn check(workspace: &Workspace) -> Result<(), Error> {
-    let violations = validate::workspace(workspace);
-    if violations.is_empty() {
-        return Ok(());
-    }
-    let lines = violations
-        .iter()
-        .map(|violation| format!("{}: {}", violation.field, violation.message));
-    Err(Error::usage(lines.collect::<Vec<_>>().join("\n")))
 }
 
 fn tags(workspace: &Workspace) -> String {

@@ -3,18 +3,19 @@
 
 use prost_types::FieldMask;
 use tonic::Code;
-use trainyard_proto::v1::{GetWorkspaceRequest, StorageBinding, UpdateWorkspaceRequest, Workspace};
+use trainyard_proto::v1::{StorageBinding, UpdateWorkspaceRequest, Workspace};
 use trainyard_shared::job::remote_storage;
+use trainyard_shared::validate;
 
-use super::{UpdateArgs, check, retention, shares};
+use super::{UpdateArgs, retention, shares};
 use crate::api::Api;
 use crate::args::bindings;
 use crate::args::scope::workspace_name;
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::output::console::note;
 use crate::output::console::warn;
-use crate::output::text::last_segment;
+use crate::output::text::{id_list, last_segment};
 
 /// How often an update is attempted if the workspace changes concurrently.
 const UPDATE_TRIES: u32 = 5;
@@ -26,9 +27,7 @@ pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<(), E
     let mut tries = 0;
     loop {
         tries += 1;
-        let present = api
-            .get_workspace(GetWorkspaceRequest { name: name.clone() })
-            .await?;
+        let present = api.get_workspace(&name).await?;
         let mut wanted = present.clone();
         change(&mut wanted, args)?;
         let mut paths = changed_paths(&present, &wanted);
@@ -52,7 +51,7 @@ pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<(), E
                 context.output().done("updated", &present)
             };
         }
-        check(&wanted)?;
+        refuse(&validate::workspace(&wanted))?;
         let request = UpdateWorkspaceRequest {
             workspace: Some(wanted),
             update_mask: Some(FieldMask { paths }),
@@ -86,16 +85,11 @@ async fn name_exposed_teams(api: &Api, workspace: &str) {
     let prefix = format!("{workspace}/");
     for cluster in clusters {
         if cluster.name.starts_with(&prefix) && !cluster.shared_with.is_empty() {
-            let guests: Vec<&str> = cluster
-                .shared_with
-                .iter()
-                .map(|guest| last_segment(guest))
-                .collect();
             warn(&[format!(
                 "cluster {} is shared with {}, whose jobs and managed file servers this workspace's jobs can now read as root; to \
                  prevent that, run `trainyard cluster unshare`",
                 last_segment(&cluster.name),
-                guests.join(", ")
+                id_list(&cluster.shared_with, ", ")
             )]);
         }
     }
@@ -134,16 +128,12 @@ pub(super) fn with_credentials(
 /// Applies what the arguments say.
 pub(super) fn change(workspace: &mut Workspace, args: &UpdateArgs) -> Result<(), Error> {
     for share in &args.unbind_storage {
-        remove(&mut workspace.storage_bindings, share, |binding| {
-            &binding.share
-        })
-        .map_err(|known| no_such("storage binding", share, &known))?;
+        let bindings = &mut workspace.storage_bindings;
+        remove(bindings, "storage", share, |binding| &binding.share)?;
     }
     for image in &args.unbind_image {
-        remove(&mut workspace.image_bindings, image, |binding| {
-            &binding.image
-        })
-        .map_err(|known| no_such("image binding", image, &known))?;
+        let bindings = &mut workspace.image_bindings;
+        remove(bindings, "image", image, |binding| &binding.image)?;
     }
     for key in &args.untag {
         workspace.tags.remove(key);
@@ -170,28 +160,26 @@ pub(super) fn change(workspace: &mut Workspace, args: &UpdateArgs) -> Result<(),
     Ok(())
 }
 
-/// Removes the item with this key, or fails with a list of the existing keys.
+/// Removes the binding with this key, or fails with the keys that exist.
 fn remove<T>(
     items: &mut Vec<T>,
+    kind: &str,
     key: &str,
-    key_of: impl Fn(&T) -> &str,
-) -> Result<(), Vec<String>> {
-    match items.iter().position(|item| key_of(item) == key) {
-        Some(index) => {
-            items.remove(index);
-            Ok(())
-        }
-        None => Err(items.iter().map(|item| key_of(item).to_owned()).collect()),
+    key_of: fn(&T) -> &str,
+) -> Result<(), Error> {
+    let keys: Vec<&str> = items.iter().map(key_of).collect();
+    if let Some(index) = keys.iter().position(|known| *known == key) {
+        items.remove(index);
+        return Ok(());
     }
-}
-
-fn no_such(what: &str, key: &str, known: &[String]) -> Error {
-    let known = if known.is_empty() {
+    let known = if keys.is_empty() {
         "it has none".to_owned()
     } else {
-        format!("existing bindings: {}", known.join(", "))
+        format!("existing bindings: {}", keys.join(", "))
     };
-    Error::failure(format!("the workspace has no {what} for {key}; {known}"))
+    Err(Error::failure(format!(
+        "the workspace has no {kind} binding for {key}; {known}"
+    )))
 }
 
 /// Paths of the fields that differ, for the field mask.

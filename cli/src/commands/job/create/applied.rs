@@ -1,6 +1,7 @@
 //! The record of which flag has set which field of a job, and the warnings about them.
 
-use super::parameters::FieldFlags;
+/// Fields that flags have given, each with its flag.
+pub(crate) type FieldFlags = Vec<(String, String)>;
 
 /// What applying the flags has produced besides the job.
 #[derive(Debug, Default)]
@@ -15,4 +16,11 @@ impl Applied {
     pub(crate) fn flag(&mut self, field: impl Into<String>, flag: impl Into<String>) {
         self.given.push((field.into(), flag.into()));
     }
+}
+
+/// Replaces the item at `known`, or else appends. Returns the index.
+pub(super) fn put<T>(list: &mut Vec<T>, known: Option<usize>, item: T) -> usize {
+    let index = known.unwrap_or(list.len());
+    list.splice(index..known.map_or(index, |known| known + 1), [item]);
+    index
 }

@@ -11,7 +11,7 @@ use trainyard_shared::job::shell::quote;
 use trainyard_shared::job::sweep::PREFIX;
 use trainyard_shared::text::{env_file, lookalikes};
 
-use super::applied::Applied;
+use super::applied::{Applied, put};
 use crate::error::Error;
 use crate::input::read_text;
 use crate::output::console::note;
@@ -256,12 +256,6 @@ pub(super) fn set_secret(spec: &mut JobSpec, name: &str, value: String) -> Strin
         value_secret_reference: None,
     };
     format!("secrets[{}]", put(&mut spec.secrets, known, secret))
-}
-
-fn put<T>(list: &mut Vec<T>, known: Option<usize>, item: T) -> usize {
-    let index = known.unwrap_or(list.len());
-    list.splice(index..known.map_or(index, |known| known + 1), [item]);
-    index
 }
 
 #[cfg(test)]

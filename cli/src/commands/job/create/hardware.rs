@@ -5,7 +5,7 @@ use trainyard_proto::v1::JobSpec;
 use trainyard_shared::job::hardware::split_node_list;
 use trainyard_shared::text::size::parse_gigabytes;
 
-use super::parameters::FieldFlags;
+use super::applied::Applied;
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct HardwareArgs {
@@ -31,36 +31,35 @@ pub(crate) struct HardwareArgs {
 
 impl HardwareArgs {
     /// Applies the flags to the job, and records the fields that they set in `given`.
-    pub(super) fn add_to(&self, spec: &mut JobSpec, given: &mut FieldFlags) {
-        let mut flag = |field: &str, flag: String| given.push((field.to_owned(), flag));
+    pub(super) fn add_to(&self, spec: &mut JobSpec, applied: &mut Applied) {
         if let Some(least) = self.gpu_memory {
             spec.resources_per_node
                 .get_or_insert_default()
                 .gpu_memory_gb = least;
-            flag(
+            applied.flag(
                 "resourcesPerNode.gpuMemoryGB",
                 format!("--gpu-memory {least}"),
             );
         }
         if let Some(size) = self.segment {
             spec.segment = size;
-            flag("segment", "--segment".to_owned());
+            applied.flag("segment", "--segment");
         }
         if !self.gpu_model.is_empty() {
             let selector = spec.node_selector.get_or_insert_default();
             selector.gpu_models.clone_from(&self.gpu_model);
-            flag("nodeSelector.gpuModels", "--gpu-model".to_owned());
+            applied.flag("nodeSelector.gpuModels", "--gpu-model");
         }
         if !self.node_label.is_empty() {
             let selector = spec.node_selector.get_or_insert_default();
             selector.labels.clone_from(&self.node_label);
-            flag("nodeSelector.labels", "--node-label".to_owned());
+            applied.flag("nodeSelector.labels", "--node-label");
         }
         if !self.exclude.is_empty() {
             let selector = spec.node_selector.get_or_insert_default();
             let names = self.exclude.iter().flat_map(|list| split_node_list(list));
             selector.exclude_nodes.extend(names.map(str::to_owned));
-            flag("nodeSelector.excludeNodes", "--exclude".to_owned());
+            applied.flag("nodeSelector.excludeNodes", "--exclude");
         }
     }
 }

@@ -67,7 +67,7 @@ impl JobArgs {
     ) -> Result<Applied, Error> {
         let mut applied = Applied::default();
         let variable = |name: &str| std::env::var(name).ok();
-        applied.given.extend(self.options.add_to(spec, account));
+        self.options.add_to(spec, account, &mut applied);
         self.resources.add_to(spec, &mut applied)?;
         self.notify.add_to(spec, &mut applied);
         if let Some(image) = &self.image {

@@ -43,13 +43,13 @@ use crate::input::job_file::{ParsedFile, Source};
 use crate::input::placeholders;
 use crate::output::console::{Console, note, warn};
 use crate::output::text::{count, last_segment};
-use crate::output::write;
+use crate::output::{write, write_lines};
 use crate::wait::interruptible;
-pub(crate) use applied::Applied;
+pub(crate) use applied::{Applied, FieldFlags};
 pub(crate) use command_checks::slurm_directives;
 pub(crate) use environment::{literal, use_venv};
 pub(crate) use job_args::JobArgs;
-pub(crate) use parameters::{FieldFlags, SweepArgs};
+pub(crate) use parameters::SweepArgs;
 pub(crate) use resources::Priority;
 
 #[derive(Debug, Args)]
@@ -247,13 +247,7 @@ pub(crate) async fn report_array(
 ) -> Result<u8, Error> {
     match context.output().format() {
         Format::Table => write(&array_text(array, name, dry_run))?,
-        Format::Name => write(
-            &array
-                .jobs
-                .iter()
-                .map(|job| format!("{job}\n"))
-                .collect::<String>(),
-        )?,
+        Format::Name => write_lines(&array.jobs)?,
         Format::Json | Format::Yaml => context.output().value(&json::to_json(array))?,
     }
     if dry_run {

@@ -10,8 +10,8 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::text::{duration, signals};
 
+use super::applied::Applied;
 use super::hardware::HardwareArgs;
-use super::parameters::FieldFlags;
 use crate::args::limit::time_or_zero;
 use crate::args::scope::reference_to_job;
 use crate::input::placeholders::DEFAULT_ACCOUNT;
@@ -171,18 +171,17 @@ fn dependency(text: &str) -> Result<JobDependency, String> {
 
 impl OptionArgs {
     /// Applies the flags to the job. Returns the fields that they set, each with its flag.
-    pub(crate) fn add_to(&self, spec: &mut JobSpec, account: Option<&str>) -> FieldFlags {
-        let mut given = Vec::new();
+    pub(crate) fn add_to(&self, spec: &mut JobSpec, account: Option<&str>, applied: &mut Applied) {
         for dependency in &self.depends_on {
-            given.push((
+            applied.flag(
                 format!("dependsOn[{}]", spec.depends_on.len()),
                 format!("--depends-on {}", id(dependency.job.as_ref())),
-            ));
+            );
             spec.depends_on.push(dependency.clone());
         }
         if let Some(name) = &self.singleton {
             (spec.display_name, spec.singleton) = (name.clone(), true);
-            given.push(("displayName".into(), "--singleton".into()));
+            applied.flag("displayName", "--singleton");
         }
         if let Some(credential) = self.credential {
             spec.set_credential(match credential {
@@ -191,17 +190,16 @@ impl OptionArgs {
                 Credential::None => JobCredential::None,
             });
         }
-        self.hardware.add_to(spec, &mut given);
-        self.constrain(spec, &mut given);
-        self.mount(spec, account, &mut given);
-        given
+        self.hardware.add_to(spec, applied);
+        self.constrain(spec, applied);
+        self.mount(spec, account, applied);
     }
 
-    fn constrain(&self, spec: &mut JobSpec, given: &mut FieldFlags) {
+    fn constrain(&self, spec: &mut JobSpec, applied: &mut Applied) {
         let mut limits = spec.constraints.clone().unwrap_or_default();
         let mut flag = |key: &str, flag: &str, value: &str| {
             let typed = format!("--{flag} {value}").trim_end().to_owned();
-            given.push((format!("constraints.{key}"), typed));
+            applied.flag(format!("constraints.{key}"), typed);
         };
         let signal_name = |typed: &str| signals::standard_name(typed).unwrap_or(typed).to_owned();
         if let Some(retries) = self.max_retries {
@@ -255,14 +253,14 @@ impl OptionArgs {
         }
     }
 
-    fn mount(&self, spec: &mut JobSpec, account: Option<&str>, given: &mut FieldFlags) {
+    fn mount(&self, spec: &mut JobSpec, account: Option<&str>, applied: &mut Applied) {
         let volumes = &mut spec.mount_volumes;
         if let Some(server) = &self.nfs {
             let servers = &mut volumes.get_or_insert_default().file_servers;
-            given.push((
+            applied.flag(
                 format!("mountVolumes.fileServers[{}]", servers.len()),
                 format!("--nfs {server} --nfs-mount-path {}", self.nfs_mount_path),
-            ));
+            );
             servers.push(FileServerReference {
                 file_server: Some(ResourceId { id: server.clone() }),
                 relative_mount_path: self.nfs_mount_path.clone(),
@@ -272,10 +270,10 @@ impl OptionArgs {
         if let (Some(share), path) = (&self.afs_name, &self.afs_mount_path) {
             let account = account.unwrap_or(DEFAULT_ACCOUNT);
             let shares = &mut volumes.get_or_insert_default().azure_file_shares;
-            given.push((
+            applied.flag(
                 format!("mountVolumes.azureFileShares[{}]", shares.len()),
                 format!("--afs-name {share} --afs-mount-path {path}"),
-            ));
+            );
             shares.push(AzureFileShareReference {
                 azure_file_url: format!("https://{account}.file.core.windows.net/{share}"),
                 relative_mount_path: path.clone(),
@@ -284,10 +282,10 @@ impl OptionArgs {
         }
         if let (Some(container), path) = (&self.bfs_name, &self.bfs_mount_path) {
             let containers = &mut volumes.get_or_insert_default().azure_blob_file_systems;
-            given.push((
+            applied.flag(
                 format!("mountVolumes.azureBlobFileSystems[{}]", containers.len()),
                 format!("--bfs-name {container} --bfs-mount-path {path}"),
-            ));
+            );
             containers.push(AzureBlobFileSystemReference {
                 account_name: account.unwrap_or_default().to_owned(),
                 container_name: container.clone(),
@@ -339,7 +337,9 @@ mod tests {
             depends_on: vec![dependency("a").unwrap()],
             ..JobSpec::default()
         };
-        let given = args.add_to(&mut spec, None);
+        let mut applied = Applied::default();
+        args.add_to(&mut spec, None, &mut applied);
+        let given = applied.given;
         assert_eq!(spec.depends_on.len(), 2);
         let constraints = spec.constraints.unwrap();
         assert_eq!(constraints.max_retry_count, 2);

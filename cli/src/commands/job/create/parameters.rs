@@ -5,15 +5,13 @@ use clap::{Args, ValueEnum};
 use trainyard_proto::v1::{ParameterSweep, SweepMode, SweepParameter};
 use trainyard_shared::job::sweep::keep_points;
 
+use super::applied::{FieldFlags, put};
 use super::value_list;
 use crate::error::Error;
 use crate::output::console::note;
 
 /// How `--param` is written.
 const FORM: &str = "expected NAME=VALUE,VALUE,... or NAME=START:END[:COUNT][:log]";
-
-/// Fields that flags have given, each with its flag.
-pub(crate) type FieldFlags = Vec<(String, String)>;
 
 /// Flags that make one create many jobs.
 #[derive(Debug, Clone, Default, Args)]
@@ -162,16 +160,7 @@ impl SweepArgs {
                 .parameters
                 .iter()
                 .position(|present| present.name == parameter.name);
-            let index = match present {
-                Some(index) => index,
-                None => {
-                    sweep.parameters.push(SweepParameter::default());
-                    sweep.parameters.len() - 1
-                }
-            };
-            if let Some(slot) = sweep.parameters.get_mut(index) {
-                slot.clone_from(parameter);
-            }
+            let index = put(&mut sweep.parameters, present, parameter.clone());
             given.push((
                 format!("parameters[{index}]"),
                 format!("--param {}", parameter.name),

@@ -10,8 +10,8 @@ use trainyard_proto::v1::JobSpec;
 use trainyard_shared::file::MAX_FILE_BYTES;
 use trainyard_shared::text::{file as text_file, token};
 
+use super::applied::FieldFlags;
 use super::environment::set_secret;
-use super::parameters::FieldFlags;
 use crate::error::Error;
 use crate::output::console::note;
 

@@ -1,14 +1,14 @@
 //! The flags that select a job and one of its directories for `trainyard job file`.
 
 use clap::Args;
-use trainyard_proto::v1::{GetJobRequest, Job, ListJobFilesRequest};
+use trainyard_proto::v1::{Job, ListJobFilesRequest};
 use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::storage::expanded;
 use trainyard_shared::names::JobName;
 
 use crate::api::Api;
-use crate::api::errors::is_not_found;
-use crate::args::job_name::{NameArg, array_members};
+use crate::args::job_name::NameArg;
+use crate::commands::job::selection::as_array;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::text::last_segment;
@@ -67,20 +67,10 @@ impl JobDirectoryArgs {
     }
 }
 
-/// The resource names of the jobs of the array `name`; empty if a job has that name, or nothing
-/// has.
+/// The names of the jobs of the array `name`. Empty if that is not an array.
 pub(super) async fn members(api: &Api, name: &str) -> Result<Vec<String>, Error> {
-    let request = GetJobRequest {
-        name: name.to_owned(),
-    };
-    match (api.get_job(request).await, name.parse::<JobName>()) {
-        (Err(status), Ok(array)) if is_not_found(&status) => {
-            let jobs = array_members(api, &array).await?;
-            Ok(jobs.into_iter().map(|job| job.name).collect())
-        }
-        // The request for the files reports any other error.
-        _ => Ok(Vec::new()),
-    }
+    let jobs = as_array(api, &name.parse()?).await?;
+    Ok(jobs.into_iter().map(|job| job.name).collect())
 }
 
 /// The IDs of the directories in which a job's results may be.

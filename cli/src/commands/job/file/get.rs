@@ -5,7 +5,6 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use trainyard_proto::v1::GetJobRequest;
 use trainyard_shared::text::file_name::decode;
 
 use super::directory::{JobDirectoryArgs, below, members, result_directories};
@@ -100,11 +99,7 @@ async fn get(
         }
         Err(error) => return Err(error),
     };
-    let mut ids = result_directories(
-        &job.api
-            .get_job(GetJobRequest { name: name.clone() })
-            .await?,
-    );
+    let mut ids = result_directories(&job.api.get_job(name).await?);
     ids.retain(|id| id != own);
     let mut found = Vec::new();
     for id in &ids {

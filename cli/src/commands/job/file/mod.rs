@@ -8,9 +8,10 @@ mod rm;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use trainyard_proto::v1::{FileInfo, GetJobRequest, StreamLogsRequest};
+use trainyard_proto::v1::{FileInfo, StreamLogsRequest};
+use trainyard_shared::job::accessors::has_ended;
 
-use super::state::{is_finished, shown_state};
+use super::state::shown_state;
 use crate::api::Api;
 use crate::api::errors::is_not_found;
 use crate::context::Context;
@@ -27,19 +28,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List the files in one of a job's directories
-    List(ListArgs),
+    List(JobDirectoryArgs),
     /// Download files and directories of a job
     Get(get::GetArgs),
     /// Delete files of a job from its storage, such as a damaged checkpoint
     Rm(rm::RmArgs),
     /// Print a file and follow it until the job finishes
     Stream(StreamArgs),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ListArgs {
-    #[command(flatten)]
-    place: JobDirectoryArgs,
 }
 
 #[derive(Debug, Args)]
@@ -53,7 +48,7 @@ pub(crate) struct StreamArgs {
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
-        Command::List(args) => list(context, args.place).await?,
+        Command::List(args) => list(context, args).await?,
         Command::Get(args) => get::run(context, args).await?,
         Command::Rm(args) => rm::run(context, args).await?,
         Command::Stream(args) => {
@@ -83,18 +78,15 @@ async fn list(context: &Context, place: JobDirectoryArgs) -> Result<(), Error> {
 fn table(files: &[FileInfo]) -> String {
     let mut table = Table::new(&["NAME", "TYPE", ">SIZE", "MODIFIED", "NODE"]);
     for file in files {
+        let (kind, size) = if file.is_directory {
+            ("directory", String::new())
+        } else {
+            ("file", bytes(file.size_bytes))
+        };
         table.row([
             file.name.clone(),
-            if file.is_directory {
-                "directory".to_owned()
-            } else {
-                "file".to_owned()
-            },
-            if file.is_directory {
-                String::new()
-            } else {
-                bytes(file.size_bytes)
-            },
+            kind.to_owned(),
+            size,
             time_of_seconds(file.modified_seconds),
             file.node
                 .strip_prefix("nodes/")
@@ -135,25 +127,17 @@ pub(super) async fn stream(
                 Err(status) => return Err(status.into()),
             }
         }
-        let job = api
-            .get_job(GetJobRequest {
-                name: request.name.clone(),
-            })
-            .await?;
-        ended = is_finished(&job);
+        let job = api.get_job(&request.name).await?;
+        ended = has_ended(&job);
         if !ended {
             console.waiting(&format!(
                 "{} does not exist yet; the job is {}",
                 file_text(&request),
-                state_of(&job)
+                shown_state(&job)
             ));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-fn state_of(job: &trainyard_proto::v1::Job) -> String {
-    shown_state(job)
 }
 
 fn file_text(request: &StreamLogsRequest) -> &str {

@@ -5,7 +5,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use trainyard_proto::v1::{GetJobRequest, Job, MountVolumes, Workspace};
+use trainyard_proto::v1::{Job, MountVolumes, Workspace};
 use trainyard_shared::job::bindings;
 use trainyard_shared::job::storage::{directory, expanded};
 
@@ -42,11 +42,7 @@ pub(super) async fn run(context: &Context, args: RmArgs) -> Result<(), Error> {
         ));
     }
     let (name, api) = (args.place.name(context).await?, context.api()?);
-    let job = api
-        .get_job(GetJobRequest {
-            name: name.to_string(),
-        })
-        .await?;
+    let job = api.get_job(name.as_str()).await?;
     let ids = args
         .place
         .directory_id
@@ -89,13 +85,9 @@ pub(super) async fn run(context: &Context, args: RmArgs) -> Result<(), Error> {
         ));
     }
     let names: Vec<&str> = targets.iter().map(|(shown, ..)| shown.as_str()).collect();
-    if args.recursive
-        && !confirm(
-            args.yes.yes,
-            &format!("Delete {} of {name}?", names.join(", ")),
-        )?
-    {
-        return Err(Error::failure("nothing was deleted"));
+    if args.recursive {
+        let question = format!("Delete {} of {name}?", names.join(", "));
+        confirm(args.yes.yes, &question, "nothing was deleted")?;
     }
     for (shown, storage, path) in targets {
         storage.delete(&path, args.recursive).await?;

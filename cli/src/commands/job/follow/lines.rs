@@ -12,7 +12,7 @@ const MAX_LINE_BYTES: usize = 64 * 1024;
 const MAX_REST: u32 = 10;
 
 /// A line buffer. Without a prefix or filter, bytes pass through immediately.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Lines {
     prefix: String,
     /// The text that lines must contain, in lower case.
@@ -33,12 +33,7 @@ impl Lines {
     pub(crate) fn new(prefix: String) -> Self {
         Self {
             prefix,
-            only: None,
-            pending: Vec::new(),
-            returned: false,
-            is_moving: false,
-            shown: Vec::new(),
-            rest: (0, 0),
+            ..Self::default()
         }
     }
 

@@ -21,11 +21,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
-use trainyard_proto::v1::{
-    Attempt, AttemptPhase, ExecutionState, ExplainJobRequest, Job, ListJobFilesRequest,
-    TerminateJobRequest,
-};
-use trainyard_shared::job::accessors::former_nodes;
+use trainyard_proto::v1::{Attempt, AttemptPhase, ExecutionState, Job, ListJobFilesRequest};
+use trainyard_shared::job::accessors::{former_nodes, has_ended};
 use trainyard_shared::names::JobName;
 
 pub(crate) use label::{Label, has_reported_all_files, prefixes, reported_files};
@@ -34,7 +31,7 @@ pub(crate) use lines::Lines;
 use super::explain::waiting_text;
 use super::logs::start::Start;
 use super::outcome::result;
-use super::state::{exit_status, is_finished};
+use super::state::exit_status;
 use crate::api::Api;
 use crate::api::errors::{describe, is_not_found};
 use crate::args::job_name::flags;
@@ -100,10 +97,7 @@ impl Options {
     pub(crate) fn states_only() -> Self {
         Self {
             logs: None,
-            own_exit_status: true,
-            start: Start::Whole,
-            asks: false,
-            is_quiet: false,
+            ..Self::whole_job()
         }
     }
 
@@ -114,8 +108,7 @@ impl Options {
             logs: Some(attempts),
             own_exit_status: false,
             start,
-            asks: false,
-            is_quiet: false,
+            ..Self::whole_job()
         }
     }
 
@@ -260,7 +253,7 @@ impl Follow {
         self.open_files(&job)?;
         // Files that appear later are printed from their start.
         self.options.start = Start::Whole;
-        let ended = is_finished(&job);
+        let ended = has_ended(&job);
         self.job = Some(job);
         if ended {
             self.console.done_waiting();
@@ -499,10 +492,8 @@ impl Follow {
     }
 
     async fn explain(&mut self) {
-        let request = ExplainJobRequest {
-            name: self.name.to_string(),
-        };
-        if let Ok(Ok(explanation)) = timeout(ASK_TIMEOUT, self.api.explain_job(request)).await
+        if let Ok(Ok(explanation)) =
+            timeout(ASK_TIMEOUT, self.api.explain_job(self.name.as_str())).await
             && let Some(text) = waiting_text(&explanation)
             && text != self.explained
         {
@@ -527,8 +518,7 @@ impl Follow {
             Choice::Detach => return Err(self.leave()),
             Choice::Continue => {}
             Choice::Terminate => {
-                let name = self.name.to_string();
-                self.api.terminate_job(TerminateJobRequest { name }).await?;
+                self.api.terminate_job(self.name.as_str()).await?;
             }
         }
         Ok(())

@@ -17,7 +17,7 @@ use crate::commands::job::state::shown_state;
 use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::stream_item;
-use crate::output::text::{count, ids, last_segment, time};
+use crate::output::text::{count, short_name, time};
 
 /// Displays successive versions of a job list.
 pub(super) trait Screen: Send {
@@ -51,12 +51,7 @@ impl InPlace {
 
 impl Screen for InPlace {
     fn show(&mut self, jobs: &[&Job], now: &Timestamp) -> Result<(), Error> {
-        let table = table(
-            jobs.iter().copied(),
-            &self.parent,
-            &StartEstimates::new(),
-            now,
-        );
+        let table = plain_table(jobs, &self.parent, now);
         self.bar
             .set_message(format!("{}\n{}", summary(jobs), table.trim_end()));
         self.bar.tick();
@@ -66,6 +61,11 @@ impl Screen for InPlace {
     fn shows_ages(&self) -> bool {
         true
     }
+}
+
+/// The table without start estimates.
+fn plain_table(jobs: &[&Job], parent: &str, now: &Timestamp) -> String {
+    table(jobs.iter().copied(), parent, &StartEstimates::new(), now)
 }
 
 /// `3 jobs: 1 queued, 2 running`.
@@ -114,31 +114,27 @@ impl Lines {
         }
     }
 
-    fn line(&self, job: &Job, now: &Timestamp) -> Result<String, Error> {
-        Ok(match self.format {
+    fn line(&self, job: &Job, now: &Timestamp) -> String {
+        match self.format {
             Format::Table => self.row(&job.name, &status(job), now),
             Format::Name => format!("{}\n", job.name),
-            Format::Json | Format::Yaml => stream_item(self.format, &to_json(job))?,
-        })
+            Format::Json | Format::Yaml => stream_item(self.format, &to_json(job)),
+        }
     }
 
-    fn gone(&self, name: &str, now: &Timestamp) -> Result<String, Error> {
-        Ok(match self.format {
+    fn gone(&self, name: &str, now: &Timestamp) -> String {
+        match self.format {
             Format::Table => self.row(name, "no longer listed", now),
             // It has no state to look at any more.
             Format::Name => String::new(),
             Format::Json | Format::Yaml => {
-                stream_item(self.format, &json!({"name": name, "listed": false}))?
+                stream_item(self.format, &json!({"name": name, "listed": false}))
             }
-        })
+        }
     }
 
     fn row(&self, name: &str, status: &str, now: &Timestamp) -> String {
-        let name = if is_any(&self.parent) {
-            ids(name)
-        } else {
-            last_segment(name).to_owned()
-        };
+        let name = short_name(name, is_any(&self.parent));
         format!("{}  {name}  {status}\n", time(Some(now)))
     }
 }
@@ -165,23 +161,18 @@ impl Screen for Lines {
                 Some(before) => before.get(&job.name) != Some(&essence),
             };
             if is_new {
-                text.push_str(&self.line(job, now)?);
+                text.push_str(&self.line(job, now));
             }
             shown.insert(job.name.clone(), essence);
         }
         match &before {
             None if self.format == Format::Table => {
-                text = table(
-                    jobs.iter().copied(),
-                    &self.parent,
-                    &StartEstimates::new(),
-                    now,
-                );
+                text = plain_table(jobs, &self.parent, now);
             }
             None => {}
             Some(before) => {
                 for name in before.keys().filter(|name| !shown.contains_key(*name)) {
-                    text.push_str(&self.gone(name, now)?);
+                    text.push_str(&self.gone(name, now));
                 }
             }
         }

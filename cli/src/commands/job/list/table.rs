@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, ExecutionState, Job};
-use trainyard_shared::job::accessors::held_nodes;
+use trainyard_shared::job::accessors::{has_ended, held_nodes};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::text::escape;
 
@@ -14,9 +14,8 @@ use crate::args::scope::is_any;
 use crate::commands::job::metrics;
 use crate::commands::job::parameters::parameters;
 use crate::commands::job::show::{cluster, exit_code, nodes};
-use crate::commands::job::state::is_finished;
 use crate::output::table::Table;
-use crate::output::text::{age, ids, last_segment, length, seconds_between, starts_in};
+use crate::output::text::{age, last_segment, length, seconds_between, short_name, starts_in};
 
 /// Maximum number of node names in a row.
 const MAX_NODES: usize = 3;
@@ -90,11 +89,7 @@ pub(super) fn viewed<'a>(
     let mut table = Table::new(&columns);
     for row in rows {
         let [job, ..] = row[..] else { continue };
-        let name = if is_any(parent) {
-            ids(&job.name)
-        } else {
-            last_segment(&job.name).to_owned()
-        };
+        let name = short_name(&job.name, is_any(parent));
         let starts_in = |job: &Job| starts_in(starts.get(&job.name), now);
         let cells = if row.len() > 1 {
             of_array(&name, &row, now)
@@ -172,7 +167,7 @@ fn of_job(name: String, job: &Job, now: &Timestamp) -> [String; 11] {
         age(job.creation_time.as_ref(), now),
         run_time(job, now),
         job.user.clone(),
-        latest.map_or_else(String::new, gpus),
+        latest.map_or_else(String::new, |attempt| held(attempt).to_string()),
         latest.map_or_else(String::new, on),
     ]
 }
@@ -231,7 +226,7 @@ fn run_time(job: &Job, now: &Timestamp) -> String {
     let Some(attempt) = job.attempts.last() else {
         return String::new();
     };
-    let info = job.execution_info.as_ref().filter(|_| is_finished(job));
+    let info = job.execution_info.as_ref().filter(|_| has_ended(job));
     let end = attempt.end_time.as_ref();
     let end = info.and_then(|info| info.end_time.as_ref()).or(end);
     attempt
@@ -240,11 +235,6 @@ fn run_time(job: &Job, now: &Timestamp) -> String {
         .map_or_else(String::new, |start| {
             length(seconds_between(start, end.unwrap_or(now)))
         })
-}
-
-/// GPUs that the run holds, or held.
-fn gpus(attempt: &Attempt) -> String {
-    held(attempt).to_string()
 }
 
 fn held(attempt: &Attempt) -> usize {

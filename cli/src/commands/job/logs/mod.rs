@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use clap::Args;
 use tonic::Code;
 use trainyard_proto::v1::{
-    Attempt, AttemptNode, AttemptOutcome, ExecutionState, GetJobRequest, Job, ListJobFilesRequest,
+    Attempt, AttemptNode, AttemptOutcome, ExecutionState, Job, ListJobFilesRequest,
     ListJobFilesResponse, StreamLogsRequest,
 };
 use trainyard_runtime::rpc::overload::is_refused_for;
-use trainyard_shared::job::accessors::{all_parts, former_nodes, output_warnings_of};
+use trainyard_shared::job::accessors::{all_parts, former_nodes, has_ended, output_warnings_of};
 use trainyard_shared::names::JobName;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
@@ -25,7 +25,7 @@ use super::follow::{
 };
 use super::outcome::reasons;
 use super::selection::as_array;
-use super::state::{is_finished, shown_state};
+use super::state::shown_state;
 use crate::api::Api;
 use crate::api::errors::{describe, is_no_file};
 use crate::args::job_name::{NameArg, flags};
@@ -84,7 +84,7 @@ pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error>
             continue;
         };
         note(&format!("==> {} <==", last_segment(&member.name)));
-        if member.attempts.is_empty() && (!args.follow || is_finished(&member)) {
+        if member.attempts.is_empty() && (!args.follow || has_ended(&member)) {
             note(&format!("no logs; the job is {}", shown_state(&member)));
             continue;
         }
@@ -104,13 +104,9 @@ pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error>
 /// Prints the logs of one job.
 async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
     let mut console = Console::standard();
-    let get_job = || {
-        api.get_job(GetJobRequest {
-            name: name.to_string(),
-        })
-    };
-    let mut job = get_job().await?;
-    let follows = args.follow && (!is_finished(&job) || job.attempts.is_empty());
+
+    let mut job = api.get_job(name.as_str()).await?;
+    let follows = args.follow && (!has_ended(&job) || job.attempts.is_empty());
     if args.attempt.is_none() && (follows || args.file.is_some()) {
         mention_earlier_attempts(&job, &mut console);
     }
@@ -130,7 +126,7 @@ async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
         }
         let number = args.attempt.or(job.attempts.last().map(|last| last.number));
         if args.follow {
-            job = get_job().await.unwrap_or(job);
+            job = api.get_job(name.as_str()).await.unwrap_or(job);
         }
         if let Ok(attempt) = pick(&job, number, &name) {
             mention_lost_output(attempt, &mut console);
@@ -347,7 +343,7 @@ fn pick<'a>(job: &'a Job, number: Option<u32>, name: &JobName) -> Result<&'a Att
             Some(number) if !job.attempts.is_empty() => {
                 format!("{name} has no attempt {number}; its latest attempt is {}", job.attempts.last().map_or(0, |last| last.number))
             }
-            _ if is_finished(job) => {
+            _ if has_ended(job) => {
                 format!("{name} never started, so it has no logs: {}", reasons(job).join("\n"))
             }
             _ => format!(
@@ -410,10 +406,7 @@ mod tests {
             attempt: None,
         };
         let (output, mut console) = CapturedOutput::console();
-        let request = GetJobRequest {
-            name: name().to_string(),
-        };
-        let job = api.get_job(request).await?;
+        let job = api.get_job(name().as_str()).await?;
         print_present(api, &job, &name(), &args, &mut console).await?;
         Ok(output.text())
     }

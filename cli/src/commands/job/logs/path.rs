@@ -2,14 +2,13 @@
 //! mount point replaced by its storage.
 
 use tonic::Status;
-use trainyard_proto::v1::{
-    GetClusterRequest, GetWorkspaceRequest, Job, MountVolumes, Workspace, storage_binding,
-};
+use trainyard_proto::v1::{Job, MountVolumes, Workspace, storage_binding};
 use trainyard_shared::job::bindings;
 use trainyard_shared::job::remote_storage::without_options;
 use trainyard_shared::job::storage::{expand, expanded};
 
 use crate::api::Api;
+use crate::output::text::last_segment;
 
 /// The mount root that a variable at the start of a path refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,11 +56,11 @@ pub(crate) async fn volumes(
         Root::Cluster => spec.cluster.clone().unwrap_or_default().id,
     };
     let name = owner.split('/').take(2).collect::<Vec<_>>().join("/");
-    let workspace = api.get_workspace(GetWorkspaceRequest { name }).await?;
+    let workspace = api.get_workspace(&name).await?;
     let volumes = match root {
         Root::Job => expand(spec, Some(&workspace)).mount_volumes,
         Root::Cluster => {
-            let cluster = api.get_cluster(GetClusterRequest { name: owner }).await?;
+            let cluster = api.get_cluster(&owner).await?;
             cluster.node_setup.and_then(|setup| setup.mount_volumes)
         }
     };
@@ -129,7 +128,7 @@ fn bound(workspace: &Workspace, account: &str, share: &str) -> Option<String> {
 }
 
 fn on_server(server: &str, directory: &str) -> String {
-    let server = server.rsplit('/').next().unwrap_or(server);
+    let server = last_segment(server);
     format!("{server}:/{}", directory.trim_matches('/'))
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use tonic::{Code, Status};
-use trainyard_proto::v1::{Attempt, GetJobRequest, Job, StreamLogsRequest};
+use trainyard_proto::v1::{Attempt, Job, StreamLogsRequest};
 use trainyard_shared::job::accessors::all_parts;
 use trainyard_shared::text::duration;
 
@@ -47,8 +47,7 @@ pub(crate) async fn begin(
     request: &StreamLogsRequest,
     since: Since,
 ) -> Result<u64, Status> {
-    let name = request.name.clone();
-    let job = api.get_job(GetJobRequest { name }).await?;
+    let job = api.get_job(&request.name).await?;
     // Only after an answer is the schedulers' time known.
     let since = match since {
         Since::Ago(seconds) => now().seconds.saturating_sub(seconds),

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Status;
-use trainyard_proto::v1::{GetJobRequest, Job, WatchEvent, WatchEventType, watch_event};
+use trainyard_proto::v1::{Job, WatchEvent, WatchEventType, watch_event};
+use trainyard_shared::job::accessors::has_ended;
 
 use crate::api::errors::is_not_found;
 use crate::api::{Api, Query};
-use crate::commands::job::state::is_finished;
 use crate::error::Error;
 use crate::wait::{WaitCondition, until};
 
@@ -59,7 +59,7 @@ impl<T: FnMut(&str, &JobEnd, usize)> WaitCondition for UnfinishedJobs<T> {
     async fn fetch(&mut self, api: &Api) -> Result<(), Error> {
         for (name, job) in fetch(api, &self.left).await? {
             match job {
-                Some(job) if is_finished(&job) => self.end(name, JobEnd::Job(Box::new(job))),
+                Some(job) if has_ended(&job) => self.end(name, JobEnd::Job(Box::new(job))),
                 Some(_) => {}
                 None if self.are_known => self.end(name, JobEnd::Deleted),
                 None => return Err(missing(&name)),
@@ -72,7 +72,7 @@ impl<T: FnMut(&str, &JobEnd, usize)> WaitCondition for UnfinishedJobs<T> {
     fn take(&mut self, event: WatchEvent) {
         let is_deleted = event.r#type() == WatchEventType::Deleted;
         match event.resource {
-            Some(watch_event::Resource::Job(job)) if is_finished(&job) => {
+            Some(watch_event::Resource::Job(job)) if has_ended(&job) => {
                 self.end(event.name, JobEnd::Job(Box::new(job)));
             }
             None if is_deleted => self.end(event.name, JobEnd::Deleted),
@@ -148,7 +148,7 @@ pub(crate) async fn fetch(
             continue;
         }
         for name in names {
-            let job = match api.get_job(GetJobRequest { name: name.clone() }).await {
+            let job = match api.get_job(name).await {
                 Ok(job) => Some(job),
                 Err(status) if is_not_found(&status) => None,
                 Err(status) => return Err(status.into()),
@@ -197,7 +197,7 @@ mod tests {
         let (ends, told) = wait.await.unwrap();
         assert_eq!(ends.len(), 3);
         assert_eq!(ends[&name_of("c")], JobEnd::Deleted);
-        assert!(matches!(&ends[&name_of("b")], JobEnd::Job(job) if is_finished(job)));
+        assert!(matches!(&ends[&name_of("b")], JobEnd::Job(job) if has_ended(job)));
         assert_eq!(told.last().unwrap().1, 0);
     }
 

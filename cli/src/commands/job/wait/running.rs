@@ -1,10 +1,11 @@
 //! Waits until a job is running, for commands that execute inside it.
 
 use trainyard_proto::v1::{AttemptNodePhase, Job};
+use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::names::JobName;
 
 use crate::api::Api;
-use crate::commands::job::state::{is_finished, state};
+use crate::commands::job::state::state;
 use crate::error::Error;
 use crate::output::console::Console;
 
@@ -12,7 +13,7 @@ use crate::output::console::Console;
 pub(crate) async fn wait(api: &Api, name: &JobName, console: &mut Console) -> Result<(), Error> {
     let mut changes = api.client().watch_job(name.to_string());
     while let Some(job) = changes.message().await? {
-        if is_finished(&job) {
+        if has_ended(&job) {
             break;
         }
         if is_ready(&job) {

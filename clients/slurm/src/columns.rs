@@ -31,6 +31,13 @@ pub(crate) struct Width {
 }
 
 impl Width {
+    pub(crate) fn new(characters: usize, right_aligned: bool) -> Width {
+        Width {
+            characters,
+            right_aligned,
+        }
+    }
+
     /// Reads `[.][DIGITS]`, and returns the rest of the text.
     pub(crate) fn read(text: &str) -> Result<(Width, &str), String> {
         let digits = text.strip_prefix('.').unwrap_or(text);
@@ -39,12 +46,9 @@ impl Width {
             "" => Some(0),
             number => number.parse().ok().filter(|width| *width <= MAX_WIDTH),
         };
-        let width = Width {
-            characters: characters
-                .ok_or_else(|| format!("a column has at most {MAX_WIDTH} characters"))?,
-            right_aligned: text.starts_with('.'),
-        };
-        Ok((width, rest))
+        let characters =
+            characters.ok_or_else(|| format!("a column has at most {MAX_WIDTH} characters"))?;
+        Ok((Width::new(characters, text.starts_with('.')), rest))
     }
 
     /// Appends the escaped value. If it is cut, `mark` replaces its last character.
@@ -113,16 +117,7 @@ impl<F> Format<F> {
         let column = |item: &str| {
             let (name, (width, suffix)) = match item.split_once(':') {
                 Some((name, layout)) => (name, Width::read(layout)?),
-                None => (
-                    item,
-                    (
-                        Width {
-                            characters: DEFAULT_WIDTH,
-                            right_aligned: false,
-                        },
-                        "",
-                    ),
-                ),
+                None => (item, (Width::new(DEFAULT_WIDTH, false), "")),
             };
             let field = find(&name.trim().to_ascii_lowercase());
             let field = field.ok_or_else(|| format!("there is no field {name}"))?;

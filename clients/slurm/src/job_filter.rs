@@ -2,15 +2,14 @@
 //! and the command applies the rest.
 
 use trainyard_proto::v1::{ExecutionState, ListJobSummariesRequest};
-use trainyard_shared::names::host_list;
 
 use crate::error::Error;
 use crate::getopt::Parsed;
 use crate::job_id::JobId;
 use crate::job_state::State;
-use crate::jobs;
 use crate::record::Record;
 use crate::site::Site;
+use crate::{jobs, values};
 
 /// An empty list selects all jobs.
 #[derive(Debug, Default)]
@@ -64,9 +63,7 @@ impl Filter {
             }
         }
         for option in given.all("nodelist") {
-            filter.nodes.extend(
-                option.parse(|list| host_list::expand(list).map_err(|error| error.to_string()))?,
-            );
+            filter.nodes.extend(option.parse(values::hosts)?);
         }
         Ok(filter)
     }

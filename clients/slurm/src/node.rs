@@ -156,7 +156,7 @@ impl<'a> Node<'a> {
     }
 
     pub(crate) fn features(self) -> String {
-        or_null(features::of_shape(self.shape).join(","))
+        features::of_shape(self.shape).join(",")
     }
 
     /// Such as `gpu:a100:4`.
@@ -166,12 +166,12 @@ impl<'a> Node<'a> {
             .gpus
             .iter()
             .map(|(model, count)| gres(model, *count));
-        or_null(each.collect::<Vec<_>>().join(","))
+        each.collect::<Vec<_>>().join(",")
     }
 
     pub(crate) fn used_gres(self) -> String {
         match self.shape.gpus.keys().collect::<Vec<_>>()[..] {
-            [] => or_null(String::new()),
+            [] => String::new(),
             [model] => gres(model, self.status.allocated_gpus),
             _ => gres("", self.status.allocated_gpus),
         }
@@ -228,14 +228,6 @@ fn gres(model: &str, count: u32) -> String {
     match features::gpu_type(model).as_str() {
         "" => format!("gpu:{count}"),
         name => format!("gpu:{name}:{count}"),
-    }
-}
-
-fn or_null(text: String) -> String {
-    if text.is_empty() {
-        "(null)".to_owned()
-    } else {
-        text
     }
 }
 

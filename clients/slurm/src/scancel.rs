@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use trainyard_proto::v1::{
     JobAction, JobChange, JobSummary, ListJobSummariesRequest, SignalAudience,
 };
-use trainyard_shared::names::{host_list, last_segment};
+use trainyard_shared::names::last_segment;
 
 use crate::error::Error;
 use crate::getopt::{Command, Opt, Parsed};
@@ -102,10 +102,7 @@ impl Request {
                 "--me and --user are mutually exclusive; remove one of them",
             ));
         }
-        let signal = parsed
-            .last("signal")
-            .map(|given| given.parse(values::signal))
-            .transpose()?;
+        let signal = parsed.parse("signal", values::signal)?;
         let mut change = changes::action(JobAction::Terminate);
         if let Some(signal) = signal.filter(|signal| *signal != "SIGKILL") {
             change.set_action(JobAction::Signal);
@@ -125,7 +122,6 @@ impl Request {
                 "{id} cannot be cancelled without its job; name the job, or a numbered step"
             )));
         }
-        let nodes = |text: &str| host_list::expand(text).map_err(|error| error.to_string());
         let states = parsed.list("state")?;
         Ok(Request {
             ids,
@@ -136,10 +132,7 @@ impl Request {
                 .transpose()
                 .map_err(Error::failure)?,
             qos: parsed.text("qos")?.map(str::to_owned),
-            nodes: parsed
-                .last("nodelist")
-                .map(|given| given.parse(nodes))
-                .transpose()?,
+            nodes: parsed.parse("nodelist", values::hosts)?,
         })
     }
 

@@ -25,14 +25,13 @@ pub(crate) async fn run(
     let ids = JobId::list(&ids.join(",")).map_err(Error::failure)?;
     let site = Site::connect()?;
     let request = ListJobSummariesRequest {
-        numbers: ids.iter().map(JobId::to_message).collect(),
         finished_since: Some(jobs::recently()),
         fold_arrays: true,
         include_reasons: true,
         include_estimates: true,
         include_details: true,
         include_steps: syntax.is_some(),
-        ..Default::default()
+        ..jobs::named(&ids)
     };
     let listing = jobs::list(&site, request).await?;
     if listing.jobs.is_empty() && !ids.is_empty() {
@@ -113,7 +112,7 @@ fn allocation(record: &Record<'_>) -> Vec<String> {
     lines
 }
 
-fn or_null(text: &str) -> &str {
+pub(crate) fn or_null(text: &str) -> &str {
     if text.is_empty() { "(null)" } else { text }
 }
 
@@ -124,9 +123,7 @@ fn lines(record: &Record<'_>, with_nodes: bool) -> Vec<String> {
         record.viewer,
         record.selector(),
     );
-    let time = |time: Option<i64>| {
-        time.map_or_else(|| "Unknown".to_owned(), |time| viewer.clock.format(time))
-    };
+    let time = |time| viewer.clock.format_or_unknown(time);
     let mut array = String::new();
     if !job.array_indexes.is_empty() {
         let indexes = job_id::ranges(&job.array_indexes, job.max_running_jobs);

@@ -83,6 +83,11 @@ impl Clock {
             .unwrap_or_else(|| time.to_string())
     }
 
+    /// Like [`format`](Self::format), for a time that may not be known yet.
+    pub(crate) fn format_or_unknown(&self, time: Option<i64>) -> String {
+        time.map_or_else(|| "Unknown".to_owned(), |time| self.format(time))
+    }
+
     pub(crate) fn format_as(&self, time: i64, pattern: &str) -> Option<String> {
         let local = Timestamp::from_second(time)
             .ok()?

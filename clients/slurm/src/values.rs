@@ -1,6 +1,7 @@
 //! Reads the values of options. Pure. An error says what was expected.
 
 use trainyard_shared::limits::UNLIMITED_TIME_S;
+use trainyard_shared::names::host_list;
 use trainyard_shared::text::{duration, signals};
 
 /// Digits only: no sign and no spaces.
@@ -51,6 +52,11 @@ pub(crate) fn memory_mib(text: &str) -> Result<u64, String> {
     total.map(|kib| kib.div_ceil(1024)).ok_or_else(|| {
         "expected a whole number of MiB, or one with the unit K, M, G or T".to_owned()
     })
+}
+
+/// Expands a host list such as `gpu[01-04]`.
+pub(crate) fn hosts(list: &str) -> Result<Vec<String>, String> {
+    host_list::expand(list).map_err(|error| error.to_string())
 }
 
 /// The full name of a signal that is written as `USR1`, `SIGUSR1` or `10`.

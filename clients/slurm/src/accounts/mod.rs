@@ -131,7 +131,7 @@ impl Query {
             ("clusters", Entity::Cluster, "Cluster"),
         ];
         let found = nouns.into_iter().find(|it| is_prefix(noun, it.0));
-        let (noun, entity, fields) = found
+        let (noun, entity, mut fields) = found
             .filter(|_| is_prefix(verb, "show") || is_prefix(verb, "list"))
             .ok_or_else(refusal)?;
         let mut query = Query {
@@ -166,29 +166,18 @@ impl Query {
                 }
             }
         }
-        let is_expanded = entity == Entity::User && with_associations;
-        if query.fields.is_empty() {
-            query.fields = if is_expanded {
-                "User,DefaultAccount,Cluster,Account,Share,QOS%30"
-            } else {
-                fields
-            }
-            .to_owned();
+        if entity == Entity::User && with_associations {
+            query.entity = Entity::Association;
+            fields = "User,DefaultAccount,Cluster,Account,Share,QOS%30";
         }
-        query.entity = if is_expanded {
-            Entity::Association
-        } else {
-            entity
-        };
+        if query.fields.is_empty() {
+            query.fields = fields.to_owned();
+        }
         Ok(query)
     }
 
     fn of_sshare(given: &Parsed) -> Result<Query, Error> {
-        if let Some(word) = given.text_words()?.first() {
-            return Err(Error::usage(format!(
-                "unexpected argument {word}; select accounts with --accounts"
-            )));
-        }
+        given.refuse_words("select accounts with --accounts")?;
         Ok(Query {
             entity: Entity::Association,
             fields: given
@@ -219,13 +208,7 @@ format!("the field {name} is not supported: use fields such as {}; `trainyard us
                 .split_once('%')
                 .map_or(default.as_str(), |(_, width)| width);
             match Width::read(width.trim_start_matches('-'))? {
-                (Width { characters, .. }, "") => Ok((
-                    title,
-                    Width {
-                        characters,
-                        right_aligned: !width.starts_with('-'),
-                    },
-                )),
+                (read, "") => Ok((title, Width::new(read.characters, !width.starts_with('-')))),
                 _ => Err(format!("the width in {item} is not a number")),
             }
         };
@@ -310,10 +293,7 @@ format!("the field {name} is not supported: use fields such as {}; `trainyard us
             let cells = columns.iter().map(|&(title, width)| {
                 let mut text = String::new();
                 let shown = if is_parsable {
-                    Width {
-                        characters: 0,
-                        ..width
-                    }
+                    Width::new(0, false)
                 } else {
                     width
                 };

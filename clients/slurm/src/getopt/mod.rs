@@ -251,6 +251,25 @@ impl Parsed {
         self.last(name).map(Given::text).transpose()
     }
 
+    /// Parses the last value of an option.
+    pub(crate) fn parse<T>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, Error> {
+        self.last(name).map(|given| given.parse(parse)).transpose()
+    }
+
+    /// Fails if there are arguments besides the options.
+    pub(crate) fn refuse_words(&self, advice: &str) -> Result<(), Error> {
+        match self.text_words()?.first() {
+            Some(word) => Err(Error::usage(format!(
+                "unexpected argument {word}; {advice}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// The comma-separated items of all uses of an option.
     pub(crate) fn list(&self, name: &str) -> Result<Vec<String>, Error> {
         let mut items = Vec::new();

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use trainyard_proto::v1::{JobCredential, JobNotifications, NotificationEvent as Event};
 use trainyard_shared::job::array_indexes::{ArrayIndexes, ArrayIndexesError};
-use trainyard_shared::names::host_list;
 
 use super::dependencies::Dependencies;
 use super::environment::Export;
@@ -322,7 +321,7 @@ fn nodes(given: &Given) -> Result<Vec<String>, Error> {
                 .map_err(|error| format!("cannot read the file: {error}"))?,
             false => text.to_owned(),
         };
-        host_list::expand(&list).map_err(|error| error.to_string())
+        values::hosts(&list)
     })
 }
 

@@ -9,6 +9,7 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::limits::{MAX_PATH_BYTES, UNLIMITED_TIME_S};
 use trainyard_shared::names::host_list;
+use trainyard_shared::text::duration::from_seconds;
 
 use super::options::{JobOptions, Memory};
 use super::shape::Shape;
@@ -20,17 +21,13 @@ const GRACE_SECONDS: i64 = 30;
 /// Most entries of a list of nodes in a `NodeSelector`.
 const MAX_NODE_PATTERNS: usize = 256;
 
-fn seconds(seconds: i64) -> Duration {
-    Duration { seconds, nanos: 0 }
-}
-
 /// A time limit for the API. `None` stands for the longest that the partition allows.
 pub(crate) fn time_limit(minutes: Option<u64>, max_time: Option<Duration>) -> Duration {
     let limit = minutes.and_then(|minutes| i64::try_from(minutes).ok()?.checked_mul(60));
     limit
-        .map(seconds)
+        .map(from_seconds)
         .or(max_time)
-        .unwrap_or(seconds(UNLIMITED_TIME_S))
+        .unwrap_or(from_seconds(UNLIMITED_TIME_S))
 }
 
 /// The names that the site must resolve.
@@ -173,13 +170,13 @@ fn constraints(options: &JobOptions, target: &Target) -> JobConstraints {
         max_wall_clock_time: options
             .time
             .map(|minutes| time_limit(minutes, target.max_time)),
-        stop_grace_time: Some(seconds(GRACE_SECONDS)),
+        stop_grace_time: Some(from_seconds(GRACE_SECONDS)),
         no_requeue: options.no_requeue,
         begin_time: options.begin.map(|seconds| Timestamp { seconds, nanos: 0 }),
         ..JobConstraints::default()
     };
     if let Some(warning) = options.warning {
-        constraints.warning_time = Some(seconds(warning.seconds.max(1).into()));
+        constraints.warning_time = Some(from_seconds(warning.seconds.max(1).into()));
         constraints.warning_signal = warning.signal.to_owned();
         constraints.set_warning_audience(if warning.script_only {
             SignalAudience::Script
@@ -203,23 +200,15 @@ fn variables(options: &JobOptions) -> BTreeMap<String, String> {
     };
     // The API limits the size of a variable, which must not limit the number of dependencies.
     let fits = |text: &String| "SLURM_JOB_DEPENDENCY".len() + text.len() <= MAX_PATH_BYTES;
+    let text = |count: Option<u32>| count.map(|count| count.to_string());
     let all = [
         (
             "JOB_DEPENDENCY",
             options.dependencies.typed.clone().filter(fits),
         ),
-        (
-            "NTASKS_PER_GPU",
-            options.tasks_per_gpu.map(|count| count.to_string()),
-        ),
-        (
-            "CPUS_PER_GPU",
-            options.cpus_per_gpu.map(|count| count.to_string()),
-        ),
-        (
-            "JOB_SEGMENT_SIZE",
-            options.segment.map(|size| size.to_string()),
-        ),
+        ("NTASKS_PER_GPU", text(options.tasks_per_gpu)),
+        ("CPUS_PER_GPU", text(options.cpus_per_gpu)),
+        ("JOB_SEGMENT_SIZE", text(options.segment)),
         ("MEM_PER_CPU", per_cpu.map(|mib| mib.to_string())),
         ("MEM_PER_GPU", per_gpu.map(|mib| mib.to_string())),
         ("JOB_RESERVATION", aliased("reservation")),
@@ -275,7 +264,7 @@ pub(crate) mod tests {
                 .map(str::to_owned)
                 .into_iter()
                 .collect(),
-            max_time: Some(seconds(86_400)),
+            max_time: Some(from_seconds(86_400)),
             ..Target::default()
         };
         let settings = SlurmSettings {
@@ -311,7 +300,7 @@ pub(crate) mod tests {
         );
         assert_eq!(
             (constraints.max_wall_clock_time, constraints.stop_grace_time),
-            (None, Some(seconds(30)))
+            (None, Some(from_seconds(30)))
         );
     }
 
@@ -345,14 +334,14 @@ pub(crate) mod tests {
         assert_eq!(spec("-o none").slurm_settings.unwrap().output, "/dev/null");
         assert_eq!(
             spec("-t0").constraints.unwrap().max_wall_clock_time,
-            Some(seconds(86_400))
+            Some(from_seconds(86_400))
         );
         assert_eq!(
             spec("-t1 --signal=USR1@600")
                 .constraints
                 .unwrap()
                 .warning_time,
-            Some(seconds(600))
+            Some(from_seconds(600))
         );
         assert_eq!(
             spec("-D ./runs//a/").slurm_settings.unwrap().directory,

@@ -34,14 +34,10 @@ impl Waiting {
             let names = if value.is_empty() {
                 Ok(Vec::new())
             } else {
-                host_list::expand(value)
+                values::hosts(value)
             };
-            let names = names.map_err(|error| invalid(error.to_string()));
-            names.map(|names| {
-                Some(NodeList {
-                    names: node_patterns(&names),
-                })
-            })
+            let names = node_patterns(&names.map_err(invalid)?);
+            Ok::<_, Error>(Some(NodeList { names }))
         };
         match key.to_ascii_lowercase().as_str() {
             "starttime" | "eligibletime" => {

@@ -15,14 +15,6 @@ fn states(node: Node<'_>) -> Vec<String> {
         .collect()
 }
 
-fn without_null(text: String) -> String {
-    if text == "(null)" {
-        String::new()
-    } else {
-        text
-    }
-}
-
 pub(crate) fn node(node: Node<'_>, partitions: &[&str]) -> Value {
     let (status, cpus) = (node.status, node.shape.cpus);
     object! {
@@ -39,8 +31,8 @@ pub(crate) fn node(node: Node<'_>, partitions: &[&str]) -> Value {
         "real_memory" => node.memory_mib(),
         "alloc_memory" => node.allocated_memory_mib(),
         "features active_features" => features::of_shape(node.shape),
-        "gres" => without_null(node.gres()),
-        "gres_used" => without_null(node.used_gres()),
+        "gres" => node.gres(),
+        "gres_used" => node.used_gres(),
         "tres" => node::total_tres(&[node]),
         "tres_used" => node.allocated_tres(),
         "version" => VERSION.trim_start_matches("slurm "),
@@ -99,8 +91,7 @@ pub(crate) const ROW_FIELDS: &str =
 /// `partition` is the result of [`partition`].
 pub(crate) fn row(partition: &Value, nodes: &[Node<'_>]) -> Value {
     let first = nodes.first().copied();
-    let text =
-        |value: fn(Node<'_>) -> String| first.map(value).map(without_null).unwrap_or_default();
+    let text = |value: fn(Node<'_>) -> String| first.map(value).unwrap_or_default();
     let (node_counts, cpu_counts) = (node::node_counts(nodes), node::cpu_counts(nodes));
     let cpus = || nodes.iter().map(|node| node.shape.cpus);
     let memory = || nodes.iter().map(|node| node.memory_mib());

@@ -68,15 +68,14 @@ impl Columns {
             let named = FIELDS
                 .iter()
                 .find(|field| field.name.eq_ignore_ascii_case(name));
-            let fields = match named {
-                None if name.eq_ignore_ascii_case("all") => FIELDS,
-                _ => std::slice::from_ref(
-                    (named.or_else(|| FIELDS.iter().find(starts))).ok_or_else(|| {
-                        format!(
-                            "Invalid field requested: \"{name}\"; --helpformat lists the fields"
-                        )
-                    })?,
-                ),
+            let fields = match named.or_else(|| FIELDS.iter().find(starts)) {
+                _ if name.eq_ignore_ascii_case("all") => FIELDS,
+                Some(field) => std::slice::from_ref(field),
+                None => {
+                    return Err(format!(
+                        "Invalid field requested: \"{name}\"; --helpformat lists the fields"
+                    ));
+                }
             };
             let width = width.map(|width| {
                 width
@@ -86,13 +85,7 @@ impl Columns {
             let width = width.transpose()?;
             columns.extend(fields.iter().map(|field| {
                 let width = width.unwrap_or(field.width.into());
-                (
-                    field,
-                    Width {
-                        characters: width.unsigned_abs().into(),
-                        right_aligned: width > 0,
-                    },
-                )
+                (field, Width::new(width.unsigned_abs().into(), width > 0))
             }));
         }
         Ok(Columns(columns))
@@ -174,10 +167,8 @@ const fn any(name: &'static str, width: i8, read: Read) -> Field {
 
 const fn job(name: &'static str, width: i8, read: Read) -> Field {
     Field {
-        name,
-        width,
         of_steps: false,
-        read,
+        ..any(name, width, read)
     }
 }
 
@@ -187,10 +178,7 @@ const fn blank(name: &'static str, width: i8) -> Field {
 }
 
 fn time(record: &Record<'_>, time: Option<i64>) -> String {
-    time.map_or_else(
-        || "Unknown".to_owned(),
-        |time| record.viewer.clock.format(time),
-    )
+    record.viewer.clock.format_or_unknown(time)
 }
 
 fn state(record: &Record<'_>) -> String {

@@ -108,18 +108,9 @@ fn unit(text: &str) -> Result<char, String> {
 
 impl Query {
     fn new(given: Parsed, variables: &Parsed, clock: &Clock) -> Result<Query, Error> {
-        if let Some(word) = given.text_words()?.first() {
-            return Err(Error::usage(format!(
-                "unexpected argument {word}; select jobs with --jobs"
-            )));
-        }
+        given.refuse_words("select jobs with --jobs")?;
         let filter = Filter::new(&given)?;
-        let time = |name| {
-            given
-                .last(name)
-                .map(|it| it.parse(|text| clock.parse(text)))
-                .transpose()
-        };
+        let time = |name| given.parse(name, |text| clock.parse(text));
         let start = match time("starttime")? {
             Some(start) => start,
             None if filter.ids.is_empty() => clock.parse("midnight").map_err(Error::failure)?,
@@ -162,7 +153,7 @@ impl Query {
             columns: Columns::parse(&names.join(",")).map_err(Error::failure)?,
             syntax,
             layout: Layout::of(&given)?,
-            unit: given.last("units").map(|it| it.parse(unit)).transpose()?,
+            unit: given.parse("units", unit)?,
             given,
         })
     }

@@ -137,20 +137,14 @@ async fn show(
             host_lists::compress(&host_lists::expand(&list)?, entity == "hostlistsorted") + "\n"
         }
         "config" => show_site::config(&Site::connect()?.partitions().await?, &Clock::system()),
-        "nodes" | "nodename" => show_site::nodes(
-            &Site::connect()?.partitions_with_nodes().await?,
-            &list,
-            one_line,
-            syntax,
-            &Clock::system(),
-        )?,
-        _ => show_site::partitions(
-            &Site::connect()?.partitions_with_nodes().await?,
-            &list,
-            one_line,
-            syntax,
-            &Clock::system(),
-        )?,
+        _ => {
+            let site = Site::connect()?.partitions_with_nodes().await?;
+            let show = match entity {
+                "nodes" | "nodename" => show_site::nodes,
+                _ => show_site::partitions,
+            };
+            show(&site, &list, one_line, syntax, &Clock::system())?
+        }
     };
     output::print(&text).map(|()| 0)
 }

@@ -12,7 +12,7 @@ use crate::jobs::RECENT_SECONDS;
 use crate::json::{self, Syntax};
 use crate::node::{self, Node};
 use crate::partitions::{self, Named, Partitions};
-use crate::show_job::join_lines;
+use crate::show_job::{join_lines, or_null};
 use crate::times::{Clock, long_duration};
 
 /// The nodes of a list, or all nodes.
@@ -71,10 +71,10 @@ fn node_lines(node: Node<'_>, partitions: &[&str], clock: &Clock) -> Vec<String>
             "CPUAlloc={} CPUEfctv={cpus} CPUTot={cpus} CPULoad=N/A",
             status.allocated_cpus
         ),
-        format!("AvailableFeatures={}", node.features()),
-        format!("ActiveFeatures={}", node.features()),
-        format!("Gres={}", node.gres()),
-        format!("GresUsed={}", node.used_gres()),
+        format!("AvailableFeatures={}", or_null(&node.features())),
+        format!("ActiveFeatures={}", or_null(&node.features())),
+        format!("Gres={}", or_null(&node.gres())),
+        format!("GresUsed={}", or_null(&node.used_gres())),
         format!("NodeAddr={} NodeHostName={}", status.address, status.name),
         format!(
             "RealMemory={} AllocMem={} FreeMem=N/A Sockets=1",
@@ -166,7 +166,7 @@ fn partition_lines((name, partition): &Named<'_>, is_default: bool) -> Vec<Strin
             "MaxNodes={} MinNodes=0 MaxCPUsPerNode=UNLIMITED",
             partition.max_nodes
         ),
-        format!("Nodes={}", if nodes.is_empty() { "(null)" } else { &nodes }),
+        format!("Nodes={}", or_null(&nodes)),
         format!(
             "State=UP TotalCPUs={cpus} TotalNodes={} OverSubscribe=NO",
             partition.nodes.len()
@@ -178,30 +178,24 @@ fn partition_lines((name, partition): &Named<'_>, is_default: bool) -> Vec<Strin
 
 /// The settings that tools read.
 pub(super) fn config(site: &Partitions, clock: &Clock) -> String {
-    let settings = [
-        (
-            "AccountingStorageType",
-            "accounting_storage/slurmdbd".to_owned(),
-        ),
-        ("ClusterName", site.cluster_name().to_owned()),
-        ("GresTypes", "gpu".to_owned()),
-        ("JobRequeue", "1".to_owned()),
-        ("KillWait", "30 sec".to_owned()),
-        ("MaxArraySize", MAX_ARRAY_JOBS.to_string()),
-        ("MinJobAge", format!("{RECENT_SECONDS} sec")),
+    let settings: [(&str, &str); 11] = [
+        ("AccountingStorageType", "accounting_storage/slurmdbd"),
+        ("ClusterName", site.cluster_name()),
+        ("GresTypes", "gpu"),
+        ("JobRequeue", "1"),
+        ("KillWait", "30 sec"),
+        ("MaxArraySize", &MAX_ARRAY_JOBS.to_string()),
+        ("MinJobAge", &format!("{RECENT_SECONDS} sec")),
         (
             "MpiDefault",
             match site.config.default_mpi.as_str() {
-                "" => "none".to_owned(),
-                name => name.to_owned(),
+                "" => "none",
+                name => name,
             },
         ),
-        ("SelectType", "select/cons_tres".to_owned()),
-        (
-            "SLURM_VERSION",
-            VERSION.trim_start_matches("slurm ").to_owned(),
-        ),
-        ("TRAINYARD_VERSION", env!("CARGO_PKG_VERSION").to_owned()),
+        ("SelectType", "select/cons_tres"),
+        ("SLURM_VERSION", VERSION.trim_start_matches("slurm ")),
+        ("TRAINYARD_VERSION", env!("CARGO_PKG_VERSION")),
     ];
     let lines = settings.map(|(name, value)| format!("{name:23} = {value}\n"));
     format!(

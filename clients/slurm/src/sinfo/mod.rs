@@ -5,17 +5,15 @@ mod fields;
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
 
-use trainyard_shared::names::host_list;
-
 use crate::columns::Format;
 use crate::error::Error;
 use crate::getopt::{Command, Opt, Parsed};
 use crate::json::{self, Syntax};
 use crate::node::{self, Node};
-use crate::output;
 use crate::partitions::{Named, Partitions};
 use crate::site::Site;
 use crate::times::Clock;
+use crate::{output, values};
 use fields::{Context, Field, Value};
 
 #[rustfmt::skip]
@@ -132,9 +130,8 @@ fn format(
 /// Which nodes the options select.
 fn selection(given: &Parsed) -> Result<impl Fn(&Node<'_>) -> bool, Error> {
     let names = given
-        .last("nodes")
-        .map(|it| it.parse(|list| host_list::expand(list).map_err(|error| error.to_string())));
-    let names = names.transpose()?.map(BTreeSet::from_iter);
+        .parse("nodes", values::hosts)?
+        .map(BTreeSet::from_iter);
     let mut states: Vec<String> = given
         .list("states")?
         .iter()
@@ -249,11 +246,7 @@ fn sort(rows: &mut [Row<'_>], order: &str, context: &Context<'_>) -> Result<(), 
 }
 
 fn table(given: &Parsed, site: &Partitions, clock: &Clock) -> Result<String, Error> {
-    if let Some(word) = given.text_words()?.first() {
-        return Err(Error::usage(format!(
-            "unexpected argument {word}; select nodes with --nodes, and partitions with --partition"
-        )));
-    }
+    given.refuse_words("select nodes with --nodes, and partitions with --partition")?;
     let default_partition = site.default_name();
     let context = Context {
         default_partition: &default_partition,

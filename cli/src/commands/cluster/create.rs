@@ -12,7 +12,6 @@ use trainyard_shared::text::duration;
 use trainyard_shared::validate;
 
 use super::name::NameArg;
-use crate::args::scope::cluster_name;
 use crate::context::Context;
 use crate::error::Error;
 use crate::input::job_file::{OptionalFile, ParsedFile};
@@ -94,7 +93,7 @@ pub(crate) enum Priority {
 }
 
 pub(super) async fn run(context: &Context, args: CreateArgs) -> Result<(), Error> {
-    let name = cluster_name(&args.name.workspace, &args.name.name)?;
+    let name = args.name.find(context).await?;
     let mut parsed = OptionalFile::<Cluster>::read(args.file.as_deref())?;
     if let Some(parsed) = &mut parsed.0 {
         name_flags(parsed, &args);

@@ -16,7 +16,7 @@ use trainyard_proto::v1::{
     Cluster, ClusterQueue, DeleteClusterRequest, DeleteClusterResponse, GetClusterQueueRequest,
 };
 
-use crate::args::scope::{any_workspace, cluster_name, is_any};
+use crate::args::scope::{any_workspace, cluster_name, is_any, workspace_for};
 use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
 use crate::commands::node;
 use crate::context::Context;
@@ -92,14 +92,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Share(args) => share::share(context, &args).await?,
         Command::Unshare(args) => share::unshare(context, &args).await?,
         Command::Node(NodeCommand::List(args)) => {
-            let name = cluster_name(&args.workspace, &args.cluster)?;
+            let within = workspace_for(context, &args.workspace, &args.cluster).await?;
+            let name = cluster_name(&within, &args.cluster)?;
             let api = context.api()?;
             let cluster = share::find(&api, &name).await?.name;
             let nodes = api.all_nodes(&format!("cluster = \"{cluster}\"")).await?;
             context.output().list(&nodes, node::table)?;
         }
         Command::Show(args) => {
-            let name = cluster_name(&args.workspace, &args.name)?;
+            let name = args.find(context).await?;
             let api = context.api()?;
             let cluster = share::find(&api, &name).await?;
             let mut queue = ClusterQueue::default();

@@ -10,7 +10,6 @@ use trainyard_shared::text::duration;
 use super::idle_gpus::IdleArgs;
 use super::limits::LimitArgs;
 use super::name::NameArg;
-use crate::args::scope::cluster_name;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::table::Details;
@@ -83,7 +82,7 @@ pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Erro
             },
         ),
     };
-    let name = cluster_name(&args.name.workspace, &args.name.name)?;
+    let name = args.name.find(context).await?;
     let (limits, mut paths) = args.limits.wanted();
     let job_limits = (!paths.is_empty()).then_some(limits);
     let mut cluster = Cluster {

@@ -7,7 +7,6 @@ use trainyard_shared::text::duration;
 
 use super::create::auto;
 use super::name::NameArg;
-use crate::args::scope::cluster_name;
 use crate::context::Context;
 use crate::error::Error;
 
@@ -91,7 +90,7 @@ pub(super) async fn auto_scale(context: &Context, args: &AutoScaleArgs) -> Resul
 }
 
 async fn update(context: &Context, name: &NameArg, settings: ScaleSettings) -> Result<(), Error> {
-    let name = cluster_name(&name.workspace, &name.name)?;
+    let name = name.find(context).await?;
     let api = context.api()?;
     let updated = api.scale_cluster(name.as_str(), settings).await?;
     context.output().done("updated", &updated)

@@ -8,7 +8,7 @@ use trainyard_shared::names::ClusterName;
 
 use super::name::NameArg;
 use crate::api::Api;
-use crate::args::scope::{cluster_name, workspace_name};
+use crate::args::scope::workspace_name;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::note;
@@ -30,8 +30,7 @@ pub(crate) struct ShareArgs {
 }
 
 impl ShareArgs {
-    fn request(&self) -> Result<ShareClusterRequest, Error> {
-        let name = cluster_name(&self.name.workspace, &self.name.name)?;
+    fn request(&self, name: &ClusterName) -> Result<ShareClusterRequest, Error> {
         let workspaces = self
             .with
             .iter()
@@ -46,17 +45,18 @@ impl ShareArgs {
 
 /// Adds workspaces to those that the cluster is shared with.
 pub(super) async fn share(context: &Context, args: &ShareArgs) -> Result<(), Error> {
-    let cluster = context.api()?.share_cluster(args.request()?).await?;
+    let name = args.name.find(context).await?;
+    let cluster = context.api()?.share_cluster(args.request(&name)?).await?;
     context.output().done("shared", &cluster)
 }
 
 /// Removes workspaces from those that the cluster is shared with.
 pub(super) async fn unshare(context: &Context, args: &ShareArgs) -> Result<(), Error> {
-    let mut request = args.request()?;
+    let name = args.name.find(context).await?;
+    let mut request = args.request(&name)?;
     request.remove = std::mem::take(&mut request.add);
     let api = context.api()?;
     // A guest that leaves knows the cluster by its short name.
-    let name = cluster_name(&args.name.workspace, &args.name.name)?;
     if request.remove == [name.workspace().as_str()] {
         request.name = find(&api, &name).await?.name;
     }

@@ -14,7 +14,7 @@ use trainyard_shared::validate;
 
 use crate::args::bindings::{self, image_text, storage_text};
 use crate::args::limit::{Limit, time_limit};
-use crate::args::scope::{workspace, workspace_name};
+use crate::args::scope::{or_only_workspace, selected_workspace, workspace, workspace_name};
 use crate::args::{WaitArg, WorkspaceArg, YesArg};
 use crate::context::Context;
 use crate::error::{Error, refuse};
@@ -29,7 +29,11 @@ pub(crate) enum Command {
     /// Create a workspace
     Create(CreateArgs),
     /// Show the details of a workspace
-    Show(NameArg),
+    Show {
+        /// Workspace, if not your default or only one
+        #[arg(short, long, alias = "workspace", value_name = "WORKSPACE")]
+        name: Option<String>,
+    },
     /// List the workspaces
     List,
     /// Change a workspace's tags, bindings, job retention, share of nodes, or whether jobs may run
@@ -193,8 +197,12 @@ fn retention(present: Option<RetentionPolicy>, settings: &SettingsArgs) -> Optio
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Create(args) => create(context, args).await?,
-        Command::Show(args) => {
-            let name = workspace_name(&args.name)?;
+        Command::Show { name } => {
+            let given = WorkspaceArg { workspace: name };
+            let name = selected_workspace(&or_only_workspace(context, &given).await?)?;
+            let text =
+                "no workspace is selected; pass one of the names in `trainyard workspace list`";
+            let name = workspace_name(&name.ok_or_else(|| Error::usage(text))?)?;
             let workspace = context.api()?.get_workspace(name.as_str()).await?;
             context.output().one(&workspace, details)?;
         }

@@ -211,11 +211,11 @@ fn commands(cluster: &Cluster) -> Vec<Vec<String>> {
             ("--workspace", workspace, &*help),
             ("--experiment", EXPERIMENT, &*help),
             ("--cluster", CLUSTER, usage),
-            // `node show` needs either a name or a filter, so its usage line has neither.
+            // For these two the name is optional, so their usage lines lack it.
             (
                 "--name",
                 name,
-                if words == ["node", "show"] {
+                if matches!(words[..], ["node" | "workspace", "show"]) {
                     &*help
                 } else {
                     usage

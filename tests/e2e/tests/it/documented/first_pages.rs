@@ -222,3 +222,23 @@ fn wrong_defaults_are_named_and_only_a_terminal_gets_local_times() {
         "{shown:#?}"
     );
 }
+
+#[test]
+fn the_only_workspace_needs_no_flag() {
+    let script = r#"
+        export PATH=$PWD/target/debug:$PATH TRAINYARD_CONFIG=a/clients/admin/config.toml
+        start a.log trainyard dev --schedulers 1 --nodes 0 --data a --no-http
+        trainyard workspace create demo >/dev/null
+        trainyard workspace show -o name
+        trainyard cluster create gpu --target 0 >/dev/null
+        trainyard cluster policy gpu --order fifo -o name
+        trainyard workspace create other >/dev/null
+        trainyard workspace show 2>/dev/null || echo $?
+        trainyard cluster policy gpu --preempt 2>/dev/null || echo $?
+    "#;
+    let shown = on_terminal(&run_script(checkout().path(), script));
+    assert_eq!(
+        shown,
+        ["workspaces/demo", "workspaces/demo/clusters/gpu", "2", "2"]
+    );
+}

@@ -12,6 +12,7 @@ use super::limits::LimitArgs;
 use super::name::NameArg;
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::console::note;
 use crate::output::table::Details;
 use crate::output::text::{length, short};
 
@@ -92,7 +93,15 @@ pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Erro
     let idle_paths = args.idle.apply(context, &mut cluster).await?;
     let needs_operator = !idle_paths.is_empty();
     paths.extend(idle_paths);
-    if paths.is_empty() || policy != SchedulingPolicy::default() {
+    let mut previous = Details::default();
+    let is_reset = paths.is_empty() && policy == SchedulingPolicy::default();
+    if is_reset {
+        describe(
+            &mut previous,
+            &context.api()?.get_cluster(name.as_str()).await?,
+        );
+    }
+    if is_reset || policy != SchedulingPolicy::default() {
         paths.push("scheduling_policy".to_owned());
     }
     let request = UpdateClusterRequest {
@@ -111,6 +120,11 @@ pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Erro
         }
         updated => updated?,
     };
+    if is_reset {
+        // A user who only wanted to see the policy can then restore it.
+        note("warning: without options, this command resets the scheduling policy, which was:");
+        note(previous.render().trim_end());
+    }
     context.output().done("updated", &updated)
 }
 

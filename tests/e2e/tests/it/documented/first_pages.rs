@@ -242,3 +242,16 @@ fn the_only_workspace_needs_no_flag() {
         ["workspaces/demo", "workspaces/demo/clusters/gpu", "2", "2"]
     );
 }
+
+#[test]
+fn a_reset_prints_the_previous_scheduling_policy() {
+    let script = r#"
+        export PATH=$PWD/target/debug:$PATH TRAINYARD_CONFIG=a/clients/admin/config.toml
+        start a.log trainyard dev --schedulers 1 --nodes 0 --data a --no-http
+        trainyard workspace create demo --all-nodes >/dev/null
+        trainyard cluster policy all --order fifo >/dev/null
+        { trainyard cluster policy all 2>&1; trainyard cluster show all; } | sed -n 's/^Queue order: *//p'
+    "#;
+    let shown = on_terminal(&run_script(checkout().path(), script));
+    assert_eq!(shown, ["fifo", "fairshare"]);
+}

@@ -48,8 +48,9 @@ pub(crate) struct ContextArgs {
     /// copies would exceed about 10 GB]
     #[arg(long, value_enum, value_name = "PLACE", requires = "context")]
     unpack_on: Option<UnpackOn>,
-    /// Storage of the workspace for the job's output directory, $TRAINYARD_OUTPUT [default for
-    /// `run` and with --context: the context's storage, or the workspace's default storage]
+    /// Storage of the workspace for the job's output directory, $TRAINYARD_OUTPUT [default: the
+    /// context's storage, or the workspace's default storage; none for a job file that has
+    /// stdOutErrPathPrefix and no context]
     #[arg(
         long,
         value_name = "STORAGE",

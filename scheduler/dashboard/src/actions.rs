@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use axum::extract::{FromRequest, Path, Request};
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse as _, Redirect, Response};
 use http::StatusCode;
 use tokio_stream::StreamExt as _;
-use trainyard_grpc::job_service_client::JobServiceClient;
-use trainyard_grpc::node_service_client::NodeServiceClient;
 use trainyard_http::Site;
 use trainyard_proto::v1::{
     GetNodeRequest, NodeReservation, ReserveNodeRequest, RetryJobRequest, RetryNodeRequest,
@@ -62,15 +60,11 @@ impl FromRequest<Site> for Action {
         };
         let fields = form_urlencoded::parse(&form).into_owned().collect();
         let action = Self { visitor, fields };
-        check_form(action.visitor.secret(), &parts.headers, &action.fields)
-            .inspect_err(|_| {
-                denied(
-                    site,
-                    action.visitor.name(),
-                    "the form is not from the user's session",
-                )
-            })
-            .map_err(IntoResponse::into_response)?;
+        if let Err(failure) = check_form(action.visitor.secret(), &parts.headers, &action.fields) {
+            let why = "the form is not from the user's session";
+            denied(site, action.visitor.name(), why);
+            return Err(failure.into_response());
+        }
         Ok(action)
     }
 }
@@ -98,7 +92,7 @@ async fn read(body: Body) -> Option<Vec<u8>> {
 pub(crate) async fn terminate(Path(ids): Path<Ids>, action: Action) -> Result<Redirect, Failure> {
     let name = job::name(&ids)?;
     let back = Redirect::to(&href(&name));
-    let mut client = JobServiceClient::new(action.visitor.calls());
+    let mut client = action.visitor.calls().jobs();
     client.terminate_job(TerminateJobRequest { name }).await?;
     Ok(back)
 }
@@ -107,7 +101,7 @@ pub(crate) async fn terminate(Path(ids): Path<Ids>, action: Action) -> Result<Re
 pub(crate) async fn retry(Path(ids): Path<Ids>, action: Action) -> Result<Redirect, Failure> {
     let name = job::name(&ids)?;
     let back = Redirect::to(&href(&name));
-    let mut client = JobServiceClient::new(action.visitor.calls());
+    let mut client = action.visitor.calls().jobs();
     client.retry_job(RetryJobRequest { name }).await?;
     Ok(back)
 }
@@ -125,8 +119,7 @@ pub(crate) async fn drain(Path(id): Path<String>, action: Action) -> Result<Redi
         reservation: Some(reservation),
         deadline_after: None,
     };
-    let mut client = NodeServiceClient::new(action.visitor.calls());
-    client.reserve_node(request).await?;
+    action.visitor.calls().nodes().reserve_node(request).await?;
     Ok(back)
 }
 
@@ -134,7 +127,7 @@ pub(crate) async fn drain(Path(id): Path<String>, action: Action) -> Result<Redi
 pub(crate) async fn undrain(Path(id): Path<String>, action: Action) -> Result<Redirect, Failure> {
     let name = format!("nodes/{id}");
     let back = Redirect::to(&href(&name));
-    let mut client = NodeServiceClient::new(action.visitor.calls());
+    let mut client = action.visitor.calls().nodes();
     let request = GetNodeRequest { name: name.clone() };
     let node = client.get_node(request).await?.into_inner();
     let drains = node.reservations.iter().filter(|kept| is_drain(kept));
@@ -163,7 +156,7 @@ pub(crate) async fn retry_node(
 ) -> Result<Redirect, Failure> {
     let name = format!("nodes/{id}");
     let back = Redirect::to(&href(&name));
-    let mut client = NodeServiceClient::new(action.visitor.calls());
+    let mut client = action.visitor.calls().nodes();
     client.retry_node(RetryNodeRequest { name }).await?;
     Ok(back)
 }

@@ -168,11 +168,8 @@ impl From<Status> for Failure {
             .retry_info()
             .and_then(|retry| retry.retry_delay);
         Self {
-            status: code,
-            text: text.to_owned(),
             retry,
-            leads_back: true,
-            reloads: false,
+            ..Self::new(code, text)
         }
     }
 }

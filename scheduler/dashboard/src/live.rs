@@ -13,7 +13,6 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use trainyard_grpc::watch_service_client::WatchServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
 use trainyard_runtime::daemon::spawn;
@@ -66,7 +65,7 @@ async fn tell(
     pause: Duration,
     page: mpsc::Sender<Result<Event, Infallible>>,
 ) -> Result<(), Status> {
-    let mut client = WatchServiceClient::new(calls);
+    let mut client = calls.watches();
     let mut name = "begin";
     loop {
         let request = WatchRequest {

@@ -5,9 +5,10 @@
 //! read the resource.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tonic::Status;
 
@@ -51,7 +52,7 @@ impl<T: Clone> Cache<T> {
     }
 
     fn answer(&self, key: &str) -> Arc<Entry<T>> {
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
         answers.retain(|_, answer| answer.since.elapsed() < self.fresh);
         if let Some(known) = answers.get(key) {
             return Arc::clone(known);

@@ -187,23 +187,61 @@ impl Site {
             .parse()
             .map_err(|_| Status::internal("the API token is not a valid header value (a bug)"))?;
         bearer.set_sensitive(true);
-        Ok(User {
-            name,
-            calls: InterceptedService::new(
-                self.channel.clone(),
-                OnBehalfOf {
-                    user: header,
-                    bearer,
-                    address: caller_address().and_then(|from| from.to_string().parse().ok()),
-                },
-            ),
-        })
+        let identity = OnBehalfOf {
+            user: header,
+            bearer,
+            address: caller_address().and_then(|from| from.to_string().parse().ok()),
+        };
+        let calls = Calls(InterceptedService::new(self.channel.clone(), identity));
+        Ok(User { name, calls })
     }
 }
 
-/// The gRPC services of the schedulers, for the stubs of `trainyard_proto`: calls are made in the
-/// name of a user.
-pub type Calls = InterceptedService<Channel, OnBehalfOf>;
+/// The gRPC services of the schedulers. Requests are sent in the name of a user.
+#[derive(Debug, Clone)]
+pub struct Calls(UserChannel);
+
+type UserChannel = InterceptedService<Channel, OnBehalfOf>;
+
+macro_rules! clients {
+    ($($name:ident: $module:ident::$client:ident,)*) => {
+        impl Calls {$(
+            #[doc = concat!("The `", stringify!($client), "` of the user.")]
+            #[must_use]
+            pub fn $name(&self) -> trainyard_grpc::$module::$client<UserChannel> {
+                trainyard_grpc::$module::$client::new(self.0.clone())
+            }
+        )*}
+    };
+}
+
+clients! {
+    access: access_service_client::AccessServiceClient,
+    certificates: certificate_service_client::CertificateServiceClient,
+    clusters: cluster_service_client::ClusterServiceClient,
+    experiments: experiment_service_client::ExperimentServiceClient,
+    file_servers: file_server_service_client::FileServerServiceClient,
+    jobs: job_service_client::JobServiceClient,
+    members: member_service_client::MemberServiceClient,
+    nodes: node_service_client::NodeServiceClient,
+    notifications: notification_service_client::NotificationServiceClient,
+    storage: storage_service_client::StorageServiceClient,
+    summaries: summary_service_client::SummaryServiceClient,
+    usage: usage_service_client::UsageServiceClient,
+    watches: watch_service_client::WatchServiceClient,
+    workspaces: workspace_service_client::WorkspaceServiceClient,
+}
+
+/// Metadata with which a request accepts a response that may be stale.
+const CONSISTENCY: &str = "trainyard-consistency";
+
+/// A request that a scheduler may answer from its own copy of the state, without the leader.
+pub fn stale<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    let stale = MetadataValue::from_static("stale");
+    request.metadata_mut().insert(CONSISTENCY, stale);
+    request
+}
 
 /// A user who has signed in.
 #[derive(Debug, Clone)]

@@ -3,7 +3,11 @@
 //! never a complete response with a torn file.
 
 use axum::body::{Body, Bytes};
-use axum::http::{HeaderMap, StatusCode, header::IF_RANGE};
+use axum::http::{
+    HeaderMap, StatusCode,
+    header::{CONTENT_LENGTH, CONTENT_RANGE, IF_RANGE},
+};
+use axum::response::{IntoResponse, Response};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
@@ -106,6 +110,17 @@ pub(crate) fn tag(file: &FileInfo) -> String {
         "\"0x{:X}{nanos:08X}{:08X}\"",
         file.modified_seconds, file.size_bytes
     )
+}
+
+/// The response with a file of `size` bytes, or with the `part` of it from a start up to an end.
+pub(crate) fn file_response(body: Body, part: Option<(u64, u64)>, size: u64) -> Response {
+    let Some((start, end)) = part else {
+        return ([(CONTENT_LENGTH, size)], body).into_response();
+    };
+    let range = format!("bytes {start}-{}/{size}", end.saturating_sub(1));
+    let length = (end - start).to_string();
+    let headers = [(CONTENT_LENGTH, length), (CONTENT_RANGE, range)];
+    (StatusCode::PARTIAL_CONTENT, headers, body).into_response()
 }
 
 /// Whether a list of entity tags, as in `If-Match`, includes the file's.

@@ -117,18 +117,16 @@ impl ApiError {
     }
 
     fn with_details(self, mistakes: impl Iterator<Item = (String, String)>) -> Self {
-        let details: Vec<Detail> = mistakes
+        let mut details: Vec<Detail> = mistakes
             .map(|(target, message)| Detail { target, message })
             .collect();
         let target = details
             .first()
             .map_or(String::new(), |detail| detail.target.clone());
         // A single error is already in the message.
-        let details = if details.len() > 1 {
-            details
-        } else {
-            Vec::new()
-        };
+        if details.len() == 1 {
+            details.clear();
+        }
         Self {
             target,
             details,

@@ -80,10 +80,7 @@ pub fn router(site: Site, settings: Settings) -> Router {
 async fn answer(State(context): State<Arc<Context>>, request: Request) -> Response {
     // Echo the client's request ID, so that a request can be traced.
     let id = request.headers().get("x-ms-client-request-id").cloned();
-    let mut response = match handle(context, request).await {
-        Ok(response) => response,
-        Err(error) => error.into_response(),
-    };
+    let mut response = handle(context, request).await.into_response();
     let headers = response.headers_mut();
     headers.insert(
         "x-ms-request-id",

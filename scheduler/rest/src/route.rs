@@ -100,7 +100,7 @@ fn unknown(part: &str) -> ApiError {
         return ApiError::bad("InvalidApiVersionParameter", text);
     }
     let text = format!("Microsoft.BatchAI has no resource type {part:?} at this path");
-    ApiError::new(StatusCode::NOT_FOUND, "InvalidResourceType", text)
+    ApiError::missing("InvalidResourceType", text)
 }
 
 fn not_allowed(req: &ApiRequest) -> ApiError {

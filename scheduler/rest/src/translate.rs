@@ -69,10 +69,7 @@ pub(crate) fn cluster(
             let value = properties.remove(key).filter(|value| !value.is_null());
             asked.extend(value.map(|value| (key.to_owned(), value)));
         }
-        if let Some(setup) = properties
-            .get_mut("nodeSetup")
-            .and_then(Json::as_object_mut)
-        {
+        if let Some(Json::Object(setup)) = properties.get_mut("nodeSetup") {
             drop_keys(setup, &["performanceCountersSettings"]);
             if let Some(volumes) = setup.get_mut("mountVolumes") {
                 clean_mounts(volumes);
@@ -136,10 +133,7 @@ pub(crate) fn file_server(
         }
         let named = properties.get("vmSize").cloned();
         asked.extend(named.map(|named| ("vmSize".to_owned(), named)));
-        if let Some(disks) = properties
-            .get_mut("dataDisks")
-            .and_then(Json::as_object_mut)
-        {
+        if let Some(Json::Object(disks)) = properties.get_mut("dataDisks") {
             drop_keys(disks, &["storageAccountType", "cachingType"]);
         }
         let class = size(text(properties.get("vmSize"), "vmSize")?, settings, hosts)?;
@@ -242,12 +236,7 @@ fn user(asked: &str, settings: &Settings, hosts: &Hosts) -> Option<String> {
 
 /// The image that nodes must have, where some node has it.
 fn image(reference: &Json, hosts: &Hosts) -> Option<ImageReference> {
-    let field = |key: &str| {
-        reference
-            .get(key)
-            .and_then(Json::as_str)
-            .unwrap_or_default()
-    };
+    let field = |key: &str| reference[key].as_str().unwrap_or_default();
     let asked = ImageReference {
         publisher: field("publisher").to_owned(),
         offer: field("offer").to_owned(),

@@ -3,13 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use tonic::Request;
-use tonic::metadata::MetadataValue;
-use trainyard_grpc::access_service_client::AccessServiceClient;
 use trainyard_http::User;
-use trainyard_proto::v1::{Job, Role, RoleGrant, WhoAmIRequest};
-
-use crate::data::calls::CONSISTENCY;
+use trainyard_proto::v1::{Role, RoleGrant, WhoAmIRequest};
 
 #[derive(Debug)]
 pub(crate) struct Rights {
@@ -31,11 +26,8 @@ impl Rights {
     /// Reads the user's rights from this member's own state, so that no page waits for a leader. If
     /// that fails, all actions are offered.
     pub(crate) async fn of(user: &User) -> Self {
-        let mut request = Request::new(WhoAmIRequest {});
-        let stale = MetadataValue::from_static("stale");
-        request.metadata_mut().insert(CONSISTENCY, stale);
-        let mut client = AccessServiceClient::new(user.calls());
-        let answer = client.who_am_i(request).await.ok();
+        let request = trainyard_http::stale(WhoAmIRequest {});
+        let answer = user.calls().access().who_am_i(request).await.ok();
         let metadata = answer.as_ref().map(tonic::Response::metadata);
         let token_expiry = metadata.and_then(announced);
         let known = answer.map(tonic::Response::into_inner);
@@ -87,13 +79,13 @@ impl Rights {
     }
 
     /// Whether the visitor may cancel this job.
-    pub(crate) fn end(&self, job: &Job) -> bool {
-        job.user == self.user || self.include(Role::Owner, workspace(job))
+    pub(crate) fn end(&self, job: &str, submitter: &str) -> bool {
+        submitter == self.user || self.include(Role::Owner, workspace_of(job))
     }
 
     /// Whether the visitor may retry this job.
-    pub(crate) fn retry(&self, job: &Job) -> bool {
-        job.user == self.user && self.submit(workspace(job)) || self.operate()
+    pub(crate) fn retry(&self, job: &str, submitter: &str) -> bool {
+        submitter == self.user && self.submit(workspace_of(job)) || self.operate()
     }
 
     /// Whether the visitor may drain nodes and retry their setup.
@@ -117,10 +109,6 @@ impl Rights {
     }
 }
 
-fn workspace(job: &Job) -> &str {
-    workspace_of(&job.name)
-}
-
 /// `workspaces/w` for the name of anything in it.
 pub(crate) fn workspace_of(name: &str) -> &str {
     let end = name.match_indices('/').nth(1);
@@ -141,19 +129,15 @@ mod tests {
                 workspace: workspace.to_owned(),
             }]),
         };
-        let job = |user: &str| Job {
-            name: "workspaces/w/experiments/e/jobs/j".to_owned(),
-            user: user.to_owned(),
-            ..Job::default()
-        };
-        assert!(rights(Role::Contributor, "workspaces/w").retry(&job("bob")));
-        assert!(!rights(Role::Contributor, "workspaces/w").end(&job("alice")));
-        assert!(rights(Role::Reader, "workspaces/w").end(&job("bob")));
-        assert!(!rights(Role::Reader, "workspaces/w").retry(&job("bob")));
-        assert!(rights(Role::Owner, "workspaces/w").end(&job("alice")));
-        assert!(!rights(Role::Owner, "workspaces/w").retry(&job("alice")));
-        assert!(rights(Role::Operator, "").retry(&job("alice")));
-        assert!(!rights(Role::Owner, "workspaces/v").end(&job("alice")));
+        let job = "workspaces/w/experiments/e/jobs/j";
+        assert!(rights(Role::Contributor, "workspaces/w").retry(job, "bob"));
+        assert!(!rights(Role::Contributor, "workspaces/w").end(job, "alice"));
+        assert!(rights(Role::Reader, "workspaces/w").end(job, "bob"));
+        assert!(!rights(Role::Reader, "workspaces/w").retry(job, "bob"));
+        assert!(rights(Role::Owner, "workspaces/w").end(job, "alice"));
+        assert!(!rights(Role::Owner, "workspaces/w").retry(job, "alice"));
+        assert!(rights(Role::Operator, "").retry(job, "alice"));
+        assert!(!rights(Role::Owner, "workspaces/v").end(job, "alice"));
         assert!(!rights(Role::Owner, "workspaces/w").read_site());
         assert!(!rights(Role::Reader, "").submit_somewhere());
         assert!(rights(Role::Contributor, "workspaces/w").submit_somewhere());

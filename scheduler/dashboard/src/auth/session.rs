@@ -20,6 +20,7 @@ use crate::auth::form::{Offered, inside, page};
 use crate::auth::single_sign_on::end_session;
 use crate::auth::visitor::{NAME, SECRET, Visitor, fits, secret, token};
 use crate::failure::Failure;
+use crate::view::text::address;
 
 impl FromRequestParts<Site> for Visitor {
     type Rejection = Response;
@@ -90,20 +91,10 @@ fn ask(parts: &Parts, expired: bool) -> Response {
         )
         .into_response();
     }
-    let address = parts
-        .uri
-        .path_and_query()
-        .map_or("/ui", |path| path.as_str());
-    let mut query = form_urlencoded::Serializer::new(String::new());
-    if address != "/ui" {
-        query.append_pair("next", address);
-    }
-    if expired {
-        query.append_pair("why", "token");
-    }
-    let query = query.finish();
-    let separator = if query.is_empty() { "" } else { "?" };
-    Redirect::to(&format!("/ui/sign-in{separator}{query}")).into_response()
+    let page = parts.uri.path_and_query().map(|path| path.as_str());
+    let next = page.filter(|page| *page != "/ui").unwrap_or_default();
+    let why = if expired { "token" } else { "" };
+    Redirect::to(&address("/ui/sign-in", &[("next", next), ("why", why)])).into_response()
 }
 
 /// Serves the sign-in form.

@@ -13,7 +13,6 @@ use http::header::{HOST, REFRESH, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use maud::html;
 use tonic::{Code, Status};
-use trainyard_grpc::access_service_client::AccessServiceClient;
 use trainyard_grpc::login_service_client::LoginServiceClient;
 use trainyard_http::Site;
 use trainyard_proto::v1::{
@@ -156,7 +155,7 @@ async fn finish(site: &Site, request: FinishSingleSignOnRequest) -> Result<Strin
 pub(crate) async fn end_session(site: &Site, token: &str) {
     let end = async {
         let user = site.visitor(token).await?;
-        let mut client = AccessServiceClient::new(user.calls());
+        let mut client = user.calls().access();
         let parent = format!("users/{}", user.name());
         let id = token.split('_').nth(1).unwrap_or_default();
         let name = format!("{parent}/tokens/{id}");

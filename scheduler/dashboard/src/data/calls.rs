@@ -4,13 +4,6 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use tonic::{Code, Status};
-use trainyard_grpc::cluster_service_client::ClusterServiceClient;
-use trainyard_grpc::job_service_client::JobServiceClient;
-use trainyard_grpc::member_service_client::MemberServiceClient;
-use trainyard_grpc::node_service_client::NodeServiceClient;
-use trainyard_grpc::summary_service_client::SummaryServiceClient;
-use trainyard_grpc::usage_service_client::UsageServiceClient;
-use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{
     self, Cluster, ListClustersRequest, ListJobsRequest, ListJobsResponse, ListMembersRequest,
@@ -18,8 +11,6 @@ use trainyard_proto::v1::{
     Workspace,
 };
 
-/// Metadata with which a request accepts a response that may be stale.
-pub(crate) const CONSISTENCY: &str = "trainyard-consistency";
 /// The schedulers' maximum page size.
 pub(crate) const MOST: u32 = 1_000;
 /// Maximum number of pages to read for one list.
@@ -37,16 +28,15 @@ pub(crate) fn is_broken(status: &Status) -> bool {
     )
 }
 
-/// All nodes that match, by name: ten thousand at most.
-pub(crate) async fn nodes(calls: &Calls, filter: &str) -> Result<Vec<Node>, Status> {
-    let mut client = NodeServiceClient::new(calls.clone());
+/// All nodes, by name: ten thousand at most.
+pub(crate) async fn nodes(calls: &Calls) -> Result<Vec<Node>, Status> {
+    let mut client = calls.nodes();
     let mut nodes = Vec::new();
     let mut page_token = String::new();
     for _ in 0..PAGES {
         let request = ListNodesRequest {
             page_size: MOST,
             page_token,
-            filter: filter.to_owned(),
             ..ListNodesRequest::default()
         };
         let page = client.list_nodes(request).await?.into_inner();
@@ -60,16 +50,13 @@ pub(crate) async fn nodes(calls: &Calls, filter: &str) -> Result<Vec<Node>, Stat
 }
 
 pub(crate) async fn members(calls: &Calls) -> Result<ListMembersResponse, Status> {
-    let mut client = MemberServiceClient::new(calls.clone());
-    Ok(client
-        .list_members(ListMembersRequest {})
-        .await?
-        .into_inner())
+    let response = calls.members().list_members(ListMembersRequest {}).await?;
+    Ok(response.into_inner())
 }
 
 /// The site's current pause. Also `None` if the request fails, as with an older leader.
 pub(crate) async fn pause(calls: &Calls) -> Option<v1::SitePause> {
-    let mut client = NodeServiceClient::new(calls.clone());
+    let mut client = calls.nodes();
     let response = client.get_site_pause(v1::GetSitePauseRequest {}).await;
     response.ok()?.into_inner().pause
 }
@@ -81,8 +68,8 @@ pub(crate) async fn clusters(calls: &Calls) -> Result<Vec<Cluster>, Status> {
         page_size: MOST,
         ..ListClustersRequest::default()
     };
-    let mut client = ClusterServiceClient::new(calls.clone());
-    Ok(client.list_clusters(request).await?.into_inner().clusters)
+    let response = calls.clusters().list_clusters(request).await?;
+    Ok(response.into_inner().clusters)
 }
 
 /// All workspaces that the visitor may see, by name: a thousand at most.
@@ -91,12 +78,8 @@ pub(crate) async fn workspaces(calls: &Calls) -> Result<Vec<Workspace>, Status> 
         page_size: MOST,
         ..ListWorkspacesRequest::default()
     };
-    let mut client = WorkspaceServiceClient::new(calls.clone());
-    Ok(client
-        .list_workspaces(request)
-        .await?
-        .into_inner()
-        .workspaces)
+    let response = calls.workspaces().list_workspaces(request).await?;
+    Ok(response.into_inner().workspaces)
 }
 
 /// One page of jobs.
@@ -104,19 +87,14 @@ pub(crate) async fn jobs(
     calls: &Calls,
     request: ListJobsRequest,
 ) -> Result<ListJobsResponse, Status> {
-    let mut client = JobServiceClient::new(calls.clone());
-    Ok(client.list_jobs(request).await?.into_inner())
+    Ok(calls.jobs().list_jobs(request).await?.into_inner())
 }
 
 /// The length of each queue that is not empty, by cluster.
 pub(crate) async fn queue_lengths(calls: &Calls) -> Result<BTreeMap<String, u64>, Status> {
-    let mut client = SummaryServiceClient::new(calls.clone());
     let request = v1::ListQueueLengthsRequest {};
-    Ok(client
-        .list_queue_lengths(request)
-        .await?
-        .into_inner()
-        .lengths)
+    let response = calls.summaries().list_queue_lengths(request).await?;
+    Ok(response.into_inner().lengths)
 }
 
 /// The jobs that finished since `start`, in a workspace or in all that the visitor can read
@@ -130,8 +108,8 @@ pub(crate) async fn finished(
         parent: parent.to_owned(),
         start_time: Some(start),
     };
-    let mut client = SummaryServiceClient::new(calls.clone());
-    Ok(client.list_finished_jobs(request).await?.into_inner())
+    let response = calls.summaries().list_finished_jobs(request).await?;
+    Ok(response.into_inner())
 }
 
 /// The latest events, from this scheduler's own copy, so that they can be read without a leader.
@@ -141,22 +119,16 @@ pub(crate) async fn events(
     limit: u32,
 ) -> Result<Vec<v1::RecentEvent>, Status> {
     let prefix = prefix.to_owned();
-    let mut request = tonic::Request::new(v1::ListRecentEventsRequest { prefix, limit });
-    let stale = tonic::metadata::MetadataValue::from_static("stale");
-    request.metadata_mut().insert(CONSISTENCY, stale);
-    let mut client = SummaryServiceClient::new(calls.clone());
-    Ok(client
-        .list_recent_events(request)
-        .await?
-        .into_inner()
-        .events)
+    let request = trainyard_http::stale(v1::ListRecentEventsRequest { prefix, limit });
+    let response = calls.summaries().list_recent_events(request).await?;
+    Ok(response.into_inner().events)
 }
 
 /// What is used and allowed: of a workspace, of each (`workspaces/-`), or in total (empty).
 pub(crate) async fn usages(calls: &Calls, parent: &str) -> Result<Vec<Usage>, Status> {
-    let mut client = UsageServiceClient::new(calls.clone());
     let request = ListUsagesRequest {
         parent: parent.to_owned(),
     };
-    Ok(client.list_usages(request).await?.into_inner().usages)
+    let response = calls.usage().list_usages(request).await?;
+    Ok(response.into_inner().usages)
 }

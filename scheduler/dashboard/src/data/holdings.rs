@@ -5,7 +5,6 @@ use std::collections::HashMap;
 
 use prost_types::Timestamp;
 use tonic::Status;
-use trainyard_grpc::usage_service_client::UsageServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{
     AllocatedGpu, GpuAllocation, ListGpuAllocationsRequest, ListJobsRequest,
@@ -127,7 +126,7 @@ pub(crate) async fn list(calls: &Calls, workspace: &str) -> Result<Vec<Holding>,
 }
 
 async fn allocations(calls: &Calls, workspace: &str) -> Result<Vec<GpuAllocation>, Status> {
-    let mut client = UsageServiceClient::new(calls.clone());
+    let mut client = calls.usage();
     let (mut all, mut page_token) = (Vec::new(), String::new());
     for _ in 0..PAGES {
         let request = ListGpuAllocationsRequest {

@@ -1,8 +1,6 @@
 //! Searches jobs as the signed-in user.
 
-use tonic::metadata::MetadataValue;
-use tonic::{Code, Request, Status};
-use trainyard_grpc::job_service_client::JobServiceClient;
+use tonic::{Code, Status};
 use trainyard_http::Calls;
 use trainyard_proto::v1::{SearchJobsRequest, SearchJobsResponse};
 
@@ -14,15 +12,10 @@ pub(crate) async fn jobs(
     calls: &Calls,
     request: SearchJobsRequest,
 ) -> Result<SearchJobsResponse, Status> {
-    let mut client = JobServiceClient::new(calls.clone());
+    let mut client = calls.jobs();
     let response = match client.search_jobs(request.clone()).await {
         Err(status) if status.code() == Code::Unimplemented => {
-            let mut request = Request::new(request);
-            let stale = MetadataValue::from_static("stale");
-            request
-                .metadata_mut()
-                .insert("trainyard-consistency", stale);
-            client.search_jobs(request).await
+            client.search_jobs(trainyard_http::stale(request)).await
         }
         response => response,
     };

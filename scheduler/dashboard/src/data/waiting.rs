@@ -7,7 +7,6 @@ use std::time::Duration;
 use prost_types::Timestamp;
 use tokio::task::JoinSet;
 use tonic::Status;
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_http::{Cache, Calls};
 use trainyard_proto::v1::blocker::Reason as Why;
 use trainyard_proto::v1::{
@@ -112,6 +111,16 @@ pub(crate) fn labels() -> ReasonCache {
     Cache::new(FRESH, KEPT)
 }
 
+/// The [`label`] of a job's first blocker, from the cache if it is recent.
+pub(crate) async fn label_of(
+    calls: &Calls,
+    cache: &ReasonCache,
+    job: &str,
+) -> Result<&'static str, Status> {
+    let ask = async || Ok(label(explain(calls, job).await?.blockers.first()));
+    cache.get(job, ask).await
+}
+
 /// Counts the reasons of the longest-waiting jobs. The job list is never cached, because it depends
 /// on the visitor's rights.
 pub(crate) async fn reasons(calls: &Calls, labels: &ReasonCache) -> Result<Reasons, Status> {
@@ -128,14 +137,7 @@ pub(crate) async fn reasons(calls: &Calls, labels: &ReasonCache) -> Result<Reaso
             continue;
         }
         let (calls, labels) = (calls.clone(), Arc::clone(labels));
-        asked.spawn(async move {
-            let ask = async || {
-                let explanation = explain(&calls, &job.name).await?;
-                Ok(label(explanation.blockers.first()))
-            };
-            let label = labels.get(&job.name, ask).await;
-            (label, job.name)
-        });
+        asked.spawn(async move { (label_of(&calls, &labels, &job.name).await, job.name) });
     }
     while let Some(answer) = asked.join_next().await {
         // Skip a job that has started or been deleted meanwhile.
@@ -150,11 +152,10 @@ pub(crate) async fn reasons(calls: &Calls, labels: &ReasonCache) -> Result<Reaso
 }
 
 pub(crate) async fn explain(calls: &Calls, job: &str) -> Result<JobExplanation, Status> {
-    let mut client = JobServiceClient::new(calls.clone());
     let request = ExplainJobRequest {
         name: job.to_owned(),
     };
-    Ok(client.explain_job(request).await?.into_inner())
+    Ok(calls.jobs().explain_job(request).await?.into_inner())
 }
 
 fn queued(page_size: u32) -> ListJobsRequest {

@@ -6,7 +6,6 @@ use axum::extract::Query;
 use axum::response::Response;
 use maud::{Markup, html};
 use prost_types::Timestamp;
-use trainyard_proto::v1::Job;
 
 use crate::auth::visitor::Visitor;
 use crate::data::holdings::{self, Holding, Totals};
@@ -155,15 +154,11 @@ fn nodes(holding: &Holding) -> Markup {
 }
 
 fn terminate(visitor: &Visitor, holding: &Holding) -> Markup {
-    let job = Job {
-        name: holding.allocation.job.clone(),
-        user: holding.allocation.user.clone(),
-        ..Job::default()
-    };
+    let (job, user) = (&holding.allocation.job, &holding.allocation.user);
     html! {
-        @if holding.is_wasteful() && visitor.rights().end(&job) {
-            @let question = format!("Cancel {} of {}?", last(&job.name), job.user);
-            (button(visitor, &format!("{}/terminate", href(&job.name)), "Cancel job", Some(&question)))
+        @if holding.is_wasteful() && visitor.rights().end(job, user) {
+            @let question = format!("Cancel {} of {user}?", last(job));
+            (button(visitor, &format!("{}/terminate", href(job)), "Cancel job", Some(&question)))
         }
     }
 }

@@ -5,8 +5,6 @@ use axum::response::Response;
 use maud::{Markup, html};
 use prost_types::Timestamp;
 use tonic::Code;
-use trainyard_grpc::certificate_service_client::CertificateServiceClient;
-use trainyard_grpc::notification_service_client::NotificationServiceClient;
 use trainyard_proto::v1::{
     Authority, Certificate, ListAuthoritiesRequest, ListCertificatesRequest,
     ListSubscriptionsRequest, Member, MemberRole, Node, NodeTestResult, NotificationChannel,
@@ -34,7 +32,7 @@ const ROWS: usize = 8;
 pub(crate) async fn page(visitor: Visitor) -> Result<Response, Failure> {
     let calls = visitor.calls();
     let certificates = async {
-        let mut client = CertificateServiceClient::new(calls.clone());
+        let mut client = calls.certificates();
         let authorities = client.list_authorities(ListAuthoritiesRequest {}).await?;
         let issued = client.list_certificates(ListCertificatesRequest {}).await?;
         Ok((
@@ -52,16 +50,12 @@ pub(crate) async fn page(visitor: Visitor) -> Result<Response, Failure> {
         let request = ListSubscriptionsRequest {
             parent: format!("users/{user}"),
         };
-        let mut client = NotificationServiceClient::new(calls.clone());
-        Ok(client
-            .list_subscriptions(request)
-            .await?
-            .into_inner()
-            .subscriptions)
+        let response = calls.notifications().list_subscriptions(request).await?;
+        Ok(response.into_inner().subscriptions)
     };
     let (members, all_nodes, certificates, subscriptions, pause) = tokio::join!(
         calls::members(&calls),
-        calls::nodes(&calls, ""),
+        calls::nodes(&calls),
         certificates,
         subscriptions,
         calls::pause(&calls)

@@ -57,7 +57,7 @@ pub(crate) async fn page(
     let state = async {
         tokio::join!(
             members,
-            calls::nodes(&calls, ""),
+            calls::nodes(&calls),
             calls::clusters(&calls),
             calls::queue_lengths(&calls),
             calls::usages(&calls, if reads_site { "" } else { "workspaces/-" }),

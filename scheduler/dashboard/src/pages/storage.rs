@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use axum::extract::Query;
 use axum::response::Response;
 use maud::{Markup, html};
-use trainyard_grpc::file_server_service_client::FileServerServiceClient;
 use trainyard_proto::v1::storage_binding::Target;
 use trainyard_proto::v1::{
     FileServer, ListFileServersRequest, ProvisioningState, Workspace, file_server,
@@ -34,7 +33,7 @@ pub(crate) async fn page(
         page_size: calls::MOST,
         ..ListFileServersRequest::default()
     };
-    let mut client = FileServerServiceClient::new(calls.clone());
+    let mut client = calls.file_servers();
     let (workspaces, servers) =
         tokio::join!(calls::workspaces(&calls), client.list_file_servers(request));
     let mut workspaces = workspaces?;

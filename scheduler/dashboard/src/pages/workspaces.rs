@@ -7,11 +7,6 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 use tonic::{Response as Reply, Status};
-use trainyard_grpc::cluster_service_client::ClusterServiceClient;
-use trainyard_grpc::experiment_service_client::ExperimentServiceClient;
-use trainyard_grpc::summary_service_client::SummaryServiceClient;
-use trainyard_grpc::usage_service_client::UsageServiceClient;
-use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{
     GetQuotaRequest, GetWorkspaceRequest, ListClustersRequest, ListExperimentsRequest,
     ListExperimentsResponse, ListWorkspaceMembersRequest, ListWorkspaceMembersResponse, Quota,
@@ -91,16 +86,16 @@ pub(crate) async fn one(
     name.parse::<WorkspaceName>()
         .map_err(|_| Failure::no_page())?;
     let (calls, period, now) = (visitor.calls(), Period::of(&query), now());
-    let mut client = WorkspaceServiceClient::new(calls.clone());
+    let mut client = calls.workspaces();
     let workspace = client
         .get_workspace(GetWorkspaceRequest { name: name.clone() })
         .await?
         .into_inner();
     let settings = async {
-        let mut experiments = ExperimentServiceClient::new(calls.clone());
-        let mut summaries = SummaryServiceClient::new(calls.clone());
-        let mut usages = UsageServiceClient::new(calls.clone());
-        let mut clusters = ClusterServiceClient::new(calls.clone());
+        let mut experiments = calls.experiments();
+        let mut summaries = calls.summaries();
+        let mut usages = calls.usage();
+        let mut clusters = calls.clusters();
         let (parent, page_size) = (name.clone(), calls::MOST);
         tokio::join!(
             experiments.list_experiments(ListExperimentsRequest {

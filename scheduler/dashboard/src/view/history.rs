@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use prost_types::Timestamp;
 use tonic::Status;
-use trainyard_grpc::usage_service_client::UsageServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{GetUsageHistoryRequest, UsageHistory, UsageHistoryPoint};
 use trainyard_shared::names::WorkspaceName;
@@ -83,8 +82,7 @@ impl Period {
                 start_time: Some(start),
                 end_time: None,
             };
-            let mut client = UsageServiceClient::new(calls.clone());
-            Ok::<_, Status>(client.get_usage_history(request).await?.into_inner())
+            Ok::<_, Status>(calls.usage().get_usage_history(request).await?.into_inner())
         };
         let history = read(self.start(now)).await?;
         // A history that is much shorter than the period may be available in finer steps.

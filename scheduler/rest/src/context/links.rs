@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
 /// Binds the ciphertext to its use as a link.
 const PURPOSE: &[u8] = b"batchai link";
@@ -105,20 +105,17 @@ impl LinkCipher {
             let opened = key.open_in_place(nonce, Aad::from(PURPOSE), &mut text);
             Some(opened.ok()?.to_vec())
         })?;
-        let parts: [Json; 8] = serde_json::from_slice::<Vec<Json>>(&text)
-            .ok()?
-            .try_into()
-            .ok()?;
-        let text = |index: usize| parts[index].as_str().map(str::to_owned);
+        let (token, end, job, uid, attempt, output_directory_id, directory, name) =
+            serde_json::from_slice(&text).ok()?;
         let file = File {
-            job: text(2)?,
-            uid: text(3)?,
-            attempt: u32::try_from(parts[4].as_u64()?).ok()?,
-            output_directory_id: text(5)?,
-            directory: text(6)?,
-            name: text(7)?,
+            job,
+            uid,
+            attempt,
+            output_directory_id,
+            directory,
+            name,
         };
-        Some((parts[1].as_u64()?, (text(0)?, file)))
+        Some((end, (token, file)))
     }
 }
 

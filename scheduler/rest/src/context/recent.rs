@@ -4,7 +4,8 @@
 //! services' responses, and must never be used to allow or deny anything.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 const MAX_USERS: usize = 1000;
 /// Entries of one user. The least recently set entry is dropped first.
@@ -45,7 +46,7 @@ pub(crate) struct Recent(Mutex<BTreeMap<String, VecDeque<Entry>>>);
 
 impl Recent {
     fn with<T>(&self, user: &str, apply: impl FnOnce(&mut VecDeque<Entry>) -> T) -> T {
-        let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.0.lock();
         let mut entries = users.remove(user).unwrap_or_default();
         let result = apply(&mut entries);
         if !entries.is_empty() {
@@ -113,6 +114,6 @@ mod tests {
         for number in 0..MAX_USERS {
             recent.set(&number.to_string(), Topic::Group, "g", "");
         }
-        assert_eq!(recent.0.lock().unwrap().len(), MAX_USERS);
+        assert_eq!(recent.0.lock().len(), MAX_USERS);
     }
 }

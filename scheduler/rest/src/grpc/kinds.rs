@@ -4,11 +4,6 @@
 use prost_types::FieldMask;
 use serde_json::Value as Json;
 use tonic::{Response, Status};
-use trainyard_grpc::cluster_service_client::ClusterServiceClient;
-use trainyard_grpc::experiment_service_client::ExperimentServiceClient;
-use trainyard_grpc::file_server_service_client::FileServerServiceClient;
-use trainyard_grpc::job_service_client::JobServiceClient;
-use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_http::{Calls, User};
 use trainyard_proto::v1::*;
 
@@ -78,18 +73,18 @@ macro_rules! kind {
             type Message = $message;
 
             async fn get(calls: Calls, name: String) -> CallResult<$message> {
-                $client::new(calls).$get($get_request { name }).await
+                calls.$client().$get($get_request { name }).await
             }
 
             async fn delete(calls: Calls, name: String, uid: String) -> CallResult<()> {
                 let request = $delete_request { name, ..Default::default() };
-                let response = $client::new(calls).$delete(once(request, &uid)).await?;
+                let response = calls.$client().$delete(once(request, &uid)).await?;
                 Ok(response.map(|_| ()))
             }
 
             async fn list(calls: Calls, _parent: String, page_size: u32, page_token: String) -> CallResult<Page<$message>> {
                 let request = $list_request { $($parent: _parent,)? page_size, page_token, ..Default::default() };
-                let response = $client::new(calls).$list(request).await?;
+                let response = calls.$client().$list(request).await?;
                 Ok(response.map(|page| (page.$items, page.next_page_token)))
             }
 
@@ -107,14 +102,14 @@ macro_rules! kind {
 }
 
 kind! {
-    Workspaces: Workspace, WorkspaceServiceClient, wire::workspace;
+    Workspaces: Workspace, workspaces, wire::workspace;
     get_workspace(GetWorkspaceRequest);
     delete_workspace(DeleteWorkspaceRequest);
     list_workspaces(ListWorkspacesRequest) -> workspaces;
 }
 
 kind! {
-    Clusters: Cluster, ClusterServiceClient, wire::cluster;
+    Clusters: Cluster, clusters, wire::cluster;
     get_cluster(GetClusterRequest);
     delete_cluster(DeleteClusterRequest);
     list_clusters(ListClustersRequest, parent) -> clusters;
@@ -125,7 +120,7 @@ kind! {
 }
 
 kind! {
-    FileServers: FileServer, FileServerServiceClient, wire::file_server;
+    FileServers: FileServer, file_servers, wire::file_server;
     get_file_server(GetFileServerRequest);
     delete_file_server(DeleteFileServerRequest);
     list_file_servers(ListFileServersRequest, parent) -> file_servers;
@@ -136,14 +131,14 @@ kind! {
 }
 
 kind! {
-    Experiments: Experiment, ExperimentServiceClient, wire::experiment;
+    Experiments: Experiment, experiments, wire::experiment;
     get_experiment(GetExperimentRequest);
     delete_experiment(DeleteExperimentRequest);
     list_experiments(ListExperimentsRequest, parent) -> experiments;
 }
 
 kind! {
-    Jobs: Job, JobServiceClient, wire::job;
+    Jobs: Job, jobs, wire::job;
     get_job(GetJobRequest);
     delete_job(DeleteJobRequest);
     list_jobs(ListJobsRequest, parent) -> jobs;
@@ -179,15 +174,14 @@ pub(crate) async fn update_workspace(
     workspace: Workspace,
     field: &str,
 ) -> Result<Workspace, Status> {
-    let update = || {
+    let update = || async {
         let request = UpdateWorkspaceRequest {
             workspace: Some(workspace.clone()),
             update_mask: Some(FieldMask {
                 paths: vec![field.to_owned()],
             }),
         };
-        let mut workspaces = WorkspaceServiceClient::new(user.calls());
-        async move { workspaces.update_workspace(request).await }
+        user.calls().workspaces().update_workspace(request).await
     };
     with_retries(update).await
 }

@@ -16,7 +16,6 @@
 use std::collections::BTreeSet;
 
 use tonic::{Code, Status};
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{ListJobsRequest, MountVolumes, Workspace};
 use trainyard_shared::job::bindings;
 
@@ -58,15 +57,14 @@ fn saved(workspace: &Workspace) -> impl Iterator<Item = &str> {
 
 /// All accounts that the user may know of.
 pub(crate) async fn list(req: &ApiRequest) -> Result<BTreeSet<String>, ApiError> {
-    let newest_jobs = || {
+    let newest_jobs = || async {
         let request = ListJobsRequest {
             parent: "workspaces/-/experiments/-".to_owned(),
             page_size: NEWEST_JOBS,
             order_by: "creation_time desc".to_owned(),
             ..ListJobsRequest::default()
         };
-        let mut jobs = JobServiceClient::new(req.user.calls());
-        async move { jobs.list_jobs(request).await }
+        req.user.calls().jobs().list_jobs(request).await
     };
     let workspaces = all_workspaces(&req.user).await?;
     let clusters = all::<Clusters>(&req.user, "workspaces/-").await?;

@@ -7,11 +7,6 @@
 
 use serde_json::Value as Json;
 use tonic::Code;
-use trainyard_grpc::cluster_service_client::ClusterServiceClient;
-use trainyard_grpc::experiment_service_client::ExperimentServiceClient;
-use trainyard_grpc::file_server_service_client::FileServerServiceClient;
-use trainyard_grpc::job_service_client::JobServiceClient;
-use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::*;
 use trainyard_shared::names::last_segment;
@@ -80,17 +75,12 @@ pub(crate) async fn create<W: Creatable>(
     let mut pauses = Pauses::new(RETRY_TIMEOUT);
     loop {
         let calls = || req.user.calls();
-        let create = || {
-            wanted.create(
-                calls(),
-                Target {
-                    parent: parent.clone(),
-                    id: id.clone(),
-                    request_id: request_id.clone(),
-                },
-            )
+        let target = || Target {
+            parent: parent.clone(),
+            id: id.clone(),
+            request_id: request_id.clone(),
         };
-        let refusal = match with_retries(create).await {
+        let refusal = match with_retries(|| wanted.create(calls(), target())).await {
             Ok(made) if !is_deleting::<W::Kind>(&made) => return Ok(made),
             Ok(_) => None,
             Err(status) => Some(status),
@@ -195,9 +185,7 @@ impl Creatable for Workspace {
             request_id: to.request_id,
             ..CreateWorkspaceRequest::default()
         };
-        WorkspaceServiceClient::new(calls)
-            .create_workspace(request)
-            .await
+        calls.workspaces().create_workspace(request).await
     }
 
     made_from_self!();
@@ -223,9 +211,7 @@ impl Creatable for Cluster {
             request_id: to.request_id,
             ..CreateClusterRequest::default()
         };
-        ClusterServiceClient::new(calls)
-            .create_cluster(request)
-            .await
+        calls.clusters().create_cluster(request).await
     }
 
     made_from_self!();
@@ -248,9 +234,7 @@ impl Creatable for FileServer {
             request_id: to.request_id,
             ..CreateFileServerRequest::default()
         };
-        FileServerServiceClient::new(calls)
-            .create_file_server(request)
-            .await
+        calls.file_servers().create_file_server(request).await
     }
 
     made_from_self!();
@@ -266,9 +250,7 @@ impl Creatable for Experiment {
             experiment_id: to.id,
             ..CreateExperimentRequest::default()
         };
-        ExperimentServiceClient::new(calls)
-            .create_experiment(request)
-            .await
+        calls.experiments().create_experiment(request).await
     }
 
     made_from_self!();
@@ -285,7 +267,7 @@ impl Creatable for JobSpec {
             request_id: to.request_id,
             ..CreateJobRequest::default()
         };
-        JobServiceClient::new(calls).create_job(request).await
+        calls.jobs().create_job(request).await
     }
 
     fn made(&self, name: &str) -> Job {

@@ -10,15 +10,14 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::header::{
-    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG,
-    RANGE, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_RANGES, CONTENT_RANGE, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, RANGE,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value as Json, json};
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_http::User;
 use trainyard_proto::v1::{FileInfo, Job, ListJobFilesRequest, StreamLogsRequest};
 use trainyard_runtime::copy::{Received, has_log_name};
@@ -28,7 +27,7 @@ use trainyard_shared::text::time;
 
 use crate::context::Context;
 use crate::context::links::{File, Useless};
-use crate::download::{Download, may_continue, tag};
+use crate::download::{Download, file_response, may_continue, tag};
 use crate::error::ApiError;
 use crate::grpc::kinds::{Jobs, Kind as _};
 use crate::grpc::retry::with_retries;
@@ -134,8 +133,7 @@ async fn listed(user: &User, file: &File) -> Result<Vec<FileInfo>, ApiError> {
     if file.attempt == 0 {
         return Ok(Vec::new());
     }
-    let list = || {
-        let mut jobs = JobServiceClient::new(user.calls());
+    let list = || async {
         let request = ListJobFilesRequest {
             name: file.job.clone(),
             output_directory_id: file.output_directory_id.clone(),
@@ -143,7 +141,7 @@ async fn listed(user: &User, file: &File) -> Result<Vec<FileInfo>, ApiError> {
             attempt: file.attempt,
             ..ListJobFilesRequest::default()
         };
-        async move { jobs.list_job_files(request).await }
+        user.calls().jobs().list_job_files(request).await
     };
     match with_retries(list).await {
         Ok(answer) => Ok(answer.files),
@@ -213,7 +211,7 @@ async fn fetch(
         .map_err(|_| refused("the API token that the link was created with is no longer valid"))?;
     let gone = || {
         let text = format!("{} no longer exists", file.name);
-        ApiError::new(StatusCode::NOT_FOUND, "FileNotFound", text)
+        ApiError::missing("FileNotFound", text)
     };
     let job = with_retries(|| Jobs::get(user.calls(), file.job.clone())).await?;
     if job.uid != file.uid {
@@ -245,23 +243,11 @@ async fn fetch(
     } else {
         read(user, file, info, start, end).await?
     };
-    let mut response = body.into_response();
+    let mut response = file_response(body, part, size);
     let headers = response.headers_mut();
-    headers.insert(CONTENT_LENGTH, HeaderValue::from(end - start));
-    headers.extend(
-        HeaderValue::from_str(&version)
-            .ok()
-            .map(|value| (ETAG, value)),
-    );
+    headers.extend(HeaderValue::from_str(&version).map(|value| (ETAG, value)));
     for (header, value) in HEADERS {
         headers.insert(header, HeaderValue::from_static(value));
-    }
-    if part.is_some() {
-        let text = format!("bytes {start}-{}/{size}", end.saturating_sub(1));
-        if let Ok(text) = HeaderValue::from_str(&text) {
-            headers.insert(CONTENT_RANGE, text);
-        }
-        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     }
     Ok(response)
 }
@@ -307,12 +293,9 @@ fn request(file: &File, offset: u64, follow: bool) -> StreamLogsRequest {
 /// Waits until the file has a byte at `start`. Returns false on a timeout.
 async fn wait_for(user: &User, file: &File, start: u64) -> bool {
     let first = async {
-        let mut jobs = JobServiceClient::new(user.calls());
-        let mut stream = jobs
-            .stream_logs(request(file, start, true))
-            .await?
-            .into_inner();
-        stream.message().await
+        let mut jobs = user.calls().jobs();
+        let stream = jobs.stream_logs(request(file, start, true)).await?;
+        stream.into_inner().message().await
     };
     let first: Result<Result<Option<_>, Status>, _> = tokio::time::timeout(HOLD, first).await;
     matches!(first, Ok(Ok(Some(_))))
@@ -330,23 +313,19 @@ async fn read(
     let is_followed =
         has_log_name(&file.name) && (start > 0 || file.output_directory_id == STDOUTERR);
     let verify = end == listed.size_bytes && !is_followed;
-    let stream = with_retries(|| {
-        let mut jobs = JobServiceClient::new(user.calls());
+    let stream = with_retries(|| async {
         let request = StreamLogsRequest {
             verify,
             ..request(&file, start, false)
         };
-        async move { jobs.stream_logs(request).await }
+        user.calls().jobs().stream_logs(request).await
     });
     let mut received = Received::new(&file.name, start);
     let pieces = stream.await?.map(move |message| {
-        message.map(|message| {
-            received.add(&message);
-            (
-                message.data,
-                message.check.map(|_| received.check().clone()),
-            )
-        })
+        let message = message?;
+        received.add(&message);
+        let check = message.check.map(|_| received.check().clone());
+        Ok((message.data, check))
     });
     let current = async move { describe(&user, &file).await.ok().flatten() };
     let download = Download {

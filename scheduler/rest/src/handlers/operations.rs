@@ -178,7 +178,7 @@ pub(crate) fn json_response(status: StatusCode, body: &Json) -> Response {
 
 fn unknown() -> ApiError {
     let text = "the operation does not exist";
-    ApiError::new(StatusCode::NOT_FOUND, "OperationNotFound", text)
+    ApiError::missing("OperationNotFound", text)
 }
 
 /// Serves the `Azure-AsyncOperation` URL: the state of an operation.

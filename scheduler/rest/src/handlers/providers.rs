@@ -84,8 +84,7 @@ pub(crate) async fn answer(req: &ApiRequest) -> Result<Response, ApiError> {
             let key = json!({"keyName": "key1", "value": "bm9uZQ==", "permissions": "FULL"});
             ok(&json!({ "keys": [key] }))
         }
-        _ => Err(ApiError::new(
-            StatusCode::NOT_FOUND,
+        _ => Err(ApiError::missing(
             "InvalidResourceType",
             "Trainyard supports only the resource provider Microsoft.BatchAI",
         )),

@@ -8,10 +8,6 @@ use axum::response::{IntoResponse as _, Response};
 use prost_types::FieldMask;
 use serde_json::{Value as Json, json};
 use tonic::Code;
-use trainyard_grpc::cluster_service_client::ClusterServiceClient;
-use trainyard_grpc::job_service_client::JobServiceClient;
-use trainyard_grpc::node_service_client::NodeServiceClient;
-use trainyard_grpc::usage_service_client::UsageServiceClient;
 use trainyard_proto::v1::*;
 use trainyard_shared::job::accessors::{has_ended, held_nodes};
 use trainyard_shared::names::{ClusterName, WorkspaceName, last_segment};
@@ -201,10 +197,9 @@ pub(crate) async fn terminate(
     let found = find::<Jobs>(req, scope, &name).await?;
     // The etag distinguishes this cancellation from one before a retry of the job.
     let id = format!("{}-{}", found.uid, found.etag);
-    let end = || {
+    let end = || async {
         let request = once(TerminateJobRequest { name: name.clone() }, &id);
-        let mut jobs = JobServiceClient::new(req.user.calls());
-        async move { jobs.terminate_job(request).await }
+        req.user.calls().jobs().terminate_job(request).await
     };
     let mut job = with_retries(end).await?;
     let mut pauses = Pauses::new(HOLD);
@@ -289,13 +284,12 @@ pub(crate) async fn patch_workspace(
 
 /// Describes the nodes, as far as the caller may see them.
 async fn hosts(req: &ApiRequest) -> Hosts {
-    let classes = || {
-        let mut nodes = NodeServiceClient::new(req.user.calls());
+    let classes = || async {
         let request = ListNodeClassesRequest {
             page_size: 1000,
             ..ListNodeClassesRequest::default()
         };
-        async move { nodes.list_node_classes(request).await }
+        req.user.calls().nodes().list_node_classes(request).await
     };
     Hosts {
         nodes: nodes(req, "").await.unwrap_or_default(),
@@ -311,15 +305,14 @@ async fn nodes(req: &ApiRequest, filter: &str) -> Result<Vec<Node>, ApiError> {
     let mut all = Vec::new();
     let mut token = String::new();
     loop {
-        let list = || {
-            let mut nodes = NodeServiceClient::new(req.user.calls());
+        let list = || async {
             let request = ListNodesRequest {
                 page_size: 1000,
                 page_token: token.clone(),
                 filter: filter.to_owned(),
                 ..ListNodesRequest::default()
             };
-            async move { nodes.list_nodes(request).await }
+            req.user.calls().nodes().list_nodes(request).await
         };
         let page = with_retries(list).await?;
         all.extend(page.nodes);
@@ -362,11 +355,8 @@ pub(crate) async fn patch_cluster(
             paths: vec!["scale_settings".to_owned()],
         }),
     };
-    let update = || {
-        let mut clusters = ClusterServiceClient::new(req.user.calls());
-        let request = request.clone();
-        async move { clusters.update_cluster(request).await }
-    };
+    let calls = req.user.calls();
+    let update = || async { calls.clusters().update_cluster(request.clone()).await };
     Ok(shown::<Clusters>(&with_retries(update).await?, scope))
 }
 
@@ -454,9 +444,9 @@ pub(crate) async fn nodes_of_job(
 
 /// The site's usage and limits.
 pub(crate) async fn usages(req: &ApiRequest) -> Result<Response, ApiError> {
-    let list = || {
-        let mut usages = UsageServiceClient::new(req.user.calls());
-        async move { usages.list_usages(ListUsagesRequest::default()).await }
+    let list = || async {
+        let request = ListUsagesRequest::default();
+        req.user.calls().usage().list_usages(request).await
     };
     let usages = with_retries(list).await?.usages;
     let counts = usages.iter().filter(|usage| usage.unit == "Count");

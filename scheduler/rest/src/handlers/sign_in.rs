@@ -96,11 +96,7 @@ pub(crate) async fn answer(State(context): State<Arc<Context>>, request: Request
             return token(&context.site, &form).await;
         }
         let text = "this URL does not exist";
-        Err(ApiError::new(
-            StatusCode::NOT_FOUND,
-            "ResourceNotFound",
-            text,
-        ))
+        Err(ApiError::missing("ResourceNotFound", text))
     };
     answer.await.unwrap_or_else(ApiError::into_response)
 }

@@ -6,10 +6,8 @@ use http_body_util::BodyExt as _;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::StatusExt as _;
-use trainyard_grpc::storage_service_client::StorageServiceClient;
 use trainyard_http::User;
 use trainyard_proto::v1::{
     FileInfo, StorageList, StorageRead, StorageRequest, StorageResponse, StorageStart,
@@ -23,8 +21,6 @@ use crate::grpc::retry::with_retries;
 
 /// Most bytes in one message.
 const PIECE: usize = 64 * 1024;
-/// Metadata by which a call accepts a stale response.
-const CONSISTENCY: &str = "trainyard-consistency";
 /// Most messages in flight.
 const QUEUED: usize = 4;
 
@@ -87,12 +83,12 @@ impl Storage {
         let kind = Some(storage_request::Kind::Start(start));
         // The new channel has room.
         let _ = to.send(StorageRequest { kind }).await;
-        let mut requests = Request::new(ReceiverStream::new(requests));
-        if stale {
-            let value = MetadataValue::from_static("stale");
-            requests.metadata_mut().insert(CONSISTENCY, value);
-        }
-        let mut service = StorageServiceClient::new(self.user.calls());
+        let requests = if stale {
+            trainyard_http::stale(ReceiverStream::new(requests))
+        } else {
+            Request::new(ReceiverStream::new(requests))
+        };
+        let mut service = self.user.calls().storage();
         let answers = if reads {
             service.read_storage(requests).await
         } else {

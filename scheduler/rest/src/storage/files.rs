@@ -1,9 +1,9 @@
 //! Operations on the files of a share or container.
 
 use axum::body::Body;
-use axum::http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, RANGE};
 use axum::http::{HeaderValue, Method, StatusCode};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use ring::digest::{SHA256, digest};
 use tonic::Code;
 use trainyard_proto::v1::{
@@ -15,7 +15,7 @@ use super::client::Storage;
 use super::request::{FileRequest, Service, unsupported};
 use super::responses;
 use crate::body;
-use crate::download::{has_tag, may_continue};
+use crate::download::{file_response, has_tag, may_continue};
 use crate::error::ApiError;
 use crate::handlers::job_files::Range;
 
@@ -29,6 +29,13 @@ const MAX_BLOCKS: usize = 10_000;
 fn no_such_place(path: &str) -> ApiError {
     let text = format!("the requested range is outside of {path}");
     ApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidRange", text)
+}
+
+fn requested_range(req: &FileRequest) -> Option<Range> {
+    match req.header("x-ms-range") {
+        "" => Range::parse(req.header(RANGE.as_str())),
+        range => Range::parse(range),
+    }
 }
 
 /// Only an empty share can be deleted, because its directory belongs to the site and may contain
@@ -114,10 +121,8 @@ pub(super) async fn make_directory(
             "ResourceAlreadyExists",
             status.message(),
         )),
-        made => {
-            made?;
-            Ok(responses::made(StatusCode::CREATED, None))
-        }
+        Err(status) => Err(status.into()),
+        Ok(()) => Ok(responses::made(StatusCode::CREATED, None)),
     }
 }
 
@@ -158,12 +163,8 @@ pub(super) async fn read(req: &FileRequest, storage: &Storage) -> Result<Respons
     }
     let is_head = req.method == Method::HEAD;
     let size = file.size_bytes;
-    let range = match req.header("x-ms-range") {
-        "" => req.header(RANGE.as_str()),
-        range => range,
-    };
     let may_continue = !is_head && may_continue(&req.headers, &file)?;
-    let part = match Range::parse(range).filter(|_| may_continue) {
+    let part = match requested_range(req).filter(|_| may_continue) {
         None => None,
         Some(range) => Some(range.of(size).ok_or_else(|| no_such_place(&req.path))?),
     };
@@ -173,10 +174,9 @@ pub(super) async fn read(req: &FileRequest, storage: &Storage) -> Result<Respons
     } else {
         storage.read(&req.path, file.clone(), start, end).await?
     };
-    let mut response = body.into_response();
+    let mut response = file_response(body, part, size);
     let headers = response.headers_mut();
     responses::stamp(headers, Some(&file));
-    headers.insert(CONTENT_LENGTH, HeaderValue::from(end - start));
     let kind = HeaderValue::from_static("application/octet-stream");
     headers.insert(CONTENT_TYPE, kind);
     let (name, kind) = match req.service {
@@ -184,13 +184,6 @@ pub(super) async fn read(req: &FileRequest, storage: &Storage) -> Result<Respons
         Service::Blobs => ("x-ms-blob-type", "BlockBlob"),
     };
     headers.insert(name, HeaderValue::from_static(kind));
-    if part.is_some() {
-        let text = format!("bytes {start}-{}/{size}", end.saturating_sub(1));
-        if let Ok(text) = HeaderValue::from_str(&text) {
-            headers.insert(CONTENT_RANGE, text);
-        }
-        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-    }
     Ok(response)
 }
 
@@ -246,12 +239,8 @@ async fn patch(req: &FileRequest, storage: &Storage, body: &mut Body) -> Result<
         return Err(ApiError::bad("UnsupportedHeader", text));
     }
     let length = req.number(CONTENT_LENGTH.as_str())?;
-    let range = match req.header("x-ms-range") {
-        "" => req.header(RANGE.as_str()),
-        range => range,
-    };
     // The length says where it ends.
-    let offset = match Range::parse(range) {
+    let offset = match requested_range(req) {
         Some(Range::From(offset, end))
             if end.is_none_or(|end| end.checked_sub(offset) == length.checked_sub(1)) =>
         {

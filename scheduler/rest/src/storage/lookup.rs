@@ -6,7 +6,6 @@
 //! reached through a dedicated workspace.
 
 use tonic::{Code, Status};
-use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_http::User;
 use trainyard_proto::v1::{CreateWorkspaceRequest, StorageBinding, Workspace};
 use trainyard_shared::job::bindings;
@@ -56,14 +55,13 @@ async fn uploads(context: &Context, user: &User) -> Result<Workspace, Status> {
         tags: [(GROUP_TAG.to_owned(), STORAGE_GROUP.to_owned())].into(),
         ..Workspace::default()
     });
-    let create = || {
+    let create = || async {
         let request = CreateWorkspaceRequest {
             workspace_id: UPLOADS.to_owned(),
             workspace: Some(wanted.clone()),
             ..CreateWorkspaceRequest::default()
         };
-        let mut workspaces = WorkspaceServiceClient::new(user.calls());
-        async move { workspaces.create_workspace(request).await }
+        user.calls().workspaces().create_workspace(request).await
     };
     match with_retries(create).await {
         Err(status) if status.code() == Code::AlreadyExists => {

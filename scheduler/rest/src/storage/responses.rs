@@ -98,10 +98,7 @@ fn xml(body: String) -> Response {
 
 /// One page of a list, and the name with which the next starts.
 pub(super) fn list(req: &FileRequest, files: &[FileInfo], next: &str) -> Response {
-    let mut entries = String::new();
-    for file in files {
-        entries.push_str(&entry(req.service, file));
-    }
+    let entries: String = files.iter().map(|file| entry(req.service, file)).collect();
     let (share, next) = (escape(&req.share), escape(next));
     let body = match req.service {
         Service::Files => format!(

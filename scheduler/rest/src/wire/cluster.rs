@@ -42,7 +42,7 @@ pub(crate) fn cluster(cluster: &Cluster, scope: &Scope) -> Json {
         if let Some(volumes) = setup.get_mut("mountVolumes") {
             mounts(volumes, scope, false);
         }
-        if let Some(task) = setup.get_mut("setupTask").and_then(Json::as_object_mut) {
+        if let Some(Json::Object(task)) = setup.get_mut("setupTask") {
             without_values(task);
         }
     }

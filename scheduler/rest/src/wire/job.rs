@@ -5,7 +5,7 @@ use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::job::error_code::ErrorCode;
 
-use super::{Object, Scope, default, mounts, object, resource, whole_id, without_values};
+use super::{Object, Scope, default, mounts, object, pick, resource, whole_id, without_values};
 
 /// The exit code of a job that was cancelled before it had one. Without an exit code,
 /// `az batchai job wait` breaks and reports success.
@@ -25,11 +25,7 @@ pub(crate) fn job(job: &Job, scope: &Scope) -> Json {
         Some(Json::Object(spec)) => spec,
         _ => Object::new(),
     };
-    for key in KEYS {
-        if let Some(value) = shown.remove(key) {
-            properties.insert(key.to_owned(), value);
-        }
-    }
+    properties.extend(pick(shown, &KEYS));
     let experiment = job.name.split('/').nth(3).unwrap_or_default();
     properties.insert("experimentName".to_owned(), experiment.into());
     default(&mut properties, "schedulingPriority", "normal");
@@ -45,12 +41,10 @@ pub(crate) fn job(job: &Job, scope: &Scope) -> Json {
         whole_id(id, scope);
     }
     without_values(&mut properties);
-    let registry = properties
-        .get_mut("containerSettings")
-        .and_then(|container| container.get_mut("imageSourceRegistry"))
-        .and_then(|registry| registry.get_mut("credentials"))
-        .and_then(Json::as_object_mut);
-    if let Some(credentials) = registry {
+    if let Some(container) = properties.get_mut("containerSettings")
+        && let Some(Json::Object(credentials)) =
+            container.pointer_mut("/imageSourceRegistry/credentials")
+    {
         credentials.retain(|key, _| key == "username");
     }
     if let Some(info) = execution_info(job) {

@@ -84,9 +84,7 @@ fn object<M: prost::Name>(message: &M) -> Object {
 fn resource(name: &str, scope: &Scope, mut properties: Object) -> Object {
     // Provisioning is instant.
     if let Some(time) = properties.get("creationTime").cloned() {
-        properties
-            .entry("provisioningStateTransitionTime")
-            .or_insert(time);
+        default(&mut properties, "provisioningStateTransitionTime", time);
     }
     let collections: Vec<String> = name
         .split('/')
@@ -122,9 +120,7 @@ fn pick(mut from: Object, keys: &[&str]) -> Object {
 
 /// Sets a key that is missing.
 fn default(object: &mut Object, key: &str, value: impl Into<Json>) {
-    if !object.contains_key(key) {
-        object.insert(key.to_owned(), value.into());
-    }
+    object.entry(key).or_insert_with(|| value.into());
 }
 
 pub(crate) fn workspace(workspace: &Workspace, scope: &Scope) -> Json {
@@ -249,15 +245,11 @@ fn without_values(object: &mut Object) {
 
 /// Strips output-only fields, so that a resource can be compared with a repeated request.
 pub(crate) fn asked(mut shown: Json) -> Json {
-    if let Some(properties) = shown.get_mut("properties").and_then(Json::as_object_mut) {
+    if let Some(Json::Object(properties)) = shown.get_mut("properties") {
         properties.retain(|key, _| !READ_ONLY.contains(&key.as_str()));
-        if let Some(task) = properties
-            .get_mut("nodeSetup")
-            .and_then(|setup| setup.get_mut("setupTask"))
-            .and_then(Json::as_object_mut)
-        {
-            task.remove("stdOutErrPathSuffix");
-        }
+    }
+    if let Some(Json::Object(task)) = shown.pointer_mut("/properties/nodeSetup/setupTask") {
+        task.remove("stdOutErrPathSuffix");
     }
     shown
 }

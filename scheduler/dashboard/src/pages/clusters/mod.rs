@@ -7,8 +7,6 @@ use std::collections::BTreeMap;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
-use trainyard_grpc::cluster_service_client::ClusterServiceClient;
-use trainyard_grpc::summary_service_client::SummaryServiceClient;
 use trainyard_proto::v1::{
     AllocationState, Cluster, GetClusterRequest, GetClusterScheduleRequest, QueueOrder,
 };
@@ -104,8 +102,8 @@ pub(crate) async fn one(
     let (calls, period, now) = (visitor.calls(), Period::of(&query), now());
     // The history of a shared cluster includes the jobs of all its workspaces.
     let is_own = visitor.rights().read(workspace_of(&name));
-    let mut clusters = ClusterServiceClient::new(calls.clone());
-    let mut summaries = SummaryServiceClient::new(calls.clone());
+    let mut clusters = calls.clusters();
+    let mut summaries = calls.summaries();
     let (cluster, schedule, history) = tokio::join!(
         clusters.get_cluster(GetClusterRequest { name: name.clone() }),
         summaries.get_cluster_schedule(GetClusterScheduleRequest { name: name.clone() }),

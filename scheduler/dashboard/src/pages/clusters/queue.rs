@@ -5,9 +5,8 @@ use axum::extract::Path;
 use axum::response::Redirect;
 use maud::{Markup, html};
 use prost_types::Timestamp;
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{
-    ChangeJobsRequest, ClusterSchedule, EstimateBasis, Job, JobAction, JobChange, ScheduledJob,
+    ChangeJobsRequest, ClusterSchedule, EstimateBasis, JobAction, JobChange, ScheduledJob,
     SchedulingPriority,
 };
 use trainyard_shared::names::ClusterName;
@@ -165,11 +164,6 @@ fn status(job: &ScheduledJob, now: &Timestamp) -> Markup {
 }
 
 fn offer(visitor: &Visitor, cluster: &str, scheduled: &ScheduledJob) -> Markup {
-    let job = Job {
-        name: scheduled.job.clone(),
-        user: scheduled.user.clone(),
-        ..Job::default()
-    };
     let (action, text) = if scheduled.held {
         ("release", "Release")
     } else {
@@ -177,10 +171,10 @@ fn offer(visitor: &Visitor, cluster: &str, scheduled: &ScheduledJob) -> Markup {
     };
     html! {
         // Holding needs the same role as retrying.
-        @if scheduled.start_time.is_none() && job.name != redact::JOB && visitor.rights().retry(&job) {
+        @if scheduled.start_time.is_none() && scheduled.job != redact::JOB && visitor.rights().retry(&scheduled.job, &scheduled.user) {
             form.inline method="post" action=(format!("{}/{action}", href(cluster))) {
                 (hidden(visitor))
-                input type="hidden" name="job" value=(job.name);
+                input type="hidden" name="job" value=(scheduled.job);
                 button.small type="submit" { (text) }
             }
         }
@@ -217,8 +211,7 @@ async fn change(
         }),
         ..ChangeJobsRequest::default()
     };
-    let mut client = JobServiceClient::new(action.visitor.calls());
-    client.change_jobs(request).await?;
+    action.visitor.calls().jobs().change_jobs(request).await?;
     Ok(Redirect::to(&href(&cluster)))
 }
 

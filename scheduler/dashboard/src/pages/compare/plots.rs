@@ -50,12 +50,8 @@ pub(crate) async fn curves(
     let jobs = get_all(&visitor.calls(), &wanted.jobs).await?;
     let mut asked = JoinSet::new();
     for (place, job) in jobs.iter().enumerate() {
-        let (calls, known, label, job) = (
-            visitor.calls(),
-            known.clone(),
-            label(job, jobs.iter()),
-            job.clone(),
-        );
+        let label = label(job, jobs.iter());
+        let (calls, known, job) = (visitor.calls(), known.clone(), job.clone());
         asked.spawn(async move {
             let (curves, usage) = tokio::join!(
                 curves::of(&calls, &known, &job),

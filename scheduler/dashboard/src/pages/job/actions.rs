@@ -3,7 +3,6 @@
 use axum::extract::Path;
 use axum::response::Redirect;
 use prost_types::FieldMask;
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{Job, UpdateJobRequest};
 
 use super::lookup::{Ids, name};
@@ -28,8 +27,6 @@ pub(crate) async fn set_held<const HELD: bool>(
             paths: vec!["held".to_owned()],
         }),
     };
-    JobServiceClient::new(action.visitor.calls())
-        .update_job(request)
-        .await?;
+    action.visitor.calls().jobs().update_job(request).await?;
     Ok(back)
 }

@@ -13,7 +13,6 @@ use http::HeaderValue;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_proto::v1::StreamLogsRequest;
 use trainyard_runtime::copy::{Flaw, Received};
 use trainyard_runtime::daemon::spawn;
@@ -34,21 +33,7 @@ pub(super) fn image_type(start: &[u8]) -> Option<&'static str> {
         [0x89, b'P', b'N', b'G', ..] => Some("image/png"),
         [0xff, 0xd8, 0xff, ..] => Some("image/jpeg"),
         [b'G', b'I', b'F', b'8', b'7' | b'9', b'a', ..] => Some("image/gif"),
-        [
-            b'R',
-            b'I',
-            b'F',
-            b'F',
-            _,
-            _,
-            _,
-            _,
-            b'W',
-            b'E',
-            b'B',
-            b'P',
-            ..,
-        ] => Some("image/webp"),
+        _ if start.starts_with(b"RIFF") && start.get(8..12) == Some(b"WEBP") => Some("image/webp"),
         _ => None,
     }
 }
@@ -61,7 +46,7 @@ pub(crate) async fn download(
 ) -> Result<Response, Failure> {
     let job = name(&ids)?;
     let wanted = FileQuery::read(&query);
-    let mut client = JobServiceClient::new(visitor.calls());
+    let mut client = visitor.calls().jobs();
     let mut request = StreamLogsRequest {
         verify: true,
         ..wanted.request(&job, 0, false)

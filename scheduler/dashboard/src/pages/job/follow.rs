@@ -14,7 +14,6 @@ use http::HeaderMap;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_http::Calls;
 use trainyard_runtime::daemon::spawn;
 
@@ -133,9 +132,8 @@ impl Reader {
 
     /// Returns whether the end came from a copy on the share that may be incomplete.
     async fn read(&mut self, job: &str, wanted: &FileQuery) -> Result<bool, Status> {
-        let mut client = JobServiceClient::new(self.calls.clone());
         let request = wanted.request(job, self.offset, true);
-        let mut pieces = client.stream_logs(request).await?.into_inner();
+        let mut pieces = self.calls.jobs().stream_logs(request).await?.into_inner();
         let (mut text, mut is_copy) = (Utf8::default(), false);
         // A browser drops an event that has no data. If the page has left, the caller stops
         // reading.

@@ -42,13 +42,13 @@ pub(super) fn title(visitor: &Visitor, job: &Job, now: &Timestamp) -> Markup {
             div.job-actions {
                 a.button href=(compare_address(workspace, experiment, array)) { @if array.is_empty() { "Compare" } @else { "Compare the sweep" } }
                 @if rights.submit(workspace_of(&job.name)) { a.button href=(format!("/ui/submit?like={}", ids(&job.name))) { "Submit again…" } }
-                @if rights.retry(job) && state == ExecutionState::Queued {
+                @if rights.retry(&job.name, &job.user) && state == ExecutionState::Queued {
                     @if job.held { (action("release", "Release", None)) } @else { (action("hold", "Hold", None)) }
                 }
-                @if rights.end(job) && matches!(state, ExecutionState::Queued | ExecutionState::Running) {
+                @if rights.end(&job.name, &job.user) && matches!(state, ExecutionState::Queued | ExecutionState::Running) {
                     (action("terminate", "Cancel job", Some("Cancel this job?")))
                 }
-                @if rights.retry(job) && state == ExecutionState::Failed { (action("retry", "Retry", None)) }
+                @if rights.retry(&job.name, &job.user) && state == ExecutionState::Failed { (action("retry", "Retry", None)) }
             }
         }
     }

@@ -1,7 +1,6 @@
 //! Finds the job that a URL refers to.
 
 use tonic::Status;
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{GetJobRequest, Job};
 use trainyard_shared::job::accessors::has_ended;
@@ -23,9 +22,9 @@ pub(crate) fn name((workspace, experiment, job): &Ids) -> Result<String, Failure
 
 /// Reads one job.
 pub(crate) async fn get(calls: &Calls, name: &str) -> Result<Job, Status> {
-    let mut client = JobServiceClient::new(calls.clone());
     let name = name.to_owned();
-    Ok(client.get_job(GetJobRequest { name }).await?.into_inner())
+    let response = calls.jobs().get_job(GetJobRequest { name }).await?;
+    Ok(response.into_inner())
 }
 
 /// Whether its latest attempt still writes.

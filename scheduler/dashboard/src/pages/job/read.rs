@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use tonic::{Code, Status};
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{FileInfo, Job, ListJobFilesRequest, ListJobFilesResponse};
 use trainyard_shared::text::escape;
@@ -27,7 +26,7 @@ pub(super) async fn page(
     wanted: &FileQuery,
     after: &str,
 ) -> Result<ListJobFilesResponse, Status> {
-    let mut client = JobServiceClient::new(calls.clone());
+    let mut client = calls.jobs();
     let request = ListJobFilesRequest {
         name: job.to_owned(),
         output_directory_id: wanted.output.clone(),
@@ -65,11 +64,8 @@ pub(super) async fn bytes(
 ) -> Result<Vec<u8>, Status> {
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     in_time(async {
-        let mut client = JobServiceClient::new(calls.clone());
-        let mut pieces = client
-            .stream_logs(wanted.request(job, from, false))
-            .await?
-            .into_inner();
+        let request = wanted.request(job, from, false);
+        let mut pieces = calls.jobs().stream_logs(request).await?.into_inner();
         let mut data = Vec::new();
         while data.len() < length
             && let Some(piece) = pieces.message().await?

@@ -5,8 +5,6 @@ use axum::extract::Path;
 use axum::response::Html;
 use maud::{Markup, html};
 use tonic::Status;
-use trainyard_grpc::node_service_client::NodeServiceClient;
-use trainyard_grpc::usage_service_client::UsageServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{
     ExecutionState, GetJobUsageRequest, Job, JobUsage, ListNodeMetricsRequest, UsagePoint,
@@ -49,10 +47,7 @@ pub(crate) async fn read(calls: &Calls, job: &Job) -> Result<JobUsage, Status> {
     let request = GetJobUsageRequest {
         name: job.name.clone(),
     };
-    Ok(UsageServiceClient::new(calls.clone())
-        .get_job_usage(request)
-        .await?
-        .into_inner())
+    Ok(calls.usage().get_job_usage(request).await?.into_inner())
 }
 
 /// A measure over Unix time. Each step is a plateau, and time without samples is a gap.
@@ -163,10 +158,7 @@ pub(crate) async fn gpus(visitor: Visitor, Path(ids): Path<Ids>) -> Result<Html<
         job: job.clone(),
         ..ListNodeMetricsRequest::default()
     };
-    let nodes = match NodeServiceClient::new(visitor.calls())
-        .list_node_metrics(request)
-        .await
-    {
+    let nodes = match visitor.calls().nodes().list_node_metrics(request).await {
         // The job is not running.
         Err(status) if status.code() == tonic::Code::FailedPrecondition => Vec::new(),
         found => found?.into_inner().nodes,

@@ -9,7 +9,6 @@ use maud::{Markup, html};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::FileInfo;
 use trainyard_shared::text::escape;
@@ -151,11 +150,8 @@ async fn scan(
     scanner: &mut Scanner,
 ) -> Result<(), Status> {
     let _turn = SEARCHES.acquire().await;
-    let mut client = JobServiceClient::new(calls.clone());
-    let mut pieces = client
-        .stream_logs(file.request(job, scanner.at.offset, false))
-        .await?
-        .into_inner();
+    let request = file.request(job, scanner.at.offset, false);
+    let mut pieces = calls.jobs().stream_logs(request).await?.into_inner();
     while !scanner.is_full()
         && let Some(piece) = pieces.message().await?
     {

@@ -10,7 +10,6 @@ use axum::response::{IntoResponse, Redirect, Response};
 use http::StatusCode;
 use maud::{Markup, html};
 use tonic::Status;
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{
     ChangeJobsRequest, ChangeJobsResponse, JobAction, JobChange, SearchJobsRequest,
@@ -184,12 +183,8 @@ impl Selection {
         }
         for (kind, key) in action.names().filter_map(|name| name.split_once(':')) {
             match (kind, &key.split('/').collect::<Vec<_>>()[..]) {
-                ("job", [workspace, experiment, id]) => {
-                    let ids = (
-                        (*workspace).to_owned(),
-                        (*experiment).to_owned(),
-                        (*id).to_owned(),
-                    );
+                ("job", &[workspace, experiment, id]) => {
+                    let ids = (workspace.to_owned(), experiment.to_owned(), id.to_owned());
                     selection.jobs.push(job::name(&ids)?);
                 }
                 ("array", _) => selection.groups.push(Group::of(&array(list, key)?, "")?),
@@ -229,23 +224,12 @@ impl Group {
 /// The address of the page that compares the selection.
 async fn compare(calls: &Calls, selection: Selection) -> Result<String, Failure> {
     let Selection { mut jobs, groups } = selection;
-    if let (
-        [],
-        [
-            Group {
-                compare: Some(address),
-                ..
-            },
-        ],
-    ) = (&jobs[..], &groups[..])
+    if jobs.is_empty()
+        && let [only] = &groups[..]
+        && let Some(address) = &only.compare
     {
         return Ok(address.clone());
     }
-    let too_many = || {
-        bad_request(format!(
-            "At most {MAX_COMPARED} selected jobs can be compared. Select fewer jobs, or one whole array."
-        ))
-    };
     for group in groups {
         let request = SearchJobsRequest {
             parent: group.parent,
@@ -253,19 +237,16 @@ async fn compare(calls: &Calls, selection: Selection) -> Result<String, Failure>
             page_size: MAX_COMPARED + 1,
             ..SearchJobsRequest::default()
         };
-        jobs.extend(
-            search::jobs(calls, request)
-                .await?
-                .rows
-                .into_iter()
-                .map(|row| row.name),
-        );
+        let found = search::jobs(calls, request).await?;
+        jobs.extend(found.rows.into_iter().map(|row| row.name));
         if jobs.len() > MAX_COMPARED as usize {
             break;
         }
     }
     if jobs.len() > MAX_COMPARED as usize {
-        return Err(too_many());
+        return Err(bad_request(format!(
+            "At most {MAX_COMPARED} selected jobs can be compared. Select fewer jobs, or one whole array."
+        )));
     }
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(jobs.iter().map(|job| ("job", ids(job))));
@@ -273,8 +254,7 @@ async fn compare(calls: &Calls, selection: Selection) -> Result<String, Failure>
 }
 
 async fn send(calls: &Calls, request: ChangeJobsRequest) -> Result<ChangeJobsResponse, Status> {
-    let mut client = JobServiceClient::new(calls.clone());
-    Ok(client.change_jobs(request).await?.into_inner())
+    Ok(calls.jobs().change_jobs(request).await?.into_inner())
 }
 
 impl Outcome {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use trainyard_grpc::cluster_service_client::ClusterServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{GetClusterQueueRequest, JobRow, QueuedJob};
 use trainyard_shared::job::displayed_state::DisplayedState;
@@ -50,11 +49,7 @@ async fn labels(
         if index >= ALWAYS_ASKED && started.elapsed() > BUDGET {
             break;
         }
-        let ask = async || {
-            let explanation = waiting::explain(calls, &row.name).await?;
-            Ok(waiting::label(explanation.blockers.first()))
-        };
-        if let Ok(label) = cache.get(&row.name, ask).await {
+        if let Ok(label) = waiting::label_of(calls, cache, &row.name).await {
             labels.insert(row.name.clone(), label);
         }
     }
@@ -69,7 +64,7 @@ async fn queued(calls: &Calls, waiting: &[&JobRow]) -> BTreeMap<String, QueuedJo
             .or_default()
             .push(row.name.clone());
     }
-    let mut client = ClusterServiceClient::new(calls.clone());
+    let mut client = calls.clusters();
     let mut queued = BTreeMap::new();
     for (cluster, jobs) in clusters.into_iter().take(CLUSTERS) {
         let request = GetClusterQueueRequest {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Job, JobRow};
+use trainyard_proto::v1::JobRow;
 use trainyard_shared::job::accessors::array_name;
 use trainyard_shared::job::displayed_state::DisplayedState::{
     self, Cancelled, Failed, Held, Idle, Queued, Running, Stalled, Succeeded, Terminating,
@@ -74,13 +74,8 @@ fn array_key(row: &JobRow) -> String {
 /// cancel.
 pub(super) fn cancel_all(row: &JobRow, counts: &BTreeMap<String, u64>, rights: &Rights) -> Markup {
     let unfinished = sum(counts, &[Running, Stalled, Idle, Queued, Held]);
-    let job = Job {
-        name: row.name.clone(),
-        user: row.user.clone(),
-        ..Job::default()
-    };
     html! {
-        @if unfinished > 0 && rights.end(&job) {
+        @if unfinished > 0 && rights.end(&row.name, &row.user) {
             @let question = format!("Cancel {} of {}?", count(unfinished, "unfinished job"), pattern(row));
             button.small.danger type="submit" name="cancel-array" value=(array_key(row)) data-confirm=(question) { "Cancel all" }
         }

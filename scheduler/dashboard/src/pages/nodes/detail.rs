@@ -4,7 +4,6 @@ use axum::extract::Path;
 use axum::response::{Html, Response};
 use maud::{Markup, html};
 use prost_types::Timestamp;
-use trainyard_grpc::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::{GetNodeRequest, ListNodeMetricsRequest, Node, NodeMetrics, NodeState};
 use trainyard_shared::health::{self, Kind, Severity};
 
@@ -30,7 +29,7 @@ const SHOWN_EVENTS: usize = 10;
 pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Response, Failure> {
     let calls = visitor.calls();
     let name = format!("nodes/{id}");
-    let mut client = NodeServiceClient::new(calls.clone());
+    let mut client = calls.nodes();
     let request = GetNodeRequest { name: name.clone() };
     let (node, held, recent) = tokio::join!(
         client.get_node(request),
@@ -138,7 +137,7 @@ pub(crate) async fn metrics(
         filter: format!("name = \"{id}\""),
         ..ListNodeMetricsRequest::default()
     };
-    let mut client = NodeServiceClient::new(visitor.calls());
+    let mut client = visitor.calls().nodes();
     let nodes = client.list_node_metrics(request).await?.into_inner().nodes;
     Ok(Html(
         html! { @for node in &nodes { (current_use(node)) } }.into_string(),

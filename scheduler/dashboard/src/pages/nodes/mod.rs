@@ -35,7 +35,7 @@ pub(crate) async fn page(
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Result<Response, Failure> {
     let calls = visitor.calls();
-    let (nodes, held) = tokio::join!(calls::nodes(&calls, ""), holdings::list(&calls, ""));
+    let (nodes, held) = tokio::join!(calls::nodes(&calls), holdings::list(&calls, ""));
     let (nodes, held) = (nodes?, held.unwrap_or_default());
     let jobs = Jobs::of(&held);
     let value = |name: &str| query.get(name).map_or("", |value| value.trim());

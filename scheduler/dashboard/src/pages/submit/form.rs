@@ -3,8 +3,6 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use tonic::Status;
-use trainyard_grpc::experiment_service_client::ExperimentServiceClient;
-use trainyard_grpc::node_service_client::NodeServiceClient;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{ListExperimentsRequest, ListNodeClassesRequest};
 use trainyard_shared::file::MAX_FILE_BYTES;
@@ -68,7 +66,7 @@ impl Choices {
 }
 
 async fn places(calls: &Calls, rights: &Rights) -> Result<Vec<String>, Status> {
-    let mut client = ExperimentServiceClient::new(calls.clone());
+    let mut client = calls.experiments();
     let mut places = Vec::new();
     let workspaces = calls::workspaces(calls).await?;
     let workspaces = workspaces.iter().filter(|it| rights.submit(&it.name));
@@ -92,7 +90,7 @@ async fn places(calls: &Calls, rights: &Rights) -> Result<Vec<String>, Status> {
 }
 
 async fn clusters(calls: &Calls, rights: &Rights) -> Result<Vec<(String, Option<usize>)>, Status> {
-    let mut client = NodeServiceClient::new(calls.clone());
+    let mut client = calls.nodes();
     let classes = client.list_node_classes(ListNodeClassesRequest::default());
     let (clusters, classes) = tokio::join!(calls::clusters(calls), classes);
     let classes = classes

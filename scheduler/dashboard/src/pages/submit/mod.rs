@@ -15,8 +15,6 @@ use axum::response::{IntoResponse, Redirect, Response};
 use http::StatusCode;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
-use trainyard_grpc::experiment_service_client::ExperimentServiceClient;
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_http::{Calls, Site};
 use trainyard_proto::v1::{
     CreateExperimentRequest, CreateJobArrayRequest, CreateJobRequest, Experiment,
@@ -218,9 +216,7 @@ impl<'a> Submission<'a> {
         let request = GetExperimentRequest {
             name: self.experiment.to_string(),
         };
-        let found = ExperimentServiceClient::new(calls.clone())
-            .get_experiment(request)
-            .await;
+        let found = calls.experiments().get_experiment(request).await;
         let is_missing = found.is_err_and(|status| status.code() == Code::NotFound);
         if is_missing && self.draft.get("create").is_empty() {
             let text = format!(
@@ -247,10 +243,7 @@ impl<'a> Submission<'a> {
             job_id: self.draft.get("name").to_owned(),
             spec: Some(spec.clone()),
         };
-        let preview = match JobServiceClient::new(calls.clone())
-            .preview_job(request)
-            .await
-        {
+        let preview = match calls.jobs().preview_job(request).await {
             Ok(preview) => Some(preview.into_inner()),
             Err(status) if is_new && status.code() != Code::Unimplemented => {
                 return Err(self.explain(&status));
@@ -284,9 +277,7 @@ impl<'a> Submission<'a> {
                 experiment: Some(Experiment::default()),
                 request_id: String::new(),
             };
-            let created = ExperimentServiceClient::new(calls.clone())
-                .create_experiment(request)
-                .await;
+            let created = calls.experiments().create_experiment(request).await;
             if let Some(status) = created.err().filter(|it| it.code() != Code::AlreadyExists) {
                 return Err(vec![Remark::at("place", status.message())]);
             }
@@ -311,7 +302,7 @@ impl<'a> Submission<'a> {
             spec: Some(self.parsed.message.clone()),
             ..Job::default()
         });
-        let mut client = JobServiceClient::new(calls.clone());
+        let mut client = calls.jobs();
         if self.parsed.sweep.is_none() {
             let request = CreateJobRequest {
                 parent,

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use tonic::Status;
-use trainyard_grpc::usage_service_client::UsageServiceClient;
 use trainyard_proto::v1::{Goodput, ReportUsageRequest, UsageGrouping};
 use trainyard_shared::job::goodput::{Part, PerPart, parts};
 use trainyard_shared::names::WorkspaceName;
@@ -139,7 +138,7 @@ pub(crate) async fn read(
         "" => visitor.rights().workspaces().unwrap_or_else(|| vec![""]),
         _ => vec![named.as_str()],
     };
-    let mut client = UsageServiceClient::new(visitor.calls());
+    let mut client = visitor.calls().usage();
     let mut sums: BTreeMap<String, Row> = BTreeMap::new();
     let mut complete_since = None;
     for parent in parents.into_iter().take(WORKSPACES) {

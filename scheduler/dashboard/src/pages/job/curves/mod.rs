@@ -21,7 +21,6 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
-use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_http::{Cache, Calls};
 use trainyard_proto::v1::{ExecutionState, FileInfo, Job};
 use trainyard_shared::job::curve_file;
@@ -216,7 +215,7 @@ impl Reader<'_> {
         sections: &[(u64, u64)],
     ) -> Result<Printed, Status> {
         let wanted = self.logs.of_file(&file.name);
-        let mut client = JobServiceClient::new(self.calls.clone());
+        let mut client = self.calls.jobs();
         let mut reading = CurveBuilder::new(source);
         for &(offset, length) in sections {
             reading.jump(offset);

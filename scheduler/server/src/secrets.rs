@@ -204,7 +204,6 @@ impl Keyring {
                     "this installation has no key to encrypt secrets. `trainyard-scheduler issue --member` creates {KEY_FILE} in the \
                      certificate authority's directory; copy that file into the tls_dir of every scheduler and restart the schedulers"
                 ),
-                [],
             )
         })
     }
@@ -336,15 +335,16 @@ impl Key {
     }
 }
 
+/// The secret variables of a resource, and its credentials for a container registry.
+type SecretPlaces<'a> = (
+    &'a mut [EnvironmentVariableWithSecretValue],
+    Option<&'a mut PrivateRegistryCredentials>,
+);
+
 /// A resource that can contain secrets.
 pub trait HasSecrets {
     /// The fields that hold them.
-    fn places(
-        &mut self,
-    ) -> (
-        &mut [EnvironmentVariableWithSecretValue],
-        Option<&mut PrivateRegistryCredentials>,
-    );
+    fn places(&mut self) -> SecretPlaces<'_>;
 
     /// Settings whose script and environment are sealed too.
     fn slurm_settings(&mut self) -> Option<&mut SlurmSettings> {
@@ -363,12 +363,7 @@ impl HasSecrets for JobSpec {
             .then_some(&mut self.caller_environment)
     }
 
-    fn places(
-        &mut self,
-    ) -> (
-        &mut [EnvironmentVariableWithSecretValue],
-        Option<&mut PrivateRegistryCredentials>,
-    ) {
+    fn places(&mut self) -> SecretPlaces<'_> {
         let settings = self.container_settings.as_mut();
         let registry = settings.and_then(|settings| settings.image_source_registry.as_mut());
         let credentials = registry.and_then(|registry| registry.credentials.as_mut());
@@ -381,12 +376,7 @@ impl HasSecrets for JobSpec {
 }
 
 impl HasSecrets for NodeSetup {
-    fn places(
-        &mut self,
-    ) -> (
-        &mut [EnvironmentVariableWithSecretValue],
-        Option<&mut PrivateRegistryCredentials>,
-    ) {
+    fn places(&mut self) -> SecretPlaces<'_> {
         let task = self.setup_task.as_mut();
         (task.map_or(&mut [], |task| &mut task.secrets), None)
     }

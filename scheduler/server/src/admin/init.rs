@@ -23,19 +23,15 @@ use crate::secrets::{KEY_FILE, new_key};
 const LOCAL_AUTHORITY: &str = "/etc/trainyard/scheduler/tls";
 
 /// Arguments of `init`.
-#[derive(Debug, Args)]
+#[derive(Debug)]
 pub struct InitArgs {
     /// Directory to create; it must be empty or not exist
-    #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
     /// A scheduler's ID and the address at which other hosts reach it; repeat for each scheduler
-    #[arg(long = "member", value_name = "ID=HOST:PORT", required = true, value_parser = parse_member)]
     pub members: Vec<(u64, String)>,
     /// A node that will run an agent; may be repeated
-    #[arg(long = "node", value_name = "NAME")]
     pub nodes: Vec<String>,
     /// A user or program that will use the CLI or the API; may be repeated
-    #[arg(long = "client", value_name = "NAME")]
     pub clients: Vec<String>,
 }
 
@@ -425,10 +421,7 @@ fn check_free(out: &Path) -> Result<(), InitError> {
             ))),
         },
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(InitError::Write {
-            path: out.to_owned(),
-            source,
-        }),
+        Err(source) => Err(unwritable(out)(source)),
     }
 }
 

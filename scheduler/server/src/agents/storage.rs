@@ -13,11 +13,27 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::storage::CONTEXTS;
 
 use crate::context::{Context, new_uid};
+use crate::rpc::status;
 
 /// How long a storage may take to store an empty file.
 const CHECK_WAIT: Duration = Duration::from_secs(5);
 /// Most entries of one directory that are listed.
 const MAX_ENTRIES: usize = 200_000;
+
+/// The nodes that have a storage. Those that recently did not respond come last.
+pub(crate) fn places(
+    context: &Context,
+    workspace: &str,
+    storage: &str,
+    everywhere: bool,
+) -> Result<Vec<StoragePlace>, Status> {
+    let (now, state) = (context.clock.now(), context.state());
+    let places = state.storage_places(workspace, storage, everywhere, &now);
+    drop(state);
+    let mut places = places.map_err(|refusal| status::refusal(&refusal))?;
+    places.sort_by_key(|place| context.channels.last_silence(&place.node));
+    Ok(places)
+}
 
 /// Why the user cannot write to a storage. An agent tries that under the same rules as for a job's
 /// directory. A node that is busy, silent or powered off proves nothing about the storage.
@@ -27,13 +43,8 @@ pub async fn write_problem(
     storage: &str,
     user: &str,
 ) -> Option<String> {
-    let places = context
-        .state()
-        .storage_places(workspace, storage, false, &context.clock.now());
-    let place = places
-        .ok()?
-        .into_iter()
-        .min_by_key(|place| context.channels.last_silence(&place.node))?;
+    let places = places(context, workspace, storage, false).ok()?;
+    let place = places.first()?;
     let path = format!("{CONTEXTS}/{user}/check-{}", new_uid());
     let write = StorageWrite {
         sha256: ring::digest::digest(&ring::digest::SHA256, b"")
@@ -45,7 +56,7 @@ pub async fn write_problem(
         Operation::Write(write),
         Operation::Delete(StorageDelete::default()),
     ] {
-        if let Err(error) = call(context, &place, user, &path, operation, CHECK_WAIT).await {
+        if let Err(error) = call(context, place, user, &path, operation, CHECK_WAIT).await {
             return (!is_outage(&error)).then(|| format!("{}: {}", place.node, error.message()));
         }
     }

@@ -16,7 +16,6 @@ use trainyard_core::access::{Credential, TokenRefusal};
 use trainyard_core::levels::Feature;
 use trainyard_proto::v1::Token;
 use trainyard_runtime::client::TOKEN_EXPIRY;
-use trainyard_store::v1::Caller;
 
 use super::sessions::{self, Session};
 use super::token_lifetime;
@@ -227,18 +226,12 @@ async fn authenticate(
     from: Option<IpAddr>,
     accepts_sessions: bool,
 ) -> Result<String, Status> {
-    let from = from.map_or_else(String::new, |address| address.to_string());
     let presented = PresentedToken::new(value);
     let refused = |token: Option<&str>, status: Status| {
-        let caller = Caller {
-            user: token.map_or("", user_of).to_owned(),
-            address: from.clone(),
-            credential: token.map_or_else(String::new, |_| presented.credential().to_string()),
-            ..Caller::default()
-        };
-        let what = ("SignIn", token.unwrap_or_default());
-        let now = context.clock.now();
-        context.audit.note(now, &caller, what, Err(&status));
+        let credential = token.map_or_else(String::new, |_| presented.credential().to_string());
+        let token = token.unwrap_or_default();
+        let who = (user_of(token), credential.as_str());
+        context.note_refusal(who, from, ("SignIn", token), &status);
         status
     };
     if sessions::is_session(value) && !accepts_sessions {
@@ -254,6 +247,7 @@ async fn authenticate(
     if found == Err(TokenRefusal::Unknown) {
         // It is made up, or too new to be known here. Those who guess have the places of one
         // caller.
+        let from = from.map_or_else(String::new, |address| address.to_string());
         let mut place = context
             .load
             .admit(RequestClass::Read, &format!("token/{from}"))?;

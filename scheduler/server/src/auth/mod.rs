@@ -41,6 +41,11 @@ fn rights<'a>(context: &Context, state: &'a State, user: &str) -> Rights<'a> {
     state.present_rights(user, &present(context))
 }
 
+/// The rights of the current request's sender.
+pub fn current_rights<'a>(context: &Context, state: &'a State) -> Rights<'a> {
+    Reader::current().rights(context, state)
+}
+
 /// Checks that the caller's credential satisfies `need` for the resource.
 pub fn authorize_caller(
     context: &Context,
@@ -97,7 +102,7 @@ pub fn check_independent_of(context: &Context, user: &str) -> Result<(), Status>
             "your API token was issued by {user} and would stop working; use a client certificate, or sign in with an invitation \
              (`trainyard user invite`) and try again"
         );
-        return Err(status::precondition("TOKEN_DEPENDS_ON_USER", "", text, []));
+        return Err(status::precondition("TOKEN_DEPENDS_ON_USER", "", text));
     }
     Ok(())
 }

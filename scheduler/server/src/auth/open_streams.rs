@@ -10,13 +10,14 @@
 //! certificate loses its whole connection.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Once, OnceLock, Weak};
 use std::task::{Context as TaskContext, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body::{Body as HttpBody, Frame};
+use parking_lot::{Mutex, MutexGuard};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::TlsConnectInfo;
@@ -50,13 +51,9 @@ pub fn require(context: &Context, need: Need, resource: &str) -> Result<(), Stat
     };
     // A client may have waited before it said what it wants.
     call.check_token()?;
-    lock(&call.needs).push((caller, need, resource.to_owned()));
+    call.needs.lock().push((caller, need, resource.to_owned()));
     call.watch();
     Ok(())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 type OpenCalls = Arc<Mutex<Vec<Weak<Call>>>>;
@@ -95,7 +92,7 @@ impl Call {
     /// token.
     fn watch(self: &Arc<Self>) {
         self.is_watched
-            .call_once(|| lock(&self.open).push(Arc::downgrade(self)));
+            .call_once(|| self.open.lock().push(Arc::downgrade(self)));
     }
 
     fn check_token(&self) -> Result<(), Status> {
@@ -113,7 +110,7 @@ impl Call {
     /// Ends the call unless its caller could still make it. Returns whether it stays open.
     fn check(&self) -> bool {
         let context = &self.context;
-        let needs = lock(&self.needs).clone();
+        let needs = self.needs.lock().clone();
         let checked = self.check_token().and_then(|()| {
             needs.iter().try_for_each(|(caller, need, resource)| {
                 auth::authorize_caller(context, caller, *need, resource)
@@ -130,7 +127,7 @@ impl Call {
             context.audit.note(now, caller, what, Err(&refusal));
         }
         for slot in [&self.request, &self.response] {
-            let Slot { body, waker } = std::mem::take(&mut *lock(slot));
+            let Slot { body, waker } = std::mem::take(&mut *slot.lock());
             drop(body);
             waker.into_iter().for_each(Waker::wake);
         }
@@ -138,10 +135,10 @@ impl Call {
     }
 
     fn slot(&self, direction: Direction) -> MutexGuard<'_, Slot> {
-        lock(match direction {
-            Direction::Request => &self.request,
-            Direction::Response => &self.response,
-        })
+        match direction {
+            Direction::Request => self.request.lock(),
+            Direction::Response => self.response.lock(),
+        }
     }
 
     fn hold(self: &Arc<Self>, direction: Direction, body: Body) -> Body {
@@ -244,9 +241,9 @@ impl StreamsLayer {
                 .await
                 .is_some()
             {
-                let mut calls = std::mem::take(&mut *lock(&open));
+                let mut calls = std::mem::take(&mut *open.lock());
                 calls.retain(|call| call.upgrade().is_some_and(|call| call.check()));
-                lock(&open).append(&mut calls);
+                open.lock().append(&mut calls);
                 let now = context.clock.now();
                 context
                     .connections

@@ -10,7 +10,7 @@ use prost::Message as _;
 use tonic::Status;
 use trainyard_core::access::Credential;
 use trainyard_shared::text::hex;
-use trainyard_store::v1::{Caller, Ticket};
+use trainyard_store::v1::Ticket;
 
 use crate::context::Context;
 use crate::peers;
@@ -42,7 +42,7 @@ pub fn seal(context: &Context, ticket: &Ticket) -> Result<String, Status> {
     let sealed = context.secrets.seal_for(PURPOSE, ticket.encode_to_vec());
     let sealed = sealed.ok_or_else(|| {
         let text = "this installation has no key for credentials; an administrator must copy secrets.pem into the tls_dir of every scheduler";
-        status::precondition("NO_SECRETS_KEY", "secrets", text, [])
+        status::precondition("NO_SECRETS_KEY", "secrets", text)
     })?;
     Ok(format!("{PREFIX}{}", hex::encode(&sealed)))
 }
@@ -64,15 +64,8 @@ pub async fn sign_in(
     from: Option<IpAddr>,
 ) -> Result<Ticket, Status> {
     let refused = |ticket: &Ticket, status: Status| {
-        let caller = Caller {
-            user: ticket.user.clone(),
-            address: from.map_or_else(String::new, |address| address.to_string()),
-            credential: credential(ticket),
-            ..Caller::default()
-        };
-        let now = context.clock.now();
         let what = ("SignIn", ticket.job.as_str());
-        context.audit.note(now, &caller, what, Err(&status));
+        context.note_refusal((&ticket.user, &credential(ticket)), from, what, &status);
         status
     };
     let Some(ticket) = open(context, value) else {

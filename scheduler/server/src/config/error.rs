@@ -63,6 +63,11 @@ impl ErrorList {
         checked.map_err(|mistake| self.add(mistake)).ok()
     }
 
+    /// The checked value, or a placeholder after adding the mistake.
+    pub(super) fn or_default<T: Default>(&mut self, checked: Result<T, ConfigError>) -> T {
+        self.unless(checked).unwrap_or_default()
+    }
+
     /// All of them, in the order of the file.
     pub(super) fn into_error(mut self) -> ConfigError {
         self.0.sort_by_key(|mistake| match mistake {

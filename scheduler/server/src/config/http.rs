@@ -73,14 +73,8 @@ pub(super) fn check(
         tls: file.tls.as_ref().map(|tls| *tls.get_ref()),
         certificate: path(&file.certificate),
         key: path(&file.key),
-        metrics_token: file
-            .metrics_token
-            .as_ref()
-            .map(|token| token.get_ref().clone()),
-        open_metrics: file
-            .open_metrics
-            .as_ref()
-            .is_some_and(|open| *open.get_ref()),
+        metrics_token: file.metrics_token.clone().map(Spanned::into_inner),
+        open_metrics: file.open_metrics.clone().is_some_and(Spanned::into_inner),
     };
     if let Some((key, problem)) = settings.mistakes().into_iter().next() {
         let place = match key {

@@ -398,34 +398,20 @@ impl Config {
         let lease = wrong.unless(lease::check(file.lease.as_ref(), &at));
         let raft = check_raft(&file, &at, &mut wrong);
         let limits = check_limits(&file, &at, &mut wrong);
-        let stop_grace_ms = match &file.stop_grace_ms {
-            None => 10_000,
-            Some(ms) => {
-                if !(1..=3_600_000).contains(ms.get_ref()) {
-                    wrong.add(at(
-                        ms.span().start,
-                        "stop_grace_ms: must be between 1 and 3600000 (an hour)".into(),
-                    ));
-                }
-                *ms.get_ref()
-            }
-        };
-        let usage_retention_days = match &file.usage_retention_days {
-            None => 400,
-            Some(days) => {
-                if !(1..=36_500).contains(days.get_ref()) {
-                    wrong.add(at(
-                        days.span().start,
-                        "usage_retention_days: must be between 1 and 36500 (a hundred years)"
-                            .into(),
-                    ));
-                }
-                *days.get_ref()
-            }
-        };
+        if let Some(ms) = &file.stop_grace_ms
+            && !(1..=3_600_000).contains(ms.get_ref())
+        {
+            let problem = "stop_grace_ms: must be between 1 and 3600000 (an hour)";
+            wrong.add(at(ms.span().start, problem.into()));
+        }
+        if let Some(days) = &file.usage_retention_days
+            && !(1..=36_500).contains(days.get_ref())
+        {
+            let problem = "usage_retention_days: must be between 1 and 36500 (a hundred years)";
+            wrong.add(at(days.span().start, problem.into()));
+        }
         let mut days = |key: &str, value: &Option<Spanned<u32>>| {
-            let checked = housekeeping::days(key, value.as_ref(), &at);
-            wrong.unless(checked).flatten()
+            wrong.or_default(housekeeping::days(key, value.as_ref(), &at))
         };
         let housekeeping = Housekeeping {
             context_days: days("context_keep_days", &file.context_keep_days),
@@ -434,43 +420,24 @@ impl Config {
         };
         let base = path.parent().unwrap_or_else(|| Path::new(""));
         let kept = retention::check(file.keep_jobs_for.as_ref(), file.keep_jobs, &at);
-        let retention = wrong.unless(kept);
-        let power = wrong.unless(power::check(file.power.as_ref(), &at));
-        let http = wrong.unless(http::check(file.http.as_ref(), base, &at));
-        let traces = wrong.unless(traces::check(file.traces.as_ref(), base, &at));
+        let retention = wrong.or_default(kept);
+        let (power, fence) = wrong.or_default(power::check(file.power.as_ref(), &at));
+        let http = wrong.or_default(http::check(file.http.as_ref(), base, &at));
+        let traces = wrong.or_default(traces::check(file.traces.as_ref(), base, &at));
         let notifications =
-            wrong.unless(notifications::check(file.notifications.as_ref(), base, &at));
+            wrong.or_default(notifications::check(file.notifications.as_ref(), base, &at));
         let max_lifetime = file.max_token_lifetime.as_ref();
-        let login = wrong.unless(login::check(max_lifetime, file.oidc.as_ref(), base, &at));
-        let administrators = wrong.unless(administrators::check(&file.administrators, &at));
-        let node_test = wrong.unless(node_test::check(file.node_test, &at));
-        let repair = wrong.unless(repair::check(file.repair, &at));
-        let batchai = wrong.unless(batchai::check(file.batchai, &at));
+        let login = wrong.or_default(login::check(max_lifetime, file.oidc.as_ref(), base, &at));
+        let administrators = wrong.or_default(administrators::check(&file.administrators, &at));
+        let node_test = wrong.or_default(node_test::check(file.node_test, &at));
+        let repair = wrong.or_default(repair::check(file.repair, &at));
+        let batchai = wrong.or_default(batchai::check(file.batchai, &at));
         if let Some(log) = &file.log
             && let Err(error) = logging::check_level(log.get_ref())
         {
             wrong.add(at(log.span().start, format!("log: {error}")));
         }
-        let (
-            Some((lease, lease_is_set)),
-            Some(retention),
-            Some((power, fence)),
-            Some(http),
-            Some(traces),
-            Some(administrators),
-            Some(batchai),
-            true,
-        ) = (
-            lease,
-            retention,
-            power,
-            http,
-            traces,
-            administrators,
-            batchai,
-            wrong.0.is_empty(),
-        )
-        else {
+        let Some((lease, lease_is_set)) = lease.filter(|_| wrong.0.is_empty()) else {
             return Err(wrong.into_error());
         };
         let below =
@@ -491,12 +458,12 @@ impl Config {
             lease_is_set,
             raft,
             limits,
-            stop_grace_ms,
+            stop_grace_ms: file.stop_grace_ms.map_or(10_000, Spanned::into_inner),
             export_dir,
             housekeeping,
-            usage_retention_days,
-            node_test: node_test.unwrap_or_default(),
-            repair: repair.unwrap_or_default(),
+            usage_retention_days: file.usage_retention_days.map_or(400, Spanned::into_inner),
+            node_test,
+            repair,
             administrators,
             restrict_local_metrics: file.restrict_local_metrics,
             lease_witnesses: file.lease_witnesses,
@@ -511,8 +478,8 @@ impl Config {
             http,
             traces,
             batchai,
-            notifications: notifications.unwrap_or_default(),
-            login: login.unwrap_or_default(),
+            notifications,
+            login,
             log: file.log.map_or_else(String::new, Spanned::into_inner),
             feature_level: overrides.feature_level.map_or(Level::NEWEST, Level::new),
             source: Source {

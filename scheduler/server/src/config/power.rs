@@ -148,17 +148,13 @@ fn power(
 ) -> Result<PowerConfig, ConfigError> {
     let stop_command = command("stop_command", file.stop_command.as_ref(), at)?;
     let wake = wake(file, start, at)?;
-    let stop_after_idle = match &file.stop_after_idle_s {
-        None => None,
-        Some(given) if stop_command.is_none() => {
-            return Err(at(
-                given.span().start,
-                "power.stop_after_idle_s: needs power.stop_command, which switches a host off"
-                    .into(),
-            ));
-        }
-        given => seconds("stop_after_idle_s", given.as_ref(), 60, 365 * 86_400, at)?,
-    };
+    let idle = file.stop_after_idle_s.as_ref();
+    if let Some(given) = idle.filter(|_| stop_command.is_none()) {
+        let problem =
+            "power.stop_after_idle_s: needs power.stop_command, which switches a host off";
+        return Err(at(given.span().start, problem.into()));
+    }
+    let stop_after_idle = seconds("stop_after_idle_s", idle, 60, 365 * 86_400, at)?;
     if stop_command.is_some() && stop_after_idle.is_none() {
         return Err(at(
             start,

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use prost_types::Timestamp;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
@@ -104,7 +104,7 @@ impl AuditBuffer {
             detail(&record.resource),
             detail(&record.message),
         ];
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         let is_full = match is_change {
             true => pending.changes >= MAX_CHANGES,
             false => pending.records.len() - pending.changes >= MAX_REFUSALS,
@@ -135,12 +135,7 @@ impl AuditBuffer {
     }
 
     pub(crate) fn take(&self) -> Vec<AuditRecord> {
-        mem::take(&mut *self.lock()).records
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Pending> {
-        // No holder of the lock can leave the data half-changed.
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        mem::take(&mut *self.pending.lock()).records
     }
 }
 

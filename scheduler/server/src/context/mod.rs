@@ -12,6 +12,8 @@ pub mod term;
 pub mod token_uses;
 pub mod usage;
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLockReadGuard, TryLockError};
 use std::time::Instant;
 
@@ -24,15 +26,16 @@ use tonic::metadata::MetadataMap;
 use trainyard_core::levels::{self, Feature, Level, MemberRelease};
 use trainyard_core::{Refusal, Reply, Search, State};
 use trainyard_http::Cache;
+use trainyard_proto::v1::Job;
 use trainyard_replication::ProposeError;
 use trainyard_runtime::daemon::traces::Traces;
 use trainyard_runtime::tls::Live;
-use trainyard_store::v1::{Command, command::Kind};
+use trainyard_store::v1::{Caller, Command, command::Kind};
 
 use crate::config::Config;
 use crate::external::notifications::Notifier;
 use crate::meters::Meters;
-use crate::replica::changes::Changes;
+use crate::replica::changes::{Changes, Subscription};
 use crate::replica::clock::Clock;
 use crate::replica::clock_trust::Clocks;
 use crate::replica::feature_level::releases;
@@ -121,6 +124,36 @@ impl Context {
         }
     }
 
+    /// A copy of a job.
+    pub fn job(&self, name: &str) -> Option<Job> {
+        self.state().job(name).map(std::borrow::Cow::into_owned)
+    }
+
+    /// Subscribes to the changes of a job, and returns its current UID.
+    pub fn subscribe_to_job(&self, name: &str) -> Result<(Subscription, String), Status> {
+        let subscription = self.changes.job(name)?;
+        let uid = self.state().job(name).map(|job| job.uid.clone());
+        Ok((subscription, uid.ok_or_else(|| status::not_found(name))?))
+    }
+
+    /// Records in the audit trail that a user was refused before the request reached a service.
+    pub fn note_refusal(
+        &self,
+        (user, credential): (&str, &str),
+        from: Option<IpAddr>,
+        what: (&str, &str),
+        status: &Status,
+    ) {
+        let caller = Caller {
+            user: user.to_owned(),
+            address: from.map_or_else(String::new, |address| address.to_string()),
+            credential: credential.to_owned(),
+            ..Caller::default()
+        };
+        let now = self.clock.now();
+        self.audit.note(now, &caller, what, Err(status));
+    }
+
     /// Waits until the state here holds everything that was acknowledged before the call, unless
     /// the request asked for a stale read. Fails on a follower, which needs
     /// [`crate::peers::catch_up_unless_stale`].
@@ -139,7 +172,7 @@ impl Context {
         match self.decide(kind).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(refusal)) => Err(status::refusal(&refusal)),
-            Err(error) => Err(status::propose_error(&error, |id| self.address_of(id))),
+            Err(error) => Err(self.proposal_status(&error)),
         }
     }
 
@@ -215,6 +248,17 @@ impl Context {
         levels::admit(command, group, &self.releases())
     }
 
+    /// Refuses a request early if its command needs a higher feature level.
+    pub fn require_level(&self, kind: Kind) -> Result<(), Status> {
+        let admitted = self.admit(&self.command(kind));
+        admitted.map_err(|refusal| status::refusal(&refusal))
+    }
+
+    /// The status of a request whose proposal failed.
+    pub fn proposal_status(&self, error: &ProposeError) -> Status {
+        status::propose_error(error, |id| self.address_of(id))
+    }
+
     /// The releases of the members, as far as this one knows them.
     pub fn releases(&self) -> Vec<MemberRelease> {
         releases(&self.log.status().borrow())
@@ -222,10 +266,28 @@ impl Context {
 
     /// The term that this member leads, or the status that sends the caller to the leader.
     pub fn leading(&self) -> Result<Arc<Leadership>, Status> {
-        self.leadership.borrow().clone().ok_or_else(|| {
-            let leader = self.leader();
-            status::not_leader(leader.as_ref().map(|(_, address)| address.as_str()))
-        })
+        let leadership = self.leadership.borrow().clone();
+        leadership.ok_or_else(|| self.not_leader())
+    }
+
+    /// The term with which a watch ends, or `None` if the request accepts stale responses.
+    pub fn leading_unless_stale(
+        &self,
+        metadata: &MetadataMap,
+    ) -> Result<Option<Arc<Leadership>>, Status> {
+        (!wants_stale(metadata)).then(|| self.leading()).transpose()
+    }
+
+    /// The status that refers a client to the leader.
+    pub fn not_leader(&self) -> Status {
+        let leader = self.leader();
+        status::not_leader(leader.as_ref().map(|(_, address)| address.as_str()))
+    }
+
+    /// The nodes whose agents do not respond. A follower knows of none.
+    pub fn unresponsive(&self, state: &State) -> BTreeSet<String> {
+        let leadership = self.leadership.borrow().clone();
+        leadership.map_or_else(BTreeSet::new, |leader| leader.unresponsive(state))
     }
 
     /// Another member that leads, as far as this one knows.

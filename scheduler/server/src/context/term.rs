@@ -5,9 +5,9 @@
 //! only that a node registered (which gives the session its epoch) and that nodes were lost.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trainyard_core::State;
@@ -62,18 +62,18 @@ impl Leadership {
     /// earlier settings.
     pub fn of_state(term: u64, state: &State, own: LeaseTimes) -> Self {
         let leadership = Self::new(term, state.lease_times(own));
-        leadership.lock().honour(state.earlier_lease_ms());
+        leadership.table.lock().honour(state.earlier_lease_ms());
         leadership
     }
 
     /// The attempts that are polled for progress.
     pub fn stalls(&self) -> MutexGuard<'_, Stalls> {
-        self.stalls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stalls.lock()
     }
 
     /// Reads the sessions and leases, with the present time. No heartbeat is processed meanwhile.
     pub fn read<R>(&self, read: impl FnOnce(&SessionTable<CancellationToken>, u64) -> R) -> R {
-        read(&self.lock(), self.now_ms())
+        read(&self.table.lock(), self.now_ms())
     }
 
     /// Milliseconds since the term started. Never goes back.
@@ -87,17 +87,25 @@ impl Leadership {
         self.began + Duration::from_millis(at_ms.min(self.now_ms().saturating_add(86_400_000)))
     }
 
+    /// Sleeps until a time on the clock of this term, or forever if there is none.
+    pub async fn sleep_until(&self, at_ms: Option<u64>) {
+        match at_ms {
+            Some(at_ms) => tokio::time::sleep_until(self.instant(at_ms).into()).await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Whether this agent may represent its node. Call before [`Leadership::hello_received`].
     pub fn admit(&self, state: &State, hello: &Hello) -> Result<(), Doubt> {
         let now_ms = self.now_ms();
-        self.lock().admit(state, hello, now_ms)
+        self.table.lock().admit(state, hello, now_ms)
     }
 
     /// Call before an agent's registration is proposed. The node counts as alive from then on, so
     /// its lease must not expire before its session starts.
     pub fn hello_received(&self, node: &str) {
         let now_ms = self.now_ms();
-        self.lock().hello_received(node, now_ms);
+        self.table.lock().hello_received(node, now_ms);
     }
 
     /// Starts the session `epoch` of a node with the agent `speaker`, which ends any older one. The
@@ -111,6 +119,7 @@ impl Leadership {
         let now_ms = self.now_ms();
         let ended = self.ended.child_token();
         let older = self
+            .table
             .lock()
             .open(node, speaker, epoch, ended.clone(), now_ms)?;
         if let Some(older) = older {
@@ -122,12 +131,12 @@ impl Leadership {
     /// Records that a majority confirmed the leadership in response to a request sent at `asked_ms`
     /// of [`Leadership::now_ms`].
     pub fn prove(&self, asked_ms: u64) {
-        self.lock().prove(asked_ms);
+        self.table.lock().prove(asked_ms);
     }
 
     /// Time between two confirmations of the leadership.
     pub fn proof_interval(&self) -> Duration {
-        Duration::from_millis(self.lock().proof_interval_ms())
+        Duration::from_millis(self.table.lock().proof_interval_ms())
     }
 
     /// A heartbeat: renews the lease, if this member leads for certain.
@@ -136,35 +145,35 @@ impl Leadership {
             return Err(Superseded);
         }
         let now_ms = self.now_ms();
-        self.lock().renew(node, epoch, now_ms)
+        self.table.lock().renew(node, epoch, now_ms)
     }
 
     /// Records the witness report of a heartbeat that [`Leadership::renew`] has accepted.
     pub fn witnessed(&self, node: &str, report: Option<WitnessReport>) {
         let now_ms = self.now_ms();
-        self.lock().witnessed(node, report, now_ms);
+        self.table.lock().witnessed(node, report, now_ms);
     }
 
     /// The session has ended. Without effect if a newer one has started.
     pub fn close(&self, node: &str, epoch: u64) {
-        self.lock().close(node, epoch);
+        self.table.lock().close(node, epoch);
     }
 
     /// How many nodes have a session of this term.
     pub fn sessions(&self) -> usize {
-        self.lock().count()
+        self.table.lock().count()
     }
 
     /// Whether the node has a session of this term.
     pub fn is_connected(&self, node: &str) -> bool {
-        self.lock().is_connected(node)
+        self.table.lock().is_connected(node)
     }
 
     /// Nodes whose tasks are dead by now. Their sessions, if any, end here: no heartbeat is
     /// acknowledged any more.
     pub fn expire_leases(&self, state: &State) -> Vec<LostNode> {
         let now_ms = self.now_ms();
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let (lost, ended) = table.expire_leases(state, now_ms);
         for session in ended {
             session.cancel();
@@ -175,7 +184,7 @@ impl Leadership {
     /// Declares a node's tasks dead and closes its session. Returns what to write to the log.
     pub fn write_off(&self, state: &State, node: &str) -> Result<Option<LostNode>, StillHeard> {
         let now_ms = self.now_ms();
-        let (lost, session) = self.lock().write_off(state, node, now_ms)?;
+        let (lost, session) = self.table.lock().write_off(state, node, now_ms)?;
         if let Some(session) = session {
             session.cancel();
         }
@@ -185,25 +194,20 @@ impl Leadership {
     /// A note about a node that only the leader knows.
     pub fn remark(&self, state: &State, node: &str) -> Option<Remark> {
         let now_ms = self.now_ms();
-        self.lock().remark(state, node, now_ms)
+        self.table.lock().remark(state, node, now_ms)
     }
 
     /// Nodes that get no new work.
     pub fn unresponsive(&self, state: &State) -> BTreeSet<String> {
         let now_ms = self.now_ms();
-        self.lock().unresponsive(state, now_ms)
+        self.table.lock().unresponsive(state, now_ms)
     }
 
     /// When [`Leadership::expire_leases`] may next find something; `None` without nodes.
     pub fn next_check(&self, state: &State) -> Option<Instant> {
         let now_ms = self.now_ms();
-        let at_ms = self.lock().next_check(state, now_ms);
+        let at_ms = self.table.lock().next_check(state, now_ms);
         at_ms.map(|at_ms| self.instant(at_ms))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SessionTable<CancellationToken>> {
-        // No holder of the lock can leave the data half-changed.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

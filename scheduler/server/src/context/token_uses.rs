@@ -4,8 +4,8 @@
 //! ten minutes old.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use prost_types::Timestamp;
 use trainyard_proto::v1::Token;
 
@@ -25,7 +25,7 @@ impl TokenUses {
         if token.last_use_time.is_some_and(is_recent) {
             return false;
         }
-        let mut pending = self.lock();
+        let mut pending = self.0.lock();
         pending.len() < MAX_PENDING && pending.insert(token.name.clone(), now_s).is_none()
     }
 
@@ -35,12 +35,8 @@ impl TokenUses {
             last_use_time: Some(Timestamp { seconds, nanos: 0 }),
             ..Token::default()
         };
-        let pending = std::mem::take(&mut *self.lock());
+        let pending = std::mem::take(&mut *self.0.lock());
         pending.into_iter().map(token).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, i64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,9 +2,10 @@
 //! history that is not in the log yet.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use trainyard_core::{History, Samples};
 use trainyard_proto::v1::{NodeUsage, UsageRow};
@@ -26,7 +27,7 @@ pub struct LiveUsage {
 impl LiveUsage {
     /// Replaces the sample of a node.
     pub fn receive(&self, node: &str, usage: NodeUsage) {
-        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.nodes.lock();
         if usage.attempts.is_empty() || usage.encoded_len() > MAX_BYTES {
             nodes.remove(node);
         } else {
@@ -36,7 +37,7 @@ impl LiveUsage {
 
     /// The samples that are recent enough.
     pub fn samples(&self) -> Samples {
-        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.nodes.lock();
         nodes.retain(|_, (received, _)| received.elapsed() < FRESH);
         let samples = nodes.iter();
         let samples = samples.map(|(node, (_, usage))| (node.clone(), Arc::clone(usage)));
@@ -45,6 +46,6 @@ impl LiveUsage {
 
     /// The history that is not in the log yet. Lock the state first.
     pub fn pending(&self) -> MutexGuard<'_, History> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }

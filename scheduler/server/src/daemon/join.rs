@@ -53,7 +53,7 @@ pub async fn wait_for_admission(config: &Config, identity: &Identity) -> Result<
     let mut said = String::new();
     loop {
         let error = match ask(config, identity, false).await {
-            Ok(admission) => return admission.fill(config, identity),
+            Ok(admission) => return create_data(config, identity, admission),
             Err(error @ (JoinError::Nobody(_) | JoinError::Refused(_))) => error.to_string(),
             Err(error) => return Err(error),
         };
@@ -78,23 +78,17 @@ pub async fn rejoin(config: &Config, identity: &Identity) -> Result<PathBuf, Joi
         tokio::time::sleep(PAUSE).await;
     };
     let aside = data_dir::set_aside(&config.data_dir)?;
-    admission.fill(config, identity)?;
+    create_data(config, identity, admission)?;
     Ok(aside)
 }
 
-/// What the leader gave.
-struct Admission {
-    raft_id: u64,
-    roster: Roster,
-}
-
-impl Admission {
-    fn fill(self, config: &Config, identity: &Identity) -> Result<(), JoinError> {
-        let cluster_id = identity.cluster_id();
-        data_dir::join(&config.data_dir, cluster_id, self.raft_id, self.roster)?;
-        tracing::info!("admitted: fetching the data from the other schedulers");
-        Ok(())
-    }
+/// Creates the data directory of a scheduler that the leader has admitted.
+fn create_data(config: &Config, identity: &Identity, reply: JoinReply) -> Result<(), JoinError> {
+    let cluster_id = identity.cluster_id();
+    let roster = Roster::from_proto(&reply.roster.unwrap_or_default());
+    data_dir::join(&config.data_dir, cluster_id, reply.raft_id, roster)?;
+    tracing::info!("admitted: fetching the data from the other schedulers");
+    Ok(())
 }
 
 /// Asks one member after the other, and whomever they name.
@@ -102,7 +96,7 @@ async fn ask(
     config: &Config,
     identity: &Identity,
     data_lost: bool,
-) -> Result<Admission, JoinError> {
+) -> Result<JoinReply, JoinError> {
     let others = config.members.iter().filter(|m| m.id != config.member_id);
     let others = others.map(|member| member.address.clone());
     let mut addresses: Vec<String> = config.join.iter().cloned().chain(others).collect();
@@ -115,12 +109,7 @@ async fn ask(
     while let Some(address) = addresses.get(next).cloned() {
         next += 1;
         match ask_one(config, identity, &address, data_lost).await {
-            Ok(reply) if reply.raft_id != 0 => {
-                return Ok(Admission {
-                    raft_id: reply.raft_id,
-                    roster: Roster::from_proto(&reply.roster.unwrap_or_default()),
-                });
-            }
+            Ok(reply) if reply.raft_id != 0 => return Ok(reply),
             Ok(reply) if !reply.leader.is_empty() => {
                 if !addresses.contains(&reply.leader) {
                     addresses.insert(next, reply.leader);

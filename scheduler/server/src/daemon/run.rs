@@ -315,18 +315,7 @@ impl Daemon {
     /// Stops cleanly: hands leadership over, ends streams, stops the log, lets calls finish.
     /// Another daemon can then have the address and the data directory.
     pub async fn stop(self) {
-        let Self {
-            context,
-            supervisor,
-            levels,
-            reports,
-            server,
-            listening,
-            http,
-            health,
-            drain,
-            ..
-        } = self;
+        let context = self.context;
         let others = |log: &Status| {
             log.members
                 .iter()
@@ -345,26 +334,26 @@ impl Daemon {
         // Ends the peers' streams as well, which would otherwise stay open; calls that wait for the
         // log end as unavailable, and their clients continue with another member.
         context.log.clone().stop().await;
-        drain.cancel();
-        let abort = server.abort_handle();
-        if tokio::time::timeout(DRAIN_WAIT, server).await.is_err() {
+        self.drain.cancel();
+        let abort = self.server.abort_handle();
+        if tokio::time::timeout(DRAIN_WAIT, self.server).await.is_err() {
             tracing::warn!("some requests did not finish in time");
             abort.abort();
         }
-        if listening.await.is_err() {
+        if self.listening.await.is_err() {
             tracing::error!("the task that accepts connections panicked (a bug)");
         }
-        health.abort();
-        reports.abort();
-        if let Some(http) = http {
+        self.health.abort();
+        self.reports.abort();
+        if let Some(http) = self.http {
             // Its streams may have no end.
             http.abort();
         }
-        if supervisor.await.is_err() {
+        if self.supervisor.await.is_err() {
             tracing::error!("the task that supervises the leader loops panicked (a bug)");
         }
         context.traces.finish().await;
-        if levels.await.is_err() {
+        if self.levels.await.is_err() {
             tracing::error!("the task that stores the feature level panicked (a bug)");
         }
         tracing::info!("stopped");
@@ -499,6 +488,11 @@ fn serve(
 /// Serving means: a leader is known, so that this member can answer or forward any call.
 async fn report_health(context: Arc<Context>, reporter: HealthReporter) {
     let mut log = context.log.status();
+    let report = async |status| {
+        for service in ["", "trainyard.v1.JobService"] {
+            reporter.set_service_status(service, status).await;
+        }
+    };
     let mut shown = None;
     loop {
         let leads = log.borrow_and_update().leader.is_some();
@@ -509,22 +503,14 @@ async fn report_health(context: Arc<Context>, reporter: HealthReporter) {
             } else {
                 ServingStatus::NotServing
             };
-            reporter.set_service_status("", status).await;
-            reporter
-                .set_service_status("trainyard.v1.JobService", status)
-                .await;
+            report(status).await;
         }
         tokio::select! {
             changed = log.changed() => if changed.is_err() { break },
             () = context.stopping.cancelled() => break,
         }
     }
-    reporter
-        .set_service_status("", ServingStatus::NotServing)
-        .await;
-    reporter
-        .set_service_status("trainyard.v1.JobService", ServingStatus::NotServing)
-        .await;
+    report(ServingStatus::NotServing).await;
 }
 
 /// Allows as many open files as the system lets this process have: each client, agent and member is

@@ -4,7 +4,6 @@
 //! They are gauges, because productive time becomes lost time when an attempt is interrupted.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Instant;
 
 use prost_types::Timestamp;
@@ -41,8 +40,7 @@ const REUSE: u32 = 20;
 
 /// Writes the metrics.
 pub(super) fn write(page: &mut Page, context: &Context, leadership: &Leadership) {
-    let cache = leadership.usage.reports.lock();
-    let mut cache = cache.unwrap_or_else(PoisonError::into_inner);
+    let mut cache = leadership.usage.reports.lock();
     cache.take_if(|(until, _)| *until <= Instant::now());
     let (_, reports) = cache.get_or_insert_with(|| {
         let started = Instant::now();

@@ -12,7 +12,7 @@ mod schedulers;
 mod sign_in;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -24,6 +24,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use http_body_util::Limited;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use trainyard_dashboard::auth::SingleSignOn;
@@ -275,7 +276,7 @@ async fn scrape(
             .into_response();
     }
     let page = tokio::task::spawn_blocking(move || {
-        let mut last = last.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = last.0.lock();
         match &*last {
             Some((made, page)) if made.elapsed() < FRESH => page.clone(),
             _ => {

@@ -2,9 +2,10 @@
 //! requested, and at most once a second.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use trainyard_http::{Scheduler, Schedulers};
 use trainyard_proto::v1::MemberRole;
@@ -39,7 +40,7 @@ impl Probe {
 
     /// Whether the caller should start the next probe.
     fn is_due(&self) -> bool {
-        let mut started = self.started.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut started = self.started.lock();
         let is_due = started.is_none_or(|at| at.elapsed() >= FRESH);
         if is_due {
             *started = Some(Instant::now());

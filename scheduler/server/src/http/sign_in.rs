@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use tonic::Status;
 use trainyard_http::{SignIn, caller_address};
-use trainyard_store::v1::Caller;
 
 use crate::auth;
 use crate::context::Context;
@@ -39,12 +38,7 @@ impl SignIn for Tokens {
     }
 
     fn refused(&self, user: &str, action: &str, status: &Status) {
-        let caller = Caller {
-            user: user.to_owned(),
-            address: caller_address().map_or_else(String::new, |address| address.to_string()),
-            ..Caller::default()
-        };
-        let now = self.0.clock.now();
-        self.0.audit.note(now, &caller, (action, ""), Err(status));
+        let from = caller_address();
+        self.0.note_refusal((user, ""), from, (action, ""), status);
     }
 }

@@ -5,9 +5,10 @@ pub mod grpc;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use prost_types::Timestamp;
 use trainyard_core::AttemptTurn;
 use trainyard_proto::v1::AttemptOutcome;
@@ -64,7 +65,7 @@ impl Meters {
 
     /// Records that a complete backup was sent. Blocks on the disk.
     pub fn backed_up(&self, time: &Timestamp) {
-        *lock(&self.backup) = Some(time.seconds);
+        *self.backup.lock() = Some(time.seconds);
         let text = format!("{}\n", time.seconds);
         let path = self.data_dir.join(BACKUP);
         if let Err(error) = atomic_file::replace_durably(&path, text.as_bytes(), 0o644) {
@@ -74,7 +75,7 @@ impl Meters {
 
     /// The time of the last complete backup, in seconds since 1970.
     pub fn last_backup(&self) -> Option<i64> {
-        *lock(&self.backup)
+        *self.backup.lock()
     }
 }
 
@@ -109,7 +110,7 @@ impl Attempts {
             match turn {
                 AttemptTurn::Began { waited } => self.waits.observe(*waited),
                 AttemptTurn::Ended(outcome) => {
-                    *lock(&self.ended).entry(name(*outcome)).or_default() += 1;
+                    *self.ended.lock().entry(name(*outcome)).or_default() += 1;
                 }
             }
         }
@@ -129,7 +130,7 @@ impl Attempts {
             "trainyard_attempts_ended_total",
             "Finished job attempts, by outcome.",
         );
-        let counts = lock(&self.ended).clone();
+        let counts = self.ended.lock().clone();
         for outcome in OUTCOMES {
             let outcome = name(outcome);
             let count = counts.get(outcome).copied().unwrap_or(0);
@@ -176,7 +177,7 @@ impl Default for Requests {
 impl Requests {
     /// Counts a request. `took` excludes the body of the response.
     pub fn count(&self, part: &'static str, code: u16, took: Duration) {
-        *lock(&self.counts).entry((part, code)).or_default() += 1;
+        *self.counts.lock().entry((part, code)).or_default() += 1;
         self.times.observe(took);
     }
 
@@ -187,7 +188,7 @@ impl Requests {
             "trainyard_http_requests_total",
             "Requests to the HTTP port, by purpose and response status.",
         );
-        for ((part, code), count) in lock(&self.counts).iter() {
+        for ((part, code), count) in self.counts.lock().iter() {
             counted.with(&[("part", part), ("code", &code.to_string())], *count);
         }
         page.histogram(
@@ -196,9 +197,4 @@ impl Requests {
         )
         .times(&[], &self.times);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No holder of the lock can leave the data half-changed.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use prost_types::Timestamp;
 use tokio::task::JoinSet;
-use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::Status;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Request, Status};
 use trainyard_core::clocks::correction_s;
 use trainyard_grpc::member_service_client::MemberServiceClient;
 use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::{ListMembersRequest, ListMembersResponse, ListWorkspacesRequest, Member};
 use trainyard_replication::VotingStatus;
 
-use crate::context::{CONSISTENCY_METADATA, Context, wants_stale};
+use crate::context::{Context, wants_stale};
 use crate::rpc::channels::Channels;
 use crate::rpc::status;
 
@@ -117,10 +117,7 @@ pub async fn settle_clock(context: Arc<Context>) {
             context.changes.placement.notify_one();
         }
     };
-    tokio::select! {
-        () = settle => {}
-        () = context.stopping.cancelled() => {}
-    }
+    context.stopping.run_until_cancelled(settle).await;
 }
 
 /// Keeps the digest of the state up to date. Runs until the daemon stops.
@@ -202,11 +199,7 @@ pub(crate) async fn own_view(channel: Channel, wait: Duration) -> Option<ListMem
 
 /// As [`own_view`], with the reason of a failure.
 pub(crate) async fn list_stale(channel: Channel) -> Result<ListMembersResponse, Status> {
-    let mut request = Request::new(ListMembersRequest {});
-    let stale = MetadataValue::from_static("stale");
-    request.metadata_mut().insert(CONSISTENCY_METADATA, stale);
-    Ok(MemberServiceClient::new(channel)
-        .list_members(request)
-        .await?
-        .into_inner())
+    let request = trainyard_http::stale(ListMembersRequest {});
+    let mut client = MemberServiceClient::new(channel);
+    Ok(client.list_members(request).await?.into_inner())
 }

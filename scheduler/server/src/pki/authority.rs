@@ -194,7 +194,7 @@ pub async fn replace(
         let text = "the key of a new certificate authority must be encrypted for the schedulers, and this installation has no encryption key. \
             `trainyard-scheduler issue --member` creates secrets.pem in the CA's directory; copy that file into the tls_dir of every \
             scheduler and restart the schedulers";
-        status::precondition("NO_SECRETS_KEY", "authority", text, [])
+        status::precondition("NO_SECRETS_KEY", "authority", text)
     })?;
     let made = public(&new);
     let command = Kind::ReplaceAuthority(store::ReplaceAuthority {
@@ -235,7 +235,7 @@ pub async fn remove(
     };
     let newest = newest.ok_or_else(|| {
         let text = "there is one authority alone: `trainyard cert authority replace` makes another";
-        status::precondition("ONE_AUTHORITY", "authority", text, [])
+        status::precondition("ONE_AUTHORITY", "authority", text)
     })?;
     let since = newest.creation_time.map_or(0, |time| time.seconds);
     let is_older =
@@ -254,7 +254,7 @@ pub async fn remove(
              are renewed, or force the removal",
             names(&answer.locked_out)
         );
-        return Err(status::precondition("LOCKED_OUT", "authority", text, []));
+        return Err(status::precondition("LOCKED_OUT", "authority", text));
     }
     let command = Kind::RemoveAuthority(store::RemoveAuthority {
         stays: newest.id.clone(),

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_core::access::Credential;
@@ -18,7 +19,6 @@ use trainyard_runtime::daemon::web;
 use trainyard_runtime::tls::{
     AUTHORITY_KEY_FILE, Authority, Certified, Identity, Role, Server, TlsError,
 };
-use trainyard_store::v1::Caller;
 
 use crate::config::Config;
 use crate::context::Context;
@@ -109,14 +109,9 @@ pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Resu
         )),
         None => return Ok(()),
     };
-    let caller = Caller {
-        user: name,
-        address: from.map_or_else(String::new, |from| from.to_string()),
-        credential: Credential::Certificate(&shown.serial).to_string(),
-        ..Caller::default()
-    };
+    let credential = Credential::Certificate(&shown.serial).to_string();
     let what = ("SignIn", &*format!("serial/{}", shown.serial));
-    context.audit.note(now, &caller, what, Err(&refused));
+    context.note_refusal((&name, &credential), from, what, &refused);
     Err(refused)
 }
 
@@ -151,7 +146,7 @@ pub fn authority(context: &Context) -> Result<Authority, Status> {
         tracing::warn!("cannot issue certificates: {error}");
         let text = "this installation cannot issue certificates: copy ca.key from the certificate authority's directory into the tls_dir of \
             each scheduler, readable only by the scheduler's user; or create the host's files with `trainyard-scheduler issue`";
-        status::precondition("NO_AUTHORITY_KEY", "", text, [])
+        status::precondition("NO_AUTHORITY_KEY", "", text)
     })
 }
 
@@ -193,5 +188,5 @@ static WRITING: Mutex<()> = Mutex::new(());
 
 /// To be held while the files of this member's identity are written.
 pub fn lock_identity_files() -> MutexGuard<'static, ()> {
-    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
+    WRITING.lock()
 }

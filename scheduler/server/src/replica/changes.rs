@@ -6,14 +6,17 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use trainyard_core::levels::Level;
 use trainyard_core::{Change, Revocations};
 
 use crate::meters::Attempts;
 use crate::replica::events::Ring;
+use crate::rpc::status;
 
 /// Most subscriptions at one time.
 const MAX_SUBSCRIPTIONS: usize = 65_536;
@@ -107,12 +110,18 @@ pub struct Subscription {
 #[error("this scheduler has reached its limit of {MAX_SUBSCRIPTIONS} watchers; try again later")]
 pub struct TooManySubscriptions;
 
+impl From<TooManySubscriptions> for tonic::Status {
+    fn from(error: TooManySubscriptions) -> Self {
+        status::overloaded(error.to_string(), Duration::from_secs(1))
+    }
+}
+
 impl Changes {
     /// Wakes the subscribers of these changes. Call after unlocking the state.
     pub fn publish(&self, changes: &[Change]) {
         let mut wake: Vec<&Notify> = Vec::new();
         {
-            let topics = self.lock();
+            let topics = self.topics.lock();
             for change in changes {
                 match change {
                     Change::Job(name) => {
@@ -146,14 +155,12 @@ impl Changes {
 
     /// What was revoked, as of the last change that was applied.
     pub fn revocations(&self) -> Revocations {
-        let known = self.revocations.read();
-        known.unwrap_or_else(PoisonError::into_inner).clone()
+        self.revocations.read().clone()
     }
 
     /// Replaces the revocations. Call before notifying the connections.
     pub fn revoke(&self, revocations: Revocations) {
-        let known = self.revocations.write();
-        *known.unwrap_or_else(PoisonError::into_inner) = revocations;
+        *self.revocations.write() = revocations;
     }
 
     /// Publishes the installation's feature level.
@@ -168,7 +175,7 @@ impl Changes {
     /// The whole state was replaced by the one at this revision: wakes everyone.
     pub fn publish_all(&self, revision: u64) {
         {
-            let topics = self.lock();
+            let topics = self.topics.lock();
             for sender in topics.jobs.values().chain(topics.desired.values()) {
                 bump(Some(sender));
             }
@@ -208,7 +215,7 @@ impl Changes {
         kind: Kind,
         name: &str,
     ) -> Result<Subscription, TooManySubscriptions> {
-        let mut topics = self.lock();
+        let mut topics = self.topics.lock();
         let receivers = topics.jobs.len() + topics.desired.len();
         let receiver = match topics.of(kind).get(name) {
             Some(sender) => sender.subscribe(),
@@ -226,11 +233,6 @@ impl Changes {
             name: name.to_owned(),
             receiver,
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Topics> {
-        // No holder of the lock can leave the data half-changed.
-        self.topics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -259,7 +261,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut topics = self.changes.lock();
+        let mut topics = self.changes.topics.lock();
         let map = topics.of(self.kind);
         // This subscription is still counted.
         if map.get(&self.name).is_some_and(|s| s.receiver_count() <= 1) {
@@ -293,8 +295,8 @@ mod tests {
         let first = changes.desired("nodes/n").unwrap();
         let second = changes.desired("nodes/n").unwrap();
         drop(first);
-        assert_eq!(changes.lock().desired.len(), 1);
+        assert_eq!(changes.topics.lock().desired.len(), 1);
         drop(second);
-        assert_eq!(changes.lock().desired.len(), 0);
+        assert_eq!(changes.topics.lock().desired.len(), 0);
     }
 }

@@ -1,9 +1,9 @@
 //! The time of this scheduler: its host's, except just after that was set back.
 //! [`trainyard_core::clocks`] decides.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use prost_types::Timestamp;
 use tokio::sync::Notify;
 use trainyard_core::clocks::{SetBack, onwards};
@@ -26,7 +26,7 @@ impl Clock {
     /// The current time.
     pub fn now(&self) -> Timestamp {
         let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        let mut readings = self.readings();
+        let mut readings = self.readings.lock();
         let monotonic = readings.first.get_or_insert_with(Instant::now).elapsed();
         let host = SystemTime::now().duration_since(UNIX_EPOCH);
         let host = host.unwrap_or_default();
@@ -50,12 +50,8 @@ impl Clock {
 
     /// See [`SetBack::settle`]. Returns whether the time still differs from the host's.
     pub fn settle(&self, others: &[Option<i64>]) -> bool {
-        let mut readings = self.readings();
+        let mut readings = self.readings.lock();
         readings.set_back.settle(others);
         readings.set_back.is_held()
-    }
-
-    fn readings(&self) -> MutexGuard<'_, Readings> {
-        self.readings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

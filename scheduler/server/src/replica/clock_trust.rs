@@ -3,9 +3,9 @@
 //! queries the other schedulers.
 
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use trainyard_core::clocks::{Doubt, Pace};
 use trainyard_runtime::daemon::atomic_file;
 
@@ -42,14 +42,14 @@ impl Default for Clocks {
 impl Clocks {
     /// Why nothing is removed because of its age, as it was found last.
     pub fn doubt(&self) -> Option<String> {
-        lock(&self.doubt).as_ref().map(Doubt::to_string)
+        self.doubt.lock().as_ref().map(Doubt::to_string)
     }
 
     /// Keeps what was found, and says in the log when that changes. Returns whether the clock is
     /// sure.
     pub fn settle(&self, found: Result<(), Doubt>) -> bool {
         let doubt = found.err();
-        let mut known = lock(&self.doubt);
+        let mut known = self.doubt.lock();
         match (&*known, &doubt) {
             (None, Some(why)) => tracing::warn!(
                 "finished jobs and usage records are kept regardless of their age: {why}"
@@ -73,7 +73,7 @@ impl Clocks {
         newest_s: impl FnOnce() -> Option<i64>,
     ) -> (Result<(), Doubt>, Option<i64>) {
         let now_s = i64::try_from(self.started.elapsed().as_secs()).unwrap_or(i64::MAX);
-        let mut alone = lock(&self.alone);
+        let mut alone = self.alone.lock();
         let alone = alone.get_or_insert_with(|| {
             let noted_s = read(data_dir);
             let believed_s = noted_s.or_else(newest_s).unwrap_or(clock_s);
@@ -89,11 +89,6 @@ impl Clocks {
         alone.noted_s = news.or(alone.noted_s);
         (found, news)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing that holds a lock here can leave it half-changed.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn read(data_dir: &Path) -> Option<i64> {

@@ -4,8 +4,7 @@
 //! Each scheduler hashes the state after the first entry of every period, by the times in the log.
 //! All therefore choose the same indexes, without any message between them.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio::sync::{Notify, watch};
 use trainyard_core::State;
@@ -25,7 +24,7 @@ pub struct Digests {
 impl Digests {
     /// To be called after each entry, with its time.
     pub(super) fn note(&self, state: &State, seconds: i64) {
-        let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut due = self.due.lock();
         let period = seconds / PERIOD_S;
         if due.0.replace(period).is_some_and(|last| last != period) {
             due.1 = Some(state.capture());
@@ -36,12 +35,7 @@ impl Digests {
     /// Waits until a state is due, and hashes it if another scheduler can compare it.
     pub async fn update(&self, has_peers: impl FnOnce() -> bool) {
         self.wake.notified().await;
-        let due = self
-            .due
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .1
-            .take();
+        let due = self.due.lock().1.take();
         let Some(state) = due.filter(|_| has_peers()) else {
             return;
         };

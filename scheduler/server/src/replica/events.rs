@@ -8,8 +8,9 @@
 //! The ring is reset when a snapshot replaces the state, because earlier events are then unknown.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prost_types::Timestamp;
 use tokio::sync::watch;
 use trainyard_proto::v1::WatchEventType;
@@ -151,7 +152,7 @@ impl Ring {
         // Most batches have one event, in a vector with room for four.
         events.shrink_to_fit();
         {
-            let mut kept = self.lock();
+            let mut kept = self.kept.lock();
             kept.applied = applied;
             if some {
                 let bytes = events
@@ -177,13 +178,13 @@ impl Ring {
 
     /// All events that are still stored.
     pub fn stored(&self) -> Stored {
-        Stored(self.lock().batches.iter().cloned().collect())
+        Stored(self.kept.lock().batches.iter().cloned().collect())
     }
 
     /// Restarts at the revision of a snapshot. All current readers have missed events.
     pub fn restart(&self, revision: u64) {
         {
-            let mut kept = self.lock();
+            let mut kept = self.kept.lock();
             // One position is left out, so that even a reader that had read everything is overrun.
             let next = kept.next + 1;
             *kept = RingBuffer {
@@ -199,12 +200,12 @@ impl Ring {
 
     /// The revision that was applied last.
     pub fn applied(&self) -> u64 {
-        self.lock().applied
+        self.kept.lock().applied
     }
 
     /// The position of what comes after everything so far, and the revision that this is.
     pub fn end(&self) -> (Position, u64) {
-        let kept = self.lock();
+        let kept = self.kept.lock();
         let position = Position {
             next: kept.next,
             from: kept.applied + 1,
@@ -214,7 +215,7 @@ impl Ring {
 
     /// The position of everything that is known, and the revision before it.
     pub fn start(&self) -> (Position, u64) {
-        let kept = self.lock();
+        let kept = self.kept.lock();
         let position = Position {
             next: kept.first,
             from: kept.dropped + 1,
@@ -225,7 +226,7 @@ impl Ring {
     /// The position of the first event of this revision or a later one, which need not have been
     /// applied yet.
     pub fn from(&self, revision: u64) -> Result<Position, Overrun> {
-        let kept = self.lock();
+        let kept = self.kept.lock();
         if revision <= kept.dropped {
             return Err(kept.overrun());
         }
@@ -256,7 +257,7 @@ impl Ring {
                 return Ok(Next::Later);
             }
             let batch = {
-                let kept = self.lock();
+                let kept = self.kept.lock();
                 if position.next < kept.first {
                     return Err(kept.overrun());
                 }
@@ -292,11 +293,6 @@ impl Ring {
     fn wake(&self) {
         self.appended
             .send_modify(|count| *count = count.wrapping_add(1));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, RingBuffer> {
-        // Nothing that holds the lock can leave the ring half-changed.
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

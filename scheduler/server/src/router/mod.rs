@@ -83,10 +83,7 @@ fn asker(request: &Request<Body>) -> Asker {
 /// As [`asker`], but a node is named by its certificate.
 fn audited_caller(request: &Request<Body>) -> Asker {
     let mut asker = asker(request);
-    let role = request
-        .extensions()
-        .get::<Caller>()
-        .map(|caller| &*caller.0);
+    let role = role_of(request.extensions());
     if let Some(node @ Role::Node(_)) = role {
         asker.user = node.to_string();
     }
@@ -106,8 +103,13 @@ fn is_for_nodes(request: &Request<Body>) -> bool {
         || path.starts_with("/trainyard.v1.AgentService/")
 }
 
+/// The role of a request's authenticated sender.
+fn role_of(extensions: &Extensions) -> Option<&Role> {
+    extensions.get::<Caller>().map(|caller| &*caller.0)
+}
+
 fn name_of(extensions: &Extensions, passed_on: Option<&str>) -> String {
-    match extensions.get::<Caller>().map(|caller| &*caller.0) {
+    match role_of(extensions) {
         Some(Role::Client(name)) => name.clone(),
         Some(Role::Member(_)) => passed_on.unwrap_or_default().to_owned(),
         Some(Role::Node(_)) | None => String::new(),
@@ -271,7 +273,7 @@ impl Router {
             Err(status) => {
                 // A wrong token or certificate is recorded where it is checked.
                 if status.message() == NO_CREDENTIALS {
-                    self.refused(request, String::new(), "SignIn", &status);
+                    self.refused(request, "", "SignIn", &status);
                 }
                 return Err(status);
             }
@@ -293,12 +295,8 @@ impl Router {
                 Role::Client(name) => name.clone(),
                 Role::Member(_) | Role::Node(_) => role.to_string(),
             };
-            self.refused(
-                request,
-                user,
-                Method::audit(request.uri().path()).0,
-                &status,
-            );
+            let (action, _) = Method::audit(request.uri().path());
+            self.refused(request, &user, action, &status);
             return Err(status);
         }
         if let Some(Role::Member(id)) = role {
@@ -380,19 +378,11 @@ impl Router {
     }
 
     /// Records a call that is refused before it is routed.
-    fn refused(&self, request: &Request<Body>, user: String, action: &str, status: &Status) {
-        let address = address_of(request).map_or_else(String::new, |address| address.to_string());
+    fn refused(&self, request: &Request<Body>, user: &str, action: &str, status: &Status) {
         let shown = request.extensions().get::<Shown>();
-        let caller = Asker {
-            user,
-            address,
-            credential: shown.map_or_else(String::new, |shown| shown.credential.clone()),
-            ..Asker::default()
-        };
-        let now = self.context.clock.now();
-        self.context
-            .audit
-            .note(now, &caller, (action, ""), Err(status));
+        let who = (user, shown.map_or("", |shown| &shown.credential));
+        let from = address_of(request);
+        self.context.note_refusal(who, from, (action, ""), status);
     }
 
     /// Waits until this member leads or knows who does.
@@ -536,7 +526,7 @@ impl Router {
             let job = String::new();
             request.extensions_mut().insert(Shown { credential, job });
             auth::check_active(&self.context, user)
-                .inspect_err(|status| self.refused(request, user.clone(), "SignIn", status))?;
+                .inspect_err(|status| self.refused(request, user, "SignIn", status))?;
         }
         Ok((caller, address))
     }
@@ -545,13 +535,7 @@ impl Router {
 /// The user of a direct or forwarded request that has passed [`Router::caller`].
 fn on_behalf_of(request: &Request<Body>) -> String {
     let user = request.headers().get(USER).and_then(|u| u.to_str().ok());
-    match (
-        request
-            .extensions()
-            .get::<Caller>()
-            .map(|caller| &*caller.0),
-        user,
-    ) {
+    match (role_of(request.extensions()), user) {
         (Some(Role::Member(_)), Some(user)) => Role::Client(user.to_owned()).to_string(),
         (Some(role), _) => role.to_string(),
         (None, _) => String::new(),
@@ -560,7 +544,7 @@ fn on_behalf_of(request: &Request<Body>) -> String {
 
 /// The client of a direct request. Client names are always valid header values.
 fn client_of(request: &Request<Body>) -> Option<HeaderValue> {
-    match &*request.extensions().get::<Caller>()?.0 {
+    match role_of(request.extensions())? {
         Role::Client(name) => HeaderValue::from_str(name).ok(),
         Role::Member(_) | Role::Node(_) => None,
     }

@@ -9,12 +9,11 @@
 //! A lock must never be held across an await.
 
 use std::collections::HashMap;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
-use std::task::{Context as TaskContext, Poll};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http_body::{Body as HttpBody, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
@@ -82,7 +81,7 @@ impl Load {
 
     /// Sets the limits for future requests. Returns whether they changed.
     pub fn change(&self, limits: &LimitsConfig) -> bool {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.write();
         let differs = known.0 != *limits;
         if differs {
             *known = (*limits, Limiters::new(limits));
@@ -103,7 +102,7 @@ impl Load {
     }
 
     fn room(&self, which: impl Fn(&Limiters) -> &Arc<Limiter>) -> Arc<Limiter> {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.read();
         Arc::clone(which(&known.1))
     }
 }
@@ -194,7 +193,7 @@ struct Queue {
 
 impl Limiter {
     fn enter(self: &Arc<Self>, who: &str) -> Result<Permit, Status> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if !queue.room.enter(who) {
             let delay = queue.retries.next(self.began.elapsed());
             drop(queue);
@@ -211,11 +210,6 @@ impl Limiter {
             who: who.to_owned(),
             ticket: None,
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        // Nothing that holds the lock can leave the queue half-changed.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -251,7 +245,7 @@ impl Permit {
     /// another member needs none here.
     pub async fn turn(&mut self) {
         let turn = {
-            let mut queue = self.limiter.lock();
+            let mut queue = self.limiter.queue.lock();
             let queue = &mut *queue;
             let Some(turns) = &mut queue.turns else {
                 return;
@@ -274,15 +268,19 @@ impl Permit {
     /// memory until then.
     pub fn answer(mut self, body: Body) -> Body {
         if let Some(ticket) = self.ticket.take() {
-            self.limiter.lock().end_turn(&self.who, ticket);
+            self.limiter.queue.lock().end_turn(&self.who, ticket);
         }
-        Body::new(PermitBody { body, _place: self })
+        // The closure owns the permit, which is therefore released with the body.
+        Body::new(body.map_err(move |error| {
+            let _permit = &self;
+            error
+        }))
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut queue = self.limiter.lock();
+        let mut queue = self.limiter.queue.lock();
         if let Some(ticket) = self.ticket {
             queue.end_turn(&self.who, ticket);
         }
@@ -290,34 +288,11 @@ impl Drop for Permit {
     }
 }
 
-/// The body of an answer, with the place that it takes.
-struct PermitBody {
-    body: Body,
-    _place: Permit,
-}
-
-impl HttpBody for PermitBody {
-    type Data = <Body as HttpBody>::Data;
-    type Error = <Body as HttpBody>::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut TaskContext<'_>,
-    ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::pin::Pin;
+    use std::task::Poll;
+
     use super::*;
     use tonic::Code;
     use tonic_types::StatusExt as _;
@@ -368,16 +343,28 @@ mod tests {
         let (first, second) = (begin("a").await, begin("a").await);
         let mut third = Box::pin(begin("b"));
         assert!(is_pending(&mut third).await);
-        assert_eq!(load.room(|rooms| &rooms.writes).lock().waiting.len(), 1);
+        assert_eq!(
+            load.room(|rooms| &rooms.writes).queue.lock().waiting.len(),
+            1
+        );
         drop(third);
-        assert!(load.room(|rooms| &rooms.writes).lock().waiting.is_empty());
+        assert!(
+            load.room(|rooms| &rooms.writes)
+                .queue
+                .lock()
+                .waiting
+                .is_empty()
+        );
         drop(first);
         let third = begin("b").await;
         // An unread response keeps its permit, but delays no other request.
         let unread = second.answer(Body::new("unread".to_owned()));
         drop(begin("b").await);
         drop((third, unread));
-        assert_eq!(load.room(|rooms| &rooms.writes).lock().room.taken(), 0);
+        assert_eq!(
+            load.room(|rooms| &rooms.writes).queue.lock().room.taken(),
+            0
+        );
     }
 
     /// Polls once.

@@ -6,9 +6,10 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use trainyard_proto::v1::Certificate;
@@ -65,7 +66,7 @@ impl Channels {
 
     /// The channel to a member.
     pub fn member(&self, id: u64, address: &str) -> Result<Channel, Status> {
-        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut members = self.members.lock();
         if let Some((_, channel)) = members.get(&id).filter(|(known, _)| known == address) {
             return Ok(channel.clone());
         }
@@ -78,7 +79,7 @@ impl Channels {
     /// from the cache when that is full; streams on it continue.
     pub fn agent(&self, node: &str, address: &str) -> Result<Channel, Status> {
         let key = (node.to_owned(), address.to_owned());
-        let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut agents = self.agents.lock();
         if let Some((channel, used)) = agents.get_mut(&key) {
             *used = Instant::now();
             return Ok(channel.clone());
@@ -126,7 +127,7 @@ impl Channels {
 
     /// Notes that the agent of this node did not answer, or stopped in the middle.
     pub fn note_silence(&self, node: &str) {
-        let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silent = self.silent.lock();
         silent.retain(|_, noted| noted.elapsed() < SILENCE);
         silent.insert(node.to_owned(), Instant::now());
     }
@@ -134,7 +135,7 @@ impl Channels {
     /// When the agent last failed to respond, if recently. Callers with a choice prefer agents
     /// without such a time, then the oldest time.
     pub fn last_silence(&self, node: &str) -> Option<Instant> {
-        let silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let silent = self.silent.lock();
         silent
             .get(node)
             .copied()

@@ -14,12 +14,13 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Context;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{Backlog, listen};
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
@@ -55,18 +56,13 @@ const COME_BACK: Duration = Duration::from_secs(1);
 
 type ConnectionSlots = Arc<Mutex<FairLimit>>;
 
-fn lock(places: &ConnectionSlots) -> MutexGuard<'_, FairLimit> {
-    // No holder of the lock can leave the data half-changed.
-    places.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The connections that others have opened, so that those of a revoked certificate can be closed.
 #[derive(Debug, Clone, Default)]
 pub struct OpenConnections(Arc<Mutex<Vec<Weak<Owner>>>>);
 
 impl OpenConnections {
     fn add(&self, owner: &Arc<Owner>) {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.lock();
         // Prune only before the vector grows.
         if open.len() == open.capacity() {
             open.retain(|owner| owner.strong_count() > 0);
@@ -75,7 +71,7 @@ impl OpenConnections {
     }
 
     fn owners(&self) -> Vec<Arc<Owner>> {
-        let open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = self.0.lock();
         open.iter().filter_map(Weak::upgrade).collect()
     }
 
@@ -142,7 +138,7 @@ async fn accept_all(
         if has_left(&stream) {
             continue;
         }
-        if !lock(&places).enter(NOBODY) {
+        if !places.lock().enter(NOBODY) {
             // The other side sees a closed connection and continues with another member.
             tracing::warn!(limit, "too many connections: closed a new connection");
             continue;
@@ -220,7 +216,7 @@ impl Owner {
         }
         let caller = find()?;
         let name = caller.0.to_string();
-        let mut places = lock(&self.places);
+        let mut places = self.places.lock();
         // A concurrent request has set the caller already.
         if self.caller.get().is_some() {
             return Ok(caller);
@@ -238,7 +234,7 @@ impl Owner {
 impl Drop for Owner {
     fn drop(&mut self) {
         let name = self.caller.get().map_or(NOBODY, |(_, name)| name);
-        lock(&self.places).leave(name);
+        self.places.lock().leave(name);
     }
 }
 
@@ -278,11 +274,7 @@ impl Admission {
     }
 
     fn end_handshake(&self) {
-        let mut handshake = self
-            .handshake
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        handshake.take();
+        self.handshake.lock().take();
     }
 
     /// Whether the other side has been silent for too long.

@@ -5,6 +5,7 @@
 //! revision of the first page, from which a watch must start. Pages are limited in bytes too, so
 //! they always fit a client's message limit.
 
+use bytes::Buf as _;
 use prost::Message;
 use tonic::Status;
 use trainyard_core::{ListCursor, Listed};
@@ -12,6 +13,7 @@ use trainyard_proto::v1::{
     AuditRecord, Cluster, Experiment, FileServer, Group, Job, Node, NodeClass, Token, TrustedHost,
     User, Workspace,
 };
+use trainyard_shared::text::hex;
 
 use crate::rpc::status;
 
@@ -190,11 +192,7 @@ fn encode(sum: u64, revision: u64, cursor: &ListCursor) -> String {
     bytes.extend_from_slice(&cursor.sequence.to_be_bytes());
     bytes.extend_from_slice(&cursor.index.to_be_bytes());
     bytes.extend_from_slice(cursor.name.as_bytes());
-    bytes
-        .iter()
-        .flat_map(|b| [b >> 4, b & 15])
-        .filter_map(|digit| char::from_digit(u32::from(digit), 16))
-        .collect()
+    hex::encode(&bytes)
 }
 
 fn decode(sum: u64, token: &str) -> Result<(u64, ListCursor), Status> {
@@ -207,33 +205,21 @@ fn decode(sum: u64, token: &str) -> Result<(u64, ListCursor), Status> {
 }
 
 fn read(sum: u64, token: &str) -> Option<(u64, ListCursor)> {
-    if token.len() > MAX_TOKEN || !token.len().is_multiple_of(2) || !token.is_ascii() {
+    if token.len() > MAX_TOKEN {
         return None;
     }
-    let digits: Vec<u8> = token
-        .chars()
-        .map(|c| c.to_digit(16).and_then(|d| u8::try_from(d).ok()))
-        .collect::<Option<_>>()?;
-    let bytes: Vec<u8> = digits
-        .chunks(2)
-        .map(|pair| pair.iter().fold(0, |byte, digit| byte << 4 | digit))
-        .collect();
-    let (head, name) = bytes.split_at_checked(HEAD)?;
-    let number = |from: usize| {
-        head.get(from..from + 8)
-            .and_then(|bytes| bytes.try_into().ok())
-            .map(u64::from_be_bytes)
-    };
-    let index = head.get(25..).and_then(|bytes| bytes.try_into().ok());
-    if head.first() != Some(&VERSION) || number(1)? != sum {
+    let bytes = hex::decode(token)?;
+    let (mut head, name) = bytes.split_at_checked(HEAD)?;
+    if head.get_u8() != VERSION || head.get_u64() != sum {
         return None;
     }
+    let revision = head.get_u64();
     let cursor = ListCursor {
-        sequence: number(17)?,
-        index: u32::from_be_bytes(index?),
+        sequence: head.get_u64(),
+        index: head.get_u32(),
         name: String::from_utf8(name.to_vec()).ok()?,
     };
-    Some((number(9)?, cursor))
+    Some((revision, cursor))
 }
 
 #[cfg(test)]

@@ -103,7 +103,12 @@ pub fn deadline_exceeded() -> Status {
 }
 
 /// A precondition that only the daemon knows of.
-pub fn precondition(
+pub fn precondition(reason: &str, resource: &str, message: impl Into<String>) -> Status {
+    precondition_with(reason, resource, message, [])
+}
+
+/// A [`precondition`] with facts for programs.
+pub fn precondition_with(
     reason: &str,
     resource: &str,
     message: impl Into<String>,
@@ -153,11 +158,6 @@ pub fn stopping() -> Status {
 /// delay.
 pub fn overloaded(message: impl Into<String>, delay: Duration) -> Status {
     overload::refusal(message, delay)
-}
-
-/// There are too many subscriptions.
-pub fn too_many(error: &impl std::error::Error) -> Status {
-    overloaded(error.to_string(), Duration::from_secs(1))
 }
 
 /// A position that is not known here any more; `oldest` is the first that is.

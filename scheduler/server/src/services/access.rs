@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 use trainyard_core::access::{Need, OK, Rights};
-use trainyard_core::{Listed, Reply};
+use trainyard_core::{Listed, Reply, State};
 use trainyard_grpc::access_service_server::AccessService;
 use trainyard_proto::v1::{
     AuditRecord, CreateTokenRequest, CreateTokenResponse, CreateUserRequest, DeleteTokenRequest,
@@ -16,14 +16,13 @@ use trainyard_proto::v1::{
 };
 use trainyard_runtime::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS};
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
-use trainyard_shared::text::time;
 use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::{check_request_id, child, name, required};
 use super::reply::{FromReply, respond};
 use super::resource::listing;
 use super::{resource, update_mask};
-use crate::auth::{self, NewToken, Reader, token_lifetime};
+use crate::auth::{self, NewToken, token_lifetime};
 use crate::context::Context;
 use crate::router::client_name;
 use crate::rpc::paging::{Listing, Paged};
@@ -70,10 +69,7 @@ impl AccessService for Accesses {
     ) -> Result<Response<ListUsersResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let listing = listing!("users", "", request);
-        let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
-            state.users(after, limit)
-        })
-        .await?;
+        let page = resource::list_by_name(&self.0, &metadata, listing, State::users).await?;
         Ok(Response::new(ListUsersResponse {
             users: page.items,
             next_page_token: page.next_page_token,
@@ -140,7 +136,6 @@ impl AccessService for Accesses {
                 "ADMINISTRATORS_CONFIGURED",
                 "",
                 "roles are enforced because the schedulers' configuration lists administrators; remove that setting from each scheduler.toml first",
-                [],
             ));
         }
         let is_through_group = auth::is_group_grant_to_self(&self.0, &caller, "");
@@ -193,13 +188,7 @@ impl AccessService for Accesses {
     ) -> Result<Response<User>, Status> {
         let request = request.into_inner();
         let user: UserName = name("name", &request.name)?;
-        if self
-            .0
-            .config
-            .administrators
-            .iter()
-            .any(|name| name == user.id())
-        {
+        if self.is_configured_administrator(&user) {
             let text = format!(
                 "{user} is an administrator by the schedulers' configuration; remove the name from `administrators` in each scheduler.toml first"
             );
@@ -207,7 +196,6 @@ impl AccessService for Accesses {
                 "ADMINISTRATORS_CONFIGURED",
                 user.as_str(),
                 text,
-                [],
             ));
         }
         auth::check_independent_of(&self.0, user.id())?;
@@ -234,15 +222,10 @@ impl AccessService for Accesses {
         let mut token = request.token.unwrap_or_default();
         let now = self.0.clock.now();
         if let Some(lifetime) = request.lifetime {
-            token.expire_time = Some(time::from_seconds(
-                now.seconds.saturating_add(lifetime.seconds.max(0)),
-            ));
+            token.expire_time = Some(token_lifetime::after(now, lifetime.seconds.max(0)));
         }
-        token.expire_time = Some(token_lifetime::end_of_new(
-            &self.0.config.login,
-            &token,
-            now,
-        )?);
+        let end = token_lifetime::end_of_new(&self.0.config.login, &token, now)?;
+        token.expire_time = Some(end);
         token.single_sign_on = false;
         token.last_use_time = None;
         token.origin = auth::origin(&self.0, Some(user.id()));
@@ -339,13 +322,10 @@ impl AccessService for Accesses {
         &self,
         request: Request<ReportCallsRequest>,
     ) -> Result<Response<()>, Status> {
-        let ReportCallsRequest {
-            records,
-            used_tokens,
-        } = request.into_inner();
+        let request = request.into_inner();
         let command = store::TakeAudit {
-            records,
-            used_tokens,
+            records: request.records,
+            used_tokens: request.used_tokens,
         };
         self.0.propose(Kind::TakeAudit(command)).await?;
         Ok(Response::new(()))
@@ -364,7 +344,7 @@ impl AccessService for Accesses {
             ..User::default()
         });
         let state = self.0.state();
-        let rights = Reader::current().rights(&self.0, &state);
+        let rights = auth::current_rights(&self.0, &state);
         if rights != Rights::All {
             user.grants = rights.roles();
         }
@@ -386,12 +366,7 @@ impl Accesses {
         if !workspace.is_empty() {
             let _: WorkspaceName = name("workspace", &workspace)?;
         }
-        let is_configured = self
-            .0
-            .config
-            .administrators
-            .iter()
-            .any(|name| name == parsed.id());
+        let is_configured = self.is_configured_administrator(&parsed);
         if !revoke {
             auth::check_grant(&self.0, parsed.id(), &workspace)?;
         } else if role == i32::from(Role::Administrator) && !is_configured {
@@ -421,6 +396,11 @@ impl Accesses {
             grants,
             ..User::default()
         }
+    }
+
+    fn is_configured_administrator(&self, user: &UserName) -> bool {
+        let configured = &self.0.config.administrators;
+        configured.iter().any(|name| name == user.id())
     }
 
     async fn user(&self, command: Kind) -> Result<Response<User>, Status> {

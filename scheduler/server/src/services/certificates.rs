@@ -6,9 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost_types::Timestamp;
 use tonic::{Request, Response, Status};
-use trainyard_core::Reply;
 use trainyard_core::access::{Credential, Need};
 use trainyard_grpc::certificate_service_server::CertificateService;
 use trainyard_grpc::member_service_server::MemberService as _;
@@ -28,7 +26,8 @@ use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::required;
 use super::members::Members;
-use super::reply::unexpected;
+use super::reply::FromReply;
+use super::resource;
 use crate::auth;
 use crate::backup::settings_transfer;
 use crate::config::check_address;
@@ -73,13 +72,8 @@ impl CertificateService for Certificates {
         let joined = self.join(&request, &from).await;
         // Without a real token only the audit trail's bounded notes reach the log.
         let token = request.token.parse::<JoinToken>().ok();
-        let is_known = |token: JoinToken| {
-            self.0
-                .state()
-                .knows_join_token(&token.name(), &token.hash())
-        };
         if let Err(status) = &joined
-            && token.is_some_and(is_known)
+            && token.is_some_and(|token| self.knows(&token))
         {
             tracing::warn!(from, who, "may not join: {}", status.message());
         }
@@ -127,14 +121,12 @@ impl CertificateService for Certificates {
                 ..store::KeptJoinToken::default()
             }),
         });
-        match self.0.propose(command).await? {
-            Reply::JoinToken(token) => Ok(Response::new(CreateJoinTokenResponse {
-                join_token: Some(token),
-                value: value.value(),
-                schedulers: self.0.addresses(),
-            })),
-            other => Err(unexpected(&other)),
-        }
+        let token = FromReply::from_reply(self.0.propose(command).await?)?;
+        Ok(Response::new(CreateJoinTokenResponse {
+            join_token: Some(token),
+            value: value.value(),
+            schedulers: self.0.addresses(),
+        }))
     }
 
     async fn list_join_tokens(
@@ -151,10 +143,7 @@ impl CertificateService for Certificates {
         &self,
         request: Request<DeleteJoinTokenRequest>,
     ) -> Result<Response<()>, Status> {
-        let command = store::Delete {
-            name: request.into_inner().name,
-            ..store::Delete::default()
-        };
+        let command = resource::deletion(request.into_inner().name, String::new());
         self.0.propose(Kind::DeleteJoinToken(command)).await?;
         Ok(Response::new(()))
     }
@@ -209,17 +198,10 @@ impl CertificateService for Certificates {
         };
         tracing::warn!(name, by, "revoking certificates");
         let command = Kind::RevokeCertificate(store::RevokeCertificate { name });
-        match self.0.propose(command).await? {
-            Reply::Certificate(mut revoked) => {
-                let now = self.0.clock.now();
-                revoked.join_tokens = self
-                    .0
-                    .state()
-                    .join_tokens_that_admitted(&revoked.name, &now);
-                Ok(Response::new(revoked))
-            }
-            other => Err(unexpected(&other)),
-        }
+        let mut revoked = Certificate::from_reply(self.0.propose(command).await?)?;
+        let (now, state) = (self.0.clock.now(), self.0.state());
+        revoked.join_tokens = state.join_tokens_that_admitted(&revoked.name, &now);
+        Ok(Response::new(revoked))
     }
 
     async fn list_authorities(
@@ -265,20 +247,16 @@ impl Certificates {
             return Err(status::unavailable("STARTING", text));
         }
         // A wrong token must not cause a log entry.
-        if !self
-            .0
-            .state()
-            .knows_join_token(&token.name(), &token.hash())
-        {
+        if !self.knows(&token) {
             let text = format!(
                 "{}: this join token is unknown: it was revoked or not copied completely; create another with `trainyard node token create`",
                 joiner(request)
             );
-            return Err(status::precondition("NO_JOIN_TOKEN", "", text, []));
+            return Err(status::precondition("NO_JOIN_TOKEN", "", text));
         }
         let present = auth::present(&self.0);
         let checked = (self.0.state()).check_join_token_source(&token.name(), &present);
-        checked.map_err(|lapsed| status::precondition("NO_JOIN_TOKEN", "", lapsed.0, []))?;
+        checked.map_err(|lapsed| status::precondition("NO_JOIN_TOKEN", "", lapsed.0))?;
         let authority = certificates::authority(&self.0)?;
         let mut answer = JoinGroupResponse {
             authority: self.0.identity.identity().authority().to_owned(),
@@ -367,6 +345,11 @@ impl Certificates {
         members.chain(certified).max().unwrap_or_default() + 1
     }
 
+    fn knows(&self, token: &JoinToken) -> bool {
+        let state = self.0.state();
+        state.knows_join_token(&token.name(), &token.hash())
+    }
+
     /// Signs a certificate and notes it. Who has none yet needs the token.
     async fn issue(
         &self,
@@ -389,8 +372,8 @@ impl Certificates {
             certificate: Some(Certificate {
                 name: name.clone(),
                 serial: signed.serial,
-                issue_time: seconds(signed.issued_s),
-                expire_time: seconds(signed.expires_s),
+                issue_time: Some(time::from_seconds(signed.issued_s)),
+                expire_time: Some(time::from_seconds(signed.expires_s)),
                 authority: authority.id().to_owned(),
                 ..Certificate::default()
             }),
@@ -416,10 +399,6 @@ impl Certificates {
         };
         Ok(signed.certificate)
     }
-}
-
-fn seconds(seconds: i64) -> Option<Timestamp> {
-    Some(time::from_seconds(seconds))
 }
 
 fn internal(error: impl std::fmt::Display) -> Status {

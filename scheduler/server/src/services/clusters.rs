@@ -21,7 +21,7 @@ use trainyard_store::v1::{self as store, command::Kind};
 use super::fields::{check, check_etag, check_request_id, child, list_parent, name, required};
 use super::reply::respond;
 use super::{resource, update_mask};
-use crate::auth::{self, Reader};
+use crate::auth;
 use crate::context::{Context, new_uid};
 use crate::rpc::status;
 
@@ -110,9 +110,7 @@ impl ClusterService for Clusters {
         let (metadata, _, request) = request.into_parts();
         resource::get::<ClusterName, _>(&self.0, &metadata, &request.name, |state, name| {
             let mut cluster = state.cluster(name)?;
-            Reader::current()
-                .rights(&self.0, state)
-                .limit_cluster(&mut cluster);
+            auth::current_rights(&self.0, state).limit_cluster(&mut cluster);
             Some(cluster)
         })
         .await
@@ -130,17 +128,14 @@ impl ClusterService for Clusters {
                 format!("lists more than {MOST_QUEUED_JOBS} jobs; request fewer at a time");
             return Err(status::invalid_field("jobs", message));
         }
-        let leadership = self.0.leadership.borrow().clone();
         let state = self.0.state();
         // Only the leader hears heartbeats.
-        let unresponsive = leadership.map(|leadership| leadership.unresponsive(&state));
+        let unresponsive = self.0.unresponsive(&state);
         let now = self.0.clock.now();
         let mut queue = state
-            .cluster_queue(&request, &unresponsive.unwrap_or_default(), &now)
+            .cluster_queue(&request, &unresponsive, &now)
             .ok_or_else(|| status::not_found(&request.name))?;
-        Reader::current()
-            .rights(&self.0, &state)
-            .hide_jobs(&mut queue);
+        auth::current_rights(&self.0, &state).hide_jobs(&mut queue);
         if !request.jobs.is_empty() {
             // An answer would confirm a guessed name.
             queue.jobs.retain(|queued| queued.job != redact::JOB);
@@ -163,7 +158,7 @@ impl ClusterService for Clusters {
         let listing = resource::listing!("clusters", &request.parent, request, filtered);
         let page = resource::list(&self.0, &metadata, listing, |state, after, limit| {
             let mut listed = state.list_clusters(&query, after, limit, resource::SCAN_BUDGET);
-            let rights = Reader::current().rights(&self.0, state);
+            let rights = auth::current_rights(&self.0, state);
             listed
                 .items
                 .iter_mut()
@@ -280,9 +275,7 @@ impl ClusterService for Clusters {
         let mut response: Response<Cluster> =
             respond(self.0.propose(Kind::ShareCluster(command)).await?)?;
         // The caller may be a guest that has just left.
-        Reader::current()
-            .rights(&self.0, &self.0.state())
-            .limit_cluster(response.get_mut());
+        auth::current_rights(&self.0, &self.0.state()).limit_cluster(response.get_mut());
         Ok(response)
     }
 

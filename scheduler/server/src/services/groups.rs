@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
+use trainyard_core::State;
 use trainyard_core::access::Need;
 use trainyard_grpc::group_service_server::GroupService;
 use trainyard_proto::v1::{
@@ -31,10 +32,7 @@ impl GroupService for Groups {
     ) -> Result<Response<ListGroupsResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let listing = listing!("groups", "", request);
-        let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
-            state.groups(after, limit)
-        })
-        .await?;
+        let page = resource::list_by_name(&self.0, &metadata, listing, State::groups).await?;
         Ok(Response::new(ListGroupsResponse {
             groups: page.items,
             next_page_token: page.next_page_token,
@@ -75,10 +73,8 @@ impl GroupService for Groups {
     ) -> Result<Response<ListTrustedHostsResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let listing = listing!("trustedHosts", "", request);
-        let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
-            state.trusted_hosts(after, limit)
-        })
-        .await?;
+        let page =
+            resource::list_by_name(&self.0, &metadata, listing, State::trusted_hosts).await?;
         Ok(Response::new(ListTrustedHostsResponse {
             trusted_hosts: page.items,
             next_page_token: page.next_page_token,

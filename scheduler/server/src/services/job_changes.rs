@@ -45,8 +45,7 @@ pub(super) async fn run(
     let change = required("change", request.change.clone())?;
     check(&"change", &validate::job_change(&change))?;
     // Before anything is skipped, so that a client can fall back to the calls for single jobs.
-    let admitted = context.admit(&context.command(Kind::ChangeJobs(ChangeJobs::default())));
-    admitted.map_err(|refusal| status::refusal(&refusal))?;
+    context.require_level(Kind::ChangeJobs(ChangeJobs::default()))?;
     context.catch_up(&MetadataMap::new()).await?;
     if let Some(request) = &change.request {
         let unknown = context.state().unknown_node(&validate::requested(request));
@@ -259,8 +258,7 @@ impl Call<'_> {
                 change: Some(self.change.clone()),
             });
             let decided = self.context.decide(command).await;
-            let decided = decided
-                .map_err(|error| status::propose_error(&error, |id| self.context.address_of(id)));
+            let decided = decided.map_err(|error| self.context.proposal_status(&error));
             let skipped = match decided? {
                 Ok(Reply::Skipped(skipped)) => skipped,
                 Ok(other) => return Err(unexpected(&other)),

@@ -16,7 +16,7 @@ use trainyard_shared::names::{ExperimentName, JobName};
 
 use super::fields::{child, jobs_parent, name, required};
 use super::{resource, usage_history};
-use crate::auth::Reader;
+use crate::auth;
 use crate::context::Context;
 use crate::router::client_name;
 use crate::rpc::status;
@@ -77,7 +77,7 @@ pub(super) async fn search(
 /// The state's revision, and the workspaces that the caller may read at that revision.
 fn readable_workspaces(context: &Context) -> (u64, BTreeSet<String>) {
     let state = context.state();
-    let rights = Reader::current().rights(context, &state);
+    let rights = auth::current_rights(context, &state);
     let names = state.workspace_names();
     let readable = names.filter(|name| rights.read_all() || rights.include(Role::Reader, name));
     (state.index(), readable.map(str::to_owned).collect())
@@ -123,22 +123,19 @@ pub(super) async fn preview(
         user,
         ..Job::default()
     };
-    let leadership = context.leadership.borrow().clone();
     let state = context.state();
     if state.workspace(workspace.as_str()).is_none() {
         return Err(status::not_found(workspace.as_str()));
     }
-    let unresponsive = leadership.map(|it| it.unresponsive(&state));
+    let unresponsive = context.unresponsive(&state);
     let now = context.clock.now();
     let mut preview = state
-        .preview(&workspace, &job, &unresponsive.unwrap_or_default(), &now)
+        .preview(&workspace, &job, &unresponsive, &now)
         .map_err(|violation| status::invalid_field(&violation.field, violation.message))?;
     // The jobs that must finish first may belong to other workspaces.
     if let Some(estimate) = &mut preview.estimated_start {
         estimate.after.clear();
     }
-    Reader::current()
-        .rights(context, &state)
-        .hide_jobs(&mut preview);
+    auth::current_rights(context, &state).hide_jobs(&mut preview);
     Ok(preview)
 }

@@ -64,15 +64,9 @@ pub(super) async fn list(
     let (mut jobs, next_page_token) = page.finish();
     let now = context.clock.now();
     if reasons || estimates {
-        let leadership = context.leadership.borrow().clone();
         let state = context.state();
-        let unresponsive = leadership.map(|leadership| leadership.unresponsive(&state));
-        state.explain_summaries(
-            &mut jobs,
-            estimates,
-            &unresponsive.unwrap_or_default(),
-            &now,
-        );
+        let unresponsive = context.unresponsive(&state);
+        state.explain_summaries(&mut jobs, estimates, &unresponsive, &now);
     }
     Ok(ListJobSummariesResponse {
         jobs,

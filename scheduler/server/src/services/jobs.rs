@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use trainyard_core::access::Need;
 use trainyard_core::filter::Kind as FilterKind;
-use trainyard_core::{JobsQuery, Reply, remarks};
+use trainyard_core::{JobsQuery, remarks};
 use trainyard_grpc::job_service_server::JobService;
 use trainyard_proto::v1::{
     ChangeJobsRequest, ChangeJobsResponse, CreateJobArrayRequest, CreateJobArrayResponse,
@@ -25,11 +25,11 @@ use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::{check, check_etag, jobs_parent, name, required};
 use super::new_job::{check_cluster, check_priority, check_retry};
-use super::reply::{FromReply, unexpected};
+use super::reply::FromReply;
 use super::{job_changes, job_search, new_job, resource, update_mask};
 use crate::agents::logs;
 use crate::auth;
-use crate::context::{Context, wants_stale};
+use crate::context::Context;
 use crate::monitoring::traces::Submission;
 use crate::router::client_name;
 use crate::rpc::status;
@@ -147,13 +147,9 @@ impl JobService for Jobs {
             append_number: new.append_number,
             request_id,
         });
-        match self.0.create(command, validate_only).await? {
-            Reply::JobArray(array) => {
-                submission.created_array(&array, validate_only);
-                Ok(Response::new(CreateJobArrayResponse { warnings, ..array }))
-            }
-            other => Err(unexpected(&other)),
-        }
+        let array = FromReply::from_reply(self.0.create(command, validate_only).await?)?;
+        submission.created_array(&array, validate_only);
+        Ok(Response::new(CreateJobArrayResponse { warnings, ..array }))
     }
 
     async fn read_job_file(
@@ -304,10 +300,7 @@ impl JobService for Jobs {
             Some(named) if !is_all => named,
             all => {
                 let mask = all.as_ref().map(|(_, mask)| mask).or(mask);
-                let stored = || {
-                    let job = self.0.state().job(&given.name)?.into_owned();
-                    Some(self.visible(job))
-                };
+                let stored = || self.0.job(&given.name).map(|job| self.visible(job));
                 let update = |job, update_mask| {
                     self.update_job(Request::new(UpdateJobRequest { job, update_mask }))
                 };
@@ -399,10 +392,7 @@ impl JobService for Jobs {
         let state = self.0.state();
         // Only the leader hears heartbeats; a stale answer of another member knows of no silent
         // node.
-        let unresponsive = leadership
-            .as_ref()
-            .map(|l| l.unresponsive(&state))
-            .unwrap_or_default();
+        let unresponsive = self.0.unresponsive(&state);
         let now = self.0.clock.now();
         let mut explanation = state
             .explain(&request.name, &unresponsive, &now)
@@ -415,7 +405,7 @@ impl JobService for Jobs {
         let remark = |node: &str| leadership.as_ref()?.remark(&state, node);
         remarks::add_silent_nodes(&state, &mut explanation, remark, &now);
         trainyard_core::problems::add_to(&mut explanation, &state, remark, &now);
-        let rights = auth::Reader::current().rights(&self.0, &state);
+        let rights = auth::current_rights(&self.0, &state);
         state.limit_explanation(rights, &mut explanation);
         Ok(Response::new(explanation))
     }
@@ -424,11 +414,7 @@ impl JobService for Jobs {
         &self,
         request: Request<WatchJobRequest>,
     ) -> Result<Response<Self::WatchJobStream>, Status> {
-        let leadership = if wants_stale(request.metadata()) {
-            None
-        } else {
-            Some(self.0.leading()?)
-        };
+        let leadership = self.0.leading_unless_stale(request.metadata())?;
         self.0.catch_up(request.metadata()).await?;
         let request = request.into_inner();
         let _: JobName = name("name", &request.name)?;

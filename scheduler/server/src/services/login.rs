@@ -24,6 +24,7 @@ use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::{check_request_id, name};
 use super::reply::{FromReply, respond};
+use super::resource;
 use crate::auth::token_lifetime::{after, end_of_login};
 use crate::auth::{self, NewToken, audit};
 use crate::context::{Context, new_uid};
@@ -90,10 +91,7 @@ impl LoginService for Logins {
         request: Request<DeleteInvitationsRequest>,
     ) -> Result<Response<()>, Status> {
         let user: UserName = name("parent", &request.get_ref().parent)?;
-        let command = store::Delete {
-            name: user.to_string(),
-            ..store::Delete::default()
-        };
+        let command = resource::deletion(user.to_string(), String::new());
         self.0.propose(Kind::DeleteInvitations(command)).await?;
         Ok(Response::new(()))
     }
@@ -198,7 +196,7 @@ impl LoginService for Logins {
         };
         let user = user.map_err(|refusal| {
             audit::set_resource(&refusal.resource, "");
-            status::precondition(status::SIGN_IN_REFUSED, "", refusal.message, [])
+            status::precondition(status::SIGN_IN_REFUSED, "", refusal.message)
         })?;
         let (checked, credential) = match &command.account {
             Some(_) => (
@@ -212,7 +210,7 @@ impl LoginService for Logins {
         };
         checked.map_err(|lapsed| {
             audit::set_resource(&user, "");
-            status::precondition(status::SIGN_IN_REFUSED, "", lapsed.0, [])
+            status::precondition(status::SIGN_IN_REFUSED, "", lapsed.0)
         })?;
         let caller = store::Caller {
             user: last_segment(&user).to_owned(),
@@ -286,7 +284,7 @@ impl Logins {
         self.0.logins.provider.as_ref().ok_or_else(|| {
             let text = "this site has no single sign-on ([oidc] in scheduler.toml); an administrator can create an invitation with \
                 `trainyard user invite -n USER`";
-            status::precondition("NO_SINGLE_SIGN_ON", "", text, [])
+            status::precondition("NO_SINGLE_SIGN_ON", "", text)
         })
     }
 
@@ -299,7 +297,7 @@ impl Logins {
         let sealed = self.0.secrets.seal_for(purpose, message.encode_to_vec());
         sealed.ok_or_else(|| {
             let text = "single sign-on needs secrets.pem in the tls_dir of every scheduler; ask an administrator to install it";
-            status::precondition("NO_SECRETS_KEY", "", text, [])
+            status::precondition("NO_SECRETS_KEY", "", text)
         })
     }
 

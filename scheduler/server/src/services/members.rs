@@ -330,7 +330,7 @@ impl Members {
     async fn change(&self, change: Change) -> Result<(), Status> {
         let members = feature_level::releases(&self.0.log.status().borrow());
         feature_level::admit_membership(self.0.state().feature_level(), &members)
-            .map_err(|why| status::precondition(reason::FEATURE_LEVEL, "", why, []))?;
+            .map_err(|why| status::precondition(reason::FEATURE_LEVEL, "", why))?;
         match self.0.log.change(change).await {
             Ok(_) => Ok(()),
             Err(error) => Err(self.change_error(&error)),
@@ -339,7 +339,7 @@ impl Members {
 
     fn change_error(&self, error: &ChangeError) -> Status {
         let text = error.to_string();
-        let refused = |why: &str| status::precondition(why, "", text.clone(), []);
+        let refused = |why: &str| status::precondition(why, "", text.clone());
         match error {
             ChangeError::NotLeader { leader } => self.not_leader(*leader),
             ChangeError::UnderWay => status::unavailable("MEMBERSHIP_CHANGING", text),
@@ -364,7 +364,7 @@ impl Members {
         match error {
             TransferError::NotLeader { leader } => self.not_leader(*leader),
             TransferError::NoTarget | TransferError::TimedOut { .. } => {
-                status::precondition("NO_SUCCESSOR", "", error.to_string(), [])
+                status::precondition("NO_SUCCESSOR", "", error.to_string())
             }
             TransferError::Stopped => status::stopping(),
         }

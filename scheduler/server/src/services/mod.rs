@@ -22,7 +22,6 @@ mod jobs;
 mod login;
 mod members;
 mod new_job;
-mod node_classes;
 mod node_metrics;
 mod node_tests;
 mod nodes;

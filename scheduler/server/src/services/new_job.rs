@@ -305,11 +305,7 @@ pub(super) fn check_priority(
 /// Checks that the caller may use what a job asks for, as at its creation. Shared by `RetryJob` and
 /// `ChangeJobs`.
 pub(super) fn check_retry(context: &Context, name: &JobName) -> Result<(), Status> {
-    let state = context.state();
-    let spec = state
-        .job(name.as_str())
-        .and_then(|job| job.into_owned().spec);
-    drop(state);
+    let spec = context.job(name.as_str()).and_then(|job| job.spec);
     let spec = spec.unwrap_or_default();
     check_priority(context, name, &spec)?;
     check_cluster(context, &name.workspace(), &spec)

@@ -30,10 +30,7 @@ pub(super) fn start(
 ) -> Result<TestStream, Status> {
     open_streams::require(context, Need::Role(Role::Operator), "")?;
     let leadership = context.leading()?;
-    let command = context.command(Kind::StartNodeTest(StartNodeTest::default()));
-    context
-        .admit(&command)
-        .map_err(|refusal| status::refusal(&refusal))?;
+    context.require_level(Kind::StartNodeTest(StartNodeTest::default()))?;
     let test = Test::new(Arc::clone(context), complete(context, request)?, false);
     let (sender, receiver) = mpsc::channel(OUTBOUND);
     spawn::spawn(async move {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use trainyard_core::filter::Kind as FilterKind;
-use trainyard_core::{NodesQuery, Refusal, remarks};
+use trainyard_core::{NodesQuery, Refusal, State, remarks};
 use trainyard_grpc::node_service_server::NodeService;
 use trainyard_proto::v1::{
     CancelRebootsRequest, CancelRebootsResponse, ChangeNodeHardwareRequest, CreateNodeClassRequest,
@@ -16,13 +16,14 @@ use trainyard_proto::v1::{
     RebootNodesResponse, ReserveNodeRequest, ResumeSiteRequest, ResumeSiteResponse,
     RetryNodeRequest, SitePause, TestNodesRequest, UnreserveNodeRequest,
 };
-use trainyard_shared::names::{NodeName, WorkspaceName};
+use trainyard_shared::names::{NodeClassName, NodeName, WorkspaceName};
+use trainyard_shared::validate;
 use trainyard_store::v1::{self as store, command::Kind};
 
-use super::fields::{name, required};
+use super::fields::{check, check_request_id, child, name, required};
 use super::reply::respond;
-use super::{node_classes, node_metrics, node_tests, reboots, resource};
-use crate::auth::Reader;
+use super::{node_metrics, node_tests, reboots, resource};
+use crate::auth;
 use crate::context::Context;
 use crate::peers;
 use crate::router::client_name;
@@ -47,11 +48,10 @@ impl Nodes {
         let leadership = self.0.leadership.borrow().clone();
         let now = self.0.clock.now();
         let state = self.0.state();
-        let rights = Reader::current().rights(&self.0, &state);
+        let rights = auth::current_rights(&self.0, &state);
         for node in nodes {
-            if let Some(remark) = leadership
-                .as_ref()
-                .and_then(|it| it.remark(&state, &node.name))
+            if let Some(leadership) = &leadership
+                && let Some(remark) = leadership.remark(&state, &node.name)
             {
                 remarks::annotate(node, &remark, &now);
             }
@@ -65,10 +65,7 @@ impl NodeService for Nodes {
     async fn get_node(&self, request: Request<GetNodeRequest>) -> Result<Response<Node>, Status> {
         let (metadata, _, request) = request.into_parts();
         let mut node =
-            resource::get::<NodeName, _>(&self.0, &metadata, &request.name, |state, name| {
-                state.node(name)
-            })
-            .await?;
+            resource::get::<NodeName, _>(&self.0, &metadata, &request.name, State::node).await?;
         self.annotate(std::slice::from_mut(node.get_mut()));
         Ok(node)
     }
@@ -305,7 +302,8 @@ impl NodeService for Nodes {
         request: Request<GetNodeClassRequest>,
     ) -> Result<Response<NodeClass>, Status> {
         let (metadata, _, request) = request.into_parts();
-        node_classes::get(&self.0, &metadata, &request).await
+        resource::get::<NodeClassName, _>(&self.0, &metadata, &request.name, State::node_class)
+            .await
     }
 
     async fn list_node_classes(
@@ -313,20 +311,37 @@ impl NodeService for Nodes {
         request: Request<ListNodeClassesRequest>,
     ) -> Result<Response<ListNodeClassesResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        node_classes::list(&self.0, &metadata, &request).await
+        let listing = resource::listing!("nodeClasses", "", request);
+        let page = resource::list_by_name(&self.0, &metadata, listing, State::node_classes).await?;
+        Ok(Response::new(ListNodeClassesResponse {
+            node_classes: page.items,
+            next_page_token: page.next_page_token,
+        }))
     }
 
     async fn create_node_class(
         &self,
         request: Request<CreateNodeClassRequest>,
     ) -> Result<Response<NodeClass>, Status> {
-        node_classes::create(&self.0, request.into_inner()).await
+        let request = request.into_inner();
+        let name = child("node_class_id", NodeClassName::new(&request.node_class_id))?;
+        check_request_id(&request.request_id)?;
+        let mut class = required("node_class", request.node_class)?;
+        check(&name, &validate::node_class(&class))?;
+        class.name = name.to_string();
+        let command = store::CreateNodeClass {
+            node_class: Some(class),
+            request_id: request.request_id,
+        };
+        respond(self.0.propose(Kind::CreateNodeClass(command)).await?)
     }
 
     async fn delete_node_class(
         &self,
         request: Request<DeleteNodeClassRequest>,
     ) -> Result<Response<()>, Status> {
-        node_classes::delete(&self.0, request.into_inner()).await
+        let command = resource::deletion(request.into_inner().name, String::new());
+        resource::delete::<NodeClassName>(&self.0, command, Kind::DeleteNodeClass).await?;
+        Ok(Response::new(()))
     }
 }

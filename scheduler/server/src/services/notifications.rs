@@ -19,6 +19,7 @@ use trainyard_shared::text::{hex, plural};
 use trainyard_store::v1::{self as store, Notification, SecretValues, command::Kind};
 
 use super::fields::{check_request_id, child, name, required};
+use super::resource;
 use crate::auth;
 use crate::context::{Context, new_uid};
 use crate::external::notifications::Destination;
@@ -100,10 +101,7 @@ impl NotificationService for Subscriptions {
         &self,
         request: Request<DeleteSubscriptionRequest>,
     ) -> Result<Response<()>, Status> {
-        let command = store::Delete {
-            name: checked_name(request.into_inner().name)?,
-            ..store::Delete::default()
-        };
+        let command = resource::deletion(checked_name(request.into_inner().name)?, String::new());
         self.0.propose(Kind::DeleteSubscription(command)).await?;
         Ok(Response::new(()))
     }
@@ -120,7 +118,7 @@ impl NotificationService for Subscriptions {
         }
         let Some(_turn) = notifier.start_test(subscriber(&name)) else {
             let text = "another test message of this user is being sent; wait for its result";
-            return Err(status::precondition("TEST_RUNNING", &name, text, []));
+            return Err(status::precondition("TEST_RUNNING", &name, text));
         };
         let user = subscriber(&name);
         let taken = (notifier.rates()).take(user, Counter::Tests, TESTS_PER_HOUR, Instant::now());
@@ -129,7 +127,7 @@ impl NotificationService for Subscriptions {
                 "{user} has sent {TESTS_PER_HOUR} test messages in the last hour, which is the maximum; try again in {}",
                 plural::count(wait.as_secs() / 60 + 1, "minute")
             );
-            status::precondition("TOO_MANY_TESTS", &name, text, [])
+            status::precondition("TOO_MANY_TESTS", &name, text)
         })?;
         let now = context.clock.now();
         let message = Notification {

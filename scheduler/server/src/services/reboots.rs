@@ -58,8 +58,7 @@ pub(super) async fn start(
         request: Some(request.clone()),
         scheduler_hosts: BTreeMap::new(),
     };
-    let admitted = context.admit(&context.command(Kind::RebootNodes(command.clone())));
-    admitted.map_err(|refusal| status::refusal(&refusal))?;
+    context.require_level(Kind::RebootNodes(command.clone()))?;
     command.scheduler_hosts = ask_agents(context, &request).await?;
     let id = u64::from_reply(context.propose(Kind::RebootNodes(command)).await?)?;
     let nodes = compress(request.nodes.iter().map(|it| last_segment(it)));

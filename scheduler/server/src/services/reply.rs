@@ -26,6 +26,9 @@ macro_rules! from_reply {
 }
 
 from_reply! {
+    v1::Certificate: Reply::Certificate(message) => message,
+    v1::CreateJobArrayResponse: Reply::JobArray(message) => message,
+    v1::JoinToken: Reply::JoinToken(message) => message,
     v1::Cluster: Reply::Cluster(message) => *message,
     v1::DeleteClusterResponse: Reply::ClusterDeleted(message) => message,
     v1::Experiment: Reply::Experiment(message) => message,

@@ -123,27 +123,13 @@ pub(super) async fn list_by_name<T: Paged>(
     read: impl Fn(&State, &str, usize) -> Vec<T>,
 ) -> Result<Page<T>, Status> {
     list(context, metadata, listing, move |state, after, limit| {
-        by_name(after, limit, |after, limit| read(state, after, limit))
+        let mut items = read(state, &after.name, limit.saturating_add(1));
+        let more = items.len() > limit;
+        items.truncate(limit);
+        let next = items.last().filter(|_| more).map(Paged::cursor);
+        Listed { items, next }
     })
     .await
-}
-
-/// A slice of a list that is kept in order of name and never long: `read` gives at most so many
-/// after a name.
-pub(super) fn by_name<T: Paged>(
-    after: &ListCursor,
-    limit: usize,
-    read: impl FnOnce(&str, usize) -> Vec<T>,
-) -> Listed<T> {
-    let mut items = read(&after.name, limit.saturating_add(1));
-    let more = items.len() > limit;
-    items.truncate(limit);
-    let next = if more {
-        items.last().map(Paged::cursor)
-    } else {
-        None
-    };
-    Listed { items, next }
 }
 
 /// Reads `filter` of a list.

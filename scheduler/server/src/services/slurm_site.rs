@@ -13,10 +13,10 @@ use trainyard_proto::v1::{
 use trainyard_shared::validate;
 use trainyard_store::v1::command::Kind;
 
-use crate::auth::Reader;
+use super::fields::check;
+use crate::auth;
 use crate::context::Context;
 use crate::router::client_name;
-use crate::rpc::status;
 
 /// Implements `SlurmSiteService`.
 #[derive(Debug, Clone)]
@@ -37,10 +37,7 @@ impl SlurmSiteService for SlurmSite {
         request: Request<UpdateSlurmConfigRequest>,
     ) -> Result<Response<SlurmConfig>, Status> {
         let config = request.into_inner().config.unwrap_or_default();
-        let violations = validate::slurm_config(&config);
-        if !violations.is_empty() {
-            return Err(status::invalid("slurm", &violations));
-        }
+        check(&"slurm", &validate::slurm_config(&config))?;
         self.0
             .propose(Kind::UpdateSlurmConfig(config.clone()))
             .await?;
@@ -55,9 +52,8 @@ impl SlurmSiteService for SlurmSite {
         let leadership = self.0.leadership.borrow().clone();
         let (now, state) = (self.0.clock.now(), self.0.state());
         let annotate = |node: &mut Node| {
-            if let Some(remark) = leadership
-                .as_ref()
-                .and_then(|it| it.remark(&state, &node.name))
+            if let Some(leadership) = &leadership
+                && let Some(remark) = leadership.remark(&state, &node.name)
             {
                 remarks::annotate(node, &remark, &now);
             }
@@ -66,7 +62,7 @@ impl SlurmSiteService for SlurmSite {
             now,
             annotate: &annotate,
         };
-        let rights = Reader::current().rights(&self.0, &state);
+        let rights = auth::current_rights(&self.0, &state);
         Ok(Response::new(ListPartitionsResponse {
             user: client_name(&request),
             ..state.partitions(rights, request.get_ref().with_nodes.then_some(with_nodes))

@@ -18,7 +18,7 @@ use trainyard_shared::rpc::redact;
 
 use super::fields::name;
 use super::watch::stream::check_prefix;
-use crate::auth::Reader;
+use crate::auth::{self, Reader};
 use crate::context::Context;
 use crate::replica::events::Event;
 use crate::rpc::status;
@@ -46,7 +46,7 @@ impl SummaryService for Summaries {
             let found = state.workspace(parent);
             found.ok_or_else(|| status::not_found(parent))?;
         }
-        let rights = Reader::current().rights(&self.0, &state);
+        let rights = auth::current_rights(&self.0, &state);
         let includes = |workspace: &str| {
             parent.is_none_or(|it| it == workspace) && rights.include(Role::Reader, workspace)
         };
@@ -105,17 +105,12 @@ impl SummaryService for Summaries {
         self.0.catch_up(request.metadata()).await?;
         let cluster = request.into_inner().name;
         let _: ClusterName = name("name", &cluster)?;
-        let leadership = self.0.leadership.borrow().clone();
         let state = self.0.state();
-        let unresponsive = leadership.map(|leadership| leadership.unresponsive(&state));
+        let unresponsive = self.0.unresponsive(&state);
         let mut schedule = state
-            .cluster_schedule(
-                &cluster,
-                &unresponsive.unwrap_or_default(),
-                &self.0.clock.now(),
-            )
+            .cluster_schedule(&cluster, &unresponsive, &self.0.clock.now())
             .ok_or_else(|| status::not_found(&cluster))?;
-        hide_foreign_jobs(Reader::current().rights(&self.0, &state), &mut schedule);
+        hide_foreign_jobs(auth::current_rights(&self.0, &state), &mut schedule);
         Ok(Response::new(schedule))
     }
 

@@ -37,8 +37,7 @@ pub(crate) fn samples(context: &Context) -> Samples {
 /// `GetJobUsage`.
 pub(super) async fn of_job(context: &Context, job: &str) -> Result<JobUsage, Status> {
     let _: JobName = name("name", job)?;
-    let found = context.state().job(job).map(std::borrow::Cow::into_owned);
-    let found = found.ok_or_else(|| status::not_found(job))?;
+    let found = context.job(job).ok_or_else(|| status::not_found(job))?;
     let samples = curves(context, &found).await;
     let usage = context
         .state()

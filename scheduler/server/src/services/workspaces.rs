@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
+use trainyard_core::State;
 use trainyard_core::access::Need;
 use trainyard_grpc::workspace_service_server::WorkspaceService;
 use trainyard_proto::v1::{
@@ -165,10 +166,7 @@ impl WorkspaceService for Workspaces {
     ) -> Result<Response<ListWorkspacesResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let listing = listing!("workspaces", "", request);
-        let page = resource::list_by_name(&self.0, &metadata, listing, |state, after, limit| {
-            state.workspaces(after, limit)
-        })
-        .await?;
+        let page = resource::list_by_name(&self.0, &metadata, listing, State::workspaces).await?;
         Ok(Response::new(ListWorkspacesResponse {
             workspaces: page.items,
             next_page_token: page.next_page_token,

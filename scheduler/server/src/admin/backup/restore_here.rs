@@ -21,13 +21,13 @@ use trainyard_core::State;
 use trainyard_core::levels::{self, Feature};
 use trainyard_proto::v1::SiteSettings;
 use trainyard_replication::store::data_dir;
-use trainyard_replication::{Options, StartError, seed_successor};
+use trainyard_replication::{Options, seed_successor};
 use trainyard_runtime::tls::{AUTHORITY_KEY_FILE, Authority, Identity, Live, Role, write_key};
 use trainyard_shared::text::time;
 use trainyard_store::v1::command::Kind;
 use trainyard_store::v1::{BackupSite, RaiseFeatureLevel, StartRecovery};
 
-use super::restore_new::{RestoreError, lose_all_nodes};
+use super::restore_new::{RestoreError, data_error, lose_all_nodes};
 use crate::admin::init::{InitError, create_private_dir};
 use crate::admin::setup::{HostArgs, create_client_files};
 use crate::backup::settings_transfer;
@@ -352,13 +352,6 @@ fn settle(
         "{running}. Queued jobs from the backup start {when}, when they can no longer be running on a node; new jobs start immediately"
     );
     (state, said)
-}
-
-fn data_error(member: u64) -> impl Fn(StartError) -> InitError {
-    move |source| InitError::Data {
-        member,
-        source: Box::new(source),
-    }
 }
 
 fn usage(text: String) -> RestoreError {

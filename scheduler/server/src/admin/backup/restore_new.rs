@@ -11,7 +11,7 @@ use prost_types::Timestamp;
 use trainyard_core::{State, levels};
 use trainyard_proto::v1::NodeState;
 use trainyard_replication::seed;
-use trainyard_replication::{Member, Options};
+use trainyard_replication::{Member, Options, StartError};
 use trainyard_runtime::outln;
 use trainyard_runtime::tls::{TlsError, read_key};
 use trainyard_store::v1::command::Kind;
@@ -66,10 +66,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         }
         for (id, _) in &args.group.members {
             let options = options(&args.group, out, cluster_id, *id);
-            seed(&options, state.index(), bytes.clone()).map_err(|source| InitError::Data {
-                member: *id,
-                source: Box::new(source),
-            })?;
+            seed(&options, state.index(), bytes.clone()).map_err(data_error(*id))?;
         }
         Ok(())
     })?;
@@ -108,6 +105,13 @@ fn unopened(state: &State, keyring: Option<&Keyring>) -> Vec<String> {
         .filter(|(_, sealed)| !opens(sealed))
         .map(|(resource, _)| resource.to_owned())
         .collect()
+}
+
+pub(super) fn data_error(member: u64) -> impl Fn(StartError) -> InitError {
+    move |source| InitError::Data {
+        member,
+        source: Box::new(source),
+    }
 }
 
 /// All nodes are lost as of the moment of the backup, so that no one is charged for the time since.

@@ -89,7 +89,7 @@ async fn list_directory(
     };
     let error = if nodes.is_empty() {
         let number = attempt.number;
-        status::precondition(
+        status::precondition_with(
             "NODE_LOST",
             &request.name,
             format!("every node of attempt {number} of {} is lost", request.name),

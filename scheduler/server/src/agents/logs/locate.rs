@@ -81,7 +81,7 @@ pub(super) fn attempt(job: &Job, number: u32) -> Result<&Attempt, FileLocation> 
     Err(if may_come {
         FileLocation::NotYet(text)
     } else {
-        FileLocation::Never(status::precondition("NO_ATTEMPT", name, text, []))
+        FileLocation::Never(status::precondition("NO_ATTEMPT", name, text))
     })
 }
 
@@ -139,7 +139,7 @@ pub(super) fn file(
         let number = attempt.number;
         let text = format!("attempt {number} of {name} did not start the task that writes {file}");
         let facts = [("attempt", number.to_string())];
-        return FileLocation::Never(status::precondition("NO_FILE", name, text, facts));
+        return FileLocation::Never(status::precondition_with("NO_FILE", name, text, facts));
     }
     let written_to = is_known.then(|| path_on_share(job, wanted, &file));
     // A file that no agent reported, such as one of an output directory, may lie on a share that
@@ -317,7 +317,7 @@ fn resolve(job: &Job, attempt: &Attempt, wanted: &RequestedFile) -> Result<Strin
         }
     );
     let attempt = attempt.number.to_string();
-    Err(FileLocation::Never(status::precondition(
+    Err(FileLocation::Never(status::precondition_with(
         "NO_STDOUT",
         &job.name,
         text,
@@ -401,7 +401,7 @@ fn lost(
         ("node", names.join(",")),
         ("path", path),
     ];
-    status::precondition("NODE_LOST", &job.name, text, facts)
+    status::precondition_with("NODE_LOST", &job.name, text, facts)
 }
 
 #[cfg(test)]

@@ -49,15 +49,7 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
     )?;
     open_streams::require(&context, Need::Role(Role::Reader), &request.name)?;
     workdir::resolve(&context, &request.name, &mut wanted)?;
-    let subscription = context
-        .changes
-        .job(&request.name)
-        .map_err(|e| status::too_many(&e))?;
-    let uid = context
-        .state()
-        .job(&request.name)
-        .map(|job| job.uid.clone())
-        .ok_or_else(|| status::not_found(&request.name))?;
+    let (subscription, uid) = context.subscribe_to_job(&request.name)?;
     let (sender, receiver) = mpsc::channel(OUTBOUND);
     let mut relay = Relay {
         context: Arc::clone(&context),
@@ -129,7 +121,7 @@ impl Relay {
                     continue;
                 }
                 FileLocation::NotYet(text) => {
-                    return Err(status::precondition("NOT_YET", &self.name, text, []));
+                    return Err(status::precondition("NOT_YET", &self.name, text));
                 }
                 FileLocation::At(found) => found,
             };
@@ -271,7 +263,7 @@ impl Relay {
             // The agent may not have seen the attempt yet; once the attempt is over nothing more
             // comes.
             None if self.follow && found.alive => Ok(pause),
-            None => Err(status::precondition(
+            None => Err(status::precondition_with(
                 "NO_FILE",
                 &self.name,
                 self.missing(found),

@@ -6,12 +6,13 @@
 
 pub(crate) mod report;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use http::Response;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use trainyard_store::v1::Caller;
@@ -27,9 +28,8 @@ tokio::task_local! {
 /// `operation` is recorded as the message if the call succeeds.
 pub fn set_resource(resource: &str, operation: &'static str) {
     let _ = CALL.try_with(|call| {
-        call.update(|record| {
-            (record.resource, record.operation) = (resource.to_owned(), operation)
-        });
+        let mut record = call.record.lock();
+        (record.resource, record.operation) = (resource.to_owned(), operation);
     });
 }
 
@@ -88,20 +88,13 @@ impl Call {
 
     fn ended(&self, status: Option<Status>) {
         let failure = status.filter(|status| status.code() != Code::Ok);
-        self.update(|record| record.result = Some(failure.map_or(Ok(()), Err)));
-    }
-
-    fn update(&self, change: impl FnOnce(&mut Record)) {
-        change(&mut self.record.lock().unwrap_or_else(PoisonError::into_inner));
+        self.record.lock().result = Some(failure.map_or(Ok(()), Err));
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        let record = self
-            .record
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner);
+        let record = self.record.get_mut();
         let code =
             |result: &Result<(), Status>| result.as_ref().err().map_or(Code::Ok, Status::code);
         let code = record.result.as_ref().map(code);

@@ -5,7 +5,7 @@
 //! key refused, at once. Codes, tokens and the client's secret must never appear in an error.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base64::Engine as _;
@@ -13,6 +13,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::header::{ACCEPT, AUTHORIZATION, USER_AGENT};
 use http::request::Builder;
 use http::{Request, StatusCode};
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::Value;
@@ -91,7 +92,7 @@ pub enum Progress {
 /// A sign-in that cannot succeed. The text may quote the provider, but not the caller: each text
 /// gets its own audit record.
 pub fn refused(text: &str) -> Status {
-    status::precondition(status::SIGN_IN_REFUSED, "", escape::bounded(text, 600), [])
+    status::precondition(status::SIGN_IN_REFUSED, "", escape::bounded(text, 600))
 }
 
 /// The refusal for one of OAuth's error codes.
@@ -364,12 +365,7 @@ impl Provider {
     }
 
     async fn endpoints(&self) -> Result<Arc<Endpoints>, Status> {
-        let cache = || {
-            self.endpoints
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
-        let cached = cache().clone();
+        let cached = self.endpoints.lock().clone();
         if let Some((_, known)) = cached.filter(|(time, _)| time.elapsed() < CACHE_TIME) {
             return Ok(known);
         }
@@ -386,7 +382,7 @@ impl Provider {
             )));
         }
         let found = Arc::new(found);
-        *cache() = Some((Instant::now(), Arc::clone(&found)));
+        *self.endpoints.lock() = Some((Instant::now(), Arc::clone(&found)));
         Ok(found)
     }
 
@@ -473,7 +469,7 @@ impl Provider {
             self.config.issuer,
             escape::bounded(why, 200)
         );
-        status::precondition("PROVIDER_UNAVAILABLE", "", text, [])
+        status::precondition("PROVIDER_UNAVAILABLE", "", text)
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Requests are counted in periods of this length.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -29,7 +30,7 @@ impl RateLimit {
     /// # Errors
     /// The time until requests are accepted again.
     pub fn admit(&self, from: Option<IpAddr>, now: Instant) -> Result<(), Duration> {
-        let mut guard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.0.lock();
         if guard.end.is_none_or(|end| end <= now) {
             *guard = Period::default();
         }

@@ -20,9 +20,9 @@ mod summary;
 mod webhook;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prost_types::Timestamp;
 use tokio::sync::Notify;
 use trainyard_core::State;
@@ -150,23 +150,23 @@ impl Notifier {
 
     /// The messages that each user has caused in the last hour.
     pub(crate) fn rates(&self) -> MutexGuard<'_, Rates> {
-        lock(&self.rates)
+        self.rates.lock()
     }
 
     /// Reserves the user's one test at a time, until the result is dropped. `None` if another test
     /// is running.
     pub(crate) fn start_test<'a>(&'a self, user: &'a str) -> Option<OnDrop<impl FnMut() + 'a>> {
-        let is_free = lock(&self.testing).insert(user.to_owned());
+        let is_free = self.testing.lock().insert(user.to_owned());
         is_free.then(|| {
             OnDrop(move || {
-                lock(&self.testing).remove(user);
+                self.testing.lock().remove(user);
             })
         })
     }
 
     /// Records why a queue is being retried, or with `None` that it no longer is.
     pub(crate) fn set_error(&self, queue: &str, error: Option<&str>) {
-        let mut failing = lock(&self.failing);
+        let mut failing = self.failing.lock();
         match error {
             Some(error) => failing.insert(queue.to_owned(), error.to_owned()),
             None => failing.remove(queue),
@@ -192,12 +192,12 @@ impl Notifier {
 
     /// Why a queue is being retried.
     pub(crate) fn error(&self, queue: &str) -> Option<String> {
-        lock(&self.failing).get(queue).cloned()
+        self.failing.lock().get(queue).cloned()
     }
 
     /// The leader's warnings for `trainyard status`.
     pub(crate) fn warnings(&self, state: &State, now: &Timestamp) -> Vec<String> {
-        let failing = lock(&self.failing);
+        let failing = self.failing.lock();
         let named = failing.iter().take(MAX_NAMED).map(|(queue, error)| {
             format!("notifications for {queue} are not being delivered, and are retried: {error}")
         });
@@ -232,7 +232,7 @@ impl Notifier {
             "trainyard_notification_destinations_failing",
             "Destinations whose last delivery failed and is being retried.",
         )
-        .is(lock(&self.failing).len());
+        .is(self.failing.lock().len());
         // The count continues after a change of leader.
         page.counter(
             "trainyard_notifications_delivered_total",
@@ -246,8 +246,4 @@ impl Notifier {
         )
         .is(totals.dropped);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -52,10 +52,8 @@ pub(super) async fn run(context: Arc<Context>) {
                 tracing::warn!(%refusal, "the administrators in the configuration could not be written to the log");
                 return;
             }
-            Err(error) => match after("administrators", &error) {
-                NextStep::Retry => tokio::time::sleep(PAUSE).await,
-                NextStep::End => return,
-            },
+            Err(error) if after("administrators", &error) == NextStep::End => return,
+            Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }
 }

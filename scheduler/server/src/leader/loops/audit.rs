@@ -44,10 +44,8 @@ pub(super) async fn run(context: Arc<Context>) {
                 tracing::error!(%refusal, "exported records were not dropped (a bug)");
                 tokio::time::sleep(REPAIR).await;
             }
-            Err(error) => match after("audit records", &error) {
-                NextStep::Retry => tokio::time::sleep(GATHER).await,
-                NextStep::End => return,
-            },
+            Err(error) if after("audit records", &error) == NextStep::End => return,
+            Err(_) => tokio::time::sleep(GATHER).await,
         }
     }
 }

@@ -29,24 +29,16 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
             match context.decide(Kind::TerminateJob(job)).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(refusal)) => tracing::debug!(%refusal, "an overdue job no longer exists"),
-                Err(error) => match after("overdue job", &error) {
-                    NextStep::Retry => break,
-                    NextStep::End => return,
-                },
+                Err(error) if after("overdue job", &error) == NextStep::End => return,
+                Err(_) => break,
             }
         }
         if some_overdue {
             tokio::time::sleep(GATHER).await;
             continue;
         }
-        let due = async {
-            match next {
-                Some(at_ms) => tokio::time::sleep_until(leadership.instant(at_ms).into()).await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
-            () = due => {}
+            () = leadership.sleep_until(next) => {}
             () = context.changes.deadlines.notified() => tokio::time::sleep(GATHER).await,
         }
     }

@@ -35,13 +35,11 @@ pub(super) async fn run(context: Arc<Context>) {
                 Ok(Err(refusal)) => {
                     tracing::error!(%refusal, "a deletion step was refused (a bug)")
                 }
-                Err(error) => match after("sweep", &error) {
-                    NextStep::Retry => {
-                        tokio::time::sleep(PAUSE).await;
-                        continue;
-                    }
-                    NextStep::End => return,
-                },
+                Err(error) if after("sweep", &error) == NextStep::End => return,
+                Err(_) => {
+                    tokio::time::sleep(PAUSE).await;
+                    continue;
+                }
             }
         }
         context.changes.sweep.notified().await;

@@ -12,7 +12,7 @@ use trainyard_core::fence::{FencePolicy, Fencer};
 use trainyard_core::levels::Feature;
 use trainyard_store::v1::{MarkNodesLost, command::Kind};
 
-use super::retry::{NextStep, after};
+use super::retry::decide;
 use crate::config::FenceConfig;
 use crate::context::Context;
 use crate::context::term::Leadership;
@@ -97,11 +97,6 @@ async fn mark(context: &Context, lost: MarkNodesLost) -> bool {
         true => Kind::MarkNodesFenced(lost),
         false => Kind::MarkNodesLost(lost),
     };
-    while let Err(error) = context.decide(command.clone()).await {
-        match after("fenced nodes", &error) {
-            NextStep::Retry => tokio::time::sleep(INTERVAL).await,
-            NextStep::End => return false,
-        }
-    }
-    true
+    let decided = decide(context, "fenced nodes", command, INTERVAL).await;
+    decided.is_some()
 }

@@ -36,10 +36,8 @@ pub(super) async fn run(context: Arc<Context>) {
                 Ok(Err(refusal)) if refusal.kind == RefusalKind::FeatureLevel => {}
                 // Known: this member led before and could not remove the file.
                 Ok(_) => break,
-                Err(error) => match after("first join tokens", &error) {
-                    NextStep::Retry => {}
-                    NextStep::End => return,
-                },
+                Err(error) if after("first join tokens", &error) == NextStep::End => return,
+                Err(_) => {}
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use trainyard_store::v1::{LostNode, MarkNodesLost, command::Kind};
 
-use super::retry::{NextStep, after};
+use super::retry::decide;
 use crate::context::Context;
 use crate::context::term::Leadership;
 
@@ -50,22 +50,11 @@ async fn mark(context: &Context, lost: Vec<LostNode>) -> bool {
             "node lost: its lease expired"
         );
     }
-    let nodes = lost;
-    loop {
-        let command = MarkNodesLost {
-            nodes: nodes.clone(),
-        };
-        match context.decide(Kind::MarkNodesLost(command)).await {
-            Ok(Ok(_)) => return true,
-            Ok(Err(refusal)) => {
-                tracing::error!(%refusal, "lost nodes were refused (a bug)");
-                tokio::time::sleep(PAUSE).await;
-                return true;
-            }
-            Err(error) => match after("lost nodes", &error) {
-                NextStep::Retry => tokio::time::sleep(PAUSE).await,
-                NextStep::End => return false,
-            },
-        }
+    let command = Kind::MarkNodesLost(MarkNodesLost { nodes: lost });
+    let decided = decide(context, "lost nodes", command, PAUSE).await;
+    if let Some(Err(refusal)) = &decided {
+        tracing::error!(%refusal, "lost nodes were refused (a bug)");
+        tokio::time::sleep(PAUSE).await;
     }
+    decided.is_some()
 }

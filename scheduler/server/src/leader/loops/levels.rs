@@ -41,10 +41,8 @@ pub(super) async fn run(context: Arc<Context>) {
             match context.decide(raise).await {
                 Ok(Ok(_)) => continue,
                 Ok(Err(refusal)) => tracing::info!(%refusal, "the feature level was not raised"),
-                Err(error) => match after("feature level", &error) {
-                    NextStep::Retry => {}
-                    NextStep::End => return,
-                },
+                Err(error) if after("feature level", &error) == NextStep::End => return,
+                Err(_) => {}
             }
             tokio::time::sleep(PAUSE).await;
         }

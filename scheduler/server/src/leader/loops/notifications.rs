@@ -23,7 +23,7 @@ use trainyard_store::v1::{
     DeliveryResult, Notification, SettleNotification, SummarizeNotifications, WarnOfTimeLimits,
 };
 
-use super::retry::{NextStep, after, until};
+use super::retry::{NextStep, after, decide, until};
 use crate::agents::logs;
 use crate::auth;
 use crate::context::Context;
@@ -285,13 +285,8 @@ async fn settle(
 
 /// Proposes a command until it is applied. Breaks when the leadership is lost.
 async fn commit(context: &Context, command: Kind) -> ControlFlow<()> {
-    while let Err(error) = context.decide(command.clone()).await {
-        if after("notification", &error) == NextStep::End {
-            return ControlFlow::Break(());
-        }
-        tokio::time::sleep(GATHER).await;
-    }
-    ControlFlow::Continue(())
+    let decided = decide(context, "notification", command, GATHER).await;
+    decided.map_or(ControlFlow::Break(()), |_| ControlFlow::Continue(()))
 }
 
 /// Tries once to deliver what the recipient may read of a message.

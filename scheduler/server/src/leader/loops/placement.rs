@@ -74,13 +74,11 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
         match context.decide(Kind::ApplyPlan(plan)).await {
             Ok(Ok(_)) => {}
             Ok(Err(refusal)) => tracing::warn!(%refusal, "a plan was refused"),
-            Err(error) => match after("plan", &error) {
-                NextStep::Retry => {
-                    planner.dropped();
-                    tokio::time::sleep(PAUSE).await;
-                }
-                NextStep::End => return,
-            },
+            Err(error) if after("plan", &error) == NextStep::End => return,
+            Err(_) => {
+                planner.dropped();
+                tokio::time::sleep(PAUSE).await;
+            }
         }
     }
 }

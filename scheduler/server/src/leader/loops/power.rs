@@ -18,7 +18,7 @@ use trainyard_proto::v1::PowerState;
 use trainyard_shared::text::duration;
 use trainyard_store::v1::{SetPower, command::Kind};
 
-use super::retry::{NextStep, after, until};
+use super::retry::{decide, until};
 use crate::config::PowerConfig;
 use crate::context::Context;
 use crate::context::term::Leadership;
@@ -184,19 +184,11 @@ async fn set(
         from: from.into(),
         reason,
     };
-    loop {
-        match context.decide(Kind::SetPower(command.clone())).await {
-            Ok(Ok(reply)) => return Some(reply != Reply::None),
-            Ok(Err(refusal)) => {
-                tracing::debug!(%refusal, "a power state change was refused");
-                return Some(false);
-            }
-            Err(error) => match after("power", &error) {
-                NextStep::Retry => tokio::time::sleep(PAUSE).await,
-                NextStep::End => return None,
-            },
-        }
+    let decided = decide(context, "power", Kind::SetPower(command), PAUSE).await?;
+    if let Err(refusal) = &decided {
+        tracing::debug!(%refusal, "a power state change was refused");
     }
+    Some(decided.is_ok_and(|reply| reply != Reply::None))
 }
 
 fn key_of(task: &PowerTask) -> (PowerAction, Timestamp) {

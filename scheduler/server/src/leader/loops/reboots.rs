@@ -65,10 +65,8 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
                 Ok(Ok(_)) => log(&step),
                 // The state has changed meanwhile.
                 Ok(Err(_)) => break,
-                Err(error) => match after("reboot", &error) {
-                    NextStep::Retry => break,
-                    NextStep::End => return,
-                },
+                Err(error) if after("reboot", &error) == NextStep::End => return,
+                Err(_) => break,
             }
         }
         tokio::time::sleep(PACE).await;

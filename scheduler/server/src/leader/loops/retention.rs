@@ -116,10 +116,8 @@ async fn retire(context: &Arc<Context>, now: Timestamp, retired: Vec<Job>) -> St
             tracing::error!(%refusal, "the removal of expired jobs was refused (a bug)");
             Step::Later(REPAIR)
         }
-        Err(error) => match after("expired jobs", &error) {
-            NextStep::Retry => Step::Later(PAUSE),
-            NextStep::End => Step::End,
-        },
+        Err(error) if after("expired jobs", &error) == NextStep::End => Step::End,
+        Err(_) => Step::Later(PAUSE),
     }
 }
 
@@ -198,10 +196,8 @@ async fn drop_usage(context: &Arc<Context>, now: Timestamp, before: Timestamp) -
             tracing::error!(%refusal, "the removal of old usage records was refused (a bug)");
             Step::Later(LONGEST)
         }
-        Err(error) => match after("old usage", &error) {
-            NextStep::Retry => Step::Later(PAUSE),
-            NextStep::End => Step::End,
-        },
+        Err(error) if after("old usage", &error) == NextStep::End => Step::End,
+        Err(_) => Step::Later(PAUSE),
     }
 }
 

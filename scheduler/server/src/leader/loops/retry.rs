@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use prost_types::Timestamp;
 use trainyard_replication::ProposeError;
+use trainyard_store::v1::command::Kind;
+
+use crate::context::Context;
+use crate::replica::state_machine::Decision;
 
 /// What a loop does after a proposal failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +32,22 @@ pub fn after(what: &str, error: &ProposeError) -> NextStep {
         ProposeError::Stopped => {
             tracing::debug!(%error, what, "a leader loop is stopping");
             NextStep::End
+        }
+    }
+}
+
+/// Proposes a command until it is applied or refused. Returns `None` if replication has stopped.
+pub(super) async fn decide(
+    context: &Context,
+    what: &str,
+    command: Kind,
+    pause: Duration,
+) -> Option<Decision> {
+    loop {
+        match context.decide(command.clone()).await {
+            Ok(decision) => return Some(decision),
+            Err(error) if after(what, &error) == NextStep::End => return None,
+            Err(_) => tokio::time::sleep(pause).await,
         }
     }
 }

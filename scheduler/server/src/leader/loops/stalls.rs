@@ -43,18 +43,12 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
         if !due.is_empty() {
             polls.spawn(poll(Arc::clone(&context), Arc::clone(&leadership), due));
         }
-        let next = async {
-            match next {
-                Some(at_ms) => tokio::time::sleep_until(leadership.instant(at_ms).into()).await,
-                None => std::future::pending().await,
-            }
-        };
         let changed = async {
             context.changes.stalls.notified().await;
             tokio::time::sleep(GATHER).await;
         };
         tokio::select! {
-            () = next => {}
+            () = leadership.sleep_until(next) => {}
             () = changed => {}
             Ok(()) = level.changed() => {}
             Some(Ok(watched)) = verdicts.join_next() => leadership.stalls().finish(&watched),

@@ -263,9 +263,7 @@ impl Jobs {
                 return Ok(Some(why));
             }
             let decided = context.decide(Kind::StartNodeTest(command.clone())).await;
-            match decided
-                .map_err(|error| status::propose_error(&error, |id| context.address_of(id)))?
-            {
+            match decided.map_err(|error| context.proposal_status(&error))? {
                 Ok(_) => return Ok(None),
                 Err(refusal)
                     if refusal.kind == RefusalKind::FeatureLevel
@@ -283,17 +281,9 @@ impl Jobs {
     /// The job when it has finished; `None` if it was deleted.
     async fn finished(&self, name: &str) -> Result<(Option<Job>, Hang), Status> {
         let mut hang = Hang::Unnoticed;
-        let mut changes = self
-            .context
-            .changes
-            .job(name)
-            .map_err(|error| status::too_many(&error))?;
+        let mut changes = self.context.changes.job(name)?;
         loop {
-            let job = self
-                .context
-                .state()
-                .job(name)
-                .map(std::borrow::Cow::into_owned);
+            let job = self.context.job(name);
             hang = job.as_ref().and_then(Hang::of).unwrap_or(hang);
             if job.as_ref().is_none_or(has_ended) {
                 return Ok((job, hang));

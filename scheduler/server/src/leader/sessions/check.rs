@@ -99,12 +99,7 @@ pub(super) fn check_hello(certified: &str, hello: &Hello) -> Result<NodeName, St
         ));
     }
     let bytes = inventory.encoded_len();
-    if bytes > MAX_INVENTORY {
-        return Err(status::invalid_field(
-            "hello.inventory",
-            format!("has {bytes} bytes; at most {MAX_INVENTORY} are accepted"),
-        ));
-    }
+    check_size("hello.inventory", bytes, "bytes", MAX_INVENTORY)?;
     if let Some(observed) = &hello.observed {
         check_observed(observed)?;
     }
@@ -113,24 +108,16 @@ pub(super) fn check_hello(certified: &str, hello: &Hello) -> Result<NodeName, St
 
 /// Checks a view of a node before it goes into the log.
 pub(super) fn check_observed(observed: &Observed) -> Result<(), Status> {
-    let counts = [
-        ("observed.attempts", observed.attempts.len(), MAX_ATTEMPTS),
-        ("observed.exports", observed.exports.len(), MAX_EXPORTS),
-    ];
-    for (field, count, most) in counts {
-        if count > most {
-            return Err(status::invalid_field(
-                field,
-                format!("has {count} entries; at most {most} are accepted"),
-            ));
-        }
-    }
-    let bytes = observed.encoded_len();
-    if bytes > MAX_OBSERVED {
-        return Err(status::invalid_field(
-            "observed",
-            format!("has {bytes} bytes; at most {MAX_OBSERVED} are accepted"),
-        ));
+    let (attempts, exports) = (observed.attempts.len(), observed.exports.len());
+    check_size("observed.attempts", attempts, "entries", MAX_ATTEMPTS)?;
+    check_size("observed.exports", exports, "entries", MAX_EXPORTS)?;
+    check_size("observed", observed.encoded_len(), "bytes", MAX_OBSERVED)
+}
+
+fn check_size(field: &str, size: usize, unit: &str, most: usize) -> Result<(), Status> {
+    if size > most {
+        let text = format!("has {size} {unit}; at most {most} are accepted");
+        return Err(status::invalid_field(field, text));
     }
     Ok(())
 }

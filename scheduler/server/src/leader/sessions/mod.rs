@@ -159,10 +159,7 @@ async fn serve(
     // The log has no use for it.
     hello.instance.clear();
     // Before the registration, so that no change after it is missed.
-    let mut desired = context
-        .changes
-        .desired(&node)
-        .map_err(|e| status::too_many(&e))?;
+    let mut desired = context.changes.desired(&node)?;
     let trust = context.changes.trust.subscribe();
     let (version, address) = (hello.agent_version.clone(), hello.agent_address.clone());
     leadership.hello_received(&node);
@@ -421,8 +418,7 @@ impl Session<'_> {
 
     fn end_reason(&self) -> Status {
         if self.leadership.ended.is_cancelled() {
-            let leader = self.context.leader();
-            status::not_leader(leader.as_ref().map(|(_, address)| address.as_str()))
+            self.context.not_leader()
         } else {
             superseded(Superseded)
         }
@@ -445,7 +441,7 @@ async fn propose_report(context: &Context, report: ReportAttempts) -> Result<(),
                 wait = (wait * 2).min(Duration::from_millis(500));
             }
             Err(error) => {
-                return Err(status::propose_error(&error, |id| context.address_of(id)));
+                return Err(context.proposal_status(&error));
             }
         }
     }
@@ -461,7 +457,7 @@ fn doubted(node: &str, doubt: &Doubt) -> Status {
             status::overloaded(doubt.to_string(), Duration::from_millis(*retry_ms))
         }
         Doubt::Served(_) | Doubt::Unproven(..) => {
-            status::precondition(IDENTITY_IN_USE, node, doubt.to_string(), [])
+            status::precondition(IDENTITY_IN_USE, node, doubt.to_string())
         }
     }
 }
@@ -469,7 +465,7 @@ fn doubted(node: &str, doubt: &Doubt) -> Status {
 /// To an agent that knows of the deletion.
 fn deleted(node: &str) -> Status {
     let message = format!("{node} was deleted: restart its agent to register it again");
-    status::precondition(NODE_DELETED, node, message, [])
+    status::precondition(NODE_DELETED, node, message)
 }
 
 fn superseded(error: Superseded) -> Status {

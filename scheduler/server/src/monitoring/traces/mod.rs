@@ -10,7 +10,6 @@ mod job;
 mod submission;
 mod waits;
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -127,7 +126,7 @@ impl Observer {
     }
 
     fn changed(&mut self, event: &Event, time: &Timestamp) {
-        let job = self.context.state().job(&event.name).map(Cow::into_owned);
+        let job = self.context.job(&event.name);
         // It has been deleted since. That event comes as well.
         let Some(job) = job else { return };
         self.seen.remove(&event.name);

@@ -78,7 +78,7 @@ fn attempt_of_step<'a>(job: &'a Job, name: &JobName, resumed: u32) -> Result<&'a
         None if resumed == 0 || has_ended(job) => running(job, name),
         None => {
             let text = format!("{} was requeued, which stopped the step", job.name);
-            Err(status::precondition("JOB_ENDED", &job.name, text, []))
+            Err(status::precondition("JOB_ENDED", &job.name, text))
         }
     }
 }
@@ -106,7 +106,7 @@ fn reachable(state: &State, name: &str) -> Result<String, Status> {
     let node = state.node(name).ok_or_else(|| status::not_found(name))?;
     if node.state() == NodeState::Lost {
         let text = format!("{name} is lost: {}", node.state_reason);
-        return Err(status::precondition("NODE_LOST", name, text, []));
+        return Err(status::precondition("NODE_LOST", name, text));
     }
     Ok(node.agent_address)
 }
@@ -121,7 +121,7 @@ fn running<'a>(job: &'a Job, name: &JobName) -> Result<&'a Attempt, Status> {
             name.id()
         )
     };
-    let refuse = |reason: &str, text: String| status::precondition(reason, &job.name, text, []);
+    let refuse = |reason: &str, text: String| status::precondition(reason, &job.name, text);
     let attempt = job.attempts.last();
     let phase = attempt.map(Attempt::phase);
     if has_ended(job) || phase == Some(AttemptPhase::Stop) {

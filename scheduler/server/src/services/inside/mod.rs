@@ -275,7 +275,6 @@ fn explain(context: &Context, place: &Target, error: Status) -> Status {
             "AGENT_TOO_OLD",
             node,
             format!("the agent of {node} is too old for this operation: upgrade it"),
-            [],
         ),
         Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => {
             lost(context, place, &error)
@@ -296,7 +295,7 @@ fn lost(context: &Context, place: &Target, error: &Status) -> Status {
         "{node} no longer responds: {}; the operation on the node ends automatically, and you can start it again when the node is back",
         error.message()
     );
-    status::precondition(NODE_UNREACHABLE, node, text, [])
+    status::precondition(NODE_UNREACHABLE, node, text)
 }
 
 impl Target {

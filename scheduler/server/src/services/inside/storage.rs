@@ -16,6 +16,7 @@ use trainyard_shared::text::hex;
 
 use super::locate::{Target, full};
 use super::{Inside, Relayed, first, no_start};
+use crate::agents::storage;
 use crate::auth::open_streams;
 use crate::context::Context;
 use crate::router::client_name;
@@ -118,13 +119,7 @@ impl Storages {
             return Err(status::invalid_field("start.storage", "is missing"));
         }
         let everywhere = auth::require(&self.0, Need::Role(Role::Operator), "").is_ok();
-        let now = self.0.clock.now();
-        let places =
-            self.0
-                .state()
-                .storage_places(workspace.as_ref(), &start.storage, everywhere, &now);
-        let mut places = places.map_err(|refusal| status::refusal(&refusal))?;
-        places.sort_by_key(|place| self.0.channels.last_silence(&place.node));
+        let places = storage::places(&self.0, workspace.as_ref(), &start.storage, everywhere)?;
         let nodes: Vec<String> = places.iter().map(|place| place.node.clone()).collect();
         let asked = full(&start.node);
         let chosen = places

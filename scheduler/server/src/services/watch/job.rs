@@ -31,15 +31,7 @@ pub fn start(
     name: &str,
 ) -> Result<JobStream, Status> {
     open_streams::require(&context, Need::Role(Role::Reader), name)?;
-    let subscription = context
-        .changes
-        .job(name)
-        .map_err(|e| status::too_many(&e))?;
-    let uid = context
-        .state()
-        .job(name)
-        .map(|job| job.uid.clone())
-        .ok_or_else(|| status::not_found(name))?;
+    let (subscription, uid) = context.subscribe_to_job(name)?;
     let (sender, receiver) = mpsc::channel(1);
     let (name, reader) = (name.to_owned(), Reader::current());
     spawn::spawn(async move {

@@ -18,8 +18,8 @@ use trainyard_runtime::daemon::spawn;
 
 use crate::auth::Reader;
 use crate::auth::open_streams;
+use crate::context::Context;
 use crate::context::term::Leadership;
-use crate::context::{Context, wants_stale};
 use crate::replica::events::{Event, Next, Overrun, Position};
 use crate::rpc::status;
 
@@ -45,11 +45,7 @@ impl WatchService for Watches {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let leadership = if wants_stale(request.metadata()) {
-            None
-        } else {
-            Some(self.0.leading()?)
-        };
+        let leadership = self.0.leading_unless_stale(request.metadata())?;
         self.0.catch_up(request.metadata()).await?;
         let request = request.into_inner();
         open_streams::require(&self.0, Need::AnyRole, "")?;
@@ -261,10 +257,7 @@ pub(super) async fn until_end<T>(
     let end = tokio::select! {
         end = watch => end,
         () = outbound.closed() => None,
-        () = term_over => {
-            let leader = context.leader();
-            Some(status::not_leader(leader.as_ref().map(|(_, address)| address.as_str())))
-        }
+        () = term_over => Some(context.not_leader()),
         () = context.stopping.cancelled() => Some(status::stopping()),
     };
     if let Some(status) = end {

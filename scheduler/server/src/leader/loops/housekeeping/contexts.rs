@@ -58,13 +58,8 @@ impl Pass<'_> {
     async fn run(&mut self) -> bool {
         let mut is_complete = true;
         for (workspace, storage) in self.storages() {
-            let now = self.context.clock.now();
-            let places = self
-                .context
-                .state()
-                .storage_places(&workspace, &storage, false, &now);
-            let mut places = places.unwrap_or_default();
-            places.sort_by_key(|place| self.context.channels.last_silence(&place.node));
+            let places = storage::places(self.context, &workspace, &storage, false);
+            let places = places.unwrap_or_default();
             let Some(place) = places.first() else {
                 is_complete = false;
                 continue;

@@ -80,6 +80,10 @@ pub(crate) struct RetryArgs {
     /// New time limit (timeout), such as 1h30m [default: unchanged]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
+    /// New time limit, such as 2h, 90m, 1-12:00:00 or unlimited. As in Slurm, a plain number means
+    /// minutes
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit, conflicts_with = "max_wall_clock_time")]
+    time: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -157,7 +161,7 @@ pub(super) async fn retry(context: &Context, args: &RetryArgs) -> Result<u8, Err
         Target::Named(names)
     };
     let change = JobChange {
-        max_wall_clock_time: args.max_wall_clock_time,
+        max_wall_clock_time: args.time.or(args.max_wall_clock_time),
         ..action(JobAction::Retry)
     };
     bulk::run(context, &target, &change, "queued again").await

@@ -71,6 +71,12 @@ fn running_jobs_and_arrays_are_changed() {
         text(&long, "/executionInfo/errors/0/code"),
         "JobWallClockTimeExceeded"
     );
+    job("retry", &["-n", "long", "--time", "90"])
+        .success()
+        .unwrap();
+    let long = cluster.show("long").unwrap();
+    assert_eq!(text(&long, "/spec/constraints/maxWallClockTime"), "PT1H30M");
+    job("terminate", &["-n", "long"]).success().unwrap();
 
     job("delete", &["-n", "lr"]).success().unwrap();
     assert_eq!(cluster.wait("alert").unwrap(), 0);

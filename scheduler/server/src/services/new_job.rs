@@ -170,11 +170,9 @@ pub(super) async fn read_file(name: String, text: String) -> Result<JobFile, Sta
 
 fn experiment(context: &Context, parent: &str) -> Result<ExperimentName, Status> {
     let workspace: WorkspaceName = if parent.is_empty() {
-        let mut names: Vec<String> = context
-            .state()
-            .workspace_names()
-            .map(str::to_owned)
-            .collect();
+        // This leaves out the workspace of node tests.
+        let listed = context.state().workspaces("", usize::MAX);
+        let mut names: Vec<String> = listed.into_iter().map(|it| it.name).collect();
         names.retain(|name| auth::require(context, Need::Role(Role::Contributor), name).is_ok());
         let [only] = &names[..] else {
             let text = format!(

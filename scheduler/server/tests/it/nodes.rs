@@ -6,12 +6,16 @@ use prost_types::Timestamp;
 use tonic::Code;
 use tonic::transport::Channel;
 use trainyard_core::levels::Level;
+use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_grpc::node_service_client::NodeServiceClient;
 use trainyard_proto::v1::*;
 use trainyard_runtime::rpc::overload::is_refused_for;
 use trainyard_shared::rpc::reason::NODE_DELETED;
+use trainyard_store::v1::StartNodeTest;
+use trainyard_store::v1::command::Kind;
 
-use crate::common::{FakeAgent, Group, create_job, furnish, get_job, within};
+use crate::access::at_newest_level;
+use crate::common::{FakeAgent, Group, create_job, furnish, get_job, job_request, within};
 
 const NODE: &str = "nodes/node-1";
 
@@ -184,5 +188,32 @@ async fn a_deleted_node_stays_away_until_its_agent_is_started_again() {
         }
     })
     .await;
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_goes_to_the_only_workspace_after_a_node_test() {
+    let group = Group::start(1).await;
+    at_newest_level(&group).await;
+    let hello = FakeAgent::hello("node-1", "127.0.0.1:1");
+    let _agent = FakeAgent::open(group.channel(0, "nodes/node-1"), hello)
+        .await
+        .unwrap();
+    furnish(&group.admin(0), 0).await;
+    let mut request = job_request("j", "");
+    let test = Kind::StartNodeTest(StartNodeTest {
+        id: "test".into(),
+        uid: "test".into(),
+        spec: request.job.clone().unwrap().spec,
+        nodes: vec!["nodes/node-1".into()],
+    });
+    let context = &group.daemons[0].as_ref().unwrap().context;
+    context.propose(test).await.unwrap();
+
+    request.parent.clear();
+    let job = JobServiceClient::new(group.admin(0))
+        .create_job(request)
+        .await;
+    assert!(job.unwrap().get_ref().name.starts_with("workspaces/w/"));
     group.stop().await;
 }

@@ -1,6 +1,5 @@
 //! Errors in the agent's settings.
 
-use std::fmt;
 use std::path::PathBuf;
 
 /// What is wrong with the settings.
@@ -15,7 +14,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// The file is not what it should be.
-    #[error("{}:{line}:{column}: {}{message}", path.display(), KeyPrefix(key))]
+    #[error("{}:{line}:{column}: {key}{}{message}", path.display(), separator_after(key))]
     Invalid {
         /// The file.
         path: PathBuf,
@@ -37,17 +36,13 @@ pub enum ConfigError {
         message: String,
     },
     /// Several mistakes, in order.
-    #[error("{}", Lines(.0))]
+    #[error("{}", lines(.0))]
     Several(Vec<ConfigError>),
 }
 
-struct Lines<'a>(&'a [ConfigError]);
-
-impl fmt::Display for Lines<'_> {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines: Vec<String> = self.0.iter().map(ToString::to_string).collect();
-        out.write_str(&lines.join("\n"))
-    }
+fn lines(errors: &[ConfigError]) -> String {
+    let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    lines.join("\n")
 }
 
 impl ConfigError {
@@ -61,16 +56,8 @@ impl ConfigError {
     }
 }
 
-struct KeyPrefix<'a>(&'a str);
-
-impl fmt::Display for KeyPrefix<'_> {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() {
-            Ok(())
-        } else {
-            write!(out, "{}: ", self.0)
-        }
-    }
+fn separator_after(key: &str) -> &str {
+    if key.is_empty() { "" } else { ": " }
 }
 
 pub(super) fn value(key: &'static str, message: impl Into<String>) -> ConfigError {

@@ -11,6 +11,7 @@ mod hooks;
 mod http;
 pub mod job_users;
 mod lines;
+pub mod options;
 mod site;
 pub(crate) mod values;
 
@@ -141,16 +142,6 @@ pub struct FileServer {
     /// Directories below which others may be exported, absolute; none: `file-servers` in the data
     /// directory.
     pub roots: Vec<PathBuf>,
-}
-
-impl Default for FileServer {
-    fn default() -> Self {
-        Self {
-            enabled: true,
-            port: None,
-            roots: Vec::new(),
-        }
-    }
 }
 
 /// Managed file servers on this node.
@@ -414,72 +405,6 @@ impl Settings {
         ConfigError::of(wrong).map(|()| settings)
     }
 
-    /// These settings, with what they leave open taken from `below`.
-    #[must_use]
-    pub fn over(self, below: Settings) -> Settings {
-        Settings {
-            node: self.node.or(below.node),
-            schedulers: first_given(self.schedulers, below.schedulers),
-            tls_dir: self.tls_dir.or(below.tls_dir),
-            data_dir: self.data_dir.or(below.data_dir),
-            listen: self.listen.or(below.listen),
-            address: self.address.or(below.address),
-            gpus: self.gpus.or(below.gpus),
-            gpu_filter: self.gpu_filter.or(below.gpu_filter),
-            exclude_gpus: first_given(self.exclude_gpus, below.exclude_gpus),
-            gpu_replicas: self.gpu_replicas.or(below.gpu_replicas),
-            node_class: self.node_class.or(below.node_class),
-            topology: self.topology.or(below.topology),
-            labels: first_given(self.labels, below.labels),
-            task_user: self.task_user.or(below.task_user),
-            task_users: first_given(self.task_users, below.task_users),
-            isolate_jobs: self.isolate_jobs.or(below.isolate_jobs),
-            job_users: self.job_users.or(below.job_users),
-            account_domains: self.account_domains.or(below.account_domains),
-            shared_account_users: self.shared_account_users.or(below.shared_account_users),
-            private_home: self.private_home.or(below.private_home),
-            accept_jobs: self.accept_jobs.or(below.accept_jobs),
-            job_credentials: self.job_credentials.or(below.job_credentials),
-            private_shm: self.private_shm.or(below.private_shm),
-            private_tmp: self.private_tmp.or(below.private_tmp),
-            job_directory_mode: self.job_directory_mode.or(below.job_directory_mode),
-            image: self.image.or(below.image),
-            file_server: FileServerSettings {
-                enabled: self.file_server.enabled.or(below.file_server.enabled),
-                port: self.file_server.port.or(below.file_server.port),
-                roots: first_given(self.file_server.roots, below.file_server.roots),
-            },
-            container: ContainerSettings {
-                runtime: self.container.runtime.or(below.container.runtime),
-                options: first_given(self.container.options, below.container.options),
-                mounts: first_given(self.container.mounts, below.container.mounts),
-                devices: first_given(self.container.devices, below.container.devices),
-                allowed_registries: (self.container.allowed_registries)
-                    .or(below.container.allowed_registries),
-            },
-            allocation: self.allocation.or(below.allocation),
-            http: self.http.or(below.http),
-            traces: self.traces.or(below.traces),
-            checks: first_given(self.checks, below.checks),
-            prolog: self.prolog.or(below.prolog),
-            epilog: self.epilog.or(below.epilog),
-            hook_deadline_s: self.hook_deadline_s.or(below.hook_deadline_s),
-            required_mounts: first_given(self.required_mounts, below.required_mounts),
-            allow_node_exec: self.allow_node_exec.or(below.allow_node_exec),
-            mount_deadline_s: self.mount_deadline_s.or(below.mount_deadline_s),
-            path: self.path.or(below.path),
-            environment: self.environment.or(below.environment),
-            numa_binding: self.numa_binding.or(below.numa_binding),
-            metrics_interval_s: self.metrics_interval_s.or(below.metrics_interval_s),
-            spool_keep_mib: self.spool_keep_mib.or(below.spool_keep_mib),
-            work_keep_mib: self.work_keep_mib.or(below.work_keep_mib),
-            image_keep_days: self.image_keep_days.or(below.image_keep_days),
-            gpu_reset_command: self.gpu_reset_command.or(below.gpu_reset_command),
-            reboot_command: self.reboot_command.or(below.reboot_command),
-            log: self.log.or(below.log),
-        }
-    }
-
     /// Fills in the defaults.
     ///
     /// # Errors
@@ -545,10 +470,7 @@ impl Settings {
             },
             container: self.container,
             allocation: self.allocation,
-            http: match &self.http {
-                Some(http) => Some(http.port()?),
-                None => None,
-            },
+            http: self.http.as_ref().map(HttpSettings::port).transpose()?,
             traces: self.traces.and_then(|it| it.with_environment().ok()),
             checks: self.checks,
             hooks,
@@ -564,10 +486,6 @@ impl Settings {
             log: self.log.unwrap_or_default(),
         })
     }
-}
-
-fn first_given<T>(above: Vec<T>, below: Vec<T>) -> Vec<T> {
-    if above.is_empty() { below } else { above }
 }
 
 fn mib(count: u64) -> u64 {

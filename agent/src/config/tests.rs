@@ -143,28 +143,6 @@ fn every_mistake_is_named_in_order() {
 }
 
 #[test]
-fn flags_win_over_the_file_and_directories_are_relative_to_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("agent.toml");
-    std::fs::write(
-        &path,
-        "node = \"n1\"\nschedulers = [\"a:1\", \"b:2\"]\ndata_dir = \"data\"\ngpus = 4\n",
-    )
-    .unwrap();
-    let flags = Settings {
-        gpus: Some(2),
-        ..Settings::default()
-    };
-    let config = flags.over(Settings::read(&path).unwrap()).finish().unwrap();
-    assert_eq!(config.node, "n1");
-    assert_eq!(config.gpus, Some(2));
-    assert_eq!(config.data_dir, dir.path().join("data"));
-    assert_eq!(config.tls_dir, dir.path().join("tls"));
-    assert_eq!(config.schedulers, ["a:1", "b:2"]);
-    assert_eq!(config.spool_keep_bytes, 1 << 30);
-}
-
-#[test]
 fn schedulers_are_required() {
     let message = Settings::default().finish().unwrap_err().to_string();
     assert!(

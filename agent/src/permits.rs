@@ -2,9 +2,10 @@
 //! [`FairLimit`]), so a job whose log everyone follows does not block access to the node's other
 //! jobs.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tonic::Status;
 use trainyard_runtime::rpc::overload;
 use trainyard_shared::rpc::fair_limit::FairLimit;
@@ -30,18 +31,13 @@ impl Permits {
 
     /// Takes a permit for a holder, such as an attempt or a user.
     pub(crate) fn take(&self, holder: &str) -> Result<Permit, Status> {
-        if !self.lock().enter(holder) {
+        if !self.room.lock().enter(holder) {
             return Err(overload::refusal(self.refusal, RETRY_AFTER));
         }
         Ok(Permit {
             permits: self.clone(),
             holder: holder.to_owned(),
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FairLimit> {
-        // Nothing that holds the lock can leave the room half-changed.
-        self.room.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -54,7 +50,7 @@ pub(crate) struct Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.permits.lock().leave(&self.holder);
+        self.permits.room.lock().leave(&self.holder);
     }
 }
 

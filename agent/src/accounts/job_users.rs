@@ -10,14 +10,15 @@ pub(crate) mod lookup;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use crate::config::job_users::{AccountRules, JobUsers};
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace_json};
 use crate::os::user::TaskUser;
 use lookup::Lookups;
 
@@ -84,16 +85,11 @@ impl PartialEq for JobOwners {
 
 impl Eq for JobOwners {}
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl JobOwners {
     /// Loads the cached accounts from `file`. `shared_uid` is the uid of the agent's task user.
     #[must_use]
     pub fn open(rule: JobUsers, rules: AccountRules, file: PathBuf, shared_uid: u32) -> Self {
-        let text = std::fs::read(&file).unwrap_or_default();
-        let known: BTreeMap<String, Entry> = serde_json::from_slice(&text).unwrap_or_default();
+        let known: BTreeMap<String, Entry> = load_json(&file).unwrap_or_default();
         let known = known
             .into_iter()
             .map(|(name, user)| (name, Account::Found(user)));
@@ -117,7 +113,7 @@ impl JobOwners {
             return shared();
         };
         let is_auto = inner.rule.is_auto();
-        let known = lock(&inner.known).get(&name).cloned();
+        let known = inner.known.lock().get(&name).cloned();
         match known {
             Some(Account::Found(Entry { user, .. }))
                 if !user.credentials.is_root() && (written || inner.is_personal(&user)) =>
@@ -146,7 +142,7 @@ impl Inner {
 
     /// Records the host's answer for a name.
     fn take(&self, name: &str, found: Option<Entry>) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         let before = known.remove(name);
         let is_new = found.as_ref().is_some_and(|entry| {
             !matches!(&before, Some(Account::Found(known) | Account::Gone(known, _)) if known == entry)
@@ -160,7 +156,7 @@ impl Inner {
             // The account may be created at any time.
             (None, _) => (Account::Absent, Duration::ZERO),
         };
-        lock(&self.fresh).insert(name.to_owned(), now + fresh);
+        self.fresh.lock().insert(name.to_owned(), now + fresh);
         known.insert(name.to_owned(), account);
         if !is_new {
             return;
@@ -170,8 +166,7 @@ impl Inner {
             Account::Absent => None,
         });
         let kept: BTreeMap<&String, &Entry> = kept.collect();
-        let stored = serde_json::to_vec(&kept).map_err(std::io::Error::other);
-        if let Err(error) = stored.and_then(|text| replace(&self.file, &text)) {
+        if let Err(error) = replace_json(&self.file, &kept) {
             warn!(file = %self.file.display(), %error, "cannot save the users of jobs");
         }
     }

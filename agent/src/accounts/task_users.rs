@@ -12,7 +12,7 @@ use nix::unistd::Uid;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use crate::os::file::replace;
+use crate::os::file::replace_json;
 use crate::os::user::{TaskUser, UserError};
 use crate::process::helper::{Failure, Helper, HelperError, Request};
 
@@ -62,8 +62,7 @@ impl TaskUsersRequest {
 
     /// Stores the answer for the next start.
     pub(crate) fn store(&self, users: &TaskUsers, file: &Path) {
-        let text = serde_json::to_vec(&(self, users)).map_err(std::io::Error::other);
-        if let Err(error) = text.and_then(|text| replace(file, &text)) {
+        if let Err(error) = replace_json(file, &(self, users)) {
             warn!(file = %file.display(), %error, "cannot save the task users");
         }
     }

@@ -179,10 +179,7 @@ impl Ended {
             Ending::NotStarted | Ending::NoSupervisor => {
                 Problem::launch(assignment, format!("task {task}: {message}"))
             }
-            Ending::NodeFailed => {
-                let error = std::io::Error::other(message);
-                Problem::node(assignment, &format!("task {task}"), &error)
-            }
+            Ending::NodeFailed => Problem::node(assignment, &format!("task {task}"), &message),
             Ending::Lost => Problem::task_lost(assignment, &task, message),
             Ending::LeaseExpired => Problem::node_lost(
                 assignment,

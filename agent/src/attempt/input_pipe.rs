@@ -5,13 +5,14 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
 use tokio::net::unix::pipe;
 use tokio::time::Instant;
 
+use crate::os::file::open_private;
 use crate::process::shim::{self, FULL_DISK_WAIT};
 
 /// The file with a task's offset, in the task's directory.
@@ -66,12 +67,6 @@ impl InputPipe {
     async fn store(&self, value: u64) -> io::Result<()> {
         until_stored(|| self.record.write_all_at(&value.to_le_bytes(), 0)).await
     }
-}
-
-pub(super) fn open_private(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).write(true).create(true).truncate(false);
-    options.mode(0o600).open(path)
 }
 
 /// Repeats a write for as long as a task would wait for a full disk.

@@ -1,11 +1,10 @@
 //! Reads the end of a task's stderr, to tell a rank that only lost a peer from the rank that failed
 //! first.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::exception::{FIRST_RANK, PEER_LOST, last_run};
+use crate::os::file::tail;
 
 /// Bytes of stderr that are searched for known words.
 pub(super) const LONG_TAIL: u64 = 32_768;
@@ -13,14 +12,6 @@ pub(super) const LONG_TAIL: u64 = 32_768;
 /// Whether the task with this stderr failed because another rank had disappeared.
 pub(super) fn has_lost_peer(stderr: &Path) -> bool {
     lost_a_peer(last_run(&tail(stderr, LONG_TAIL).unwrap_or_default()))
-}
-
-pub(super) fn tail(path: &Path, most: u64) -> std::io::Result<String> {
-    let file = File::open(path)?;
-    let length = file.metadata()?.len();
-    let mut text = vec![0; usize::try_from(length.min(most)).unwrap_or(0)];
-    file.read_exact_at(&mut text, length.saturating_sub(most))?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Whether the first exception in a task's stderr is the loss of a peer, and no rank died in

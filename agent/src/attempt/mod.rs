@@ -124,12 +124,6 @@ impl Attempt {
         self.goal
             .send_if_modified(|goal| !std::mem::replace(&mut goal.fence, true));
     }
-
-    /// Whether the runner has cleaned up and exited.
-    #[must_use]
-    pub fn is_finished(&self) -> bool {
-        self.runner.is_finished()
-    }
 }
 
 impl Drop for Attempt {

@@ -19,6 +19,7 @@ use super::lost_peer::has_lost_peer;
 use crate::attempt::usage::Metrics;
 use crate::launch::PRIVATE_STDERR;
 use crate::os::clock;
+use crate::os::file::load_json;
 use crate::process::program::Program;
 use crate::process::shim::{
     self, AdoptError, Adopted, ExitReason, Handle, SpawnError, TaskLost, TaskSpec,
@@ -149,8 +150,7 @@ impl Monitor {
             Adopted::NeverStarted => return Ok(None),
         };
         let mut task = self.task(origin, name, state);
-        let gpus = std::fs::read(dir.join(GPUS)).unwrap_or_default();
-        task.gpus = serde_json::from_slice(&gpus).unwrap_or_default();
+        task.gpus = load_json(&dir.join(GPUS)).unwrap_or_default();
         if let Some(time_ms) = read_cancelled(&dir) {
             let _ = task.marks.cancelled_ms.set(time_ms);
         }

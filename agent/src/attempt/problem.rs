@@ -3,6 +3,7 @@
 //! Error codes are stable, because users match on them. Messages name the file, volume or node and
 //! the next step.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use prost_types::Timestamp;
@@ -59,6 +60,13 @@ impl Problem {
             exit_code: None,
             time: clock::wall(),
         }
+    }
+
+    /// A problem whose message starts with the name of this node.
+    fn on_node(assignment: &Assignment, code: ErrorCode, message: impl Display) -> Problem {
+        let node = node_name(assignment);
+        let message = format!("{node}: {message}");
+        Problem::new(code, message, vec![detail("node", node)])
     }
 
     /// The client of an allocation reported a failure, or disappeared.
@@ -237,12 +245,7 @@ impl Problem {
     /// The tasks were killed because the lease was over, or died with the host. The job is not to
     /// blame: the scheduler treats this code as the loss of the node.
     pub(super) fn node_lost(assignment: &Assignment, why: &str) -> Problem {
-        let node = node_name(assignment);
-        Problem::new(
-            ErrorCode::NodeLost,
-            format!("{node}: {why}"),
-            vec![detail("node", node)],
-        )
+        Problem::on_node(assignment, ErrorCode::NodeLost, why)
     }
 
     /// The supervisor of a task is gone and left no exit status.
@@ -295,12 +298,7 @@ impl Problem {
 
     /// Files of the job did not reach an object store.
     pub(super) fn upload(assignment: &Assignment, message: &str) -> Problem {
-        let node = node_name(assignment);
-        Problem::new(
-            ErrorCode::UploadFailed,
-            format!("{node}: {message}."),
-            vec![detail("node", node)],
-        )
+        Problem::on_node(assignment, ErrorCode::UploadFailed, format!("{message}."))
     }
 
     /// The job's container cannot be had on this node.
@@ -315,12 +313,7 @@ impl Problem {
 
     /// Something that must be there before a task can start is not.
     pub(super) fn launch(assignment: &Assignment, message: String) -> Problem {
-        let node = node_name(assignment);
-        Problem::new(
-            ErrorCode::LaunchError,
-            format!("{node}: {message}"),
-            vec![detail("node", node)],
-        )
+        Problem::on_node(assignment, ErrorCode::LaunchError, message)
     }
 
     /// A path of the job cannot be used.
@@ -365,31 +358,21 @@ impl Problem {
 
     /// A directory of the job cannot be made.
     pub(super) fn directory(assignment: &Assignment, error: &JobFilesError) -> Problem {
-        let node = node_name(assignment);
-        let message = format!("{node}: cannot create an output directory: {error}.");
-        Problem::new(
-            ErrorCode::OutputDirectoryError,
-            message,
-            vec![detail("node", node)],
-        )
+        let message = format!("cannot create an output directory: {error}.");
+        Problem::on_node(assignment, ErrorCode::OutputDirectoryError, message)
     }
 
     /// The node's own disk refuses.
-    pub(super) fn node(assignment: &Assignment, what: &str, error: &std::io::Error) -> Problem {
-        let node = node_name(assignment);
-        Problem::new(
-            ErrorCode::NodeError,
-            format!("{node}: {what}: {error}"),
-            vec![detail("node", node)],
-        )
+    pub(super) fn node(assignment: &Assignment, what: &str, error: &impl Display) -> Problem {
+        Problem::on_node(assignment, ErrorCode::NodeError, format!("{what}: {error}"))
     }
 }
 
 /// Which node of the attempt this is.
 pub(super) fn node_name(assignment: &Assignment) -> String {
-    usize::try_from(assignment.node_index)
-        .ok()
-        .and_then(|index| assignment.nodes.get(index))
+    assignment
+        .nodes
+        .get(assignment.node_index as usize)
         .map_or_else(|| "this node".to_owned(), |node| node.node.clone())
 }
 

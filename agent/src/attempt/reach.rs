@@ -4,9 +4,9 @@
 //! Only time with a session counts towards giving up. Without schedulers, a restarted agent may be
 //! waiting for its orders, and no job could be queued again anyway.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tonic::Status;
 use trainyard_shared::rpc::backoff::Backoff;
 
@@ -52,7 +52,7 @@ impl Monitor {
     {
         let Target { index, name, step } = target;
         let latest = Mutex::new("its agent is not responding".to_owned());
-        let reason = || latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let reason = || latest.lock();
         let trying = async {
             let mut pauses = PAUSES;
             loop {

@@ -5,7 +5,7 @@
 //! the agent but not a power cut. A power cut also kills the tasks, so nothing is fsynced. The
 //! record never contains secret values.
 
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, PrintedMetric, Subtasks, TaskTotals,
 };
+use trainyard_runtime::private_dir;
 use trainyard_shared::job::log_metrics::last_value;
 use trainyard_shared::job::remote_storage;
 use trainyard_shared::text::hex;
@@ -27,7 +28,7 @@ use crate::node::disk::space::Amount;
 use crate::node::inventory::filter::JobGpus;
 use crate::observed::Directory;
 use crate::observed::problem::Problem;
-use crate::os::file::replace;
+use crate::os::file::{open_private, replace};
 use crate::os::numa::Binding;
 use crate::os::removal::remove_tree;
 use crate::os::user::TaskUser;
@@ -193,35 +194,6 @@ mod encoded {
 }
 
 impl Status {
-    /// From the protocol's form.
-    #[must_use]
-    pub fn of(status: &AttemptNodeStatus) -> Status {
-        Status {
-            phase: status.phase().as_str_name().to_owned(),
-            exit_code: status.exit_code,
-            exit_signal: status.exit_signal,
-            errors: status.errors.iter().map(Problem::from).collect(),
-            files: status.files.clone(),
-            rendezvous_port: status.rendezvous_port,
-            failure_time: status.failure_time.as_ref().map(|t| (t.seconds, t.nanos)),
-            peak_memory_bytes: status.peak_memory_bytes,
-            oom_kills: status.oom_kills,
-            preparation_seconds: status.preparation_seconds,
-            metrics: as_texts(&status.metrics),
-            run_time: status.run_time.and_then(|time| time.try_into().ok()),
-            usage: status
-                .usage
-                .as_deref()
-                .map(encode_usage)
-                .unwrap_or_default(),
-            steps: encode_steps(&status.steps),
-            subtasks: status.subtasks.as_deref().cloned().unwrap_or_default(),
-            task_totals: status.task_totals.as_deref().copied().unwrap_or_default(),
-            account: status.account.clone(),
-            has_write_cache: status.has_write_cache,
-        }
-    }
-
     /// The metrics that its tasks have printed.
     #[must_use]
     pub fn metrics(&self) -> Vec<PrintedMetric> {
@@ -342,10 +314,7 @@ pub fn begin(dir: &Path, assignment: &Assignment) -> io::Result<()> {
         );
         return Err(io::Error::other(message));
     }
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)?;
+    private_dir::create(dir)?;
     let mut stored = assignment.clone();
     for volumes in [&mut stored.cluster_volumes, &mut stored.job_volumes] {
         remote_storage::in_volumes(volumes).for_each(|remote| remote.credentials = None);
@@ -374,12 +343,7 @@ pub fn begin(dir: &Path, assignment: &Assignment) -> io::Result<()> {
 pub fn store(dir: &Path, progress: &Progress) -> io::Result<()> {
     let path = dir.join(PROGRESS);
     let mut record = serde_json::to_vec(progress)?;
-    let file = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(&path)?;
+    let file = open_private(&path)?;
     let before = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     let length = record.len().max(before);
     if length > WHOLE {

@@ -7,9 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio::sync::OwnedMutexGuard;
 use trainyard_shared::text::hex;
@@ -105,7 +106,7 @@ impl Runtime {
         }
         let id = self.identity(image).await?;
         let path = self.workspaces_of(&id);
-        let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = WRITING.lock();
         let was_there = pull.earlier.contains(&id);
         let listed = fs::read_to_string(&path).ok().filter(|_| was_there);
         // A password takes no image away from those who could use it before.
@@ -197,7 +198,7 @@ fn bare(id: &str) -> &str {
 }
 
 fn lock_of(mark: &Path) -> Arc<tokio::sync::Mutex<()>> {
-    let mut pulls = PULLS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut pulls = PULLS.lock();
     pulls.retain(|_, lock| lock.strong_count() > 0);
     let lock = pulls.get(mark).and_then(Weak::upgrade).unwrap_or_default();
     pulls.insert(mark.to_owned(), Arc::downgrade(&lock));

@@ -17,7 +17,7 @@ use trainyard_shared::text::hex;
 
 use super::runtime::{ContainerError, Runtime, qualified};
 use crate::os::clock;
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace_json};
 
 /// The directory of the records, below the runtime's state.
 const RECORDS: &str = "pulled";
@@ -33,15 +33,11 @@ struct Record {
     used_s: u64,
 }
 
-fn read(path: &Path) -> Option<Record> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
-}
-
 /// Stores the record with the present time.
 fn touch(path: &Path, mut record: Record) {
     record.used_s = record.used_s.max(clock::unix_ms() / 1_000);
     let written = fs::create_dir_all(path.parent().unwrap_or(path))
-        .and_then(|()| replace(path, &serde_json::to_vec(&record)?));
+        .and_then(|()| replace_json(path, &record));
     if let Err(error) = written {
         warn!(image = record.image, %error, "cannot record the use of an image");
     }
@@ -76,7 +72,7 @@ impl Runtime {
     /// Has no effect for an image that the agent did not pull.
     pub(super) fn note_use(&self, image: &str) {
         let path = self.record_of(image);
-        if let Some(record) = read(&path) {
+        if let Some(record) = load_json(&path) {
             touch(&path, record);
         }
     }
@@ -96,7 +92,8 @@ impl Runtime {
         for path in paths {
             // Waiting for a long pull would delay all other containers. The next pass continues.
             let alone = IMAGE_USE.try_write().ok();
-            let Some(record) = read(&path).filter(|it| self.record_of(&it.image) == path) else {
+            let record: Option<Record> = load_json(&path);
+            let Some(record) = record.filter(|it| self.record_of(&it.image) == path) else {
                 continue;
             };
             if needed.contains(&record.image) {

@@ -4,9 +4,8 @@
 //! background, so a hung share delays no step. It must never contain command lines or the values of
 //! environment variables, which may be secret.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +21,7 @@ use trainyard_shared::text::{escape, shorten};
 use crate::files::job::{JobFiles, JobFilesError};
 use crate::isolation::paths::UserPath;
 use crate::os::clock;
+use crate::os::file::append_private;
 
 /// Most bytes of a message, before it is escaped.
 const MAX_LINE: usize = 16 << 10;
@@ -66,13 +66,7 @@ impl ExecutionLog {
     pub(crate) fn open(spool_dir: &std::path::Path, name: String) -> ExecutionLog {
         let spool = spool_dir.join(&name);
         let file = private_dir::create(spool_dir)
-            .and_then(|()| {
-                OpenOptions::new()
-                    .append(true)
-                    .create(true)
-                    .mode(0o600)
-                    .open(&spool)
-            })
+            .and_then(|()| append_private(&spool))
             .inspect_err(
                 |error| warn!(path = %spool.display(), %error, "cannot create the execution log"),
             )

@@ -91,7 +91,6 @@ impl Context<'_> {
     ) -> TaskPlan {
         TaskPlan {
             name,
-            node_index: self.layout.node_index,
             argv: shell::bash(command),
             env,
             cwd: self.layout.work_dir.clone(),

@@ -23,10 +23,7 @@ pub(super) fn plan(
         return on_each_node(context, settings);
     }
     if context.layout.node_index != 0 {
-        return Ok(LaunchPlan {
-            tasks: Vec::new(),
-            preflight: Preflight::default(),
-        });
+        return Ok(LaunchPlan::default());
     }
     let extra: Vec<_> = context.master_variable().into_iter().collect();
     let env = context.layout.task_environment(&extra);

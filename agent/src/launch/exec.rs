@@ -17,7 +17,6 @@ pub(crate) fn visit(
 ) -> TaskPlan {
     TaskPlan {
         name,
-        node_index: layout.node_index,
         argv: words(command),
         env: task.map_or_else(|| layout.task_environment(&[]), |task| task.env.clone()),
         cwd: task.map_or_else(|| layout.work_dir.clone(), |task| task.cwd.clone()),

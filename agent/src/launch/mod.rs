@@ -72,36 +72,25 @@ pub fn plan(
         layout,
         facts,
     };
+    let under_mpi = |ranks| mpi::plan(&context, ranks);
     let mut plan = match Toolkit::of(spec)
         .map_err(|error| LaunchError::new("job", error.to_string()))?
     {
         Toolkit::Custom => custom::plan(&context, settings(&spec.custom_toolkit_settings)?),
-        Toolkit::PyTorch if mpi::torch_count(spec).is_some() => mpi::plan(
+        Toolkit::PyTorch if mpi::torch_count(spec).is_some() => under_mpi(pytorch::ranks(
             &context,
-            pytorch::ranks(&context, settings(&spec.py_torch_settings)?)?,
-        ),
+            settings(&spec.py_torch_settings)?,
+        )?),
         Toolkit::PyTorch => pytorch::plan(&context, settings(&spec.py_torch_settings)?),
         Toolkit::Torchrun => torchrun::plan(&context, settings(&spec.torchrun_settings)?),
         Toolkit::TensorFlow => tensorflow::plan(&context, settings(&spec.tensor_flow_settings)?),
         Toolkit::Caffe2 => caffe2::plan(&context, settings(&spec.caffe2_settings)?),
-        Toolkit::Cntk => mpi::plan(
-            &context,
-            cntk::ranks(&context, settings(&spec.cntk_settings)?)?,
-        ),
-        Toolkit::Caffe => mpi::plan(
-            &context,
-            caffe::ranks(&context, settings(&spec.caffe_settings)?)?,
-        ),
-        Toolkit::Chainer => mpi::plan(
-            &context,
-            chainer::ranks(&context, settings(&spec.chainer_settings)?)?,
-        ),
+        Toolkit::Cntk => under_mpi(cntk::ranks(&context, settings(&spec.cntk_settings)?)?),
+        Toolkit::Caffe => under_mpi(caffe::ranks(&context, settings(&spec.caffe_settings)?)?),
+        Toolkit::Chainer => under_mpi(chainer::ranks(&context, settings(&spec.chainer_settings)?)?),
         Toolkit::Slurm => Ok(slurm::plan(&context, settings(&spec.slurm_settings)?)),
         Toolkit::Horovod => horovod::plan(&context, settings(&spec.horovod_settings)?),
-        Toolkit::CustomMpi => mpi::plan(
-            &context,
-            custom_mpi::ranks(settings(&spec.custom_mpi_settings)?)?,
-        ),
+        Toolkit::CustomMpi => under_mpi(custom_mpi::ranks(settings(&spec.custom_mpi_settings)?)?),
     }?;
     if assignment.image.is_empty() {
         plan.preflight.shm_bytes = shm::wanted(spec)?;

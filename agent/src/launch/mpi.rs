@@ -247,7 +247,6 @@ pub(crate) fn question(assignment: &Assignment, layout: &Layout) -> Option<TaskP
     let open = layout.node_index == 0 && uses_mpirun(assignment) && !env.contains_key(OVERRIDE);
     open.then(|| TaskPlan {
         name: "mpi-version".to_owned(),
-        node_index: 0,
         argv: shell::bash("mpirun --version".to_owned()),
         env,
         cwd: (&layout.job_root).into(),

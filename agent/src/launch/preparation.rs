@@ -27,7 +27,6 @@ pub fn preparation(assignment: &Assignment, layout: &Layout) -> Option<TaskPlan>
     let (stdout, stderr) = layout.preparation_files();
     Some(TaskPlan {
         name: "job_prep".to_owned(),
-        node_index: layout.node_index,
         argv: shell::bash(line),
         env: layout.task_environment(&[]),
         cwd: (&layout.job_root).into(),
@@ -91,7 +90,6 @@ pub(crate) fn login_path(assignment: &Assignment, layout: &Layout) -> Option<Tas
     );
     (!has_own && layout.user.home.is_some()).then(|| TaskPlan {
         name: "login-path".to_owned(),
-        node_index: layout.node_index,
         argv: shell::bash(script),
         env: layout.environment(),
         cwd: (&layout.job_root).into(),

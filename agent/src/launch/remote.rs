@@ -24,7 +24,6 @@ pub(crate) fn remote(
     }
     TaskPlan {
         name,
-        node_index: layout.node_index,
         argv: shell::bash(command),
         env,
         cwd: layout.work_dir.clone(),

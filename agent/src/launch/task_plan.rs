@@ -40,8 +40,6 @@ pub enum Purpose {
 pub struct TaskPlan {
     /// Unique on the node, and the same whenever it is planned again.
     pub name: String,
-    /// Which of the attempt's nodes it runs on.
-    pub node_index: usize,
     /// Program, absolute, and its arguments.
     pub argv: Vec<String>,
     /// The whole environment.
@@ -60,7 +58,7 @@ pub struct TaskPlan {
 }
 
 /// All that this node runs once every node is prepared.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LaunchPlan {
     /// The tasks; none: this node has nothing to run.
     pub tasks: Vec<TaskPlan>,

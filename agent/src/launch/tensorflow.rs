@@ -22,7 +22,6 @@ use trainyard_proto::v1::{Assignment, TensorFlowSettings};
 use super::context::Context;
 use super::distribution::share_of;
 use super::error::LaunchError;
-use super::preflight::Preflight;
 use super::shell;
 use super::task_plan::{LaunchPlan, Purpose};
 use crate::layout::environment::visible_devices;
@@ -110,10 +109,7 @@ pub(super) fn plan(
         .filter(|process| process.node == context.layout.node_index)
         .collect();
     let sharing = here.iter().filter(|p| p.part == Part::Worker).count();
-    let mut plan = LaunchPlan {
-        tasks: Vec::new(),
-        preflight: Preflight::default(),
-    };
+    let mut plan = LaunchPlan::default();
     let mut local = 0;
     for process in here {
         let master = process.part == Part::Worker && process.index == 0;

@@ -211,4 +211,20 @@ impl NodeFacts {
         }
         names
     }
+
+    /// The environment of a command that runs as root outside any job.
+    pub(crate) fn root_environment(&self) -> Environment {
+        let root = &self.root_user;
+        let home = root.home.clone().unwrap_or_else(|| "/".into());
+        [
+            ("PATH", self.path.clone()),
+            ("HOME", home.to_string_lossy().into_owned()),
+            ("USER", root.name.clone()),
+            ("LOGNAME", root.name.clone()),
+            ("SHELL", "/bin/bash".to_owned()),
+            ("LANG", "C.UTF-8".to_owned()),
+        ]
+        .map(|(name, value)| (name.to_owned(), value))
+        .into()
+    }
 }

@@ -12,13 +12,15 @@ pub struct AttemptKey {
 }
 
 impl AttemptKey {
+    pub(crate) fn new(uid: &str, attempt: u32) -> AttemptKey {
+        let uid = uid.to_owned();
+        AttemptKey { uid, attempt }
+    }
+
     /// The key of an assignment.
     #[must_use]
     pub fn of(assignment: &Assignment) -> AttemptKey {
-        AttemptKey {
-            uid: assignment.uid.clone(),
-            attempt: assignment.attempt,
-        }
+        AttemptKey::new(&assignment.uid, assignment.attempt)
     }
 }
 

@@ -7,8 +7,9 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::Mutex;
 use trainyard_proto::v1::Assignment;
 use trainyard_shared::job::gpu_sharing::card_of;
 use trainyard_shared::job::memory;
@@ -68,7 +69,7 @@ impl Bindings {
             reservation.own_cpus.clone_from(&binding.cpus);
         }
         let reservation = Arc::new(reservation);
-        let mut reserved = self.reserved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reserved = self.reserved.lock();
         reserved.retain(|other| other.strong_count() > 0);
         reserved.push(Arc::downgrade(&reservation));
         reservation
@@ -106,7 +107,7 @@ impl Bindings {
             // idle.
             return Err("the job requests no CPUs, and some NUMA nodes of the host have no GPU");
         }
-        let reserved = self.reserved.lock().unwrap_or_else(PoisonError::into_inner);
+        let reserved = self.reserved.lock();
         let others = reserved.iter().filter_map(Weak::upgrade);
         let others = others.filter(|other| !other.nodes.is_disjoint(&wanted.nodes));
         let (cpus_needed, memory_needed) = others.fold(
@@ -152,7 +153,7 @@ impl Bindings {
         // Several agents on one host, as with `trainyard dev`, must not all start at its first CPU.
         let first = (assignment.number as usize + assignment.node_index as usize) % cores.len();
         cores.rotate_left(first);
-        let reserved = self.reserved.lock().unwrap_or_else(PoisonError::into_inner);
+        let reserved = self.reserved.lock();
         let others = reserved.iter().filter_map(Weak::upgrade);
         let taken: BTreeSet<usize> = others.flat_map(|other| other.own_cpus.clone()).collect();
         cores.sort_by_key(|core| core.iter().any(|cpu| taken.contains(cpu)));

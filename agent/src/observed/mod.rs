@@ -9,8 +9,9 @@ mod files;
 pub mod problem;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use trainyard_proto::v1::{
     AttemptNodePhase, AttemptNodeStatus, AttemptNodeUsage, ExportStatus, KeptResults,
@@ -61,23 +62,15 @@ pub struct ObservedState {
 }
 
 impl ObservedState {
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<AttemptKey, Entry>> {
-        // No holder of the lock can leave the map half changed.
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds or replaces an attempt. `reported`: whether the observed view shall hold it.
     pub fn put(&self, observed: ObservedAttempt, reported: bool, files: AttemptFiles) {
-        let key = AttemptKey {
-            uid: observed.uid.clone(),
-            attempt: observed.attempt,
-        };
+        let key = AttemptKey::new(&observed.uid, observed.attempt);
         let can_wait = observed.status.as_ref().is_none_or(can_wait);
         let time_limit_seconds = observed
             .status
             .as_ref()
             .and_then(|it| it.time_limit_seconds);
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         match entries.get_mut(&key) {
             // Readers of its files stay subscribed.
             Some(entry) => {
@@ -107,7 +100,7 @@ impl ObservedState {
 
     /// Sets an attempt's status. An unchanged status is not reported again.
     pub fn set_status(&self, key: &AttemptKey, status: &AttemptNodeStatus) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(key) else {
             return;
         };
@@ -131,7 +124,7 @@ impl ObservedState {
     /// Sets for how long all GPUs of an attempt have been idle, or else how many are. Without
     /// effect if nothing changed.
     pub fn set_gpus_idle(&self, key: &AttemptKey, seconds: u32, count: u32) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let status = entries
             .get_mut(key)
             .and_then(|it| it.observed.status.as_mut());
@@ -146,7 +139,7 @@ impl ObservedState {
 
     /// Replaces the latest steps of a running attempt. Without effect if nothing changed.
     pub(crate) fn set_steps(&self, key: &AttemptKey, steps: Vec<trainyard_proto::v1::Step>) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let status = entries
             .get_mut(key)
             .and_then(|it| it.observed.status.as_mut());
@@ -160,7 +153,7 @@ impl ObservedState {
 
     /// Replaces the metrics that a running attempt has printed. Without effect if nothing changed.
     pub fn set_metrics(&self, key: &AttemptKey, metrics: Vec<PrintedMetric>) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let status = entries
             .get_mut(key)
             .and_then(|it| it.observed.status.as_mut());
@@ -175,7 +168,7 @@ impl ObservedState {
 
     /// Replaces what a running attempt has used.
     pub fn set_usage(&self, key: &AttemptKey, usage: AttemptNodeUsage) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let status = entries
             .get_mut(key)
             .and_then(|it| it.observed.status.as_mut());
@@ -202,7 +195,7 @@ impl ObservedState {
     /// Reports the time limit that an attempt is measured against. A changed limit has not been
     /// reached yet.
     pub fn set_time_limit(&self, key: &AttemptKey, seconds: u32) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let is_changed =
             |entry: &&mut Entry| entry.time_limit_seconds.is_some_and(|it| it != seconds);
         let Some(entry) = entries.get_mut(key).filter(is_changed) else {
@@ -216,7 +209,7 @@ impl ObservedState {
 
     /// Reports whether an attempt has reached its time limit.
     pub fn set_time_limit_reached(&self, key: &AttemptKey, reached: bool) {
-        if let Some(entry) = self.entries().get_mut(key) {
+        if let Some(entry) = self.entries.lock().get_mut(key) {
             entry.time_limit_reached = reached;
         }
         self.touch();
@@ -224,14 +217,14 @@ impl ObservedState {
 
     /// Updates an attempt's files, and wakes their readers.
     pub fn set_files(&self, key: &AttemptKey, change: impl FnOnce(&mut AttemptFiles)) {
-        if let Some(entry) = self.entries().get(key) {
+        if let Some(entry) = self.entries.lock().get(key) {
             entry.files.send_modify(change);
         }
     }
 
     /// Takes an attempt out of the observed view; its files stay.
     pub fn retain(&self, key: &AttemptKey) {
-        if let Some(entry) = self.entries().get_mut(key) {
+        if let Some(entry) = self.entries.lock().get_mut(key) {
             entry.reported = false;
         }
         self.note(true);
@@ -240,7 +233,7 @@ impl ObservedState {
     /// Puts an attempt whose logs are retained back into the observed view. Returns whether there
     /// is one. If it ran with another epoch, its files stay but its result is not reported.
     pub fn report_again(&self, key: &AttemptKey, epoch: u64) -> bool {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(key) else {
             return false;
         };
@@ -261,18 +254,14 @@ impl ObservedState {
 
     /// Removes an attempt; those who follow its files see the end.
     pub fn remove(&self, key: &AttemptKey) {
-        self.entries().remove(key);
+        self.entries.lock().remove(key);
         self.note(true);
-    }
-
-    fn of_node(&self) -> MutexGuard<'_, NodeWideState> {
-        self.of_node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the status of the node's setup; `None`: it has none. An unchanged status is not
     /// reported again.
     pub fn set_setup(&self, setup: Option<ObservedSetup>) {
-        let mut of_node = self.of_node();
+        let mut of_node = self.of_node.lock();
         if of_node.setup != setup {
             of_node.setup = setup;
             drop(of_node);
@@ -282,7 +271,7 @@ impl ObservedState {
 
     /// Sets the status of the exports. An unchanged status is not reported again.
     pub fn set_exports(&self, exports: Vec<ExportStatus>) {
-        let mut of_node = self.of_node();
+        let mut of_node = self.of_node.lock();
         if of_node.exports != exports {
             of_node.exports = exports;
             drop(of_node);
@@ -292,7 +281,7 @@ impl ObservedState {
 
     /// Replaces the conditions of the check `finder`. Unchanged conditions are not reported again.
     pub fn set_conditions(&self, finder: &str, found: Vec<NodeCondition>) {
-        let mut of_node = self.of_node();
+        let mut of_node = self.of_node.lock();
         of_node.finders.insert(finder.to_owned());
         let known = of_node
             .conditions
@@ -311,18 +300,18 @@ impl ObservedState {
     /// Whether a condition reports an outage of storage or of the directory service.
     pub(crate) fn has_outage(&self) -> bool {
         let is_outage = |found: &Vec<_>| trainyard_shared::health::outage::among(found).is_some();
-        self.of_node().conditions.values().any(is_outage)
+        self.of_node.lock().conditions.values().any(is_outage)
     }
 
     /// Whether this finder has reported its conditions since the agent started.
     pub(crate) fn has_reported(&self, finder: &str) -> bool {
-        self.of_node().finders.contains(finder)
+        self.of_node.lock().finders.contains(finder)
     }
 
     /// Says that the agent has read whether its node was deleted. Without effect if nothing
     /// changed.
     pub fn set_dismissed(&self, dismissed: bool) {
-        let mut of_node = self.of_node();
+        let mut of_node = self.of_node.lock();
         if of_node.dismissed != dismissed {
             of_node.dismissed = dismissed;
             drop(of_node);
@@ -334,12 +323,12 @@ impl ObservedState {
     /// down has not succeeded.
     pub(crate) fn freeze(&self) {
         let attempts = self.attempts();
-        self.of_node().frozen = Some(attempts);
+        self.of_node.lock().frozen = Some(attempts);
     }
 
     /// See [`ObservedState::freeze`].
     pub(crate) fn is_frozen(&self) -> bool {
-        self.of_node().frozen.is_some()
+        self.of_node.lock().frozen.is_some()
     }
 
     /// The number of attempts that have anything but logs on the host.
@@ -355,14 +344,14 @@ impl ObservedState {
 
     /// Says that the host is shutting down and that all its tasks are dead.
     pub(crate) fn set_shut_down(&self) {
-        self.of_node().shut_down = true;
+        self.of_node.lock().shut_down = true;
         self.touch();
     }
 
     /// Asks the scheduler which of these jobs were deleted. Each call with any job asks again.
     pub(crate) fn set_kept(&self, kept: Vec<KeptResults>) {
         let asks = !kept.is_empty();
-        self.of_node().kept = kept;
+        self.of_node.lock().kept = kept;
         if asks {
             self.touch();
         }
@@ -371,7 +360,8 @@ impl ObservedState {
     /// The conditions of all checks.
     #[must_use]
     pub fn conditions(&self) -> Vec<NodeCondition> {
-        self.of_node()
+        self.of_node
+            .lock()
             .conditions
             .values()
             .flatten()
@@ -382,20 +372,20 @@ impl ObservedState {
     /// The reported status of the setup.
     #[must_use]
     pub fn setup(&self) -> Option<ObservedSetup> {
-        self.of_node().setup.clone()
+        self.of_node.lock().setup.clone()
     }
 
     /// The reported status of the exports.
     #[must_use]
     pub fn exports(&self) -> Vec<ExportStatus> {
-        self.of_node().exports.clone()
+        self.of_node.lock().exports.clone()
     }
 
     /// The whole observed view.
     #[must_use]
     pub fn view(&self, sequence: u64) -> Observed {
         let (dismissed, shut_down, kept, frozen) = {
-            let node = self.of_node();
+            let node = self.of_node.lock();
             (
                 node.dismissed,
                 node.shut_down,
@@ -418,7 +408,8 @@ impl ObservedState {
     /// The attempts of the observed view, in order of job and attempt.
     #[must_use]
     pub fn attempts(&self) -> Vec<ObservedAttempt> {
-        self.entries()
+        self.entries
+            .lock()
             .values()
             .filter(|entry| entry.reported)
             .map(|entry| {
@@ -434,13 +425,13 @@ impl ObservedState {
 
     /// An attempt, also one that has left the observed view.
     pub(crate) fn attempt(&self, key: &AttemptKey) -> Option<ObservedAttempt> {
-        Some(self.entries().get(key)?.observed.clone())
+        Some(self.entries.lock().get(key)?.observed.clone())
     }
 
     /// `None`: the node does not know the attempt.
     #[must_use]
     pub fn phase(&self, key: &AttemptKey) -> Option<AttemptNodePhase> {
-        let entries = self.entries();
+        let entries = self.entries.lock();
         let status = entries.get(key)?.observed.status.as_ref()?;
         Some(status.phase())
     }
@@ -448,7 +439,7 @@ impl ObservedState {
     /// Files of the stdouterr directory that this node writes.
     #[must_use]
     pub fn files_of_node(&self, key: &AttemptKey) -> Vec<String> {
-        let entries = self.entries();
+        let entries = self.entries.lock();
         let status = entries
             .get(key)
             .and_then(|entry| entry.observed.status.as_ref());
@@ -460,7 +451,7 @@ impl ObservedState {
     /// Follows what is known of an attempt's files; it closes when the attempt is removed.
     #[must_use]
     pub fn files(&self, key: &AttemptKey) -> Option<watch::Receiver<AttemptFiles>> {
-        Some(self.entries().get(key)?.files.subscribe())
+        Some(self.entries.lock().get(key)?.files.subscribe())
     }
 
     /// Wakes at each change of the observed view; changes in quick succession are seen as one.

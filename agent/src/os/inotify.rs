@@ -12,10 +12,11 @@ use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
+use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
@@ -84,7 +85,7 @@ impl Watcher {
     pub fn subscribe(&self, directory: &Path) -> io::Result<watch::Receiver<()>> {
         let flags =
             AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO;
-        let mut directories = self.shared.lock();
+        let mut directories = self.shared.directories.lock();
         // Readers that left without an event since: their watches go now.
         directories.retain(|descriptor, readers| {
             let keep = readers.receiver_count() > 0;
@@ -107,16 +108,10 @@ impl Watcher {
 }
 
 impl Shared {
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<WatchDescriptor, watch::Sender<()>>> {
-        self.directories
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits for events and wakes those whom they concern.
     async fn pass_on(&self) -> io::Result<()> {
         let mut ready = self.inotify.readable().await?;
-        let mut directories = self.lock();
+        let mut directories = self.directories.lock();
         loop {
             match self.inotify.get_ref().0.read_events() {
                 Ok(events) => {
@@ -166,7 +161,7 @@ mod tests {
         drop((first, second));
         // The watch was removed with its last subscriber; a new one works.
         let mut third = watcher.subscribe(dir.path()).unwrap();
-        assert_eq!(watcher.shared.lock().len(), 1);
+        assert_eq!(watcher.shared.directories.lock().len(), 1);
         std::fs::write(dir.path().join("b"), "2").unwrap();
         third.changed().await.unwrap();
     }

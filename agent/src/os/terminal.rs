@@ -118,11 +118,7 @@ fn resize(side: RawFd, size: Size) -> io::Result<()> {
 }
 
 fn checked(result: libc::c_int) -> io::Result<libc::c_int> {
-    if result < 0 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(result)
-    }
+    Ok(nix::errno::Errno::result(result)?)
 }
 
 #[cfg(test)]

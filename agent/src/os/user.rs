@@ -81,7 +81,7 @@ impl TaskUser {
     /// The user does not exist, or the agent may not become it.
     pub fn resolve(task_user: Option<&str>) -> Result<Self, UserError> {
         if !Uid::effective().is_root() {
-            let own = Self::own()?;
+            let own = Self::root_or_self()?;
             return match task_user {
                 Some(name) if name != own.name => Err(UserError::NotRoot {
                     wanted: name.to_owned(),
@@ -129,10 +129,6 @@ impl TaskUser {
     /// # Errors
     /// The user database cannot be read.
     pub fn root_or_self() -> Result<Self, UserError> {
-        Self::own()
-    }
-
-    fn own() -> Result<Self, UserError> {
         let uid = Uid::effective();
         let entry = User::from_uid(uid).map_err(database)?;
         Ok(Self {

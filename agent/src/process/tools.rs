@@ -9,11 +9,11 @@ use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::sys::statvfs::{FsFlags, statvfs};
+use parking_lot::Mutex;
 use trainyard_shared::job::shell::quote;
 
 use crate::os::file::replace;
@@ -144,7 +144,7 @@ impl Tools {
     pub(crate) fn install_slurm(&self) -> io::Result<()> {
         /// The target of the links, and the versions of their directories, at the last check.
         static CHECKED: Mutex<Option<(PathBuf, [Version; 2])>> = Mutex::new(None);
-        let mut checked = CHECKED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checked = CHECKED.lock();
         let beside = std::env::current_exe()?.with_file_name(SLURM);
         let packaged = beside.with_file_name("../lib").join(PROGRAM).join(SLURM);
         let (original, copy) = (

@@ -43,10 +43,7 @@ impl StepService {
     /// The steps of an attempt. `node` is the resource name of the caller, unless that is a
     /// scheduler.
     async fn find(&self, uid: &str, attempt: u32, node: Option<&str>) -> Result<Steps, Status> {
-        let key = AttemptKey {
-            uid: uid.to_owned(),
-            attempt,
-        };
+        let key = AttemptKey::new(uid, attempt);
         let ended = || Status::not_found("the job has ended on this node");
         if self.observed.phase(&key) == Some(AttemptNodePhase::Cleaned) {
             return Err(ended());
@@ -153,10 +150,7 @@ impl NodeStepService for StepService {
         admit_member(&request, &self.cluster_id, SERVICE)?;
         let NodeHoldAllocationRequest { target, request } = request.into_inner();
         let target = target.unwrap_or_default();
-        let key = AttemptKey {
-            uid: target.uid,
-            attempt: target.attempt,
-        };
+        let key = AttemptKey::new(&target.uid, target.attempt);
         let exit_code = request.and_then(|request| request.exit_code);
         let held = self.registry.remote.hold_allocation(&key, exit_code).await;
         held.map(Response::new)

@@ -4,8 +4,9 @@
 //! The session renews the lease, [`super::outage`] extends it, and the witness service confirms
 //! outages. One lock orders the three.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::warn;
 use trainyard_proto::v1::{Welcome, WitnessReport, WitnessSet};
@@ -60,7 +61,7 @@ impl Keeper {
 
     /// See [`Lease::welcomed`].
     pub(super) fn welcomed(&self, hello_sent_ns: u64, welcome: &Welcome) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.lease.welcomed(hello_sent_ns, welcome.lease_ms);
         inner
             .witness
@@ -71,7 +72,7 @@ impl Keeper {
     /// A heartbeat is about to be sent. Returns its report; `leader_ms` is the time in the
     /// session's latest acknowledgement.
     pub(super) fn sent(&self, sequence: u64, leader_ms: u64) -> WitnessReport {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.lease.sent(sequence, clock::boottime_ns());
         WitnessReport {
             token: inner.witness.token(),
@@ -82,7 +83,7 @@ impl Keeper {
 
     /// See [`Lease::acked`].
     pub(super) fn acked(&self, sequence: u64, heartbeat_ms: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.lease.acked(sequence).is_some() {
             inner.witness.renewed(clock::boottime_ns(), heartbeat_ms);
             self.publish(&mut inner);
@@ -91,7 +92,7 @@ impl Keeper {
 
     /// See [`Lease::adopt`].
     pub(super) fn adopt(&self, witnesses: Option<WitnessSet>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.lease.adopt(witnesses) {
             self.publish(&mut inner);
             self.witnesses
@@ -101,12 +102,12 @@ impl Keeper {
 
     /// See [`Lease::round`].
     pub(super) fn round(&self) -> Option<Round> {
-        self.lock().lease.round(clock::boottime_ns())
+        self.inner.lock().lease.round(clock::boottime_ns())
     }
 
     /// See [`Lease::extend`]. Returns whether the lease was extended.
     pub(super) fn extend(&self, round: &Round, confirmations: usize) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let extended = inner
             .lease
             .extend(round, confirmations, clock::boottime_ns());
@@ -118,12 +119,12 @@ impl Keeper {
 
     /// See [`Witness::has_leader`].
     pub(super) fn has_leader(&self) -> bool {
-        self.lock().witness.has_leader(clock::boottime_ns())
+        self.inner.lock().witness.has_leader(clock::boottime_ns())
     }
 
     /// See [`Witness::confirm`].
     pub(crate) fn confirm_outage(&self) -> bool {
-        self.lock().witness.confirm(clock::boottime_ns())
+        self.inner.lock().witness.confirm(clock::boottime_ns())
     }
 
     fn publish(&self, inner: &mut Inner) {
@@ -135,9 +136,5 @@ impl Keeper {
             }
         }
         self.deadline.send_replace(inner.lease.deadline_ns());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

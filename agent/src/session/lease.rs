@@ -11,13 +11,15 @@
 //! have declared the node lost by then.
 
 use std::collections::VecDeque;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use prost::Message as _;
 use trainyard_proto::v1::WitnessSet;
+
+use crate::os::file::open_private;
 
 /// Heartbeats remembered while they wait for their acknowledgement; older ones no longer renew
 /// anything.
@@ -166,15 +168,9 @@ impl LeaseFile {
     /// # Errors
     /// When the file cannot be opened for reading and writing.
     pub fn open(path: &Path) -> io::Result<LeaseFile> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            // Tasks run as another user and have no business here; shims read it before they drop
-            // privileges.
-            .mode(0o600)
-            .open(path)?;
+        // Tasks run as another user and have no business here; shims read it before they drop
+        // privileges.
+        let file = open_private(path)?;
         Ok(LeaseFile { file })
     }
 

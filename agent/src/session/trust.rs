@@ -6,8 +6,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -88,7 +89,7 @@ impl TrustState {
             *known = wanted;
             is_new
         });
-        let older = lock(&self.unkept).replace(trust.clone());
+        let older = self.unkept.lock().replace(trust.clone());
         if older.is_some() {
             // The pending write stores this value instead. A hung disk must not use up all threads.
             return spawn::spawn(async {});
@@ -99,8 +100,8 @@ impl TrustState {
 
     /// Brings the newest word to the disk, and trusts the authorities that it names.
     fn follow(&self) {
-        let _keeping = lock(&self.keeping);
-        let Some(trust) = lock(&self.unkept).take() else {
+        let _keeping = self.keeping.lock();
+        let Some(trust) = self.unkept.lock().take() else {
             return;
         };
         if let Err(error) = self.keep(&trust) {
@@ -133,10 +134,6 @@ impl TrustState {
         }
         replace(&self.file, &text)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn rules(trust: &Trust) -> Rules {

@@ -2,9 +2,10 @@
 //! one lookup and one request.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use trainyard_proto::v1::VouchResponse;
 
@@ -77,7 +78,7 @@ impl Cache {
     }
 
     fn slot(&self, key: String) -> Slot {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         let now = Instant::now();
         slots.retain(|_, slot| {
             let is_valid = |it: &Option<Entry>| it.as_ref().is_some_and(|it| it.valid_until > now);

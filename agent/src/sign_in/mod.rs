@@ -20,9 +20,10 @@ mod sync;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tonic::{Code, Response, Status};
 use tracing::warn;
@@ -205,7 +206,7 @@ impl SignIn {
     ) -> Result<VouchResponse, Refusal> {
         let confirms_lost_groups = lost_groups.is_empty();
         let mut groups = self.recent.groups(uid);
-        groups.retain(|group| self.role_groups().has(group));
+        groups.retain(|group| self.role_groups.lock().has(group));
         groups.extend(lost_groups);
         let found = self.look_up(Wanted::Uid(uid), groups).await;
         let found = found.map(|mut accounts| accounts.pop().unwrap_or_default());
@@ -220,15 +221,10 @@ impl SignIn {
         .await
     }
 
-    fn role_groups(&self) -> MutexGuard<'_, RoleGroups> {
-        let known = self.role_groups.lock();
-        known.unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Learns the gids of some of the groups that have a role. Returns the groups that users can
     /// lose.
     async fn refresh_role_groups(&self, site: &SyncAccountsResponse) -> Vec<String> {
-        let due = self.role_groups().refresh(&site.groups);
+        let due = self.role_groups.lock().refresh(&site.groups);
         if !due.is_empty() {
             // The lookup of the accounts reports a directory service that does not work.
             let _ = self.look_up(Wanted::Names(Vec::new()), due).await;
@@ -247,7 +243,7 @@ impl SignIn {
         let request = AccountsRequest {
             wanted,
             role_groups,
-            known_gids: self.role_groups().gids(),
+            known_gids: self.role_groups.lock().gids(),
         };
         let ask = async {
             let _permit = self.lookups.acquire().await;
@@ -255,7 +251,7 @@ impl SignIn {
         };
         let why = match tokio::time::timeout(DEADLINE, ask).await {
             Ok(Ok(found)) => {
-                self.role_groups().record(&found.gids);
+                self.role_groups.lock().record(&found.gids);
                 return Ok(found.into_messages(&self.shared_accounts));
             }
             Ok(Err(error)) => error.to_string(),

@@ -46,10 +46,10 @@ pub(super) fn attempt_of(dirs: &Dirs, uid: u32, pid: i32) -> io::Result<Option<A
         let name = entry.file_name();
         let (uid, attempt) = layout::attempt_of(name.to_str()?)?;
         let tasks = shim::supervised(&entry.path().join("tasks"));
-        tasks.iter().any(has_process).then(|| AttemptKey {
-            uid: uid.to_owned(),
-            attempt,
-        })
+        tasks
+            .iter()
+            .any(has_process)
+            .then(|| AttemptKey::new(uid, attempt))
     }))
 }
 

@@ -3,9 +3,9 @@
 //! remembered account.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use trainyard_proto::v1::HostAccount;
 
 use super::cache::Refusal;
@@ -29,7 +29,7 @@ pub(super) struct RecentAccounts(Mutex<BTreeMap<u32, Entry>>);
 impl RecentAccounts {
     /// The groups that the account had at its last lookup.
     pub(super) fn groups(&self, uid: u32) -> Vec<String> {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.lock();
         let entry = entries.get(&uid);
         entry.map_or_else(Vec::new, |entry| entry.account.groups.clone())
     }
@@ -41,7 +41,7 @@ impl RecentAccounts {
         found: Result<HostAccount, Refusal>,
         now: Instant,
     ) -> Result<HostAccount, Refusal> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         entries.retain(|_, entry| {
             now < entry.used + UNUSED_MAX && now < entry.confirmed + UNCONFIRMED_MAX
         });

@@ -5,17 +5,17 @@
 //! mount points are in a directory that only the agent can enter, so no job reaches them. A
 //! starting agent unmounts those of its predecessor like any unused volume.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tonic::Status;
 use tracing::warn;
 use trainyard_proto::v1::{RemoteVolume, SharedDirectory, Volume, volume};
+use trainyard_runtime::private_dir;
 
 use super::volumes::remote::{Daemon, MountUser, uploads};
 use super::volumes::{self, MountRecord};
@@ -106,10 +106,6 @@ fn has_open_files(target: &Path) -> bool {
 }
 
 impl OnDemand {
-    fn mounts(&self) -> MutexGuard<'_, Vec<(Arc<Access>, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Mounts a volume for an account, unless it is mounted.
     pub(crate) async fn open(
         &self,
@@ -120,10 +116,7 @@ impl OnDemand {
     ) -> Result<Arc<Access>, Status> {
         let access = self.entry(record, volume, user.uid)?;
         let mount = || async {
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(record.remote_root())?;
+            private_dir::create(record.remote_root())?;
             let point = MountPoint {
                 volume: Volume {
                     relative_mount_path: volume
@@ -153,7 +146,7 @@ impl OnDemand {
         volume: &RemoteVolume,
         uid: u32,
     ) -> Result<Arc<Access>, Status> {
-        let mut mounts = self.mounts();
+        let mut mounts = self.0.lock();
         let fits =
             |access: &Access| access.volume == *volume && access.uid == uid && !access.is_broken();
         if let Some((access, used)) = mounts.iter_mut().find(|(access, _)| fits(access)) {
@@ -184,7 +177,8 @@ impl OnDemand {
     pub(crate) async fn sweep(&self, helper: &Helper, record: &MountRecord) {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
-            self.mounts()
+            self.0
+                .lock()
                 .iter()
                 .for_each(|(access, _)| access.daemon.trim_log());
             for access in self.take_idle() {
@@ -197,14 +191,14 @@ impl OnDemand {
                     }
                     access.is_retired.store(true, Ordering::Relaxed);
                 }
-                self.mounts().push((access, Instant::now()));
+                self.0.lock().push((access, Instant::now()));
             }
         }
     }
 
     /// Unmounts everything, because the agent stops.
     pub(crate) async fn close(&self, helper: &Helper, record: &MountRecord) {
-        let mounts = std::mem::take(&mut *self.mounts());
+        let mounts = std::mem::take(&mut *self.0.lock());
         for (access, _) in mounts {
             access.daemon.kill();
             let _ = volumes::unmount(helper, record, &access.target, None).await;
@@ -213,7 +207,7 @@ impl OnDemand {
 
     fn take_idle(&self) -> Vec<Arc<Access>> {
         let mut idle = Vec::new();
-        self.mounts().retain(|(access, used)| {
+        self.0.lock().retain(|(access, used)| {
             let is_idle =
                 Arc::strong_count(access) == 1 && (used.elapsed() > IDLE || access.is_broken());
             if is_idle {

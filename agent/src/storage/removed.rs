@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace_json};
 
 /// In the attempt's state directory.
 const FILE: &str = "removed.json";
@@ -26,8 +26,7 @@ impl Removed {
     /// The record in a state directory; empty if there is none.
     #[must_use]
     pub fn read(state_dir: &Path) -> Self {
-        let bytes = std::fs::read(state_dir.join(FILE)).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
+        load_json(&state_dir.join(FILE)).unwrap_or_default()
     }
 
     /// Stores the record for the next start of the agent.
@@ -35,7 +34,7 @@ impl Removed {
     /// # Errors
     /// A file operation fails.
     pub fn write(&self, state_dir: &Path) -> io::Result<()> {
-        replace(&state_dir.join(FILE), &serde_json::to_vec(self)?)
+        replace_json(&state_dir.join(FILE), self)
     }
 
     /// Why a directory is missing, if it was removed.

@@ -63,10 +63,7 @@ impl EndedAttempts {
         self.logs.take(ended.log_bytes);
         self.left.take(ended.left_bytes);
         self.results.take(ended.result_bytes());
-        let first = AttemptKey {
-            uid: key.uid.clone(),
-            attempt: 0,
-        };
+        let first = AttemptKey::new(&key.uid, 0);
         let others = self.by_key.range(first..);
         let others = others.take_while(|(other, _)| other.uid == key.uid);
         match others.map(|(_, other)| other.epoch).max() {
@@ -120,10 +117,7 @@ mod tests {
 
     fn ended(uid: &str, attempt: u32, epoch: u64, left: Option<u64>) -> Ended {
         Ended {
-            key: AttemptKey {
-                uid: uid.to_owned(),
-                attempt,
-            },
+            key: AttemptKey::new(uid, attempt),
             epoch,
             log_bytes: Some(10),
             left_bytes: left,

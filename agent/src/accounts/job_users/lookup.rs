@@ -5,15 +5,16 @@
 //! until the directory service is back.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::{Account, Entry, Inner, JobOwners, lock};
+use super::{Account, Entry, Inner, JobOwners};
 use crate::os::user::TaskUser;
 use crate::process::helper::{Failure, Helper, HelperError, Request};
 
@@ -66,7 +67,7 @@ impl JobOwners {
         let Some((inner, name)) = self.name_of(client) else {
             return;
         };
-        *lock(&inner.lookups.latest) = Some(name.clone());
+        *inner.lookups.latest.lock() = Some(name.clone());
         inner.learn(helper, &name).await;
         let mut unanswered = inner.lookups.unanswered.subscribe();
         let since = unanswered.borrow().get(&name).map(|name| name.since);
@@ -82,7 +83,7 @@ impl JobOwners {
         let Some(inner) = &self.0 else {
             return;
         };
-        let latest = lock(&inner.lookups.latest).clone();
+        let latest = inner.lookups.latest.lock().clone();
         if let Some(name) = latest.or_else(|| inner.remote_account("")) {
             inner.learn(helper, &name).await;
         }
@@ -133,7 +134,9 @@ impl JobOwners {
 impl Inner {
     async fn learn(&self, helper: &Helper, name: &str) {
         let turn = Arc::clone(
-            lock(&self.lookups.turns)
+            self.lookups
+                .turns
+                .lock()
                 .entry(name.to_owned())
                 .or_default(),
         );
@@ -143,7 +146,9 @@ impl Inner {
             .lookups
             .unanswered
             .send_if_modified(|names| names.get_mut(name).map(|name| name.wanted = now).is_some());
-        let is_fresh = lock(&self.fresh)
+        let is_fresh = self
+            .fresh
+            .lock()
             .get(name)
             .is_some_and(|until| *until > now);
         if !is_unanswered && !is_fresh {
@@ -178,13 +183,13 @@ impl Inner {
 
     /// Whether the directory service had this account until recently.
     fn has_vanished(&self, name: &str) -> bool {
-        let known = lock(&self.known);
+        let known = self.known.lock();
         matches!(known.get(name), Some(Account::Gone(entry, since)) if entry.is_remote && since.elapsed() < DOUBT)
     }
 
     /// An account of the directory service, other than `except`.
     fn remote_account(&self, except: &str) -> Option<String> {
-        let known = lock(&self.known);
+        let known = self.known.lock();
         let found = known.iter().find(|(name, account)| {
             *name != except && matches!(account, Account::Found(entry) if entry.is_remote)
         });
@@ -291,12 +296,12 @@ mod tests {
         let reports = Mutex::new(Vec::new());
         tokio::select! {
             biased;
-            () = owners.probe(&helper, |outage| lock(&reports).push(outage.is_some())) => {}
+            () = owners.probe(&helper, |outage| reports.lock().push(outage.is_some())) => {}
             () = owners.learn_for_job(&helper, "ann") => {}
         }
         assert_eq!(owners.outage("ann"), None);
         assert_eq!(owners.of("ann").unwrap().unwrap().name, "ann");
-        assert_eq!(lock(&reports).first(), Some(&true));
+        assert_eq!(reports.lock().first(), Some(&true));
     }
 
     #[tokio::test]

@@ -11,10 +11,7 @@ pub(crate) const QUEUED: usize = 4;
 pub(crate) const PIECE: usize = 64 * 1024;
 
 pub(crate) fn key(target: &InsideTarget) -> AttemptKey {
-    AttemptKey {
-        uid: target.uid.clone(),
-        attempt: target.attempt,
-    }
+    AttemptKey::new(&target.uid, target.attempt)
 }
 
 /// The error for an attempt that has not launched here, or has finished.

@@ -6,25 +6,13 @@ use trainyard_runtime::daemon::spawn;
 use crate::attempt::exec::command::{ExecCommand, GRACE_MS, RunningCommand};
 use crate::isolation::sandbox::Sandbox;
 use crate::launch;
-use crate::layout::environment::Environment;
 use crate::node::host::Host;
 use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
 use crate::process::shim::{self, COPY_DEADLINE_MS, KILL_DEADLINE_MS, Stream, TaskSpec};
 
 pub(crate) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningCommand, String> {
-    let user = &host.facts.root_user;
-    let home = user.home.clone().unwrap_or_else(|| "/".into());
-    let env: Environment = [
-        ("PATH", host.facts.path.clone()),
-        ("HOME", home.to_string_lossy().into_owned()),
-        ("USER", user.name.clone()),
-        ("LOGNAME", user.name.clone()),
-        ("SHELL", "/bin/bash".to_owned()),
-        ("LANG", "C.UTF-8".to_owned()),
-    ]
-    .map(|(name, value)| (name.to_owned(), value))
-    .into();
+    let home = host.facts.root_user.home.clone();
     let stream = || Stream {
         spool: Default::default(),
         share: None,
@@ -32,8 +20,8 @@ pub(crate) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
     let mut spec = TaskSpec {
         dir: host.dirs.visits().join(&entry.name),
         argv: launch::words(entry.command),
-        env,
-        cwd: home.into(),
+        env: host.facts.root_environment(),
+        cwd: home.unwrap_or_else(|| "/".into()).into(),
         container: None,
         user: Credentials::own(),
         copy_as: Credentials::own(),

@@ -5,9 +5,10 @@
 //! messages, and a new connection continues with the first one that the other side lacks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -77,7 +78,7 @@ impl Resumable {
     }
 
     fn commands(&self) -> MutexGuard<'_, BTreeMap<AttemptKey, (String, mpsc::Sender<Connection>)>> {
-        let mut commands = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut commands = self.0.lock();
         commands.retain(|_, (_, connections)| !connections.is_closed());
         commands
     }

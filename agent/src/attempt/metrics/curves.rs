@@ -6,9 +6,7 @@
 //! reader keeps the later ones.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +19,7 @@ use crate::files::job::events::NewScalars;
 use crate::files::job::thinning::Thinning;
 use crate::layout::Layout;
 use crate::node::host::Host;
+use crate::os::file::append_private;
 
 /// Most series of the event files, and of `metrics.jsonl`.
 const SERIES_MAX: usize = 256;
@@ -149,8 +148,7 @@ impl CurveFile {
 
 /// Appends as many whole lines as the file has room for.
 fn append(path: &Path, lines: &str) -> io::Result<()> {
-    let mut options = File::options();
-    let mut file = options.append(true).create(true).mode(0o600).open(path)?;
+    let mut file = append_private(path)?;
     let length = file.metadata()?.len();
     let room = usize::try_from(BYTES_MAX.saturating_sub(length)).unwrap_or(0);
     let fitting = lines.as_bytes().get(..room).unwrap_or(lines.as_bytes());
@@ -162,6 +160,8 @@ fn append(path: &Path, lines: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use trainyard_shared::job::log_metrics::{Parser, Source};
 
     use super::*;

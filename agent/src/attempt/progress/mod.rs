@@ -29,11 +29,12 @@ mod work;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::time::TimeSpec;
 use nix::time::ClockId;
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use trainyard_proto::v1::{AttemptProgress, GetProgressHereRequest, ProgressWatch};
 use trainyard_runtime::daemon::spawn;
@@ -51,7 +52,7 @@ use crate::isolation::sandbox::View;
 use crate::layout::AttemptKey;
 use crate::node::host::Host;
 use crate::observed::AttemptFiles;
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace};
 use crate::os::processes::Process;
 use crate::storage::workdir;
 use evidence::Evidence;
@@ -86,10 +87,6 @@ struct Slot {
 }
 
 impl Monitors {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<AttemptKey, Slot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The progress of the attempts that the leader asks about. An outage excuses a pause, and
     /// an upload to an object store stops its count.
     pub(crate) async fn report(
@@ -149,7 +146,7 @@ impl Monitors {
         attempts: Vec<(AttemptKey, ProgressWatch, bool)>,
     ) -> Vec<AttemptProgress> {
         let is_running = |key: &AttemptKey| registry.remote.orders(key).is_some();
-        self.lock().retain(|key, _| is_running(key));
+        self.0.lock().retain(|key, _| is_running(key));
         let attempts: Vec<_> = attempts
             .into_iter()
             .filter(|(key, ..)| is_running(key))
@@ -162,7 +159,7 @@ impl Monitors {
                 let registry = registry.clone();
                 samples.push(spawn::spawn(async move {
                     let sampled = watcher.sample(&host, &registry, &key, &watch).await;
-                    if let Some(slot) = monitors.lock().get_mut(&key) {
+                    if let Some(slot) = monitors.0.lock().get_mut(&key) {
                         slot.report = sampled.as_ref().map(|watcher| watcher.report(&watch));
                         slot.watcher = Some(sampled.unwrap_or_default());
                     }
@@ -173,7 +170,7 @@ impl Monitors {
         for sample in samples {
             let _ = tokio::time::timeout_at(deadline, sample).await;
         }
-        let slots = self.lock();
+        let slots = self.0.lock();
         attempts
             .iter()
             .filter_map(|(key, ..)| slots.get(key)?.report.clone())
@@ -181,7 +178,7 @@ impl Monitors {
     }
 
     fn take(&self, key: &AttemptKey, is_excused: bool) -> Option<Box<Watcher>> {
-        let mut slots = self.lock();
+        let mut slots = self.0.lock();
         let slot = slots.entry(key.clone()).or_insert_with(|| Slot {
             watcher: Some(Box::default()),
             report: None,
@@ -202,7 +199,7 @@ impl Monitors {
 
     /// The tasks are about to write and print on request, which is no progress.
     pub(crate) fn expect_dump(&self, key: &AttemptKey) {
-        if let Some(slot) = self.lock().get_mut(key) {
+        if let Some(slot) = self.0.lock().get_mut(key) {
             slot.expects_dump = true;
         }
     }
@@ -339,8 +336,7 @@ impl Watcher {
         let is_first = self.started.is_none();
         if is_first {
             self.started = Some(Instant::now());
-            let stored = std::fs::read(state_dir.join(PACE_FILE)).unwrap_or_default();
-            self.monitor.pace = serde_json::from_slice(&stored).unwrap_or_default();
+            self.monitor.pace = load_json(&state_dir.join(PACE_FILE)).unwrap_or_default();
         }
         let now_ms = self.now_ms();
         let elapsed_ms = now_ms - self.monitor.sampled_ms;

@@ -22,6 +22,33 @@ fn assignment() -> Assignment {
     }
 }
 
+fn stored(status: &AttemptNodeStatus) -> Status {
+    Status {
+        phase: status.phase().as_str_name().to_owned(),
+        exit_code: status.exit_code,
+        exit_signal: status.exit_signal,
+        errors: status.errors.iter().map(Problem::from).collect(),
+        files: status.files.clone(),
+        rendezvous_port: status.rendezvous_port,
+        failure_time: status.failure_time.as_ref().map(|t| (t.seconds, t.nanos)),
+        peak_memory_bytes: status.peak_memory_bytes,
+        oom_kills: status.oom_kills,
+        preparation_seconds: status.preparation_seconds,
+        metrics: as_texts(&status.metrics),
+        run_time: status.run_time.and_then(|time| time.try_into().ok()),
+        usage: status
+            .usage
+            .as_deref()
+            .map(encode_usage)
+            .unwrap_or_default(),
+        steps: encode_steps(&status.steps),
+        subtasks: status.subtasks.as_deref().cloned().unwrap_or_default(),
+        task_totals: status.task_totals.as_deref().copied().unwrap_or_default(),
+        account: status.account.clone(),
+        has_write_cache: status.has_write_cache,
+    }
+}
+
 #[test]
 fn an_attempt_is_found_again_without_its_secrets() {
     let root = tempfile::tempdir().unwrap();
@@ -86,7 +113,7 @@ fn an_attempt_is_found_again_without_its_secrets() {
     let progress = Progress {
         boot_id: "b".to_owned(),
         launched: true,
-        status: Status::of(&status),
+        status: stored(&status),
         ..Progress::default()
     };
     store(&dir, &progress).unwrap();

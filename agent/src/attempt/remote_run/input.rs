@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::Status;
 use trainyard_proto::v1::{TaskInput, WriteTaskRequest};
@@ -26,13 +27,13 @@ type Shared = Arc<tokio::sync::Mutex<()>>;
 
 impl Inputs {
     fn of(&self, key: AttemptKey, id: &str) -> Shared {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         Arc::clone(all.entry((key, id.to_owned())).or_default())
     }
 
     /// The attempt has ended here.
     pub(super) fn forget(&self, key: &AttemptKey) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|(attempt, _), _| attempt != key);
     }
 }
@@ -48,10 +49,7 @@ impl Remote {
         let open = self
             .admitted(caller, &request.uid, request.attempt, Stage::Preparing)
             .await?;
-        let key = AttemptKey {
-            uid: request.uid.clone(),
-            attempt: request.attempt,
-        };
+        let key = AttemptKey::new(&request.uid, request.attempt);
         let dir = open.tasks.join(task_name(id));
         if matches!(shim::read_exit(&dir), Ok(Some(_))) {
             return Ok(true);

@@ -291,10 +291,7 @@ impl Remote {
         attempt: u32,
         stage: Stage,
     ) -> Result<OpenAttempt, Status> {
-        let key = AttemptKey {
-            uid: uid.to_owned(),
-            attempt,
-        };
+        let key = AttemptKey::new(uid, attempt);
         let mut open = self.open.subscribe();
         let opening = open.wait_for(|all| all.get(&key).is_some_and(|open| open.stage >= stage));
         let found = match tokio::time::timeout(OPEN_MAX, opening).await {

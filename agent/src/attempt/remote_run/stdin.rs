@@ -11,10 +11,11 @@ use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use nix::sys::socket::{setsockopt, sockopt};
+use parking_lot::{Condvar, Mutex};
 use trainyard_proto::v1::TaskInput;
 use trainyard_runtime::rpc::frame;
 
@@ -65,10 +66,9 @@ impl Stdin {
                 // An error ends the input.
                 read => read.unwrap_or(0),
             };
-            let link = self
-                .reconnected
-                .wait_while(self.link(), |link| link.agent.is_none());
-            let mut link = link.unwrap_or_else(PoisonError::into_inner);
+            let mut link = self.link.lock();
+            self.reconnected
+                .wait_while(&mut link, |link| link.agent.is_none());
             link.chunks.push_back(TaskInput {
                 offset,
                 data: buffer[..length].to_vec(),
@@ -87,10 +87,6 @@ impl Stdin {
         }
     }
 
-    fn link(&self) -> MutexGuard<'_, Link> {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn confirm(&self, offset: u64) {
         self.confirmed.fetch_max(offset, Ordering::Relaxed);
     }
@@ -98,7 +94,7 @@ impl Stdin {
     /// Continues on a new connection, starting with the unconfirmed chunks.
     pub(super) fn send_to(self: &Arc<Self>, agent: &UnixStream) -> io::Result<()> {
         setsockopt(agent, sockopt::SndBuf, &SOCKET_BYTES)?;
-        let mut link = self.link();
+        let mut link = self.link.lock();
         link.agent = Some(agent.try_clone()?);
         link.sent = 0;
         link.forget(self.confirmed.load(Ordering::Relaxed));
@@ -106,7 +102,7 @@ impl Stdin {
         if !link.chunks.is_empty() {
             // The command may read no more until the calling thread has taken its output.
             let stdin = Arc::clone(self);
-            std::thread::Builder::new().spawn(move || stdin.link().flush())?;
+            std::thread::Builder::new().spawn(move || stdin.link.lock().flush())?;
         }
         Ok(())
     }

@@ -2,7 +2,6 @@
 //! the result.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use trainyard_proto::v1::Assignment;
 
@@ -14,7 +13,7 @@ impl Runner {
     /// Decides once for each attempt. The binding is stored with its progress.
     pub(super) fn bind(&mut self) {
         let bindings = &self.host.bindings;
-        let _turn = bindings.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = bindings.turn.lock();
         let near = choose(&self.host, &self.assignment).unwrap_or_else(|why| {
             self.log.line(&format!("not bound to NUMA nodes: {why}"));
             None

@@ -16,7 +16,7 @@ use trainyard_shared::text::{escape, shorten};
 
 use super::{Runner, task_user};
 use crate::attempt::exception;
-use crate::attempt::lost_peer::{LONG_TAIL, tail};
+use crate::attempt::lost_peer::LONG_TAIL;
 use crate::attempt::problem::Problem;
 use crate::files::job::{Access, ReadMode, Root};
 use crate::isolation::paths::UserPath;
@@ -24,6 +24,7 @@ use crate::layout::Layout;
 use crate::layout::environment::on_one_line;
 use crate::node::health;
 use crate::node::inventory::kernel_log::{Culprit, Report};
+use crate::os::file::tail;
 
 /// Exit statuses of a shell that cannot run a program.
 const NOT_RUN: [i32; 2] = [126, 127];

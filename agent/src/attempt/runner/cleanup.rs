@@ -154,9 +154,7 @@ impl Runner {
 
     /// A GPU that failed the job must not get the next one: it is held until the driver was asked.
     async fn look_for_broken_gpus(&self) {
-        let index = usize::try_from(self.assignment.node_index).unwrap_or(usize::MAX);
-        let own = self.assignment.nodes.get(index);
-        if own.is_some_and(|node| !node.gpus.is_empty()) && self.has_failures() {
+        if !super::gpus::held(&self.assignment).is_empty() && self.has_failures() {
             self.host.driver.check_after_failure().await;
         }
     }

@@ -48,9 +48,7 @@ impl Runner {
         self.progress.container = Some(container);
         self.store();
         let inside = self.facts.inside(&container);
-        self.facts = inside.map_err(|error| {
-            Problem::container(&self.assignment, &ContainerError(error.to_string()))
-        })?;
+        self.facts = inside.map_err(|error| self.container_problem(&error.to_string()))?;
         let layout = Layout::new(&self.host.dirs, &self.assignment, &self.facts)
             .map_err(|error| Problem::layout(&self.assignment, &error))?;
         let layout = Arc::new(layout);

@@ -161,10 +161,9 @@ impl Runner {
         };
         let (key, attempts) = (self.key.clone(), self.host.observed.attempts());
         let measuring = tokio::task::spawn_blocking(move || {
-            let keys = attempts.into_iter().map(|it| AttemptKey {
-                uid: it.uid,
-                attempt: it.attempt,
-            });
+            let keys = attempts
+                .into_iter()
+                .map(|it| AttemptKey::new(&it.uid, it.attempt));
             let others = keys
                 .filter(|other| *other != key)
                 .map(|other| unit(held(&other)));

@@ -46,8 +46,7 @@ impl Runner {
         let ended = match report {
             Report::Ended(ended) => *ended,
             Report::Fault { step, message } => {
-                let error = std::io::Error::other(message);
-                let mut problem = Problem::node(&self.assignment, "a step", &error);
+                let mut problem = Problem::node(&self.assignment, "a step", &message);
                 self.blame_disk(&mut problem, 0).await;
                 self.note_fault(step, problem);
                 return Verdict::Continue;

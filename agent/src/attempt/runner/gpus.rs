@@ -67,8 +67,7 @@ impl Runner {
     pub(super) fn check_gpus(&self) -> Step<()> {
         let occupied = self.host.driver.occupied(held(&self.assignment));
         if let Some((index, reason)) = occupied.filter(|_| !self.progress.launched) {
-            let error = std::io::Error::other(reason);
-            return Err(Problem::node(&self.assignment, &format!("GPU {index}"), &error).into());
+            return Err(Problem::node(&self.assignment, &format!("GPU {index}"), &reason).into());
         }
         let filtered = self.progress.gpus.as_ref().map(JobGpus::indexes);
         let Some(allowed) = filtered.or_else(|| self.progress.gpu_access.order.clone()) else {
@@ -83,8 +82,7 @@ impl Runner {
         let Some(index) = held.find(|index| !is_allowed(**index)) else {
             return Ok(());
         };
-        let error =
-            std::io::Error::other("the node no longer offers this GPU; see `trainyard node show`");
+        let error = "the node no longer offers this GPU; see `trainyard node show`";
         Err(Problem::node(&self.assignment, &format!("GPU {index}"), &error).into())
     }
 

@@ -1,7 +1,5 @@
 //! Checks the GPUs and the InfiniBand ports that an attempt depends on.
 
-use std::io;
-
 use super::Runner;
 use super::gpus::held;
 use crate::attempt::interrupt::{Step, interruptible};
@@ -45,9 +43,7 @@ impl Runner {
         {
             return Ok(());
         }
-        let error = io::Error::other(
-            "the cluster demands it, but no port is active; check them with `ibstat`, or run `trainyard node accept` if the node uses only its Ethernet ports (RoCE)",
-        );
+        let error = "the cluster demands it, but no port is active; check them with `ibstat`, or run `trainyard node accept` if the node uses only its Ethernet ports (RoCE)";
         Err(Problem::node(&self.assignment, "InfiniBand", &error).into())
     }
 

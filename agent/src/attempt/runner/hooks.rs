@@ -3,7 +3,6 @@
 
 use trainyard_shared::text::duration;
 
-use std::io;
 use std::time::{Duration, Instant};
 
 use super::Runner;
@@ -24,7 +23,7 @@ impl Runner {
         if let Some(blocking_reason) =
             interruptible(&mut self.goal, hooks::blocking_reason(&self.host)).await?
         {
-            let error = io::Error::other(format!("{blocking_reason}."));
+            let error = format!("{blocking_reason}.");
             return Err(Problem::node(&self.assignment, "the job was not started", &error).into());
         }
         if self.host.hooks.config().programs().next().is_some() {
@@ -62,7 +61,7 @@ impl Runner {
                 .log
                 .line(&format!("prolog: succeeded in {}", took(started))),
             Some(Err(failure)) => {
-                let error = io::Error::other(format!("{failure}; see the agent's log."));
+                let error = format!("{failure}; see the agent's log.");
                 return Err(Problem::node(&self.assignment, "the prolog failed", &error).into());
             }
         }

@@ -1,9 +1,9 @@
 //! The runner's part in the steps that clients start in a job: opens the attempt for them, plans
 //! their tasks, and waits for their end.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use trainyard_proto::v1::StepPart;
 

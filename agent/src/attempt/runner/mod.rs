@@ -303,7 +303,6 @@ impl Runner {
             if before.symlink_metadata().is_ok()
                 && let Err(error) = workdir::remove(&self.host.helper, &before, Some(user)).await
             {
-                let error = std::io::Error::other(error);
                 return Err(
                     Problem::node(&self.assignment, "its working directory", &error).into(),
                 );

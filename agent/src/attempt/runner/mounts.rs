@@ -127,7 +127,6 @@ impl Runner {
         };
         let plan = TaskPlan {
             name: format!("{TASK_PREFIX}{index}"),
-            node_index: layout.node_index,
             argv: volumes::command_line(command, &mount.target),
             env: crate::process::program::environment(),
             cwd: "/".into(),

@@ -37,10 +37,10 @@ impl Runner {
         let Ok(Some(remote)) = interruptible(&mut self.goal, finding).await? else {
             return Ok(());
         };
-        let error = std::io::Error::other(format!(
+        let error = format!(
             "{own} is a loopback address, which the job's node at {remote} cannot reach; set `address` and `listen` in agent.toml, then \
              restart the agent."
-        ));
+        );
         Err(Problem::node(&self.assignment, "its address", &error).into())
     }
 

@@ -256,9 +256,10 @@ impl Runner {
 
     /// Finds so many ports in a row that are free and keeps them until the launch.
     async fn hold_ports(&mut self, count: u16) -> Step<()> {
-        let address = usize::try_from(self.assignment.node_index)
-            .ok()
-            .and_then(|index| self.assignment.nodes.get(index))
+        let address = self
+            .assignment
+            .nodes
+            .get(self.assignment.node_index as usize)
             .map_or_else(String::new, |node| node.address.clone());
         // A restarted agent holds the ports that it reported before, if they are still free.
         let before = u16::try_from(self.progress.status.rendezvous_port).unwrap_or_default();

@@ -22,7 +22,6 @@ mod py_spy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +40,7 @@ use crate::attempt::remote_run::Remote;
 use crate::files::job::JobFiles;
 use crate::layout::AttemptKey;
 use crate::node::host::Host;
+use crate::os::file::append_private;
 use crate::os::processes::Process;
 use crate::os::user::Credentials;
 
@@ -259,9 +259,7 @@ pub(crate) async fn save(host: &Host, key: &AttemptKey, text: &str) -> std::io::
     let files = files.ok_or(std::io::ErrorKind::NotFound)?;
     let name = stacks_file(key.attempt);
     let path = files.spool.join(&name);
-    let mut options = std::fs::File::options();
-    options.append(true).create(true).mode(0o600);
-    options.open(&path)?.write_all(text.as_bytes())?;
+    append_private(&path)?.write_all(text.as_bytes())?;
     if let (Some(directory), Some(user)) = (files.directory("stdouterr"), &files.credentials) {
         let (share, to) = (
             JobFiles::new(host.share.clone(), user.clone()),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -109,7 +110,7 @@ impl Context {
         let (key, channel) = self.connect(index).await?;
         let response = request(channel).await;
         if response.is_err() {
-            lock(&self.channels).remove(&key);
+            self.channels.lock().remove(&key);
         }
         response
     }
@@ -125,12 +126,12 @@ impl Context {
             .ok_or_else(|| {
                 Status::unavailable("the addresses of the job's other agents are not known yet")
             })?;
-        let known = lock(&self.channels).get(&key).cloned();
+        let known = self.channels.lock().get(&key).cloned();
         let channel = match known {
             Some(channel) => channel,
             None => self.remote.connect(&key.0, &key.1).await?,
         };
-        lock(&self.channels).insert(key.clone(), channel.clone());
+        self.channels.lock().insert(key.clone(), channel.clone());
         Ok((key, channel))
     }
 
@@ -140,10 +141,6 @@ impl Context {
         let node = assignment.nodes.get(index as usize);
         node.map_or("", |node| last_segment(&node.node)).to_owned()
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Counts something for as long as it is not dropped.

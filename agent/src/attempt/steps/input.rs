@@ -17,7 +17,8 @@ use trainyard_proto::v1::StepInput;
 
 use super::context::until;
 use super::output::{CHUNK, punch};
-use crate::attempt::input_pipe::{InputPipe, open_private};
+use crate::attempt::input_pipe::InputPipe;
+use crate::os::file::open_private;
 use crate::os::terminal::Terminal;
 
 /// How far a task may be behind the stored input before the client has to wait.

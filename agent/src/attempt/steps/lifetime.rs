@@ -2,16 +2,17 @@
 //! their clients are done or gone.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, Mutex, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::Status;
 use trainyard_grpc::node_task_service_client::NodeTaskServiceClient;
 use trainyard_proto::v1::{EndStepPartRequest, Step, StepStart, StepTaskExit};
 
-use super::context::{Context, lock, until};
+use super::context::{Context, until};
 use super::exits::combine;
 use super::ledger::{Ledger, Record};
 use super::link::allocation;
@@ -83,9 +84,9 @@ impl Coordinator {
 
     /// Takes over the steps that were open when the agent restarted.
     pub(super) fn load(self: &Arc<Self>) {
-        let ids = lock(&self.ledger).load();
+        let ids = self.ledger.lock().load();
         for id in ids {
-            let ledger = lock(&self.ledger);
+            let ledger = self.ledger.lock();
             if let Some(record) = ledger.get(&id) {
                 self.attend(record.clone(), ledger.is_closed(&id));
             }
@@ -117,7 +118,7 @@ impl Coordinator {
         start: &StepStart,
         is_forwarded: bool,
     ) -> Result<Admission, Status> {
-        let mut ledger = lock(&self.ledger);
+        let mut ledger = self.ledger.lock();
         let attendance = self.open.borrow().get(&start.id).cloned();
         if let Some((record, attendance)) = ledger.get(&start.id).zip(attendance)
             && !attendance.borrow().is_closed
@@ -233,7 +234,7 @@ impl Coordinator {
     }
 
     async fn close(self: &Arc<Self>, record: Record) {
-        let stored = lock(&self.ledger).close(&record.id);
+        let stored = self.ledger.lock().close(&record.id);
         if let Err(error) = stored {
             tracing::warn!(%error, "cannot record the end of a step");
         }
@@ -244,13 +245,13 @@ impl Coordinator {
         }
         let exits = ending.join_all().await.into_iter();
         let highest = exits.reduce(combine).unwrap_or_default();
-        let was_running = lock(&self.ledger).running().any(|it| it.id == record.id);
+        let was_running = self.ledger.lock().running().any(|it| it.id == record.id);
         if was_running {
             self.finish(&record.id, &highest);
-            let _ = lock(&self.ledger).store();
+            let _ = self.ledger.lock().store();
         }
         self.parts.gathers.close(record.plan.number);
-        lock(&self.ledger).remove(&record.id);
+        self.ledger.lock().remove(&record.id);
         self.open.send_modify(|open| drop(open.remove(&record.id)));
     }
 
@@ -281,7 +282,8 @@ impl Coordinator {
 
     /// The steps whose tasks have not all exited.
     pub(super) fn running(&self) -> Vec<Step> {
-        lock(&self.ledger)
+        self.ledger
+            .lock()
             .running()
             .map(|record| record.step.clone())
             .collect()
@@ -289,14 +291,14 @@ impl Coordinator {
 
     /// Notes that the client stops a step at its time limit.
     pub(super) fn time_out(&self, id: &str) {
-        if let Err(error) = lock(&self.ledger).time_out(id) {
+        if let Err(error) = self.ledger.lock().time_out(id) {
             tracing::warn!(%error, "cannot record the timeout of a step");
         }
     }
 
     /// Notes that all tasks of a step have exited.
     pub(super) fn finish(self: &Arc<Self>, id: &str, highest: &StepTaskExit) -> Step {
-        let step = lock(&self.ledger).finish(id, highest);
+        let step = self.ledger.lock().finish(id, highest);
         // Waiting steps need not wait for this step's client.
         self.open.send_modify(|_| ());
         self.report();
@@ -305,7 +307,7 @@ impl Coordinator {
 
     /// Ends the steps that are still running when the attempt ends. Returns the latest steps.
     pub(super) fn finish_all(&self) -> Vec<Step> {
-        let mut ledger = lock(&self.ledger);
+        let mut ledger = self.ledger.lock();
         let running = ledger.running().map(|it| (it.id.clone(), it.plan.number));
         for (id, number) in running.collect::<Vec<_>>() {
             ledger.finish(&id, &self.parts.highest(number).unwrap_or_else(killed));
@@ -315,13 +317,13 @@ impl Coordinator {
 
     /// Puts the steps into the attempt's status, now or at the end of the current pause.
     fn report(self: &Arc<Self>) {
-        if lock(&self.is_report_due).replace(true).is_some() {
+        if self.is_report_due.lock().replace(true).is_some() {
             return;
         }
         let this = Arc::clone(self);
         self.context.spawn(async move {
             while this.take_report() {
-                let (context, steps) = (&this.context, lock(&this.ledger).latest());
+                let (context, steps) = (&this.context, this.ledger.lock().latest());
                 context.observed.set_steps(&context.key, steps);
                 tokio::time::sleep(REPORT_EVERY).await;
             }
@@ -329,7 +331,7 @@ impl Coordinator {
     }
 
     fn take_report(&self) -> bool {
-        let mut is_due = lock(&self.is_report_due);
+        let mut is_due = self.is_report_due.lock();
         let was_due = *is_due == Some(true);
         *is_due = was_due.then_some(false);
         was_due

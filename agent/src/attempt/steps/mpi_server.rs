@@ -8,10 +8,11 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::fcntl::AtFlags;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tonic::Status;
@@ -19,7 +20,7 @@ use trainyard_grpc::node_step_service_client::NodeStepServiceClient;
 use trainyard_proto::v1::{NodeGatherRequest, StepContribution, StepGathered};
 use trainyard_runtime::rpc::frame;
 
-use super::context::{Context, changed, lock, until};
+use super::context::{Context, changed, until};
 use super::gather::Gathers;
 use super::task_names::server_name;
 use crate::attempt::ending::Origin;
@@ -66,7 +67,7 @@ impl MpiServer {
 
     /// Notes that the step has a server for these ranks.
     pub(super) fn expect_ranks(&self, ranks: &[u32]) {
-        *lock(&self.notes) = Some(Notes::new(ranks));
+        *self.notes.lock() = Some(Notes::new(ranks));
     }
 
     /// Supervises a server that was started before the agent restarted.
@@ -125,7 +126,7 @@ impl MpiServer {
 
     /// Everything that the server has noted so far. `None` if the step has no server.
     pub(super) fn notes(&self) -> MutexGuard<'_, Option<Notes>> {
-        let mut guard = lock(&self.notes);
+        let mut guard = self.notes.lock();
         if let Some(notes) = &mut *guard
             && let Ok(mut file) = File::open(self.dir().join(PRIVATE_STDOUT))
             && file.seek(io::SeekFrom::Start(notes.offset)).is_ok()

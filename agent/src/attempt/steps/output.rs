@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use trainyard_proto::v1::{StepOffsets, StepOutput, step_event::Kind};
 
 use crate::attempt::input_pipe::until_stored;
 use crate::launch::{PRIVATE_STDERR, PRIVATE_STDOUT};
+use crate::os::file::append_private;
 use crate::os::terminal::Terminal;
 
 /// Maximum size of a chunk of input or output.
@@ -65,9 +66,7 @@ pub(super) fn punch(file: &File, offset: u64) {
 
 /// Appends what a terminal shows to the task's stdout, until no process has the terminal open.
 pub(super) async fn copy_terminal(terminal: &Terminal, task_dir: &Path) -> io::Result<()> {
-    let mut options = File::options();
-    options.append(true).create(true).mode(0o600);
-    let mut file = options.open(task_dir.join(PRIVATE_STDOUT))?;
+    let mut file = append_private(&task_dir.join(PRIVATE_STDOUT))?;
     let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     let can_release = fallocate(&file, mode, file.metadata()?.len().cast_signed(), 1).is_ok();
     let mut block = vec![0; CHUNK];

@@ -15,7 +15,7 @@ use tonic::Status;
 use trainyard_proto::v1::{StepPart, StepSignal, StepStart, StepTaskExit, TaskUsage, TerminalSize};
 use trainyard_shared::job::steps::total_usage;
 
-use super::context::{Context, changed, lock, until};
+use super::context::{Context, changed, until};
 use super::exits::{combine, exit_of};
 use super::gather::Gathers;
 use super::input::{FeedError, Input};
@@ -123,7 +123,7 @@ pub(super) struct Part {
     pub(super) state: watch::Sender<State>,
     pub(super) input: OnceLock<Input>,
     pub(super) mpi: Arc<MpiServer>,
-    pub(super) terminal: std::sync::Mutex<Option<Arc<Terminal>>>,
+    pub(super) terminal: parking_lot::Mutex<Option<Arc<Terminal>>>,
 }
 
 impl Part {
@@ -134,7 +134,7 @@ impl Part {
             number,
             state: watch::Sender::default(),
             input: OnceLock::new(),
-            terminal: std::sync::Mutex::default(),
+            terminal: parking_lot::Mutex::default(),
         })
     }
 
@@ -286,7 +286,7 @@ impl Part {
         };
         if let Some((terminal, peer)) = &terminal {
             (spec.terminal, spec.input) = (Some(peer.path.clone()), false);
-            *lock(&self.terminal) = Some(Arc::clone(terminal));
+            *self.terminal.lock() = Some(Arc::clone(terminal));
         }
         match self
             .context
@@ -374,7 +374,7 @@ impl Part {
         let Some(input) = self.input.get() else {
             return;
         };
-        let terminal = lock(&self.terminal).clone().filter(|_| rank == 0);
+        let terminal = self.terminal.lock().clone().filter(|_| rank == 0);
         let dir = self.task_dir(rank);
         let feeding = async {
             match &terminal {
@@ -530,7 +530,7 @@ impl Part {
     }
 
     pub(super) fn resize(&self, new: &TerminalSize) {
-        if let Some(terminal) = &*lock(&self.terminal) {
+        if let Some(terminal) = &*self.terminal.lock() {
             let _ = terminal.resize(size(new));
         }
     }

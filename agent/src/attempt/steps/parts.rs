@@ -2,9 +2,10 @@
 //! follows them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio_stream::{Stream, StreamExt};
@@ -14,7 +15,7 @@ use trainyard_proto::v1::{
     StepRequest, StepTaskExit, step_event::Kind, step_request,
 };
 
-use super::context::{Context, Counted, QUEUED, changed, lock, until};
+use super::context::{Context, Counted, QUEUED, changed, until};
 use super::gather::Gathers;
 use super::mpi_plan::has_server;
 use super::part::{Order, Part, Refusal, State};
@@ -85,30 +86,30 @@ impl Parts {
 
     fn part(&self, number: u32) -> Arc<Part> {
         let new = || Part::new(Arc::clone(&self.context), Arc::clone(&self.gathers), number);
-        Arc::clone(lock(&self.table).parts.entry(number).or_insert_with(new))
+        Arc::clone(self.table.lock().parts.entry(number).or_insert_with(new))
     }
 
     fn all(&self) -> Vec<Arc<Part>> {
-        lock(&self.table).parts.values().cloned().collect()
+        self.table.lock().parts.values().cloned().collect()
     }
 
     pub(super) fn has_terminal(&self) -> bool {
-        self.all().iter().any(|part| lock(&part.terminal).is_some())
+        self.all().iter().any(|part| part.terminal.lock().is_some())
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        self.context.is_stopping() || lock(&self.table).order.is_some()
+        self.context.is_stopping() || self.table.lock().order.is_some()
     }
 
     /// Whether this run of the agent has had any part.
     pub(super) fn had_any(&self) -> bool {
-        let table = lock(&self.table);
+        let table = self.table.lock();
         !table.parts.is_empty() || !table.removed.is_empty()
     }
 
     /// Ends all tasks, and starts no more.
     pub(super) fn end_all(&self, order: Order) {
-        lock(&self.table).order = Some(order);
+        self.table.lock().order = Some(order);
         self.all().iter().for_each(|part| part.end(order));
     }
 
@@ -117,7 +118,7 @@ impl Parts {
     }
 
     pub(super) fn signal_once(&self, number: u32, signal: i32) {
-        if lock(&self.table).removed.contains(&number) {
+        if self.table.lock().removed.contains(&number) {
             return;
         }
         self.part(number).signal_once(signal);
@@ -129,7 +130,7 @@ impl Parts {
         let sample = spawn_blocking(move || usage::measure(&tasks))
             .await
             .unwrap_or_default();
-        let parts = lock(&self.table).parts.clone().into_iter();
+        let parts = self.table.lock().parts.clone().into_iter();
         let steps = parts.map(|(number, part)| Step {
             number,
             usage: part.note_usage(&sample),
@@ -159,7 +160,7 @@ impl Parts {
 
     /// The highest exit of a step's tasks on this node.
     pub(super) fn highest(&self, number: u32) -> Option<StepTaskExit> {
-        let part = lock(&self.table).parts.get(&number).cloned()?;
+        let part = self.table.lock().parts.get(&number).cloned()?;
         part.state.borrow().highest()
     }
 
@@ -170,13 +171,13 @@ impl Parts {
             part.end(Order::Kill);
         }
         {
-            let removed = &mut lock(&self.table).removed;
+            let removed = &mut self.table.lock().removed;
             removed.push_back(number);
             removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
         }
         part.until_over().await;
         part.remove().await;
-        lock(&self.table).parts.remove(&number);
+        self.table.lock().parts.remove(&number);
         part.state.borrow().highest().unwrap_or_default()
     }
 
@@ -192,7 +193,7 @@ impl Parts {
                 "part: start and plan are required",
             ));
         };
-        if lock(&self.table).removed.contains(&plan.number) {
+        if self.table.lock().removed.contains(&plan.number) {
             return Err(Status::not_found("the step has ended"));
         }
         let node = self.context.assignment().node_index;

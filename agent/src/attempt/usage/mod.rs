@@ -20,10 +20,11 @@ mod times;
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use trainyard_proto::v1::{Assignment, AttemptNodeUsage};
 
@@ -64,10 +65,6 @@ fn age(begun_ns: u64) -> f64 {
 }
 
 impl Metrics {
-    fn attempts(&self) -> MutexGuard<'_, Attempts> {
-        self.attempts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts to record an attempt that has launched its tasks. `saved`: its state directory, if an
     /// earlier agent launched them.
     pub(crate) fn record(
@@ -78,7 +75,7 @@ impl Metrics {
         saved: Option<&Path>,
     ) {
         // CPU time from before now belongs to no sample.
-        let before_ms = self.tally().of(key).map_or(0, |used| used.cpu_ms);
+        let before_ms = self.tally.lock().of(key).map_or(0, |used| used.cpu_ms);
         let cpu_ms = saved.is_none().then_some(before_ms);
         let saved = saved.and_then(|dir| std::fs::read(dir.join(RECORDER_FILE)).ok());
         let saved = saved.and_then(|text| serde_json::from_slice::<Recorder>(&text).ok());
@@ -92,7 +89,7 @@ impl Metrics {
                 Recorder::new(begun_ns, start.into(), gpus, assignment.nodes.len(), now)
             });
         recorder.cpu_ms = cpu_ms;
-        self.attempts().recorders.insert(key.clone(), recorder);
+        self.attempts.lock().recorders.insert(key.clone(), recorder);
     }
 
     /// What an attempt has used; `None` before its first sample. `run_time`: when its tasks exited,
@@ -102,7 +99,7 @@ impl Metrics {
         key: &AttemptKey,
         run_time: Option<Duration>,
     ) -> Option<AttemptNodeUsage> {
-        let mut attempts = self.attempts();
+        let mut attempts = self.attempts.lock();
         let interval = attempts.interval.as_secs_f64();
         let recorder = attempts.recorders.get_mut(key)?;
         if let Some(run_time) = run_time {
@@ -114,14 +111,14 @@ impl Metrics {
     /// Whether an attempt holds GPUs and has run long enough to be sampled, so that its checkpoints
     /// matter.
     pub(crate) fn needs_checkpoints(&self, key: &AttemptKey) -> bool {
-        let attempts = self.attempts();
+        let attempts = self.attempts.lock();
         let recorder = attempts.recorders.get(key);
         recorder.is_some_and(|it| !it.gpus.is_empty() && it.usage().is_some())
     }
 
     /// Notes the result of a search for an attempt's checkpoints.
     pub(crate) fn set_saves(&self, key: &AttemptKey, saves: Saves) {
-        if let Some(recorder) = self.attempts().recorders.get_mut(key) {
+        if let Some(recorder) = self.attempts.lock().recorders.get_mut(key) {
             recorder.set_saves(saves, age(recorder.begun_ns));
         }
     }
@@ -130,14 +127,14 @@ impl Metrics {
     /// busy or unknown.
     #[must_use]
     pub fn gpus_idle_for(&self, key: &AttemptKey) -> Option<Duration> {
-        let attempts = self.attempts();
+        let attempts = self.attempts.lock();
         let recorder = attempts.recorders.get(key)?;
         Duration::try_from_secs_f64(recorder.idle_for(age(recorder.begun_ns))?).ok()
     }
 
     /// How many GPUs of a running attempt were seen idle for this many seconds.
     pub(crate) fn idle_gpu_count(&self, key: &AttemptKey, seconds: u32) -> u32 {
-        let attempts = self.attempts();
+        let attempts = self.attempts.lock();
         let recorder = attempts.recorders.get(key);
         recorder.map_or(0, |recorder| {
             recorder.idle_count(age(recorder.begun_ns), seconds.into())
@@ -146,7 +143,7 @@ impl Metrics {
 
     /// Forgets for how long the GPUs of an attempt have been idle.
     pub(crate) fn restart_idle_time(&self, key: &AttemptKey) {
-        if let Some(recorder) = self.attempts().recorders.get_mut(key) {
+        if let Some(recorder) = self.attempts.lock().recorders.get_mut(key) {
             recorder.restart_idle_time();
         }
     }
@@ -154,7 +151,7 @@ impl Metrics {
     /// Samples often enough for an attempt that is warned after this idle time. 0: it is never
     /// warned.
     pub fn set_idle_warning(&self, key: &AttemptKey, seconds: u32) {
-        let mut attempts = self.attempts();
+        let mut attempts = self.attempts.lock();
         if seconds == 0 {
             attempts.paces.remove(key);
             return;
@@ -170,10 +167,6 @@ impl Metrics {
     #[must_use]
     pub fn samples(&self) -> watch::Receiver<()> {
         self.sampled.subscribe()
-    }
-
-    fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records whether the node has a session with the schedulers.
@@ -200,13 +193,14 @@ impl Metrics {
     /// CPUs, memory and processes of all attempts on the node.
     #[must_use]
     pub fn sums(&self) -> (f64, u64, usize) {
-        self.tally().sums()
+        self.tally.lock().sums()
     }
 
     /// The highest sampled memory of an attempt; 0 before the first sample.
     #[must_use]
     pub fn peak_memory(&self, key: &AttemptKey) -> u64 {
-        self.tally()
+        self.tally
+            .lock()
             .of(key)
             .map_or(0, |used| used.peak_memory_bytes)
     }

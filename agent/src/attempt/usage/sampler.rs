@@ -46,10 +46,7 @@ async fn look_at_logs(host: &Arc<Host>) {
 }
 
 fn key(attempt: &ObservedAttempt) -> AttemptKey {
-    AttemptKey {
-        uid: attempt.uid.clone(),
-        attempt: attempt.attempt,
-    }
+    AttemptKey::new(&attempt.uid, attempt.attempt)
 }
 
 fn now_ms() -> u64 {
@@ -63,7 +60,7 @@ pub fn start(host: &Arc<Host>, metrics: Metrics, interval: Duration) {
         loop {
             let started = Instant::now();
             let interval = {
-                let mut attempts = metrics.attempts();
+                let mut attempts = metrics.attempts.lock();
                 let paces = attempts.paces.values();
                 let paces = paces.map(|pace| Duration::from_secs((*pace).into()));
                 attempts.interval = paces.fold(interval, Duration::min);
@@ -81,7 +78,7 @@ async fn sample(host: &Arc<Host>, metrics: &Metrics, interval: f64) {
     look_at_logs(host).await;
     let is_due = |it: &Recorder| !it.gpus.is_empty() && it.is_due(age(it.begun_ns), interval);
     let wants_gpus = running(host).iter().any(|key| {
-        let attempts = metrics.attempts();
+        let attempts = metrics.attempts.lock();
         attempts.recorders.get(key).is_some_and(is_due)
     });
     let gpus = match wants_gpus || !exited(host, metrics).is_empty() {
@@ -107,7 +104,7 @@ async fn sample(host: &Arc<Host>, metrics: &Metrics, interval: f64) {
     };
     {
         let (attempts, loads) = (keys.into_iter().zip(seen).collect(), host.driver.loads());
-        let mut tally = metrics.tally();
+        let mut tally = metrics.tally.lock();
         tally.take(now_ms(), measure::totals(), attempts);
         tally.take_gpus(now_ms(), &loads);
     }
@@ -142,7 +139,7 @@ fn exited(host: &Host, metrics: &Metrics) -> Vec<AttemptKey> {
         let status = attempt.status.as_ref();
         status.is_some_and(|it| it.phase() == AttemptNodePhase::Exited)
     });
-    let paces = &metrics.attempts().paces;
+    let paces = &metrics.attempts.lock().paces;
     exited
         .map(key)
         .filter(|it| paces.contains_key(it))
@@ -169,7 +166,8 @@ async fn read_gpus(host: &Host, metrics: &Metrics) -> Vec<GpuMetrics> {
 /// The last known loads of an attempt's GPUs.
 pub(crate) fn loads_of(host: &Host, metrics: &Metrics, key: &AttemptKey) -> Vec<GpuLoad> {
     let own = metrics
-        .attempts()
+        .attempts
+        .lock()
         .recorders
         .get(key)
         .map(|recorder| recorder.gpus.clone());
@@ -196,7 +194,7 @@ fn gpus(host: &Host, metrics: &Metrics) -> Vec<GpuMetrics> {
     let gpus = offered.iter().flat_map(|offer| &offer.gpus);
     let gpus = gpus.filter_map(|gpu| {
         let load = loads.iter().find(|load| load.uuid == gpu.uuid)?;
-        let idle_ms = metrics.tally().idle_ms(&gpu.uuid, now_ms());
+        let idle_ms = metrics.tally.lock().idle_ms(&gpu.uuid, now_ms());
         Some(GpuMetrics {
             index: gpu.index,
             busy_percent: load.busy_percent,
@@ -220,7 +218,7 @@ fn record(
     let known: BTreeSet<AttemptKey> = host.observed.attempts().iter().map(key).collect();
     let (running, exited) = (running(host), exited(host, metrics));
     let (mut files, mut samples) = (Vec::new(), Vec::new());
-    let mut attempts = metrics.attempts();
+    let mut attempts = metrics.attempts.lock();
     attempts.recorders.retain(|key, _| known.contains(key));
     attempts.paces.retain(|key, _| known.contains(key));
     for key in exited {
@@ -237,7 +235,7 @@ fn record(
         }
     }
     for key in running {
-        let tally = metrics.tally();
+        let tally = metrics.tally.lock();
         let (Some(recorder), Some(used)) = (attempts.recorders.get_mut(&key), tally.of(&key))
         else {
             continue;
@@ -290,8 +288,8 @@ fn record(
 pub(crate) fn latest(host: &Host, metrics: &Metrics, usage_of_job: &str) -> NodeMetrics {
     let gpus = gpus(host, metrics);
     // In the same order as in `record`.
-    let recorded = metrics.attempts();
-    let tally = metrics.tally();
+    let recorded = metrics.attempts.lock();
+    let tally = metrics.tally.lock();
     let attempts = host.observed.attempts().into_iter();
     let attempts = attempts.filter_map(|attempt| {
         let used = tally.of(&key(&attempt))?;

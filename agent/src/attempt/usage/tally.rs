@@ -182,10 +182,7 @@ mod tests {
     use super::*;
 
     fn key(uid: &str) -> AttemptKey {
-        AttemptKey {
-            uid: uid.to_owned(),
-            attempt: 1,
-        }
+        AttemptKey::new(uid, 1)
     }
 
     fn usage(processes: &[(i32, u64)], memory_bytes: u64) -> Usage {

@@ -2,8 +2,9 @@
 //! directory and environment variables.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use trainyard_proto::v1::StepContainer;
 
 use crate::isolation::container::Container;
@@ -112,7 +113,7 @@ impl Inside {
         let Some((users, file)) = &self.users else {
             return;
         };
-        let mut users = users.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = users.lock();
         users.push(task.to_owned());
         super::store(file, &*users);
     }

@@ -13,10 +13,10 @@ mod inside;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde::de::DeserializeOwned;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -28,7 +28,7 @@ use super::start::{Started, Starter};
 use super::{ContainerError, ContainerSpec, Runtime, qualified};
 use crate::files::execution_log::ExecutionLog;
 use crate::isolation::container::Container;
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace_json};
 use crate::process::shim;
 use inside::Users;
 pub(crate) use inside::{Inside, JobPaths};
@@ -99,11 +99,11 @@ impl StepContainers {
     pub(crate) fn open(setup: Setup) -> Self {
         let state = Mutex::default();
         let shared = Arc::new(Shared { setup, state });
-        let mut state = shared.lock();
+        let mut state = shared.state.lock();
         for number in recorded(&shared.setup.state_dir) {
             state.next = state.next.max(number + 1);
-            if let Some(record) = read(&shared.file(number, "json")) {
-                let users = read(&shared.file(number, "tasks")).unwrap_or_default();
+            if let Some(record) = load_json(&shared.file(number, "json")) {
+                let users = load_json(&shared.file(number, "tasks")).unwrap_or_default();
                 shared.add(&mut state, number, record, users, false);
             }
         }
@@ -151,7 +151,7 @@ impl StepContainers {
     pub(crate) async fn close(&self) {
         let Some(shared) = &self.0 else { return };
         let mut tasks = {
-            let mut state = shared.lock();
+            let mut state = shared.state.lock();
             state.is_closed = true;
             std::mem::take(&mut state.tasks)
         };
@@ -167,7 +167,7 @@ impl Entry {
             // A listed task may not have its directory yet.
             return true;
         }
-        let mut tasks = self.users.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.users.lock();
         tasks.retain(|task| task.exists() && !matches!(shim::read_exit(task), Ok(Some(_))));
         !tasks.is_empty()
     }
@@ -189,10 +189,6 @@ impl Entry {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn file(&self, number: u64, extension: &str) -> PathBuf {
         self.setup
             .state_dir
@@ -257,7 +253,7 @@ impl Shared {
         self: &Arc<Self>,
         wanted: &mut StepContainer,
     ) -> Result<(u64, Outcome, Users), String> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let is_same = |it: &Record| {
             it.name == wanted.name && (!it.name.is_empty() || it.image == wanted.image)
         };
@@ -315,7 +311,7 @@ impl Shared {
         let number = state.next;
         state.next += 1;
         fs::create_dir_all(self.setup.state_dir.join(RECORDS))
-            .and_then(|()| replace(&self.file(number, "json"), &serde_json::to_vec(&record)?))
+            .and_then(|()| replace_json(&self.file(number, "json"), &record))
             .map_err(|error| format!("cannot record the container: {error}"))?;
         self.add(state, number, record, Vec::new(), true);
         Ok(number)
@@ -373,7 +369,7 @@ impl Shared {
         log.line(&format!(
             "container of {image} for a step started in {took} ms"
         ));
-        if let Some(entry) = self.lock().entries.get_mut(&number) {
+        if let Some(entry) = self.state.lock().entries.get_mut(&number) {
             entry.record.started = Some(started.clone());
             store(&self.file(number, "json"), &entry.record);
         }
@@ -382,7 +378,7 @@ impl Shared {
 
     async fn remove_when_unused(&self, number: u64) {
         let retire = || {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.entries.get_mut(&number).is_none_or(|entry| {
                 entry.is_retired = !entry.is_used() && !entry.is_available();
                 entry.is_retired
@@ -403,7 +399,7 @@ impl Shared {
         for extension in ["tasks", "json"] {
             let _ = fs::remove_file(self.file(number, extension));
         }
-        self.lock().entries.remove(&number);
+        self.state.lock().entries.remove(&number);
     }
 }
 
@@ -466,7 +462,7 @@ pub(crate) async fn remove_all(
     for number in recorded(state_dir) {
         if let Err(error) = runtime.remove(&name_of(attempt, number)).await {
             let record: Option<Record> =
-                read(&state_dir.join(RECORDS).join(format!("{number}.json")));
+                load_json(&state_dir.join(RECORDS).join(format!("{number}.json")));
             let started = record.and_then(|it| it.started);
             failed.push((error, started.map(|it| it.container)));
         }
@@ -477,14 +473,9 @@ pub(crate) async fn remove_all(
     failed
 }
 
-fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
-}
-
 /// Updates a record. If that fails, a restarted agent removes the container early.
 fn store(path: &Path, value: &impl Serialize) {
-    let bytes = serde_json::to_vec(value).map_err(std::io::Error::from);
-    if let Err(error) = bytes.and_then(|bytes| replace(path, &bytes)) {
+    if let Err(error) = replace_json(path, value) {
         tracing::warn!(path = %path.display(), %error, "cannot record the container of a step");
     }
 }

@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use nix::dir::{Dir, Type};
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 
+use super::checkpoints::open;
 use super::event_format::read_record;
 use super::thinning::Thinning;
 use crate::isolation::paths::{AsUser, UserPath, beneath};
@@ -148,10 +149,6 @@ fn writer(name: &str, host: &str) -> Option<i32> {
 /// The directories, names and inodes of event files below a root.
 fn find(root: &OwnedFd) -> Vec<(PathBuf, String, u64)> {
     let deadline = Instant::now() + SEARCH_TIME;
-    let resolve = ResolveFlag::RESOLVE_BENEATH
-        | ResolveFlag::RESOLVE_NO_SYMLINKS
-        | ResolveFlag::RESOLVE_NO_XDEV;
-    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let mut found = Vec::new();
     let mut queues = [VecDeque::from([PathBuf::from(".")]), VecDeque::new()];
     for _ in 0..DIRECTORIES_MAX {
@@ -159,8 +156,7 @@ fn find(root: &OwnedFd) -> Vec<(PathBuf, String, u64)> {
         let Some(path) = next.filter(|_| Instant::now() < deadline) else {
             break;
         };
-        let how = OpenHow::new().flags(flags).resolve(resolve);
-        let Ok(mut directory) = openat2(root, &path, how).and_then(Dir::from_fd) else {
+        let Ok(mut directory) = open(root, &path, OFlag::O_DIRECTORY).and_then(Dir::from_fd) else {
             continue;
         };
         for entry in directory.iter().take(ENTRIES_MAX).flatten() {

@@ -18,7 +18,7 @@ pub mod tails;
 pub mod thinning;
 
 use std::path::Path;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -71,7 +71,7 @@ pub struct JobFilesHelper {
     pub(crate) program: Program,
     pub(crate) deadline: Duration,
     /// Helpers that wait for the next request of any job. They keep nothing from the last one.
-    idle: Arc<std::sync::Mutex<Idle>>,
+    idle: Arc<parking_lot::Mutex<Idle>>,
 }
 
 #[derive(Debug, Default)]
@@ -366,12 +366,8 @@ impl JobFilesHelper {
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Idle> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn keep(&self, conversation: HelperProcess) {
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         if idle.helpers.len() < BURST_MAX {
             idle.helpers.push(conversation);
         }
@@ -379,7 +375,7 @@ impl JobFilesHelper {
             let pool = self.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(BURST_TIME).await;
-                let mut idle = pool.idle();
+                let mut idle = pool.idle.lock();
                 idle.helpers.truncate(IDLE_MAX);
                 idle.has_timer = false;
             });
@@ -388,7 +384,7 @@ impl JobFilesHelper {
 
     /// An idle helper, or a new one.
     fn start(&self) -> Result<HelperProcess, JobFilesError> {
-        while let Some(kept) = self.idle().helpers.pop() {
+        while let Some(kept) = self.idle.lock().helpers.pop() {
             if !kept.process.has_ended() {
                 return Ok(kept);
             }

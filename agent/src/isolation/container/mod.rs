@@ -9,10 +9,10 @@ pub(crate) mod task_mounts;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::sched::{CloneFlags, setns};
 use serde::{Deserialize, Serialize};
 
 use crate::isolation::paths::beneath;
@@ -135,17 +135,8 @@ impl Namespaces {
     /// # Errors
     /// The process lacks the privilege.
     pub(crate) fn enter(&self) -> io::Result<()> {
-        for (namespace, kind) in [
-            (&self.memory, libc::CLONE_NEWIPC),
-            (&self.files, libc::CLONE_NEWNS),
-        ] {
-            // SAFETY: a plain system call on a descriptor that we hold.
-            #[allow(unsafe_code)]
-            let result = unsafe { libc::setns(namespace.as_raw_fd(), kind) };
-            if result < 0 {
-                return Err(io::Error::last_os_error());
-            }
-        }
+        setns(&self.memory, CloneFlags::CLONE_NEWIPC)?;
+        setns(&self.files, CloneFlags::CLONE_NEWNS)?;
         Ok(())
     }
 }

@@ -105,7 +105,6 @@ pub(super) fn plan(context: &Context<'_>, settings: &SlurmSettings) -> LaunchPla
         };
         TaskPlan {
             name: SCRIPT.to_owned(),
-            node_index: 0,
             argv: vec![job.layout.script_path().to_string_lossy().into_owned()],
             env: environment::without_submitter(&job, job.script_variables()),
             cwd: job.layout.work_dir.clone(),
@@ -172,7 +171,6 @@ impl Job<'_> {
         };
         let plan = TaskPlan {
             name: step.name.clone(),
-            node_index: self.layout.node_index,
             argv: vec![start.name.replace('\0', "")],
             env,
             cwd: self.layout.work_dir.clone(),

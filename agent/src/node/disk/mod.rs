@@ -84,7 +84,7 @@ fn note(host: &Host, space: Space) {
     let disk = &host.disk;
     let was_full = disk.shortage.borrow().is_some();
     let lacking = shortage(&space, was_full);
-    let mut known = disk.known();
+    let mut known = disk.known.lock();
     let found = condition(&space, lacking, &known.kept);
     if space.refuses() {
         known.refused = Some((clock::boottime_ns(), space));

@@ -1,16 +1,15 @@
 //! The last known state of the data directory's disk, shared by the disk check, the supervisor and
 //! the runners.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::space::{Amount, Space};
 
 /// What is known of the disk.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Disk {
-    known: Mutex<DiskState>,
+    pub(super) known: Mutex<DiskState>,
     /// What a full disk lacks to recover. Sent at every check while it is full.
     pub(super) shortage: watch::Sender<Option<Amount>>,
 }
@@ -30,20 +29,7 @@ pub(crate) struct KeptWorkdir {
     pub(crate) size: Amount,
 }
 
-impl Default for Disk {
-    fn default() -> Disk {
-        Disk {
-            known: Mutex::default(),
-            shortage: watch::Sender::new(None),
-        }
-    }
-}
-
 impl Disk {
-    pub(super) fn known(&self) -> MutexGuard<'_, DiskState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Wakes at every check of a full disk, and once when it recovers.
     pub(crate) fn shortage(&self) -> watch::Receiver<Option<Amount>> {
         self.shortage.subscribe()
@@ -51,7 +37,7 @@ impl Disk {
 
     /// The last state in which it refused writes, unless that was before this time.
     pub(crate) fn refused_since(&self, since_ns: u64) -> Option<Space> {
-        let refused = self.known().refused.clone();
+        let refused = self.known.lock().refused.clone();
         refused
             .filter(|(at_ns, _)| *at_ns >= since_ns)
             .map(|(_, space)| space)
@@ -59,6 +45,6 @@ impl Disk {
 
     /// Sets the results that the condition names from the next check on.
     pub(crate) fn set_kept(&self, kept: Vec<KeptWorkdir>) {
-        self.known().kept = kept;
+        self.known.lock().kept = kept;
     }
 }

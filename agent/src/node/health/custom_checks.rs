@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::process::Command;
 use tracing::{info, warn};
 use trainyard_proto::v1::NodeCondition;
@@ -17,7 +18,7 @@ use crate::config::Check;
 use crate::layout::environment::on_one_line;
 use crate::observed::ObservedState;
 use crate::observed::condition::error;
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace};
 
 /// Bytes that are kept of a check's output.
 const OUTPUT_MAX: usize = 4_096;
@@ -40,7 +41,7 @@ struct Failures {
 
 impl Failures {
     fn record(&self, name: &str, found: Option<&NodeCondition>) {
-        let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut messages = self.messages.lock();
         match found {
             Some(found) => messages.insert(name.to_owned(), found.message.clone()),
             None => messages.remove(name),
@@ -55,8 +56,7 @@ impl Failures {
 /// Starts the checks. One that failed before the agent restarted counts as failing until it has
 /// passed.
 pub(super) fn start(checks: &[Check], file: PathBuf, observed: &ObservedState) {
-    let text = std::fs::read(&file).unwrap_or_default();
-    let mut known: BTreeMap<String, String> = serde_json::from_slice(&text).unwrap_or_default();
+    let mut known: BTreeMap<String, String> = load_json(&file).unwrap_or_default();
     known.retain(|name, _| checks.iter().any(|check| check.name == *name));
     let messages = Mutex::new(known.clone());
     let failures = Arc::new(Failures { file, messages });

@@ -1,8 +1,8 @@
 //! Requests for a search for outages, which [`super::outages`] carries out.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -13,7 +13,7 @@ const SLOW: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     pub(super) requested: Notify,
-    started: Mutex<Option<Instant>>,
+    pub(super) started: Mutex<Option<Instant>>,
 }
 
 impl Checks {
@@ -25,11 +25,8 @@ impl Checks {
     /// Whether a check is waiting for an answer. No job is to blame for standing still until that
     /// is decided.
     pub(crate) fn is_slow(&self) -> bool {
-        self.started()
+        self.started
+            .lock()
             .is_some_and(|started| started.elapsed() >= SLOW)
-    }
-
-    pub(super) fn started(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.started.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

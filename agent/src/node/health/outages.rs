@@ -40,11 +40,11 @@ pub(super) async fn watch(host: Arc<Host>) {
     let checking = async {
         loop {
             checks.requested.notified().await;
-            *checks.started() = Some(Instant::now());
+            *checks.started.lock() = Some(Instant::now());
             let mut mounts = network_mounts(&host);
             mounts.retain(|mount| !is_reported(&host, mount));
             tokio::join!(failing(&host, mounts), owners.check_service(&host.helper));
-            *checks.started() = None;
+            *checks.started.lock() = None;
             sleep(PAUSE).await;
         }
     };

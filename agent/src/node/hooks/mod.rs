@@ -29,7 +29,7 @@ use crate::layout::AttemptKey;
 use crate::layout::environment::Environment;
 use crate::node::host::Host;
 use crate::observed::condition::error;
-use crate::os::file::replace;
+use crate::os::file::replace_json;
 
 pub(crate) use mounts::MountCheckRequest;
 pub(crate) use run::HookRequest;
@@ -38,7 +38,7 @@ use state::{Faults, Pending, RETRY, lock_of};
 
 /// Changes the faults and reports them as conditions.
 fn update(host: &Host, change: impl FnOnce(&mut Faults)) {
-    let mut faults = host.hooks.faults();
+    let mut faults = host.hooks.faults.lock();
     change(&mut faults);
     // Schedulers of every release keep jobs away for this name, however many nodes report it.
     let mounts = faults.mounts.values();
@@ -67,7 +67,7 @@ pub fn start(host: &Arc<Host>) {
 /// Why no attempt may start on the node now, if there is a reason.
 pub(crate) async fn blocking_reason(host: &Arc<Host>) -> Option<String> {
     let known = {
-        let faults = host.hooks.faults();
+        let faults = host.hooks.faults.lock();
         let mount = faults.mounts.values().next().cloned();
         mount.or_else(|| faults.epilog_message())
     };
@@ -90,7 +90,7 @@ pub(crate) fn register(
         variables: variables.clone(),
         failure: None,
     };
-    replace(&record(host, key), &serde_json::to_vec(&pending)?)
+    replace_json(&record(host, key), &pending)
 }
 
 /// Runs the prolog of a registered attempt. `None`: there is no prolog. Dropping the future kills
@@ -136,8 +136,7 @@ async fn settle(host: &Host, path: PathBuf, pending: Pending) -> Option<Result<(
 
 fn fail(host: &Host, path: PathBuf, mut pending: Pending, failure: String) {
     pending.failure = Some(failure);
-    let text = serde_json::to_vec(&pending).map_err(io::Error::from);
-    if let Err(error) = text.and_then(|text| replace(&path, &text)) {
+    if let Err(error) = replace_json(&path, &pending) {
         warn!(path = %path.display(), %error, "cannot record the failure of an epilog");
     }
     update(host, |faults| drop(faults.epilogs.insert(path, pending)));
@@ -146,7 +145,7 @@ fn fail(host: &Host, path: PathBuf, mut pending: Pending, failure: String) {
 async fn retry_epilogs(host: Arc<Host>) {
     let mut reloads = host.hooks.config.subscribe();
     loop {
-        let failed = host.hooks.faults().epilogs.clone();
+        let failed = host.hooks.faults.lock().epilogs.clone();
         for (path, pending) in failed {
             let job = pending.job.clone();
             if settle(&host, path, pending).await.is_none() {

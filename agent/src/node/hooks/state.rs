@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -60,11 +60,7 @@ impl Hooks {
 
     /// Whether this is a required mount that is reported as failing.
     pub(crate) fn has_failed(&self, mount: &Path) -> bool {
-        self.faults().mounts.contains_key(mount)
-    }
-
-    pub(super) fn faults(&self) -> MutexGuard<'_, Faults> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+        self.faults.lock().mounts.contains_key(mount)
     }
 }
 

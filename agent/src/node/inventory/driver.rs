@@ -60,7 +60,7 @@ pub struct Holding(Arc<Shared>, Vec<u32>);
 
 impl Drop for Holding {
     fn drop(&mut self) {
-        let mut holdings = self.0.holdings();
+        let mut holdings = self.0.holdings.lock();
         for card in &self.1 {
             if let Some(place) = holdings.now.iter().position(|held| held == card) {
                 holdings.now.swap_remove(place);
@@ -108,14 +108,17 @@ impl Driver {
     #[must_use]
     pub fn hold(&self, gpus: &[u32]) -> Option<Holding> {
         let (shared, cards) = (&self.0.as_ref()?.shared, cards(gpus));
-        shared.holdings().now.extend(&cards);
+        shared.holdings.lock().now.extend(&cards);
         Some(Holding(Arc::clone(shared), cards))
     }
 
     /// Looks for foreign processes before an attempt holds these GPUs. Jobs in quick succession do
     /// not wait for a query.
     pub async fn check_before_start(&self, gpus: &[u32]) {
-        let seen = self.0.as_ref().and_then(|it| it.shared.holdings().seen);
+        let seen = self
+            .0
+            .as_ref()
+            .and_then(|it| it.shared.holdings.lock().seen);
         if !gpus.is_empty() && seen.is_some_and(|at| at.elapsed() > FRESH) {
             let _ = tokio::time::timeout(START_MAX, self.check()).await;
         }
@@ -210,7 +213,7 @@ impl Driver {
     /// responded.
     #[must_use]
     pub fn foreign_process(&self) -> Option<u32> {
-        self.0.as_ref()?.shared.holdings().foreign_process
+        self.0.as_ref()?.shared.holdings.lock().foreign_process
     }
 
     /// Runs `command` for those of these GPUs that wait for a reset, and then queries the driver.

@@ -18,10 +18,11 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -40,7 +41,7 @@ use crate::config::GpuName;
 use crate::observed::ObservedState;
 use crate::observed::condition::warning;
 use crate::os::clock;
-use crate::os::file::replace;
+use crate::os::file::replace_json;
 use crate::process::helper::{Helper, HelperError};
 
 /// Sources of conditions: the offer, [`devices`], and the kernel's log.
@@ -69,7 +70,7 @@ const RESUME_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Shared {
     log: Mutex<KernelLog>,
-    holdings: Mutex<Holdings>,
+    pub(super) holdings: Mutex<Holdings>,
     /// A job has failed since CUDA was last tried.
     pub(super) job_failed: AtomicBool,
     /// The PCI address and time of each reset since the last query. Queries and resets hold this
@@ -92,12 +93,8 @@ pub(super) struct Holdings {
 
 impl Shared {
     pub(super) fn reports(&self) -> Vec<Report> {
-        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.log.lock();
         log.reports().iter().cloned().collect()
-    }
-
-    pub(super) fn holdings(&self) -> MutexGuard<'_, Holdings> {
-        self.holdings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -239,8 +236,8 @@ impl Poller {
             self.memory.note_reset(address, time_ns);
             store(&self.settings.memory_file, &self.memory);
         }
-        self.shared.holdings().released.clear();
-        self.shared.holdings().seen = Some(Instant::now());
+        self.shared.holdings.lock().released.clear();
+        self.shared.holdings.lock().seen = Some(Instant::now());
         let is_resuming = Instant::now() < self.resuming_until;
         let job_failed = self.shared.job_failed.swap(false, Ordering::Relaxed);
         let is_fresh = |(time, waits): (Instant, bool)| !waits && time.elapsed() < INTERVAL;
@@ -294,7 +291,7 @@ impl Poller {
             self.cuda = Some((Instant::now(), waits));
         }
         self.held = {
-            let holdings = self.shared.holdings();
+            let holdings = self.shared.holdings.lock();
             holdings
                 .now
                 .iter()
@@ -359,7 +356,7 @@ impl Poller {
             held: &self.held,
             cuda_waits,
         };
-        self.shared.holdings().foreign_process = withholding::foreign_process(&new, &evidence);
+        self.shared.holdings.lock().foreign_process = withholding::foreign_process(&new, &evidence);
         withholding::apply(&mut new, &evidence);
         self.memory.complete(&mut new);
         new.fault.clone_from(&self.fault);
@@ -481,8 +478,7 @@ pub(crate) fn load<T: DeserializeOwned + Default>(file: &Path) -> T {
 }
 
 pub(crate) fn store(file: &Path, value: &impl Serialize) {
-    let text = serde_json::to_vec(value).map_err(io::Error::other);
-    if let Err(error) = text.and_then(|text| replace(file, &text)) {
+    if let Err(error) = replace_json(file, value) {
         warn!(file = %file.display(), %error, "cannot save the list of the node's hardware");
     }
 }

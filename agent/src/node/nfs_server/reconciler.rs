@@ -24,7 +24,7 @@ use super::{Settings, find_program};
 use crate::layout::can_name_a_directory;
 use crate::node::host::Host;
 use crate::observed::problem::detail;
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace, replace_json};
 
 /// Time between two checks of the free space.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
@@ -63,10 +63,7 @@ impl Reconciler {
         let files = Files {
             dir: host.dirs.nfs(),
         };
-        let ids = std::fs::read(ids_path(&files.dir))
-            .ok()
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-            .unwrap_or_default();
+        let ids = load_json(&ids_path(&files.dir)).unwrap_or_default();
         let server = Server::adopt(&files, &host.boot_id);
         if server.is_some() {
             info!("reattached to the running NFS server");
@@ -350,7 +347,7 @@ impl Reconciler {
         self.ids
             .assign(wanted.iter().map(|export| export.uid.as_str()));
         if self.ids != before {
-            replace(&ids_path(&self.files.dir), &serde_json::to_vec(&self.ids)?)?;
+            replace_json(&ids_path(&self.files.dir), &self.ids)?;
         }
         let view = Desired {
             exports: wanted.to_vec(),

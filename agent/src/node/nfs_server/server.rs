@@ -20,7 +20,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
 use crate::os::delegation::SCOPE;
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace_json};
 use crate::os::{processes, sys, systemd};
 
 /// Deadline for the server to listen, or to reload its exports.
@@ -157,8 +157,7 @@ fn command(program: &Path) -> Command {
 impl Server {
     /// Finds the server that an earlier agent started.
     pub(super) fn adopt(files: &Files, boot_id: &str) -> Option<Server> {
-        let identity: Identity =
-            serde_json::from_slice(&std::fs::read(files.identity()).ok()?).ok()?;
+        let identity: Identity = load_json(&files.identity())?;
         if identity.boot_id != boot_id {
             return None;
         }
@@ -212,7 +211,7 @@ impl Server {
                 start,
                 boot_id: boot_id.to_owned(),
             };
-            replace(&files.identity(), &serde_json::to_vec(&identity)?)?;
+            replace_json(&files.identity(), &identity)?;
             sys::watch(pidfd)
         });
         let server = match recorded {

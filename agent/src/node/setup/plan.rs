@@ -201,18 +201,8 @@ impl Plan {
 }
 
 fn base_environment(host: &Host, order: &NodeSetupOrder, mount_root: &str) -> Environment {
-    let root = &host.facts.root_user;
-    let home = root.home.as_ref().map_or_else(
-        || "/".to_owned(),
-        |home| home.to_string_lossy().into_owned(),
-    );
-    [
-        ("PATH", host.facts.path.clone()),
-        ("HOME", home),
-        ("USER", root.name.clone()),
-        ("LOGNAME", root.name.clone()),
-        ("SHELL", "/bin/bash".to_owned()),
-        ("LANG", "C.UTF-8".to_owned()),
+    let mut environment = host.facts.root_environment();
+    let of_setup = [
         ("AZ_BATCHAI_MOUNT_ROOT", mount_root.to_owned()),
         (
             "AZ_BATCHAI_CLUSTER_NAME",
@@ -220,7 +210,7 @@ fn base_environment(host: &Host, order: &NodeSetupOrder, mount_root: &str) -> En
         ),
         ("TRAINYARD_CLUSTER", order.cluster.clone()),
         ("TRAINYARD_NODE", host.node.clone()),
-    ]
-    .map(|(name, value)| (name.to_owned(), value))
-    .into()
+    ];
+    environment.extend(of_setup.map(|(name, value)| (name.to_owned(), value)));
+    environment
 }

@@ -487,8 +487,5 @@ impl Reconciler {
 
 /// How the set-up counts among the users of a volume: attempts are numbered from 1.
 fn key(order: &NodeSetupOrder) -> AttemptKey {
-    AttemptKey {
-        uid: order.cluster_uid.clone(),
-        attempt: 0,
-    }
+    AttemptKey::new(&order.cluster_uid, 0)
 }

@@ -2,7 +2,6 @@
 //!
 //! Starting the task is never cancelled midway, so a started task is always tracked.
 
-use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,6 +14,7 @@ use super::plan::{Run, Task};
 use super::reconciler::{CLEAN_RETRY_MAX, CLEAN_RETRY_MIN, Interrupt, Reconciler, Step};
 use super::record::problem;
 use crate::observed::problem::{Problem, signal_words};
+use crate::os::file::tail;
 use crate::os::removal::remove_tree;
 use crate::process::shim::{self, Adopted, ExitReason, ExitRecord, Leftover, TaskLost};
 
@@ -208,15 +208,7 @@ impl Reconciler {
 
 /// The last lines of a file on the agent's own disk.
 fn last_lines(path: &Path) -> String {
-    let read = || {
-        let mut file = std::fs::File::open(path)?;
-        let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(QUOTED_BYTES)))?;
-        let mut bytes = Vec::new();
-        file.take(QUOTED_BYTES).read_to_end(&mut bytes)?;
-        Ok::<_, std::io::Error>(bytes)
-    };
-    let text = String::from_utf8_lossy(&read().unwrap_or_default()).into_owned();
+    let text = tail(path, QUOTED_BYTES).unwrap_or_default();
     let lines: Vec<&str> = text.trim_end().lines().collect();
     lines[lines.len().saturating_sub(QUOTED_LINES)..].join("\n")
 }

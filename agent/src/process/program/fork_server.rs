@@ -11,7 +11,6 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitCode, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
 use nix::sys::socket::{
@@ -19,6 +18,7 @@ use nix::sys::socket::{
     socketpair, sockopt,
 };
 use nix::sys::time::{TimeVal, TimeValLike};
+use parking_lot::Mutex;
 
 use super::{Role, command, numbers};
 use crate::os::sys;
@@ -52,7 +52,7 @@ impl ForkServer {
     /// Forks a process with these streams, and returns its pid. After an error the streams must not
     /// be reused: a slow or dead server may have forked a process that reads them.
     pub(super) fn fork(&self, role: Role, streams: [BorrowedFd<'_>; 2]) -> io::Result<i32> {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         // A server that fails is dropped, because its late response would be mistaken for the next
         // one.
         let server = match running.take() {

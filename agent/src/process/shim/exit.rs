@@ -7,7 +7,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -16,6 +16,7 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::usage::Usage;
+use crate::os::file::open_private;
 use crate::os::processes;
 
 /// Bytes that are reserved.
@@ -35,12 +36,7 @@ pub(super) struct ExitFile(File);
 impl ExitFile {
     /// Creates the file in a task's directory, or opens it, and allocates its block.
     pub(super) fn reserve(dir: &Path) -> io::Result<ExitFile> {
-        let file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(path(dir))?;
+        let file = open_private(&path(dir))?;
         // Copy-on-write file systems overwrite only preallocated blocks in place.
         match fallocate(&file, FallocateFlags::empty(), 0, RESERVED_BYTES.into()) {
             Ok(()) => {}

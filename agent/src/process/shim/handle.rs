@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +12,7 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::Signal;
 use tokio::io::unix::AsyncFd;
+use trainyard_runtime::private_dir;
 
 use super::copier::timeout_until;
 use super::exit::{ExitRecord, read_exit};
@@ -183,39 +183,20 @@ pub async fn spawn(program: impl Into<Program>, spec: &TaskSpec) -> Result<Handl
 /// # Errors
 /// The directory cannot be read; whether the task runs is unknown.
 pub async fn adopt(dir: &Path) -> Result<Adopted, AdoptError> {
-    let dir = dir.to_owned();
-    let named = |dir: &Path, error| AdoptError {
+    let owned = dir.to_owned();
+    let found = blocking(move || find(&owned)).await;
+    found.flatten().map_err(|error| AdoptError {
         dir: dir.display().to_string(),
         error,
-    };
-    let found = {
-        let dir = dir.clone();
-        blocking(move || find(&dir)).await.and_then(|found| found)
-    };
-    match found.map_err(|error| named(&dir, error))? {
-        Found::Running(pid, pidfd) => match Handle::new(dir.clone(), pid, None, pidfd) {
-            Ok(handle) => Ok(Adopted::Running(handle)),
-            Err(error) => Err(named(&dir, error)),
-        },
-        Found::Ended(record) => Ok(Adopted::Ended(record)),
-        Found::Lost(lost) => Ok(Adopted::Lost(lost)),
-        Found::NeverStarted => Ok(Adopted::NeverStarted),
-    }
+    })
 }
 
-enum Found {
-    Running(i32, OwnedFd),
-    Ended(ExitRecord),
-    Lost(TaskLost),
-    NeverStarted,
-}
-
-fn find(dir: &Path) -> io::Result<Found> {
+fn find(dir: &Path) -> io::Result<Adopted> {
     if let Some(record) = read_exit(dir)? {
-        return Ok(Found::Ended(record));
+        return Ok(Adopted::Ended(record));
     }
     if !dir.is_dir() {
-        return Ok(Found::NeverStarted);
+        return Ok(Adopted::NeverStarted);
     }
     let tombstone = PidFile {
         shim_pid: 0,
@@ -226,13 +207,13 @@ fn find(dir: &Path) -> io::Result<Found> {
         bounds: Vec::new(),
     };
     if !pid_path(dir).exists() && claim(dir, &tombstone)? {
-        return Ok(Found::NeverStarted);
+        return Ok(Adopted::NeverStarted);
     }
     let Some(file) = read_pid(dir)?.filter(|file| file.shim_pid > 0) else {
-        return Ok(Found::NeverStarted);
+        return Ok(Adopted::NeverStarted);
     };
     if file.boot_id != clock::boot_id() {
-        return Ok(Found::Lost(TaskLost {
+        return Ok(Adopted::Lost(TaskLost {
             message: "the host was restarted while the task was running".to_owned(),
         }));
     }
@@ -240,12 +221,12 @@ fn find(dir: &Path) -> io::Result<Found> {
     if let Ok(pidfd) = sys::pidfd_open(file.shim_pid)
         && processes::is_alive(file.shim_pid, file.shim_start)
     {
-        return Ok(Found::Running(file.shim_pid, pidfd));
+        return Handle::new(dir.to_owned(), file.shim_pid, None, pidfd).map(Adopted::Running);
     }
     // It may have written its record between our two looks.
     match read_exit(dir)? {
-        Some(record) => Ok(Found::Ended(record)),
-        None => Ok(Found::Lost(lost(dir, "its shim was killed"))),
+        Some(record) => Ok(Adopted::Ended(record)),
+        None => Ok(Adopted::Lost(lost(dir, "its shim was killed"))),
     }
 }
 
@@ -392,10 +373,7 @@ fn owner(pid: i32) -> Option<u32> {
 /// Starts the shim and waits for its answer. Returns its pid, that of the task, and its pidfd.
 fn start(program: &Program, spec: &TaskSpec) -> Result<(i32, i32, OwnedFd), SpawnError> {
     let shim = SpawnError::Shim;
-    std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&spec.dir)
+    private_dir::create(&spec.dir)
         .map_err(|error| SpawnError::Node(format!("{}: {error}", spec.dir.display())))?;
     let text = serde_json::to_vec(spec).map_err(|error| SpawnError::Shim(error.into()))?;
     let Started {

@@ -55,13 +55,12 @@ mod torchrun;
 mod traps;
 mod usage;
 
-use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 
 use crate::os::clock;
+use crate::os::file::append_private;
 
 pub(crate) use detached::read_detached;
 pub use exit::{ExitReason, ExitRecord, Leftover, read_exit};
@@ -112,11 +111,7 @@ pub fn main() -> ExitCode {
 /// Records the error where users look for it. The shim's stderr is discarded, because the shim
 /// outlives any reader.
 fn note(log: &Path, message: &str) {
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .mode(0o600)
-        .open(log);
+    let log = append_private(log);
     let _ = log.and_then(|mut log| writeln!(log, "{message}"));
 }
 

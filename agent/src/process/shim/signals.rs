@@ -19,7 +19,7 @@ use super::slurm_signals::recipients;
 use super::stop;
 use super::traps::{self, TrapQuery};
 use crate::os::clock;
-use crate::os::file::replace;
+use crate::os::file::replace_json;
 use crate::os::processes::{Process, signal_all};
 
 /// How long Slurm may take to signal all processes of an allocation, which it does in no fixed
@@ -50,7 +50,7 @@ pub(crate) struct SignalFile {
 
 impl SignalFile {
     pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
-        replace(path, &serde_json::to_vec(self)?)
+        replace_json(path, self)
     }
 
     pub(super) fn read(spec: &TaskSpec) -> Option<Self> {

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use nix::sys::signal::Signal;
@@ -15,6 +15,7 @@ use trainyard_proto::v1::SignalAudience;
 use super::filters::Filters;
 use super::protocol::{SlurmTask, TaskSpec};
 use super::stop;
+use crate::os::file::append_private;
 use crate::os::processes::{Process, signal_all};
 
 /// The file in a task's directory to which [`send_signal`] appends.
@@ -57,9 +58,7 @@ pub fn send_signal(dir: &Path, number: u32, signal: i32, unless_stopping: bool) 
     let signal = u8::try_from(signal).map_err(|_| io::ErrorKind::InvalidInput)?;
     let [a, b, c, d] = number.to_le_bytes();
     let entry: Entry = [a, b, c, d, signal, unless_stopping.into()];
-    let mut options = File::options();
-    let options = options.append(true).create(true).mode(0o600);
-    options.open(dir.join(FILE))?.write_all(&entry)
+    append_private(&dir.join(FILE))?.write_all(&entry)
 }
 
 /// How far a shim has delivered the signals of [`send_signal`].

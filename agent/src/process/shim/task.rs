@@ -10,8 +10,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::ptr;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
@@ -21,6 +20,7 @@ use super::slurm_exec;
 use crate::isolation::container::{Namespaces, task_mounts};
 use crate::isolation::mount_paths;
 use crate::isolation::paths::{AsUser, UserPath};
+use crate::os::file::append_private;
 use crate::os::sys;
 use crate::os::terminal::open_other;
 use crate::os::user::Credentials;
@@ -42,7 +42,7 @@ struct Image<'a> {
     /// Whether the streams are a terminal, which becomes its own.
     has_terminal: bool,
     /// Further groups that it joins.
-    joined: Vec<CString>,
+    joined: Vec<PathBuf>,
     /// Where the child says why it could not exec.
     report: File,
     /// For a Slurm task or a command: where it says so once the node's part of the start is over,
@@ -103,16 +103,9 @@ pub(super) fn start(spec: &TaskSpec, pipes: Option<Pipes>) -> Result<Started, St
             None,
         ),
     };
-    let group = match &spec.group {
-        Some(group) => Some(make_group(group)?),
-        None => None,
-    };
+    let group = spec.group.as_deref().map(make_group).transpose()?;
     let exec = |error: io::Error| StartError::Exec(program.clone(), error);
-    let (mut failure, report) = match nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(io::Error::from)
-    {
-        Ok((read, write)) => (File::from(read), File::from(write)),
-        Err(error) => return Err(exec(error)),
-    };
+    let (mut failure, report) = pipe(OFlag::empty()).map_err(exec)?;
     let words = |words: &mut dyn Iterator<Item = String>| {
         words
             .map(|word| CString::new(word).map_err(io::Error::from))
@@ -142,7 +135,7 @@ pub(super) fn start(spec: &TaskSpec, pipes: Option<Pipes>) -> Result<Started, St
         stderr,
         shim: nix::unistd::getpid().as_raw(),
         has_terminal: spec.terminal.is_some(),
-        joined: joined(spec).map_err(exec)?,
+        joined: joined(spec),
         report,
         late: late_report,
         opened,
@@ -167,7 +160,7 @@ pub(super) fn start(spec: &TaskSpec, pipes: Option<Pipes>) -> Result<Started, St
 /// The group of a task.
 struct Group {
     dir: File,
-    procs: CString,
+    procs: PathBuf,
 }
 
 fn launch(image: &Image<'_>, group: Option<&Group>) -> io::Result<i32> {
@@ -203,7 +196,7 @@ fn become_task(
     image: &Image<'_>,
     argv: &[*const libc::c_char],
     env: &[*const libc::c_char],
-    procs: Option<&CString>,
+    procs: Option<&PathBuf>,
 ) -> ! {
     let joined = join(image, procs);
     let late = image.late.as_ref().filter(|_| joined.is_ok());
@@ -242,22 +235,18 @@ fn become_task(
 }
 
 fn check(result: i32) -> io::Result<()> {
-    if result < 0 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(())
-    }
+    Ok(nix::errno::Errno::result(result).map(drop)?)
 }
 
 /// In the child, first: joins the groups and takes its streams and signals. Touches no path of the
 /// user.
-fn join(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
+fn join(image: &Image<'_>, procs: Option<&PathBuf>) -> Result<(), StartError> {
     let spec = image.spec;
     // SAFETY: plain system calls; the pointers are to live, NUL-terminated or sized data of the
     // parent's memory image.
     unsafe {
         for procs in procs.into_iter().chain(&image.joined) {
-            write_file(procs.as_ptr(), b"0")
+            write_file(procs, b"0")
                 .map_err(|error| StartError::Join(procs.to_string_lossy().into_owned(), error))?;
         }
         if let Some(binding) = &spec.binding {
@@ -275,7 +264,7 @@ fn join(image: &Image<'_>, procs: Option<&CString>) -> Result<(), StartError> {
         );
         // The agent may be protected from the OOM killer; its tasks are not. Where this is not
         // allowed there is nothing to undo.
-        let _ = write_file(c"/proc/self/oom_score_adj".as_ptr(), b"0");
+        let _ = write_file(Path::new("/proc/self/oom_score_adj"), b"0");
         // The shim reads its signals from a descriptor and has them blocked, and ignores a broken
         // pipe; the task gets them as usual.
         let mut none: libc::sigset_t = std::mem::zeroed();
@@ -349,24 +338,9 @@ fn enter(image: &Image<'_>) -> Result<(), StartError> {
     Ok(())
 }
 
-/// # Safety
-/// `path` is NUL-terminated.
-unsafe fn write_file(path: *const libc::c_char, bytes: &[u8]) -> io::Result<()> {
-    // SAFETY: `path` by contract, `bytes` by its type.
-    unsafe {
-        let fd = libc::open(path, libc::O_WRONLY | libc::O_CLOEXEC);
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        let written = libc::write(fd, bytes.as_ptr().cast(), bytes.len());
-        let result = if written < 0 {
-            Err(io::Error::last_os_error())
-        } else {
-            Ok(())
-        };
-        libc::close(fd);
-        result
-    }
+/// Writes to an existing file of the kernel.
+fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    File::options().write(true).open(path)?.write_all(bytes)
 }
 
 /// Both ends of the task's stdin. The shim holds the writing end, so the input does not end when
@@ -400,30 +374,21 @@ fn open_output(spec: &TaskSpec, spool: &Path) -> Result<File, StartError> {
 }
 
 pub(super) fn open_spool(path: &Path) -> Result<File, StartError> {
-    File::options()
-        .append(true)
-        .create(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(|error| StartError::Spool(path.display().to_string(), error))
+    append_private(path).map_err(|error| StartError::Spool(path.display().to_string(), error))
 }
 
 /// The files through which the task joins its job's v1 cgroups. Moving one thread with `tasks` does
 /// not wait; `cgroup.procs` would first stop all forks and exits of the host, for tens of
 /// milliseconds.
-fn joined(spec: &TaskSpec) -> io::Result<Vec<CString>> {
+fn joined(spec: &TaskSpec) -> Vec<PathBuf> {
     let joined = spec.bounds.iter().filter(|bound| bound.joined);
-    let files = joined.map(|bound| bound.group.join("tasks"));
-    files
-        .map(|file| Ok(CString::new(file.as_os_str().as_bytes())?))
-        .collect()
+    joined.map(|bound| bound.group.join("tasks")).collect()
 }
 
 fn make_group(group: &Path) -> Result<Group, StartError> {
     let named = |error| StartError::Group(group.display().to_string(), error);
     std::fs::create_dir_all(group).map_err(named)?;
-    let procs = CString::new(group.join("cgroup.procs").as_os_str().as_bytes())
-        .map_err(|_| named(io::ErrorKind::InvalidInput.into()))?;
+    let procs = group.join("cgroup.procs");
     Ok(Group {
         dir: File::open(group).map_err(named)?,
         procs,

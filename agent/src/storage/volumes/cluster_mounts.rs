@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 
 use crate::layout::AttemptKey;
@@ -29,8 +30,7 @@ struct Target {
 
 impl ClusterMounts {
     fn target<T>(&self, path: &Path, action: impl FnOnce(&mut Target) -> T) -> T {
-        let mut targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
-        action(targets.entry(path.to_owned()).or_default())
+        action(self.targets.lock().entry(path.to_owned()).or_default())
     }
 
     /// Notes that an attempt needs the target mounted, before it is its turn to mount it.
@@ -56,20 +56,14 @@ impl ClusterMounts {
     /// Notes that the server does not know the handle of a mount any more: only another mount
     /// helps.
     pub fn say_stale(&self, path: &Path) {
-        let mut stale = self.stale.lock().unwrap_or_else(PoisonError::into_inner);
-        stale.insert(path.to_owned());
-        drop(stale);
+        self.stale.lock().insert(path.to_owned());
         self.stale_came.notify_one();
     }
 
     /// Waits for the next mount with a stale handle. Cancelling it loses nothing.
     pub async fn next_stale(&self) -> PathBuf {
-        let first = || {
-            let mut stale = self.stale.lock().unwrap_or_else(PoisonError::into_inner);
-            stale.pop_first()
-        };
         loop {
-            if let Some(path) = first() {
+            if let Some(path) = self.stale.lock().pop_first() {
                 return path;
             }
             self.stale_came.notified().await;

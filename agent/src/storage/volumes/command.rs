@@ -1,13 +1,13 @@
 //! Runs a job's mount command as a task: in the job's cgroups, under its lease, and under a shim
 //! that tracks the processes that it leaves running.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io::Read;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
 use trainyard_runtime::daemon::spawn;
+use trainyard_runtime::private_dir;
 
 use super::mounting::{OUTPUT_MAX_BYTES, check_mounted, command_failed};
 use crate::os::removal::remove_tree;
@@ -57,10 +57,7 @@ async fn start(helper: &Helper, spec: &TaskSpec) -> Result<Handle, HelperError> 
     }
     remove_tree(&spec.dir).map_err(HelperError::Start)?;
     // Before the start, which cannot be cancelled: the clean-up looks for this directory.
-    let created = DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&spec.dir);
+    let created = private_dir::create(&spec.dir);
     created.map_err(HelperError::Start)?;
     #[allow(clippy::disallowed_methods)] // Not a task of an attempt.
     let spawned = shim::spawn(helper.program(), spec).await;

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::volume;
 
 use super::remote::Daemon;
 use crate::layout::MountPoint;
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace_json};
 use crate::os::mountinfo::MountEntry;
 
 /// Detached file systems that are remembered.
@@ -100,9 +100,7 @@ impl MountRecord {
     /// it.
     #[must_use]
     pub fn open(path: PathBuf, boot_id: &str) -> MountRecord {
-        let read = std::fs::read(&path).ok();
-        let entries = read.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let mut entries: Entries = entries.unwrap_or_default();
+        let mut entries: Entries = load_json(&path).unwrap_or_default();
         if entries.boot_id != boot_id {
             entries.boot_id = boot_id.to_owned();
             entries.detached.clear();
@@ -121,17 +119,16 @@ impl MountRecord {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Entries) -> T) -> io::Result<T> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         let result = change(&mut entries);
-        replace(&self.path, &serde_json::to_vec(&*entries)?)?;
+        replace_json(&self.path, &*entries)?;
         Ok(result)
     }
 
     /// What is at a mount point, as far as the agent had to do with it.
     #[must_use]
     pub fn get(&self, target: &Path) -> Option<MountOrigin> {
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.made.get(target).cloned()
+        self.entries.lock().made.get(target).cloned()
     }
 
     /// The agent's data directory.
@@ -152,7 +149,7 @@ impl MountRecord {
     /// How many volumes are mounted.
     #[must_use]
     pub fn mounts(&self) -> usize {
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.entries.lock();
         let made = entries.made.values();
         made.filter(|made| matches!(made, MountOrigin::Mount(_)))
             .count()
@@ -161,8 +158,7 @@ impl MountRecord {
     /// All mount points.
     #[must_use]
     pub fn targets(&self) -> Vec<PathBuf> {
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.made.keys().cloned().collect()
+        self.entries.lock().made.keys().cloned().collect()
     }
 
     pub(super) fn put(&self, target: &Path, made: MountOrigin) -> io::Result<()> {
@@ -188,8 +184,7 @@ impl MountRecord {
 
     /// Whether something may still use a file system that was detached.
     pub(super) fn is_detached(&self, number: &str) -> bool {
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.detached.contains_key(number)
+        self.entries.lock().detached.contains_key(number)
     }
 
     /// Adds what an earlier release mounted, which kept no such record: that of the attempt or

@@ -5,9 +5,8 @@
 //! daemon's environment, which other users cannot read. Only the recorded process is ever
 //! signalled.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -16,11 +15,12 @@ use nix::unistd::Pid;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
+use trainyard_runtime::private_dir;
 use trainyard_shared::job::remote_storage;
 use trainyard_shared::text::hex;
 
 use crate::layout::environment::Environment;
-use crate::os::file::replace;
+use crate::os::file::{load_json, replace_json};
 use crate::os::removal::remove_tree;
 use crate::os::{clock, processes};
 
@@ -52,8 +52,7 @@ impl Daemon {
     }
 
     fn record(&self) -> Option<Record> {
-        let bytes = fs::read(self.directory.join("daemon.json")).ok()?;
-        let record: Record = serde_json::from_slice(&bytes).ok()?;
+        let record: Record = load_json(&self.directory.join("daemon.json"))?;
         (record.boot_id == clock::boot_id()).then_some(record)
     }
 
@@ -99,10 +98,7 @@ impl Daemon {
 
     pub(super) fn start(&self, url: &str, mut command: Command) -> io::Result<Child> {
         self.remove()?;
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.directory)?;
+        private_dir::create(&self.directory)?;
         let log = self.open_log()?;
         command
             .stdin(Stdio::null())
@@ -116,10 +112,7 @@ impl Daemon {
             pid,
             start: processes::get(pid).map_or(0, |process| process.start),
         };
-        if let Err(error) = replace(
-            &self.directory.join("daemon.json"),
-            &serde_json::to_vec(&record)?,
-        ) {
+        if let Err(error) = replace_json(&self.directory.join("daemon.json"), &record) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             return Err(error);
         }

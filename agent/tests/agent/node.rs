@@ -41,13 +41,16 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// Directories that outlive agents.
 pub(crate) struct Place {
     root: TempDir,
+    /// Of the jobs. It names their cgroups, so tests with one UID would kill each other's tasks.
+    uid: String,
 }
 
 impl Place {
     pub(crate) fn new() -> Place {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("share")).unwrap();
-        Place { root }
+        let uid = format!("11111111-2222-3333-4444-{:012x}", fastrand::u64(..1 << 48));
+        Place { root, uid }
     }
 
     /// The directory that jobs see at `$AZ_BATCHAI_MOUNT_ROOT/share`.
@@ -81,7 +84,7 @@ impl Place {
     pub(crate) fn job_on(&self, nodes: &[&str], command: &str) -> Assignment {
         Assignment {
             job: "workspaces/w/experiments/e/jobs/j".to_owned(),
-            uid: "11111111-2222-3333-4444-555555555555".to_owned(),
+            uid: self.uid.clone(),
             attempt: 1,
             epoch: 10,
             phase: AttemptPhase::Run.into(),

@@ -3,13 +3,14 @@
 //! A bad node fails a job at once and is then free for the next, so it would fail a whole queue.
 //! Broken jobs look the same, and so this rule blames nothing and runs nothing again.
 
-use trainyard_proto::v1::{Job, Node};
+use trainyard_proto::v1::{Attempt, AttemptNode, Job, Node};
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::duration;
 use trainyard_store::v1::{Backoff, FailedAttempt, NodeRecord};
 
 use super::record::{self, IN_A_ROW, REMEMBERED_S};
 use crate::model::capacity;
+use crate::model::job::open_attempt;
 use crate::state::State;
 
 /// Seconds of the first pause. Each further pause is four times as long, so that a sweep of hours
@@ -31,15 +32,14 @@ pub(crate) fn gpus(record: &NodeRecord, backoff: &Backoff) -> Vec<u32> {
     record::gpus(failures_of(record, &backoff.user))
 }
 
-/// Whether no job of the backlog may start there now.
-pub(crate) fn is_paused(state: &State, record: &NodeRecord, backoff: &Backoff, now: i64) -> bool {
-    let gpus = gpus(record, backoff);
-    now.abs_diff(backoff.start) < backoff.pause_s
-        || state.running_on(&record.node).any(|(job, attempt, part)| {
-            job.user == backoff.user
-                && record::overlaps(&gpus, &part.gpus)
-                && now.abs_diff(attempt.start_time.unwrap_or_default().seconds) < TRIAL_S
-        })
+/// The nodes on which the backlog of the job's user waits for its result. An attempt has one only
+/// when it has ended on all its nodes, which can be after it has freed some of them.
+pub(crate) fn awaited_parts(job: &Job, now: i64) -> &[AttemptNode] {
+    let is_recent =
+        |attempt: &&Attempt| now.abs_diff(attempt.start_time.unwrap_or_default().seconds) < TRIAL_S;
+    open_attempt(job)
+        .filter(is_recent)
+        .map_or(&[], |attempt| &attempt.nodes)
 }
 
 /// Starts the next pause, unless the failed attempt was already running when this one started.

@@ -39,13 +39,15 @@ impl<'a> Suspects<'a> {
             record.backoffs.iter().map(move |backoff| Slowed {
                 user: &backoff.user,
                 place: (&record.node, backoff::gpus(record, backoff)),
-                is_paused: backoff::is_paused(state, record, backoff, now),
+                is_paused: now.abs_diff(backoff.start) < backoff.pause_s,
             })
         });
+        let mut slowed: Vec<Slowed<'a>> = slowed.collect();
+        await_results(&mut slowed, state, now);
         Self {
             state,
             now,
-            slowed: slowed.collect(),
+            slowed,
             failing: OnceCell::new(),
             stopping: OnceCell::new(),
         }
@@ -107,15 +109,8 @@ impl<'a> Suspects<'a> {
 
     /// After a pause, only one job starts.
     pub(crate) fn note_start(&mut self, job: &Job, parts: &[StartNode]) {
-        for slowed in self
-            .slowed
-            .iter_mut()
-            .filter(|slowed| slowed.user == job.user)
-        {
-            let (node, gpus) = &slowed.place;
-            slowed.is_paused |= parts
-                .iter()
-                .any(|part| part.node == *node && record::overlaps(gpus, &part.gpus));
+        for part in parts {
+            pause(&mut self.slowed, job, &part.node, &part.gpus);
         }
     }
 
@@ -144,5 +139,28 @@ impl<'a> Suspects<'a> {
             nodes.extend(self.state.indexes.quarantined.iter().map(String::as_str));
         }
         nodes
+    }
+}
+
+/// Continues the pauses in whose place a job of the same user has no result yet.
+fn await_results(slowed: &mut [Slowed<'_>], state: &State, now: i64) {
+    // Such a job usually still holds the node, which spares the search through all running jobs.
+    let nodes: Vec<&str> = slowed.iter().map(|slowed| slowed.place.0).collect();
+    let holders = nodes.into_iter().flat_map(|node| state.holders(node));
+    let holders = holders.filter_map(|name| state.jobs.open(name));
+    let running = state.indexes.runs.names();
+    for job in holders.chain(running.filter_map(|name| state.jobs.open(name))) {
+        if slowed.iter().all(|slowed| slowed.is_paused) {
+            return;
+        }
+        for part in backoff::awaited_parts(job, now) {
+            pause(slowed, job, &part.node, &part.gpus);
+        }
+    }
+}
+
+fn pause(slowed: &mut [Slowed<'_>], job: &Job, node: &str, gpus: &[u32]) {
+    for slowed in slowed.iter_mut().filter(|slowed| slowed.user == job.user) {
+        slowed.is_paused |= slowed.place.0 == node && record::overlaps(&slowed.place.1, gpus);
     }
 }

@@ -4,7 +4,7 @@ use trainyard_core::{State, placement};
 use trainyard_proto::v1::*;
 use trainyard_store::v1::{self as store, command::Kind};
 
-use super::{End, Site};
+use super::{End, Site, status};
 
 fn plan(site: &Site) -> store::ApplyPlan {
     placement::plan(&site.w.state, &site.w.unresponsive, &site.w.time())
@@ -85,4 +85,30 @@ fn a_pause_slows_one_user_until_a_job_runs_well_or_an_operator_ends_it() {
         assert_eq!(site.w.execution("sweep-3"), ExecutionState::Running);
         assert_eq!(site.node("n2").conditions, []);
     }
+}
+
+#[test]
+fn after_a_pause_no_second_job_starts_while_the_first_is_cleaned_up() {
+    let mut site = Site::new(2, 2);
+    site.submit("long", "bob", 2, 0);
+    let runs = |_: &str, _: &str| End::Exit(10_000, 0);
+    site.run_for(1, runs);
+    site.submit("sweep", "ann", 10, 0);
+    site.run_for(5, |id, node| {
+        if id.starts_with('s') {
+            End::Exit(0, 1)
+        } else {
+            runs(id, node)
+        }
+    });
+    let [first, second] = [0, 1].map(|index| format!("sweep-{}", site.failed().len() + index));
+    site.run_for(30, runs);
+    assert_eq!(site.w.execution(&first), ExecutionState::Running);
+    let exited = AttemptNodeStatus {
+        exit_code: Some(1),
+        ..status(AttemptNodePhase::Exited)
+    };
+    site.report("nodes/n2", &first, exited);
+    site.tick_with(|_, _| ());
+    assert_eq!(site.w.execution(&second), ExecutionState::Queued);
 }

@@ -331,6 +331,12 @@ fn nightly_keys_stay_secret_and_files_that_miss_the_store_are_kept() {
     site.bind("writer");
     let gate = site.start_writer("cancelled");
     site.server.kill().unwrap();
+    // The server dies only after its parents, and could still accept the file.
+    let address = site.cluster.host("store").address();
+    let connect = format!("bash -c ': </dev/tcp/{address}/8333' || echo closed");
+    until("the store is down", || {
+        site.on_node(&connect).contains("closed")
+    });
     gate.open().unwrap();
     site.wait_log("cancelled", "stdout.txt", "closing");
     site.cluster

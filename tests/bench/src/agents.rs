@@ -85,6 +85,11 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &AgentsArgs) -> Result<Value> 
     tokio::time::sleep(Duration::from_secs(args.seconds)).await;
     let cpu = meter.read()?;
     let dropped = agents.counts().closed - beating.closed;
+    if rig.leader().await? != leader {
+        return Err(BenchError::new(
+            "the leader changed under the load, so the figures would describe a follower; lower --count",
+        ));
+    }
 
     eprintln!("killing the leader");
     let closed = agents.counts().closed + args.count;

@@ -20,6 +20,8 @@ mod lines;
 mod losses;
 mod monitor;
 mod output;
+#[cfg(test)]
+mod scripted;
 mod states;
 #[cfg(test)]
 mod tests;

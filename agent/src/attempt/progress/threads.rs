@@ -21,8 +21,6 @@ pub(super) struct Counters {
     pub(super) is_runnable: bool,
     /// It is a main thread, and waits for the exit of a child or on a pipe.
     pub(super) awaits_process: bool,
-    /// It is a main thread, and waits for a lock or sleeps. This is known without a sample.
-    pub(super) awaits_lock_or_timer: bool,
     pub(super) ticks: u64,
     pub(super) switches: u64,
     pub(super) read: u64,
@@ -56,7 +54,6 @@ pub(super) fn read(pid: i32) -> Vec<Counters> {
             start: field(22)?,
             is_runnable: fields.first() == Some(&"R"),
             awaits_process: channel == "do_wait" || channel.contains("pipe_"),
-            awaits_lock_or_timer: channel.contains("futex") || channel.contains("nanosleep"),
             ticks: field(14)? + field(15)?,
             switches: count("voluntary_ctxt_switches:") + count("nonvoluntary_ctxt_switches:"),
             read: count("rchar:"),
@@ -108,10 +105,6 @@ impl Thread {
 
     pub(super) fn awaits_process(&self) -> bool {
         self.counters.awaits_process
-    }
-
-    pub(super) fn awaits_lock_or_timer(&self) -> bool {
-        self.counters.awaits_lock_or_timer
     }
 
     pub(super) fn has_written(&self) -> bool {
@@ -223,19 +216,5 @@ mod tests {
         assert!(has_settled);
         let reader = threads.of(pid).find(|thread| thread.id() == own).unwrap();
         assert!(reader.is_busy && reader.has_read && !reader.is_new);
-    }
-
-    #[test]
-    fn a_sleep_is_recognised_without_a_sample() {
-        let mut child = std::process::Command::new("sleep")
-            .arg("600")
-            .spawn()
-            .unwrap();
-        let is_recognised = (0..3_000).any(|_| {
-            std::thread::sleep(std::time::Duration::from_millis(10));
-            super::read(child.id().cast_signed())[0].awaits_lock_or_timer
-        });
-        child.kill().and(child.wait()).unwrap();
-        assert!(is_recognised);
     }
 }

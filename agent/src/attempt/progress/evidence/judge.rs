@@ -9,7 +9,7 @@
 //! neither does a sample that fails. A thread that is seen computing anywhere else may be working,
 //! which prevents a proof, and so does any change in its Python frames or variables. A rank whose
 //! variables cannot be read is not watched closely: its hang is proven only if it does not run at
-//! all.
+//! all, and a sample has shown how it waits.
 //!
 //! A monitor is a thread or program that uses little CPU time and keeps, for three samples or more,
 //! the pace that it had beside the training. Its activity is no progress. It prevents a proof only
@@ -89,16 +89,15 @@ fn main_thread(view: &View<'_>, main: &Thread, job: Circumstances) -> Evidence {
             Evidence::Progress("a server that waits for requests")
         };
     }
+    let unknown_wait = || Evidence::Doubt(view.say("waits, and is not watched closely"));
     let running = match view.has_moved(main) {
         _ if !main.has_run => match view.wait(main) {
-            Some(Wait::Outside) => view.waiting(),
-            None if !main.awaits_process()
-                && !main.awaits_lock_or_timer()
-                && view.member.role != Role::Shell =>
-            {
-                view.waiting()
-            }
-            _ => Evidence::Still,
+            None if view.member.role == Role::Shell => Evidence::Still,
+            None if view.sampled.is_some() => unknown_wait(),
+            None | Some(Wait::Outside) => view.waiting(),
+            // Only the frames tell a pause from a collective with a timeout.
+            Some(Wait::TimedLock) if view.frames().is_none() => unknown_wait(),
+            Some(_) => Evidence::Still,
         },
         Some(true) if view.goes_in_circles(main) => Evidence::Work(view.say("uses the CPU")),
         Some(true) if main.is_busy => Evidence::Progress("a change in the variables of a rank"),

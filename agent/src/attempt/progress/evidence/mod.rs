@@ -324,7 +324,8 @@ impl Ranks {
                 || self.is_awaited_by_script(member)
                 || matches!(member.role, Role::Rank | Role::Child);
             let may_differ = self.view(member).sampled.is_none_or(|sampled| {
-                sampled.last.waits.is_empty() || !sampled.last.connections.is_empty()
+                !sampled.last.waits.contains_key(&target.pid)
+                    || !sampled.last.connections.is_empty()
             }) || threads().any(|thread| thread.has_run);
             (is_wanted && may_differ).then_some(target)
         };
@@ -347,7 +348,7 @@ impl Ranks {
         for member in &self.members {
             let key = (member.process.pid, member.process.start);
             let (earlier, new) = (known.remove(&key), samples.remove(&key.0));
-            let was_read = earlier.iter().any(|earlier| earlier.last.python.is_some());
+            let was_read = earlier.iter().any(|earlier| earlier.last.pid != 0);
             // The sampler sets the ID in each sample that it takes in time.
             let mut new = new.filter(|new| new.pid != 0 || !was_read);
             if let Some((new, earlier)) = new.as_mut().zip(earlier.as_ref())
@@ -365,14 +366,17 @@ impl Ranks {
                 ..earlier.unwrap_or_default()
             };
             sampled.age = sampled.age.saturating_add(1);
+            if self.threads.main(key.0).is_none_or(|main| main.has_run) {
+                // An earlier sample says nothing about a new wait.
+                sampled.last.waits.remove(&key.0);
+                sampled.last.sleep = None;
+            }
             if let Some(mut sample) = new {
                 sampled.age = if sample.pid != 0 { 0 } else { u32::MAX };
                 // The first sample of a sleep shows all that remained of it.
-                let is_asleep = self.threads.main(key.0).is_some_and(|main| !main.has_run);
                 sample.sleep = sampled
                     .last
                     .sleep
-                    .filter(|_| is_asleep)
                     .or(sample.sleep.map(|sleep| self.length(key.0, key.0, sleep)));
                 for (id, sleep) in &mut sample.other_sleeps {
                     *sleep = self.length(key.0, *id, *sleep);

@@ -179,7 +179,10 @@ pub async fn run(mut context: Context) {
         {
             debug!(server, reason = %ended, "no session");
         } else {
-            warn!(server, reason = %ended, "no session; retrying");
+            match ended {
+                Ended::Busy { .. } => info!(server, reason = %ended, "waiting to register"),
+                _ => warn!(server, reason = %ended, "no session; retrying"),
+            }
             complained = Some(Instant::now());
         }
         let outcome = match ended {

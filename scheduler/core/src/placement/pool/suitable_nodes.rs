@@ -64,6 +64,10 @@ impl<'a> Wanted<'a> {
         }
     }
 
+    fn has_gang(&self) -> bool {
+        !self.gang.is_empty()
+    }
+
     fn allow(&self, node: &Node) -> bool {
         self.requirements.allow(node)
             && match self.gang.first() {
@@ -116,15 +120,25 @@ impl<'a> SuitableNodes<'a> {
             .filter_map(|job| Some((job.spec.as_ref()?, Some(job.attempts.last()?))));
         let mut groups = BTreeMap::new();
         let mut checked = BTreeSet::new();
+        let mut shapes = BTreeSet::new();
         let mut any_node = false;
         // No earlier job with requirements could get all of its nodes now.
         let mut is_first = true;
         for (spec, running) in waiting.chain(elastic) {
+            let shape = Shape::of(spec);
             let Some(supply) = selection.supply(Some(spec)) else {
-                any_node = true;
+                // Nodes for a part of this job would be counted for an earlier gang that cannot
+                // use them.
+                let could_start = || {
+                    let nodes = candidates(state, cluster, spec, now);
+                    lacking(&nodes, &Wanted::new(spec, Vec::new())).is_some()
+                };
+                any_node = any_node
+                    || running.is_some()
+                    || !groups.values().any(Wanted::has_gang)
+                    || shapes.insert(shape) && could_start();
                 continue;
             };
-            let shape = Shape::of(spec);
             // No attempt continues without its first node.
             let first = running.and_then(|attempt| Some(&attempt.nodes.first()?.node));
             let group = (supply.id, supply.is_constrained.then_some((shape, first)));
@@ -190,7 +204,11 @@ impl<'a> SuitableNodes<'a> {
                 .saturating_sub(held - count(useless.len())),
             lacking => lacking,
         };
-        let in_the_way = missing.saturating_sub(goal.saturating_sub(held));
+        // Shares and growth only count nodes, so a useless one would make a gang look complete.
+        let in_the_way = match self.wanted.iter().any(Wanted::has_gang) {
+            true => missing,
+            false => missing.saturating_sub(goal.saturating_sub(held)),
+        };
         let option = NodeDeallocationOption::Waitforjobcompletion;
         let leaving = useless.into_iter().take(place(in_the_way));
         leaving

@@ -161,3 +161,33 @@ fn run_sites(is_mixed: bool, has_racks: bool) {
         }
     }
 }
+
+#[test]
+fn clusters_that_compete_for_two_racks_run_all_jobs_without_a_turn() {
+    let is_stuck = |&seed: &u64| {
+        let rng = &mut Rng::with_seed(seed);
+        let (mut w, nodes) = (site(), rng.u32(3..7));
+        for index in 0..nodes {
+            let name = format!("n{index}");
+            node(&mut w, &name, T4, &[]);
+            set_topology(&mut w, &name, LABELS[index as usize % 2]);
+        }
+        for id in ["a", "b"] {
+            cluster(&mut w, id, auto(0, nodes), None);
+        }
+        for index in 0..JOBS {
+            let (width, segment) = rng.choice([(1, 0), (2, 0), (2, 2), (nodes, 0)]).unwrap();
+            let mut spec = spec(rng.choice(["a", "b"]).unwrap(), width);
+            spec.segment = segment;
+            w.try_job(&format!("j{index}"), spec, "").unwrap();
+            plan_and_check(&mut w, seed);
+        }
+        for _ in 0..2 * JOBS {
+            w.now += if finish_one(&mut w, rng) { 10 } else { 600 };
+            plan_and_check(&mut w, seed);
+        }
+        (0..JOBS).any(|index| is_queued(&w, &format!("j{index}")))
+    };
+    let stuck: Vec<u64> = (0..100).filter(is_stuck).collect();
+    assert!(stuck.is_empty(), "seeds {stuck:?}");
+}

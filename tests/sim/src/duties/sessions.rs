@@ -36,6 +36,8 @@ pub(super) struct Serving {
 pub(super) struct Greeted {
     node: String,
     hello: Hello,
+    /// The epoch of the node when the agent was admitted.
+    admitted_epoch: Option<u64>,
     desired: Subscription,
     /// What it has said since it was welcomed; with the first it is registered.
     said: Vec<AgentMessage>,
@@ -68,6 +70,7 @@ impl Member {
         if knows && !state.has_node(&node) {
             return env.push(link, false, Frame::End(None));
         }
+        let admitted_epoch = state.node(&node).map(|node| node.session_epoch);
         drop(state);
         // Before the registration, so that no change after it is missed.
         let Ok(desired) = process.changes.desired(&node) else {
@@ -77,6 +80,7 @@ impl Member {
         let greeted = Greeted {
             node,
             hello,
+            admitted_epoch,
             desired,
             said: Vec::new(),
         };
@@ -117,6 +121,15 @@ impl Member {
         let [first] = greeted.said.as_slice() else {
             return;
         };
+        let state = process.state.read().unwrap_or_else(PoisonError::into_inner);
+        let epoch = state.node(&greeted.node).map(|node| node.session_epoch);
+        drop(state);
+        if epoch != greeted.admitted_epoch {
+            if let Some(duties) = &mut process.duties {
+                duties.greeted.remove(&link);
+            }
+            return env.push(link, false, Frame::End(None));
+        }
         let mut hello = greeted.hello.clone();
         hello.instance.clear();
         if let Some(agent_message::Kind::Observed(observed)) = &first.kind {

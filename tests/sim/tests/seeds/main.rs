@@ -53,6 +53,11 @@ fn rare_histories_hold() {
 }
 
 #[test]
+fn a_copy_that_answers_late_does_not_replace_the_registered_agent() {
+    check(44_743_526_940_509, 1);
+}
+
+#[test]
 fn new_histories_hold() {
     let first = fastrand::u64(..1 << 48);
     println!("seeds {first} to {}", first + FRESH - 1);

@@ -148,6 +148,8 @@ async fn serve(
 ) -> Result<(), Status> {
     let mut hello = hello(&mut inbound).await?;
     let node = check_hello(certified, &hello)?.to_string();
+    let current_epoch = || context.state().node(&node).map(|node| node.session_epoch);
+    let admitted_epoch = current_epoch();
     leadership
         .admit(&context.state(), &hello)
         .map_err(|doubt| doubted(&node, &doubt))?;
@@ -179,6 +181,10 @@ async fn serve(
     }
     let is_limited = strip_inventory(&mut hello, level) || granted_ms < leadership.lease.lease_ms;
     let limited_at = is_limited.then_some(level);
+    // A copy of this agent may have registered, and started jobs, while the answer was on its way.
+    if current_epoch() != admitted_epoch {
+        return Err(superseded(Superseded));
+    }
     let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
     let epoch = match context.propose(register).await? {
         Reply::Node(node) => node.session_epoch,

@@ -266,16 +266,21 @@ impl Monitor {
 
     pub(super) fn report(&self, watch: &ProgressWatch) -> AttemptProgress {
         let age = |at_ms: u64| self.sampled_ms - at_ms;
-        let (doubt_ms, doubt) = self
+        let (doubt_ms, mut doubt) = self
             .doubt
             .clone()
             .max(self.waiting.clone())
             .unwrap_or_default();
-        let waiting_ms = if self.still_samples >= STILL_SAMPLES {
-            self.still_ms()
+        // Only time that samples have covered counts towards a proof.
+        let (unseen_ms, unseen) = self.ranks.unseen().unwrap_or_default();
+        let mut waiting_ms = if self.still_samples >= STILL_SAMPLES {
+            self.still_ms().saturating_sub(unseen_ms)
         } else {
             0
         };
+        if self.still_samples >= STILL_SAMPLES && unseen_ms > waiting_ms {
+            (waiting_ms, doubt) = (0, unseen);
+        }
         let (own_sockets, awaited_sockets) = self.ranks.sockets();
         AttemptProgress {
             uid: watch.uid.clone(),

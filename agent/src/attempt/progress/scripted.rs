@@ -42,6 +42,8 @@ pub(super) enum Does {
     Watch,
     /// Spins. Some samples fail, and others see only the C library.
     SpinUnseen,
+    /// Spins for five seconds, and then computes. From then on, every sample fails.
+    ComputeUnseen,
     /// Ticks, and writes as much as a monitor with a database.
     Store,
     /// Polls, and sends this many bytes a second.
@@ -121,7 +123,7 @@ impl Scripted {
                 ticks: 100
                     * seconds(matches!(
                         does,
-                        Compute | Spin | SpinUnseen | Advance | Circle
+                        Compute | ComputeUnseen | Spin | SpinUnseen | Advance | Circle
                     )),
                 switches: trained * u64::from(*does != Wake)
                     + seconds(*does == Race) / 3
@@ -149,13 +151,14 @@ impl Scripted {
         };
         let spinning = (pid..)
             .zip(&self.threads)
-            .filter(|(_, (does, _))| matches!(does, Spin | SpinUnseen));
+            .filter(|(_, (does, _))| matches!(does, Spin | SpinUnseen | ComputeUnseen));
         let place = match (
             self.threads[0].0,
             (second + u64::from(pid.cast_unsigned()) / 100) % 7,
         ) {
             (SpinUnseen, 0) => return Sample::default(),
             (SleepUnseen, _) if second == TRAINING_S + 5 => return Sample::default(),
+            (ComputeUnseen, _) if second > TRAINING_S + 5 => return Sample::default(),
             (SpinUnseen, 1..5) => "",
             _ => "libcuda",
         };

@@ -48,6 +48,12 @@ fn poor_samples_of_64_ranks_hide_neither_a_hang_nor_work() {
 }
 
 #[test]
+fn old_samples_of_a_running_rank_prove_no_hang() {
+    assert_eq!(outcome(&[rank(Spin), rank(Spin)]), Proven);
+    assert_eq!(outcome(&[rank(ComputeUnseen), rank(Spin)]), Suspected);
+}
+
+#[test]
 fn a_thread_that_wakes_from_a_timed_lock_is_no_work() {
     for is_old in [true, false] {
         let queue = "Queue.get (python/queue.py:1)";

@@ -1,7 +1,7 @@
 //! Keeps the samples of a quiet attempt, and says what they show about each process. Pure.
 //!
-//! Nothing here reads what a job prints. A sample that fails is no evidence, because some rank of
-//! a large job always has one.
+//! Nothing here reads what a job prints. A sample that fails is no evidence of work, because some
+//! rank of a large job always has one. Nor is it evidence of a hang: see [`Ranks::unseen`].
 
 mod judge;
 
@@ -83,6 +83,8 @@ struct Sampled {
     transferred: u64,
     /// Rounds since the last sample that succeeded.
     age: u32,
+    /// For how long it has run since its variables were last read.
+    unseen_ms: u64,
 }
 
 /// One process as the last sample shows it.
@@ -351,6 +353,7 @@ impl Ranks {
             let was_read = earlier.iter().any(|earlier| earlier.last.pid != 0);
             // The sampler sets the ID in each sample that it takes in time.
             let mut new = new.filter(|new| new.pid != 0 || !was_read);
+            let has_variables = new.iter().any(|new| new.python.is_some());
             if let Some((new, earlier)) = new.as_mut().zip(earlier.as_ref())
                 && new.python.is_none()
             {
@@ -366,6 +369,11 @@ impl Ranks {
                 ..earlier.unwrap_or_default()
             };
             sampled.age = sampled.age.saturating_add(1);
+            if has_variables || sampled.last.python.is_none() {
+                sampled.unseen_ms = 0;
+            } else if let Some(thread) = self.threads.of(key.0).find(|thread| thread.has_run) {
+                sampled.unseen_ms = sampled.unseen_ms.saturating_add(thread.elapsed_ms);
+            }
             if self.threads.main(key.0).is_none_or(|main| main.has_run) {
                 // An earlier sample says nothing about a new wait.
                 sampled.last.waits.remove(&key.0);
@@ -415,6 +423,16 @@ impl Ranks {
             }
             _ => sleep,
         }
+    }
+
+    /// The longest time for which a process has run since its variables were last read, and a
+    /// sentence about that process.
+    pub(super) fn unseen(&self) -> Option<(u64, String)> {
+        let views = self.members.iter().map(|member| self.view(member));
+        let (unseen_ms, view) = views
+            .filter_map(|view| Some((view.sampled?.unseen_ms, view)))
+            .max_by_key(|(unseen_ms, _)| *unseen_ms)?;
+        Some((unseen_ms, view.say("runs, but can no longer be sampled")))
     }
 
     /// Whether a rank waits in a collective or for a GPU.

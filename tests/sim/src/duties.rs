@@ -317,9 +317,9 @@ impl Duties {
             (Duty::Sweep, Err(error)) => self.sweep = Loop::failed(&error, now_ms),
             (Duty::Register(link), Ok(applied)) => match applied.outcome {
                 Ok(Reply::Node(node)) => self.open(desk, link, node.session_epoch),
-                _ => self.end_session(desk.env, link),
+                _ => self.cancel_registration(desk.env, link),
             },
-            (Duty::Register(link), Err(_)) => self.end_session(desk.env, link),
+            (Duty::Register(link), Err(_)) => self.cancel_registration(desk.env, link),
             (Duty::Report(link, _), Ok(applied)) => {
                 match (applied.outcome, self.sessions.get_mut(&link)) {
                     (Ok(_), Some(serving)) => serving.reporting = false,

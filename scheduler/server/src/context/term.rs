@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use trainyard_core::State;
 use trainyard_core::identity::Doubt;
 use trainyard_core::lease::LeaseTimes;
-pub use trainyard_core::sessions::{Heard, Superseded};
+pub use trainyard_core::sessions::{Heard, Superseded, Ticket};
 use trainyard_core::sessions::{Remark, SessionTable, StillHeard};
 use trainyard_core::stalls::Stalls;
 use trainyard_proto::v1::{Hello, WitnessReport};
@@ -96,7 +96,7 @@ impl Leadership {
     }
 
     /// Whether this agent may represent its node. Call before [`Leadership::hello_received`].
-    pub fn admit(&self, state: &State, hello: &Hello) -> Result<(), Doubt> {
+    pub fn admit(&self, state: &State, hello: &Hello) -> Result<Ticket, Doubt> {
         let now_ms = self.now_ms();
         self.table.lock().admit(state, hello, now_ms)
     }
@@ -106,6 +106,16 @@ impl Leadership {
     pub fn hello_received(&self, node: &str) {
         let now_ms = self.now_ms();
         self.table.lock().hello_received(node, now_ms);
+    }
+
+    /// See [`SessionTable::register`].
+    pub fn register(&self, state: &State, ticket: &Ticket) -> Result<(), Superseded> {
+        self.table.lock().register(state, ticket)
+    }
+
+    /// The proposed registration of the node has failed.
+    pub fn cancel_registration(&self, node: &str) {
+        self.table.lock().cancel_registration(node);
     }
 
     /// Starts the session `epoch` of a node with the agent `speaker`, which ends any older one. The

@@ -10,7 +10,7 @@ use trainyard_core::State;
 use trainyard_core::identity;
 use trainyard_core::lease::LeaseTimes;
 use trainyard_core::load::return_window;
-use trainyard_core::sessions::{Heard, Session};
+use trainyard_core::sessions::{Heard, Session, Ticket};
 use trainyard_proto::v1::{
     AgentMessage, Hello, SchedulerMessage, Welcome, agent_message, scheduler_message,
 };
@@ -36,8 +36,7 @@ pub(super) struct Serving {
 pub(super) struct Greeted {
     node: String,
     hello: Hello,
-    /// The epoch of the node when the agent was admitted.
-    admitted_epoch: Option<u64>,
+    ticket: Ticket,
     desired: Subscription,
     /// What it has said since it was welcomed; with the first it is registered.
     said: Vec<AgentMessage>,
@@ -62,15 +61,17 @@ impl Member {
         let node = format!("nodes/{}", hello.node);
         let state = Arc::clone(&process.state);
         let state = state.read().unwrap_or_else(PoisonError::into_inner);
-        if let Err(doubt) = duties.table.admit(&state, &hello, now_ms) {
-            env.note(|| format!("refused: {doubt}"));
-            return env.push(link, false, Frame::End(None));
-        }
+        let ticket = match duties.table.admit(&state, &hello, now_ms) {
+            Ok(ticket) => ticket,
+            Err(doubt) => {
+                env.note(|| format!("refused: {doubt}"));
+                return env.push(link, false, Frame::End(None));
+            }
+        };
         let knows = hello.observed.as_ref().is_some_and(|o| o.dismissed);
         if knows && !state.has_node(&node) {
             return env.push(link, false, Frame::End(None));
         }
-        let admitted_epoch = state.node(&node).map(|node| node.session_epoch);
         drop(state);
         // Before the registration, so that no change after it is missed.
         let Ok(desired) = process.changes.desired(&node) else {
@@ -80,7 +81,7 @@ impl Member {
         let greeted = Greeted {
             node,
             hello,
-            admitted_epoch,
+            ticket,
             desired,
             said: Vec::new(),
         };
@@ -114,21 +115,18 @@ impl Member {
         let Some(process) = &mut self.process else {
             return;
         };
-        let greeted = process.duties.as_mut().map(|duties| &mut duties.greeted);
-        let Some(greeted) = greeted.and_then(|greeted| greeted.get_mut(&link)) else {
+        let Some(duties) = &mut process.duties else {
+            return;
+        };
+        let Some(greeted) = duties.greeted.get(&link) else {
             return;
         };
         let [first] = greeted.said.as_slice() else {
             return;
         };
         let state = process.state.read().unwrap_or_else(PoisonError::into_inner);
-        let epoch = state.node(&greeted.node).map(|node| node.session_epoch);
-        drop(state);
-        if epoch != greeted.admitted_epoch {
-            if let Some(duties) = &mut process.duties {
-                duties.greeted.remove(&link);
-            }
-            return env.push(link, false, Frame::End(None));
+        if duties.table.register(&state, &greeted.ticket).is_err() {
+            return duties.end_session(env, link);
         }
         let mut hello = greeted.hello.clone();
         hello.instance.clear();
@@ -136,9 +134,9 @@ impl Member {
             hello.observed = Some(observed.clone());
         }
         if let Some(observed) = &mut hello.observed {
-            let state = process.state.read().unwrap_or_else(PoisonError::into_inner);
             trainyard_core::sessions::leave_out_news(observed, state.feature_level());
         }
+        drop(state);
         let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
         process.propose(Waiter::Duty(Duty::Register(link)), time, register);
         self.wake(env);
@@ -239,6 +237,13 @@ impl Duties {
             self.hear(desk.env, link, message, desk.now_ms);
         }
         desk.changes().placement.notify_one();
+    }
+
+    pub(super) fn cancel_registration(&mut self, env: &mut Env, link: u64) {
+        if let Some(greeted) = self.greeted.get(&link) {
+            self.table.cancel_registration(&greeted.node);
+        }
+        self.end_session(env, link);
     }
 
     /// Says and learns what is due in each session.

@@ -11,7 +11,8 @@
 //! leadership ([`SessionTable::prove`]).
 //!
 //! An agent is accepted only when it is certain that no other agent responds for its node
-//! ([`SessionTable::admit`]); see [`crate::leader::identity`].
+//! ([`SessionTable::admit`]); see [`crate::leader::identity`]. A node is registered for one agent
+//! at a time, and only if no other registration came in between ([`SessionTable::register`]).
 //!
 //! Both directions carry complete views, so a session keeps no history: only the newest pending
 //! report counts, and several changes of the desired state are sent as one message. Times are
@@ -38,6 +39,15 @@ use crate::state::nodes::is_live;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("another session of this node has started, or its lease has expired: connect again")]
 pub struct Superseded;
+
+/// The permission for one agent to register its node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ticket {
+    node: String,
+    speaker: String,
+    /// The node's session epoch when the agent was admitted.
+    epoch: Option<u64>,
+}
 
 /// What came of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,6 +88,8 @@ pub struct SessionTable<T> {
     proven_ms: Option<u64>,
     leases: LeaseTable,
     live: BTreeMap<String, Live<T>>,
+    /// The agents whose registration is proposed but not decided, by node.
+    registering: BTreeMap<String, String>,
     /// Hosts that were refused, by the node whose identity they have, and when they last came.
     refused: BTreeMap<String, (Twin, u64)>,
 }
@@ -104,6 +116,7 @@ impl<T> SessionTable<T> {
             proven_ms: None,
             leases: LeaseTable::new(times, now_ms),
             live: BTreeMap::new(),
+            registering: BTreeMap::new(),
             refused: BTreeMap::new(),
         }
     }
@@ -137,14 +150,19 @@ impl<T> SessionTable<T> {
 
     /// Whether this agent may represent its node. Call before [`SessionTable::hello_received`], so
     /// that a refused agent changes nothing.
-    pub fn admit(&mut self, state: &State, hello: &Hello, now_ms: u64) -> Result<(), Doubt> {
-        #[cfg(feature = "planted")]
-        if trainyard_planted::is_planted(trainyard_planted::Fault::BelieveCopies) {
-            return Ok(());
-        }
+    pub fn admit(&mut self, state: &State, hello: &Hello, now_ms: u64) -> Result<Ticket, Doubt> {
         let name = format!("nodes/{}", hello.node);
         let node = state.nodes.get(&name);
-        let verdict = match (self.rivalry(&name, identity::speaker(hello), now_ms), node) {
+        let ticket = Ticket {
+            node: name.clone(),
+            speaker: identity::speaker(hello).to_owned(),
+            epoch: node.map(|node| node.session_epoch),
+        };
+        #[cfg(feature = "planted")]
+        if trainyard_planted::is_planted(trainyard_planted::Fault::BelieveCopies) {
+            return Ok(ticket);
+        }
+        let verdict = match (self.rivalry(&name, &ticket.speaker, now_ms), node) {
             (OtherAgent::None, Some(node)) if !identity::is_believed(state, node, hello) => {
                 Err(Doubt::Unproven(
                     Twin::new(node, hello),
@@ -159,7 +177,7 @@ impl<T> SessionTable<T> {
             {
                 Err(Doubt::Undecided(self.times.heartbeat_ms))
             }
-            (OtherAgent::None, _) => Ok(()),
+            (OtherAgent::None, _) => Ok(ticket),
             (OtherAgent::Alive, Some(node)) => Err(Doubt::Served(Twin::new(node, hello))),
             (OtherAgent::Undecided | OtherAgent::Alive, _) => {
                 Err(Doubt::Undecided(2 * self.times.heartbeat_ms))
@@ -174,6 +192,13 @@ impl<T> SessionTable<T> {
     /// Whether another agent than `newcomer` answers for the node. It is not asked: it sends
     /// heartbeats anyway.
     fn rivalry(&mut self, node: &str, newcomer: &str, now_ms: u64) -> OtherAgent {
+        if self
+            .registering
+            .get(node)
+            .is_some_and(|own| own != newcomer)
+        {
+            return OtherAgent::Undecided;
+        }
         let beat_ms = self.times.heartbeat_ms;
         let Some(live) = self.live.get_mut(node) else {
             return OtherAgent::None;
@@ -204,6 +229,24 @@ impl<T> SessionTable<T> {
         self.leases.hello_received(node, now_ms);
     }
 
+    /// Call before the registration is proposed, and then either [`SessionTable::open`] or
+    /// [`SessionTable::cancel_registration`]. A copy of the agent may have registered, and started
+    /// jobs, since the ticket was issued.
+    pub fn register(&mut self, state: &State, ticket: &Ticket) -> Result<(), Superseded> {
+        let epoch = state.nodes.get(&ticket.node).map(|node| node.session_epoch);
+        if epoch != ticket.epoch || self.registering.contains_key(&ticket.node) {
+            return Err(Superseded);
+        }
+        self.registering
+            .insert(ticket.node.clone(), ticket.speaker.clone());
+        Ok(())
+    }
+
+    /// The proposed registration of the node has failed.
+    pub fn cancel_registration(&mut self, node: &str) {
+        self.registering.remove(node);
+    }
+
     /// Starts the session `epoch` of a node, whose agent is `speaker` ([`identity::speaker`]);
     /// gives the handle of the older one, which must end.
     pub fn open(
@@ -214,6 +257,7 @@ impl<T> SessionTable<T> {
         handle: T,
         now_ms: u64,
     ) -> Result<Option<T>, Superseded> {
+        self.registering.remove(node);
         if self.live.get(node).is_some_and(|live| live.epoch >= epoch) {
             return Err(Superseded);
         }

@@ -118,19 +118,45 @@ fn a_copied_identity_is_refused_while_the_first_host_answers() {
 fn the_same_host_gets_in_at_once_or_as_soon_as_its_old_session_is_quiet() {
     let first = agent("a", "1", "1");
     let (state, mut table, epoch) = served(&first);
-    assert_eq!(
-        table.admit(&state, &first, 1),
-        Ok(()),
+    assert!(
+        table.admit(&state, &first, 1).is_ok(),
         "it lost its session"
     );
     let (restarted, rebooted) = (agent("a", "1", "2"), agent("a", "2", "2"));
     for again in [&restarted, &rebooted] {
         assert!(table.admit(&state, again, 6_499).is_err());
-        assert_eq!(table.admit(&state, again, 6_500), Ok(()));
+        assert!(table.admit(&state, again, 6_500).is_ok());
     }
     table.close("nodes/n", epoch);
     for again in [&restarted, &rebooted] {
-        assert_eq!(table.admit(&state, again, 1), Ok(()), "it ended in order");
+        assert!(table.admit(&state, again, 1).is_ok(), "it ended in order");
+    }
+}
+
+#[test]
+fn of_two_hosts_that_connect_together_only_one_registers() {
+    let (first, copy) = (agent("a", "1", "1"), agent("b", "2", "2"));
+    let (mut state, mut table) = (State::default(), SessionTable::new(TIMES, 0));
+    let [early, late] = [&first, &copy].map(|hello| table.admit(&state, hello, 0).unwrap());
+    assert_eq!(table.register(&state, &early), Ok(()));
+    assert_eq!(table.register(&state, &late), Err(Superseded), "proposed");
+    let undecided = Err(Doubt::Undecided(4_000));
+    assert_eq!(table.admit(&state, &copy, 1), undecided);
+    let epoch = register(&mut state, &first);
+    assert_eq!(table.admit(&state, &copy, 2), undecided);
+    assert_eq!(table.open("nodes/n", "1", epoch, (), 3), Ok(None));
+    assert_eq!(table.register(&state, &late), Err(Superseded), "applied");
+    let again = table.admit(&state, &first, 4).unwrap();
+    assert_eq!(table.register(&state, &again), Ok(()));
+}
+
+#[test]
+fn a_failed_registration_blocks_no_other_agent() {
+    let (state, mut table) = (State::default(), SessionTable::<()>::new(TIMES, 0));
+    for hello in [agent("a", "1", "1"), agent("b", "2", "2")] {
+        let ticket = table.admit(&state, &hello, 0).unwrap();
+        assert_eq!(table.register(&state, &ticket), Ok(()));
+        table.cancel_registration("nodes/n");
     }
 }
 
@@ -144,10 +170,10 @@ fn a_copy_in_a_container_does_not_win_the_race_to_a_new_leader() {
             table.admit(&state, &copy, now_ms),
             Err(Doubt::Undecided(2_000))
         );
-        assert_eq!(table.admit(&state, &real, now_ms), Ok(()));
+        assert!(table.admit(&state, &real, now_ms).is_ok());
     }
     // An agent that was installed again looks the same, and the node has no tasks.
-    assert_eq!(table.admit(&state, &copy, 10_000), Ok(()));
+    assert!(table.admit(&state, &copy, 10_000).is_ok());
 }
 
 #[test]
@@ -161,7 +187,7 @@ fn only_the_data_directory_that_records_the_tasks_of_a_node_speaks_for_them() {
     for mac in ["a", "b"] {
         let verdict = table.admit(&state, &with_directory(mac, "copy"), 200_000);
         assert!(matches!(verdict, Err(Doubt::Unproven(..))), "{verdict:?}");
-        assert_eq!(table.admit(&state, &with_directory(mac, "real"), 0), Ok(()));
+        assert!(table.admit(&state, &with_directory(mac, "real"), 0).is_ok());
     }
     let older_release = with_directory("a", "");
     let rebooted = Hello {
@@ -169,7 +195,7 @@ fn only_the_data_directory_that_records_the_tasks_of_a_node_speaks_for_them() {
         ..with_directory("a", "copy")
     };
     for hello in [older_release, rebooted] {
-        assert_eq!(table.admit(&state, &hello, 0), Ok(()));
+        assert!(table.admit(&state, &hello, 0).is_ok());
     }
 }
 
@@ -182,14 +208,14 @@ fn the_boot_of_other_hardware_proves_nothing() {
     let verdict = table.admit(&state, &copy, 20_000).unwrap_err();
     assert!(matches!(verdict, Doubt::Unproven(..)), "{verdict:?}");
     assert!(verdict.to_string().contains("5m25s"), "{verdict}");
-    assert_eq!(table.admit(&state, &agent("a", "2", "3"), 20_000), Ok(()));
+    assert!(table.admit(&state, &agent("a", "2", "3"), 20_000).is_ok());
     // Once the tasks of the first host are dead, its place may be taken.
     let (lost, _) = table.expire_leases(&state, 345_000);
     let lost = Kind::MarkNodesLost(trainyard_store::v1::MarkNodesLost { nodes: lost });
     let command = crate::model::levels::command(lost, prost_types::Timestamp::default());
     let index = state.index() + 1;
     assert!(state.apply(index, &command).reply.is_ok());
-    assert_eq!(table.admit(&state, &copy, 345_000), Ok(()));
+    assert!(table.admit(&state, &copy, 345_000).is_ok());
 }
 
 #[test]

@@ -148,9 +148,7 @@ async fn serve(
 ) -> Result<(), Status> {
     let mut hello = hello(&mut inbound).await?;
     let node = check_hello(certified, &hello)?.to_string();
-    let current_epoch = || context.state().node(&node).map(|node| node.session_epoch);
-    let admitted_epoch = current_epoch();
-    leadership
+    let ticket = leadership
         .admit(&context.state(), &hello)
         .map_err(|doubt| doubted(&node, &doubt))?;
     let dismissed = hello.observed.as_ref().is_some_and(|o| o.dismissed);
@@ -181,19 +179,12 @@ async fn serve(
     }
     let is_limited = strip_inventory(&mut hello, level) || granted_ms < leadership.lease.lease_ms;
     let limited_at = is_limited.then_some(level);
-    // A copy of this agent may have registered, and started jobs, while the answer was on its way.
-    if current_epoch() != admitted_epoch {
-        return Err(superseded(Superseded));
-    }
-    let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
-    let epoch = match context.propose(register).await? {
-        Reply::Node(node) => node.session_epoch,
-        other => {
-            return Err(status::internal(format!(
-                "registering a node returned {other:?}"
-            )));
-        }
-    };
+    leadership
+        .register(&context.state(), &ticket)
+        .map_err(superseded)?;
+    let epoch = register(context, hello)
+        .await
+        .inspect_err(|_| leadership.cancel_registration(&node))?;
     // The registration is among the changes, and the first view that goes out shows what came of
     // it.
     desired.catch_up();
@@ -226,6 +217,17 @@ async fn serve(
     leadership.close(&node, epoch);
     leadership.usage.receive(&node, Default::default());
     result
+}
+
+/// Writes the registration to the log. Returns the epoch of the new session.
+async fn register(context: &Context, hello: Hello) -> Result<u64, Status> {
+    let command = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
+    match context.propose(command).await? {
+        Reply::Node(node) => Ok(node.session_epoch),
+        other => Err(status::internal(format!(
+            "registering a node returned {other:?}"
+        ))),
+    }
 }
 
 /// Welcomes an agent and waits for the first thing it says then. `None` if it has gone.

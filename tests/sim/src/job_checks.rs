@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_types::Timestamp;
 use trainyard_agent::layout::AttemptKey;
 use trainyard_core::levels::{Feature, Level};
-use trainyard_proto::v1::{AttemptNodePhase, AttemptOutcome, AttemptPhase, Job, JobSpec};
+use trainyard_proto::v1::{Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, Job, JobSpec};
 use trainyard_shared::job::accessors::{forbids_requeue, has_ended, held_nodes};
 
 use crate::clock::{MS, Nanos, SECOND};
@@ -133,12 +133,15 @@ pub(crate) fn wrongly_started(job: &Job) -> Option<String> {
         .then(|| format!("{} runs too early or in a wrong shape", job.name))
 }
 
-/// Whether a job with `no_requeue` has run again after it lost its nodes.
-pub(crate) fn wrongly_requeued(job: &Job) -> Option<String> {
+/// Whether a job with `no_requeue` has run again after it lost its nodes. `has_run` tells whether a
+/// task of an attempt really started: an attempt that was only prepared may be repeated.
+pub(crate) fn wrongly_requeued(job: &Job, has_run: impl Fn(u32) -> bool) -> Option<String> {
     let (_, earlier) = job.attempts.split_last()?;
-    let lost_nodes =
-        |it: AttemptOutcome| matches!(it, AttemptOutcome::NodeLost | AttemptOutcome::Preempted);
-    (forbids_requeue(job.spec.as_ref()?) && earlier.iter().any(|it| lost_nodes(it.outcome())))
+    let is_final = |attempt: &Attempt| match attempt.outcome() {
+        AttemptOutcome::NodeLost => has_run(attempt.number),
+        outcome => outcome == AttemptOutcome::Preempted,
+    };
+    (forbids_requeue(job.spec.as_ref()?) && earlier.iter().any(is_final))
         .then(|| format!("{} was requeued despite noRequeue", job.name))
 }
 

@@ -243,7 +243,13 @@ impl Witness {
             let level = ledger.state.feature_level();
             violation = violation.or_else(|| self.timing.judge(job.as_ref()?, level, now));
             violation = violation.or_else(|| self.numbers.judge(job.as_ref()?, level));
-            violation = violation.or_else(|| wrongly_requeued(job.as_ref()?));
+            violation = violation.or_else(|| {
+                let job = job.as_ref()?;
+                wrongly_requeued(job, |number| {
+                    let mut tasks = self.begun.iter().map(|(key, _)| key);
+                    tasks.any(|(uid, attempt, _)| *uid == job.uid && *attempt == number)
+                })
+            });
             violation = violation.or_else(|| wrongly_resized(job.as_ref()?));
             violation = violation.or_else(|| wrongly_started(job.as_ref()?));
             violation = violation.or_else(|| self.steps.judge(job.as_ref()?));

@@ -58,6 +58,11 @@ fn a_copy_that_answers_late_does_not_replace_the_registered_agent() {
 }
 
 #[test]
+fn a_job_without_requeues_moves_if_its_attempt_was_only_prepared() {
+    check(44_743_526_941_062, 1);
+}
+
+#[test]
 fn new_histories_hold() {
     let first = fastrand::u64(..1 << 48);
     println!("seeds {first} to {}", first + FRESH - 1);

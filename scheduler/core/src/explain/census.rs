@@ -180,8 +180,7 @@ impl State {
             cluster: POOL.to_owned(),
             ..ClusterCensus::default()
         };
-        let in_pool = self.indexes.pool.iter();
-        for node in in_pool.filter_map(|name| self.nodes.get(name)) {
+        for node in self.pool_nodes() {
             pool.count_node(self, node, None, silent, now);
         }
         let others = || ClusterCensus {

@@ -91,6 +91,14 @@ impl State {
         nodes_of(self, cluster).filter(|node| !node.leaving)
     }
 
+    /// Nodes that no cluster holds.
+    pub(crate) fn pool_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.indexes
+            .pool
+            .iter()
+            .filter_map(|name| self.nodes.get(name))
+    }
+
     /// Whether the node has an attempt that can end without a reboot.
     pub(crate) fn delays_reboot(&self, node: &Node) -> bool {
         let stuck = match self.has_feature(Feature::STUCK_PROCESSES) {

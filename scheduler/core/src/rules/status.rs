@@ -95,7 +95,7 @@ impl State {
         let mut pool = 0_usize;
         let mut misfits: BTreeMap<Mismatch, usize> = BTreeMap::new();
         let mut unready = 0_usize;
-        for node in self.indexes.pool.iter().filter_map(|n| self.nodes.get(n)) {
+        for node in self.pool_nodes() {
             pool += 1;
             match self.fit(cluster, node) {
                 Ok(()) if node.state() == NodeState::Ready => {}

@@ -431,3 +431,33 @@ fn a_job_larger_than_its_share_gets_a_turn_after_a_day() {
 fn a_turn_takes_no_guaranteed_node() {
     assert_eq!(starts_of_large_jobs(2), [0; 0]);
 }
+
+#[test]
+fn no_job_is_preempted_for_nodes_that_suit_no_waiting_job() {
+    let mut reclaimed = 0;
+    for excluded in [["n1", "n2"], ["n2", "n3"], ["n3", "n4"]] {
+        let mut w = Site::new(4, [1, 1, 1]).w;
+        let borrowers = ["b/1", "b/2", "b/3", "b/4"];
+        for id in borrowers {
+            w.submit(id, 1);
+            w.plan();
+        }
+        // The first job can use any node, but is larger than its workspace's share.
+        w.submit("a/large", 4);
+        let mut small = spec(2);
+        small.node_selector.get_or_insert_default().exclude_nodes = excluded.map(Into::into).into();
+        w.try_job("a/small", small, "").unwrap();
+        w.now += 600;
+        w.plan();
+        let is_preempted = |id: &&str| w.attempt(id).outcome() == AttemptOutcome::Preempted;
+        let preempted = borrowers.into_iter().filter(is_preempted);
+        for node in preempted.flat_map(|id| w.nodes_of(id)) {
+            assert!(!excluded.iter().any(|id| node.ends_with(id)), "{node}");
+            reclaimed += 1;
+        }
+    }
+    assert_eq!(
+        reclaimed, 2,
+        "the two youngest jobs have suitable nodes once"
+    );
+}

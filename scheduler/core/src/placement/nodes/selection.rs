@@ -32,6 +32,8 @@ pub(crate) struct Selection<'a> {
     known: RefCell<Known>,
     /// Whether GPUs that are out of service count.
     is_repaired: bool,
+    /// The only nodes that the cluster can get. `None`: any that is available.
+    offered: Option<&'a [&'a Node]>,
 }
 
 /// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and
@@ -75,6 +77,19 @@ impl<'a> Selection<'a> {
             fleet_nodes: fleet.map_or(&[][..], Fleet::fleet_nodes),
             known: RefCell::default(),
             is_repaired: false,
+            offered: None,
+        }
+    }
+
+    /// For a cluster that can get only these nodes.
+    pub(crate) fn with_offer(
+        state: &'a State,
+        cluster: &'a Cluster,
+        nodes: &'a [&'a Node],
+    ) -> Self {
+        Self {
+            offered: Some(nodes),
+            ..Self::new(state, cluster)
         }
     }
 
@@ -281,8 +296,10 @@ impl<'a> Selection<'a> {
     /// that give nodes back.
     pub(crate) fn obtainable(&self) -> impl Iterator<Item = &'a Node> {
         let (state, cluster) = (self.state, self.cluster);
-        let nodes = (self.vacancies() > 0).then(|| state.nodes.values());
-        (nodes.into_iter().flatten()).filter(move |node| is_available(state, cluster, node))
+        let all = (self.offered.is_none() && self.vacancies() > 0).then(|| state.nodes.values());
+        let offered = self.offered.into_iter().flatten().copied();
+        let nodes = all.into_iter().flatten().chain(offered);
+        nodes.filter(move |node| is_available(state, cluster, node))
     }
 
     fn can_get(&self, node: &Node) -> bool {

@@ -270,7 +270,11 @@ impl<'a> Pool<'a, '_> {
         let mut taken = count(found.len());
         if taken < short.missing {
             let most = short.held.saturating_add(taken);
-            let useful = targets::useful(self.state, short.cluster, most, self.admission);
+            let assigned = (self.growth.assignments.iter())
+                .filter(|assignment| assignment.cluster == short.cluster.name)
+                .filter_map(|assignment| self.state.nodes.get(&assignment.node));
+            let offered: Vec<&Node> = assigned.chain(found.iter().copied()).collect();
+            let useful = targets::useful(self.state, short.cluster, &offered, most, self.admission);
             taken = useful.saturating_sub(short.held).min(taken);
         }
         let chosen = self.nearest(short, found.to_vec(), taken);
@@ -353,29 +357,28 @@ pub(crate) fn pooled(
         let givers = givers
             .filter(|(other, (giving, _))| *other > index || *other < index && !giving.waits_long);
         let nodes = givers.flat_map(|(_, (_, nodes))| nodes);
-        let mut releases: Vec<NodeRelease> = nodes
-            .filter(fits)
-            .map(|node| NodeRelease {
-                node: node.name.clone(),
-                cluster: node.cluster.clone(),
-                option: NodeDeallocationOption::Waitforjobcompletion.into(),
-                cause: ReleaseCause::Pooled.into(),
-                to: String::new(),
-            })
-            .collect();
-        if releases.is_empty() {
+        let given: Vec<&Node> = nodes.filter(fits).copied().collect();
+        if given.is_empty() {
             continue;
         }
         // What it has, can take from the pool, and will soon be able to take.
         let goal = scaling::goal(wanting.cluster);
         let coming = count(leaving.iter().filter(fits).count());
         let has = (goal - wanting.nodes).saturating_add(coming);
-        let could = has.saturating_add(count(releases.len())).min(goal);
-        let serve = targets::useful(state, wanting.cluster, could, admission);
+        let could = has.saturating_add(count(given.len())).min(goal);
+        let mut offered: Vec<&Node> = state.pool_nodes().collect();
+        offered.extend(leaving.iter().chain(&given));
+        let serve = targets::useful(state, wanting.cluster, &offered, could, admission);
         let more = serve.saturating_sub(has);
         if more > 0 {
-            releases.truncate(place(more));
-            return releases;
+            let release = |node: &&Node| NodeRelease {
+                node: node.name.clone(),
+                cluster: node.cluster.clone(),
+                option: NodeDeallocationOption::Waitforjobcompletion.into(),
+                cause: ReleaseCause::Pooled.into(),
+                to: String::new(),
+            };
+            return given.iter().take(place(more)).map(release).collect();
         }
     }
     Vec::new()
@@ -391,7 +394,7 @@ fn spare<'a>(state: &'a State, cluster: &Cluster, admission: &Admission) -> Vec<
     let mut idle: Vec<&Node> = idle.collect();
     if !idle.is_empty() {
         let held = count(state.node_counts(&cluster.name).0);
-        let useful = targets::useful(state, cluster, held, admission);
+        let useful = targets::useful(state, cluster, &[], held, admission);
         idle.truncate(place(held.saturating_sub(useful)));
     }
     idle

@@ -124,8 +124,17 @@ impl<'a, 'w> LentNodes<'a, 'w> {
             return Returned::default();
         }
         let has = short.held.saturating_add(found);
-        let runnable = targets::runnable(state, cluster, has.saturating_add(could), admission);
-        let nodes = runnable.saturating_sub(has);
+        let most = has.saturating_add(could);
+        let nodes = targets::runnable(state, cluster, most, admission).saturating_sub(has);
+        borrowed.truncate(place(nodes.saturating_sub(ready)));
+        // No job is preempted for nodes that the cluster would then not take.
+        let returned = borrowed.iter().map(|(node, _)| *node);
+        let offered: Vec<&Node> = (state.pool_nodes().chain(returned))
+            .chain(self.coming.iter().copied())
+            .collect();
+        if targets::useful(state, cluster, &offered, most, admission) <= has {
+            return Returned::default();
+        }
         // Later claims must not count on these nodes.
         let mut spoken_for = nodes.min(coming);
         self.coming.retain(|node| {
@@ -133,9 +142,8 @@ impl<'a, 'w> LentNodes<'a, 'w> {
             spoken_for -= u32::from(counts);
             !counts
         });
-        let wanted = place(nodes.saturating_sub(ready));
         let mut releases = Vec::new();
-        for (node, is_busy) in borrowed.into_iter().take(wanted) {
+        for (node, is_busy) in borrowed {
             if let Some(party) = shares.party(&node.cluster) {
                 party.held = party.held.saturating_sub(1);
             }
@@ -157,9 +165,9 @@ impl<'a, 'w> LentNodes<'a, 'w> {
 
     /// Hosts of the pool that are off or being switched on and would serve the cluster.
     fn starting(&self, short: &ShortCluster<'a>) -> u32 {
-        let pool = self.state.indexes.pool.iter();
-        let off = pool
-            .filter_map(|name| self.state.nodes.get(name))
+        let off = self
+            .state
+            .pool_nodes()
             .filter(|node| matches!(node.power_state(), PowerState::Off | PowerState::Waking))
             .filter(|node| short.intake.accepts(node));
         count(off.count())

@@ -86,17 +86,15 @@ fn starting_hosts<'a>(
     intake: &SuitableNodes<'_>,
     now: &Timestamp,
 ) -> impl Iterator<Item = &'a Node> {
-    let pool = state.indexes.pool.iter();
-    pool.filter_map(move |name| state.nodes.get(name))
-        .filter(move |node| {
-            let since = match node.power_state() {
-                PowerState::Off => cluster.allocation_state_transition_time,
-                PowerState::Waking => node.power_state_transition_time,
-                _ => None,
-            };
-            since.is_some_and(|since| now.seconds.saturating_sub(since.seconds) < HOSTS_START_S)
-                && intake.accepts(node)
-        })
+    state.pool_nodes().filter(move |node| {
+        let since = match node.power_state() {
+            PowerState::Off => cluster.allocation_state_transition_time,
+            PowerState::Waking => node.power_state_transition_time,
+            _ => None,
+        };
+        since.is_some_and(|since| now.seconds.saturating_sub(since.seconds) < HOSTS_START_S)
+            && intake.accepts(node)
+    })
 }
 
 /// Nodes of low-priority clusters for a dedicated one that lacks `lacks` nodes. No job is

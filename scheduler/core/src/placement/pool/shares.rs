@@ -252,8 +252,7 @@ impl State {
     /// A workspace's share among those with auto-scaling clusters: a row for each node class that
     /// it uses.
     pub fn workspace_shares(&self, workspace: &str) -> Vec<WorkspaceShare> {
-        let pool = self.indexes.pool.iter();
-        let pool = pool.filter_map(|name| self.nodes.get(name));
+        let pool = self.pool_nodes();
         let shares = Shares::of(self, pool.filter(|node| scaling::is_usable(node)));
         let mut rows = Vec::new();
         for mut class in shares.classes {

@@ -187,8 +187,8 @@ impl<'a> SuitableNodes<'a> {
         self.wanted.is_empty() || self.wanted.iter().any(|it| it.allow(node))
     }
 
-    /// Idle nodes that go back to the pool so that the cluster can take useful ones within its
-    /// `goal`.
+    /// Unsuitable idle nodes that go back to the pool, one for each suitable node that the cluster
+    /// lacks. They would otherwise count towards its `goal`, its share and the size of a gang.
     pub(crate) fn exchanges(&self, goal: u32, now: &Timestamp) -> Vec<NodeRelease> {
         let (state, cluster) = (self.state, self.cluster);
         if self.wanted.is_empty() || scaling::is_deleting(cluster) {
@@ -204,13 +204,8 @@ impl<'a> SuitableNodes<'a> {
                 .saturating_sub(held - count(useless.len())),
             lacking => lacking,
         };
-        // Shares and growth only count nodes, so a useless one would make a gang look complete.
-        let in_the_way = match self.wanted.iter().any(Wanted::has_gang) {
-            true => missing,
-            false => missing.saturating_sub(goal.saturating_sub(held)),
-        };
         let option = NodeDeallocationOption::Waitforjobcompletion;
-        let leaving = useless.into_iter().take(place(in_the_way));
+        let leaving = useless.into_iter().take(place(missing));
         leaving
             .map(|node| scaling::release(node, cluster, option, ReleaseCause::Pooled))
             .collect()
@@ -347,11 +342,11 @@ pub(crate) struct Budget {
 }
 
 impl<'a> Budgets<'a> {
-    pub(crate) fn new(state: &'a State, cluster: &'a Cluster) -> Self {
+    pub(crate) fn new(state: &'a State, cluster: &'a Cluster, selection: Selection<'a>) -> Self {
         Self {
             state,
             cluster,
-            selection: Selection::new(state, cluster),
+            selection,
             groups: BTreeMap::new(),
         }
     }

@@ -8,6 +8,7 @@ use crate::model::attempt::{is_vacant, missing_nodes};
 use crate::model::capacity::{self, Part, Shape};
 use crate::model::job::cluster_of;
 use crate::model::time;
+use crate::placement::nodes::selection::Selection;
 use crate::placement::pool::suitable_nodes::Budgets;
 use crate::rules::admission::Admission;
 use crate::rules::node_reservations;
@@ -43,12 +44,7 @@ fn all_nodes(state: &State, cluster: &Cluster, now: &Timestamp) -> Option<u32> {
     if !takes_all(cluster) || is_deleting(cluster) {
         return None;
     }
-    let pool = state
-        .indexes
-        .pool
-        .iter()
-        .filter_map(|name| state.nodes.get(name));
-    let free = pool.filter(|node| {
+    let free = state.pool_nodes().filter(|node| {
         capacity::is_ready(node)
             && state.fit(cluster, node).is_ok()
             && !node_reservations::is_useless(state, cluster, node, now)
@@ -73,7 +69,8 @@ pub(crate) fn wanted(
         return None;
     }
     let maximum = auto.maximum_node_count.max(auto.minimum_node_count);
-    let (runnable, least) = needed(state, cluster, maximum, admission);
+    let selection = Selection::new(state, cluster);
+    let (runnable, least) = needed(state, cluster, selection, maximum, admission);
     let needed = runnable.max(least).clamp(auto.minimum_node_count, maximum);
     let mut held = 0_u32;
     let mut rested = 0_u32;
@@ -104,13 +101,20 @@ fn rests_until(cluster: &Cluster, node: &Node) -> Option<Timestamp> {
     Some(time::after(&node.idle_since?, &delay))
 }
 
-/// How many nodes serve a cluster that scales automatically, if it can have no more than `most`:
-/// gangs count with all of their nodes or not at all. Any other cluster has use for whatever it
-/// gets.
-pub(crate) fn useful(state: &State, cluster: &Cluster, most: u32, admission: &Admission) -> u32 {
+/// How many nodes an auto-scaling cluster can use, of at most `most` among its own and the
+/// `offered` ones. A job counts only if enough of these nodes suit it. Any other cluster uses all
+/// that it gets.
+pub(crate) fn useful(
+    state: &State,
+    cluster: &Cluster,
+    offered: &[&Node],
+    most: u32,
+    admission: &Admission,
+) -> u32 {
     match auto(cluster) {
         Some(auto) if cluster.follows_jobs && !is_deleting(cluster) => {
-            let (runnable, _) = needed(state, cluster, most, admission);
+            let selection = Selection::with_offer(state, cluster, offered);
+            let (runnable, _) = needed(state, cluster, selection, most, admission);
             runnable.max(auto.minimum_node_count).min(most)
         }
         Some(_) | None => most,
@@ -119,9 +123,10 @@ pub(crate) fn useful(state: &State, cluster: &Cluster, most: u32, admission: &Ad
 
 /// Nodes with which running and queued jobs can run, a gang with all of its nodes or none, parts of
 /// nodes packed; and those of the largest gang.
-pub(crate) fn needed(
+fn needed(
     state: &State,
     cluster: &Cluster,
+    selection: Selection<'_>,
     maximum: u32,
     admission: &Admission,
 ) -> (u32, u32) {
@@ -158,7 +163,7 @@ pub(crate) fn needed(
     // However small the parts of a gang are, each has a node of its own.
     let mut widest = 0_u32;
     let mut admission = admission.clone();
-    let mut budgets = Budgets::new(state, cluster);
+    let mut budgets = Budgets::new(state, cluster, selection);
     let queue = state.indexes.queues.get(&cluster.name);
     let queued = queue.into_iter().flat_map(|queue| queue.values());
     for job in queued.take(LOOK_AHEAD) {
@@ -262,7 +267,10 @@ pub(crate) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
 
 /// How many nodes its running and queued jobs can use, if the cluster can have no more than `most`.
 pub(crate) fn runnable(state: &State, cluster: &Cluster, most: u32, admission: &Admission) -> u32 {
-    needed(state, cluster, most, admission).0.min(most)
+    let selection = Selection::new(state, cluster);
+    needed(state, cluster, selection, most, admission)
+        .0
+        .min(most)
 }
 
 /// Queued jobs that auto-scale looks at: what lies behind them will be looked at when they have

@@ -78,11 +78,8 @@ fn can_run(
     is_open: impl Fn(&Node) -> bool,
 ) -> bool {
     let pool = state
-        .indexes
-        .pool
-        .iter()
-        .filter_map(|name| state.nodes.get(name));
-    let pool = pool.filter(|node| state.fit(cluster, node).is_ok());
+        .pool_nodes()
+        .filter(|node| state.fit(cluster, node).is_ok());
     let more = scaling::auto(cluster).map(|_| pool).into_iter().flatten();
     let is_usable = |node: &&Node| {
         matches!(

@@ -164,30 +164,65 @@ fn run_sites(is_mixed: bool, has_racks: bool) {
 
 #[test]
 fn clusters_that_compete_for_two_racks_run_all_jobs_without_a_turn() {
+    run_competing_clusters(100, |spec, _| spec.segment = 2);
+}
+
+#[test]
+fn clusters_that_compete_for_two_labels_run_all_jobs_without_a_turn() {
+    run_competing_clusters(32, |spec, rng| {
+        spec.node_selector.get_or_insert_default().labels = texts(&[rng.choice(LABELS).unwrap()]);
+    });
+}
+
+#[test]
+fn clusters_that_compete_for_racks_and_gpu_models_run_all_jobs_without_a_turn() {
+    run_competing_clusters(32, |spec, rng| {
+        if rng.bool() {
+            spec.segment = 2;
+        } else {
+            let model = rng.choice(["t4", "a100"]).unwrap();
+            spec.node_selector.get_or_insert_default().gpu_models = texts(&[model]);
+        }
+    });
+}
+
+/// Two auto-scaling clusters share two kinds of nodes. `restrict` ties a gang of two to one kind.
+fn run_competing_clusters(seeds: u32, restrict: fn(&mut JobSpec, &mut Rng)) {
     let is_stuck = |&seed: &u64| {
         let rng = &mut Rng::with_seed(seed);
         let (mut w, nodes) = (site(), rng.u32(3..7));
         for index in 0..nodes {
             let name = format!("n{index}");
-            node(&mut w, &name, T4, &[]);
-            set_topology(&mut w, &name, LABELS[index as usize % 2]);
+            let kind = index as usize % 2;
+            node(&mut w, &name, [T4, A100][kind], &[LABELS[kind]]);
+            set_topology(&mut w, &name, LABELS[kind]);
         }
         for id in ["a", "b"] {
             cluster(&mut w, id, auto(0, nodes), None);
         }
         for index in 0..JOBS {
-            let (width, segment) = rng.choice([(1, 0), (2, 0), (2, 2), (nodes, 0)]).unwrap();
+            let widths = [(1, false), (2, false), (2, true), (nodes, false)];
+            let (width, is_restricted) = rng.choice(widths).unwrap();
             let mut spec = spec(rng.choice(["a", "b"]).unwrap(), width);
-            spec.segment = segment;
-            w.try_job(&format!("j{index}"), spec, "").unwrap();
+            if is_restricted {
+                restrict(&mut spec, rng);
+            }
+            if w.state
+                .unmet_hardware(&W.parse().unwrap(), &spec, None)
+                .is_none()
+            {
+                w.try_job(&format!("j{index}"), spec, "").unwrap();
+            }
             plan_and_check(&mut w, seed);
         }
-        for _ in 0..2 * JOBS {
+        (0..2 * JOBS).all(|_| {
             w.now += if finish_one(&mut w, rng) { 10 } else { 600 };
             plan_and_check(&mut w, seed);
-        }
-        (0..JOBS).any(|index| is_queued(&w, &format!("j{index}")))
+            let mut jobs = all_jobs(&w.state).into_iter();
+            jobs.any(|job| job.execution_state() == ExecutionState::Queued)
+        })
     };
-    let stuck: Vec<u64> = (0..100).filter(is_stuck).collect();
+    let seeds = 0..u64::from(crate::properties::cases().max(seeds));
+    let stuck: Vec<u64> = seeds.filter(is_stuck).collect();
     assert!(stuck.is_empty(), "seeds {stuck:?}");
 }

@@ -58,7 +58,10 @@ impl Env {
         let mut conditions = Conditions::draw(&mut rng);
         conditions.add_lease_features(seed);
         conditions.add_repairs(seed);
-        conditions.shutdowns = seed.is_multiple_of(4);
+        // After a shutdown, a copy may take the node over. Its removal costs a whole lease, which
+        // no fault of a patient history may.
+        let is_exempt = conditions.patient && conditions.copies > 0;
+        conditions.shutdowns = seed.is_multiple_of(4) && !is_exempt;
         conditions.abandons = seed.is_multiple_of(2);
         conditions.racks = seed % 13 < 3 && conditions.shared && conditions.hosts > 2;
         let mut witness = Witness::default();

@@ -135,7 +135,7 @@ impl Builder {
         self
     }
 
-    /// Starts everything and waits until every daemon says that it is ready.
+    /// Starts everything and waits until every daemon is ready and all features can be used.
     pub fn start(self) -> Result<Cluster> {
         let mut cluster = self.prepare()?;
         for scheduler in cluster.schedulers.values_mut() {
@@ -145,6 +145,7 @@ impl Builder {
             node.daemon.start()?;
         }
         cluster.wait_ready()?;
+        cluster.wait_feature_level()?;
         for machine in cluster.machines.values_mut() {
             machine.start_agent()?;
         }

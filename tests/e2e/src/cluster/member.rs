@@ -10,7 +10,7 @@ use crate::error::{Result, RigError};
 use crate::hosts::Host;
 use crate::process::{Daemon, wait_until};
 
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One host with its daemon.
 pub struct Member {

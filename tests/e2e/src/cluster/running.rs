@@ -130,6 +130,14 @@ impl Cluster {
         Ok(())
     }
 
+    /// Waits until a new site has left feature level 1, which takes an answer from every scheduler.
+    pub fn wait_feature_level(&mut self) -> Result<()> {
+        for scheduler in self.schedulers.values_mut() {
+            scheduler.wait_log("are at feature level", super::member::READY_TIMEOUT)?;
+        }
+        Ok(())
+    }
+
     /// The ends of the logs of all daemons on namespace hosts, for error texts.
     pub fn log_tails(&self) -> String {
         let members = self.schedulers.values().chain(self.nodes.values());

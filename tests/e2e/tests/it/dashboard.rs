@@ -32,6 +32,7 @@ pub(crate) fn serve(mut cluster: Cluster, nodes: usize) -> Cluster {
         node.daemon.start().unwrap();
     }
     cluster.wait_ready().unwrap();
+    cluster.wait_feature_level().unwrap();
     cluster.open_workspace(nodes).unwrap();
     cluster
 }

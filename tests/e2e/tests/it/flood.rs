@@ -250,12 +250,7 @@ fn a_greedy_client_disturbs_neither_other_clients_nor_the_cluster() {
         cluster.scheduler(id).daemon.start().unwrap();
     }
     // A session that begins before the feature level has risen ends at its first heartbeat.
-    for id in 1..=3 {
-        cluster
-            .scheduler(id)
-            .wait_log("are at feature level", FLOOD_TIMEOUT)
-            .unwrap();
-    }
+    cluster.wait_feature_level().unwrap();
     for node in ["node-1", "node-2"] {
         cluster.node(node).daemon.start().unwrap();
     }

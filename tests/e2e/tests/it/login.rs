@@ -44,8 +44,7 @@ fn wait_audited(cluster: &Cluster, words: &str) {
 #[test]
 fn an_invited_user_signs_in_once_renews_and_signs_out() {
     let cluster = Cluster::builder().schedulers(1).nodes(0).start().unwrap();
-    let invite = || cluster.command(["user", "invite", "ann", "--grant", "reader"]);
-    let line = wait_until("the feature level is raised", TIMEOUT, || Ok(invite().ok())).unwrap();
+    let line = admin(&cluster, "user invite ann --grant reader");
     assert_eq!(line.lines().count(), 1, "{line}");
     let run = |computer, line: &str| attempt(&cluster, computer, line);
 
@@ -152,10 +151,12 @@ impl Site {
             cluster.scheduler(id).daemon.start().unwrap();
         }
         cluster.wait_ready().unwrap();
+        cluster.wait_feature_level().unwrap();
         admin(&cluster, "workspace create vision");
-        let grant = "group update -n oidc:vision --grant contributor:vision";
-        let probe = || Ok(cluster.command(grant.split(' ')).ok());
-        wait_until("the feature level is raised", TIMEOUT, probe).unwrap();
+        admin(
+            &cluster,
+            "group update -n oidc:vision --grant contributor:vision",
+        );
         admin(&cluster, "user enforce --yes");
         Self {
             provider: None,

@@ -59,11 +59,7 @@ fn start(site: &mut Cluster) {
         node.daemon.start().unwrap();
     }
     site.wait_ready().unwrap();
-    let has_level = || {
-        let finished = site.attempt(["node", "test", "-n", "none"])?;
-        Ok((!finished.stderr.contains("feature level")).then_some(()))
-    };
-    wait_until("the feature level is raised", TIMEOUT, has_level).unwrap();
+    site.wait_feature_level().unwrap();
 }
 
 fn jobs(site: &Cluster) -> String {

@@ -63,6 +63,11 @@ fn a_job_without_requeues_moves_if_its_attempt_was_only_prepared() {
 }
 
 #[test]
+fn spare_nodes_for_a_retry_do_not_move_back_and_forth() {
+    check(57_310_468_201_569, 1);
+}
+
+#[test]
 fn new_histories_hold() {
     let first = fastrand::u64(..1 << 48);
     println!("seeds {first} to {}", first + FRESH - 1);

@@ -81,16 +81,9 @@ impl<'a> Selection<'a> {
         }
     }
 
-    /// For a cluster that can get only these nodes.
-    pub(crate) fn with_offer(
-        state: &'a State,
-        cluster: &'a Cluster,
-        nodes: &'a [&'a Node],
-    ) -> Self {
-        Self {
-            offered: Some(nodes),
-            ..Self::new(state, cluster)
-        }
+    /// The same selection if the cluster can get only these nodes.
+    pub(crate) fn with_offer(self, offered: Option<&'a [&'a Node]>) -> Self {
+        Self { offered, ..self }
     }
 
     /// Whether the cluster will never have enough nodes that meet the job's requirements. False for

@@ -342,11 +342,15 @@ pub(crate) struct Budget {
 }
 
 impl<'a> Budgets<'a> {
-    pub(crate) fn new(state: &'a State, cluster: &'a Cluster, selection: Selection<'a>) -> Self {
+    pub(crate) fn new(
+        state: &'a State,
+        cluster: &'a Cluster,
+        offered: Option<&'a [&'a Node]>,
+    ) -> Self {
         Self {
             state,
             cluster,
-            selection,
+            selection: Selection::new(state, cluster).with_offer(offered),
             groups: BTreeMap::new(),
         }
     }

@@ -8,7 +8,6 @@ use crate::model::attempt::{is_vacant, missing_nodes};
 use crate::model::capacity::{self, Part, Shape};
 use crate::model::job::cluster_of;
 use crate::model::time;
-use crate::placement::nodes::selection::Selection;
 use crate::placement::pool::suitable_nodes::Budgets;
 use crate::rules::admission::Admission;
 use crate::rules::node_reservations;
@@ -69,8 +68,7 @@ pub(crate) fn wanted(
         return None;
     }
     let maximum = auto.maximum_node_count.max(auto.minimum_node_count);
-    let selection = Selection::new(state, cluster);
-    let (runnable, least) = needed(state, cluster, selection, maximum, admission);
+    let (runnable, least) = needed(state, cluster, None, maximum, admission);
     let needed = runnable.max(least).clamp(auto.minimum_node_count, maximum);
     let mut held = 0_u32;
     let mut rested = 0_u32;
@@ -113,8 +111,7 @@ pub(crate) fn useful(
 ) -> u32 {
     match auto(cluster) {
         Some(auto) if cluster.follows_jobs && !is_deleting(cluster) => {
-            let selection = Selection::with_offer(state, cluster, offered);
-            let (runnable, _) = needed(state, cluster, selection, most, admission);
+            let (runnable, _) = needed(state, cluster, Some(offered), most, admission);
             runnable.max(auto.minimum_node_count).min(most)
         }
         Some(_) | None => most,
@@ -122,11 +119,11 @@ pub(crate) fn useful(
 }
 
 /// Nodes with which running and queued jobs can run, a gang with all of its nodes or none, parts of
-/// nodes packed; and those of the largest gang.
+/// nodes packed; and those of the largest gang. `offered`: the only nodes that it can get.
 fn needed(
     state: &State,
     cluster: &Cluster,
-    selection: Selection<'_>,
+    offered: Option<&[&Node]>,
     maximum: u32,
     admission: &Admission,
 ) -> (u32, u32) {
@@ -163,7 +160,10 @@ fn needed(
     // However small the parts of a gang are, each has a node of its own.
     let mut widest = 0_u32;
     let mut admission = admission.clone();
-    let mut budgets = Budgets::new(state, cluster, selection);
+    let mut budgets = Budgets::new(state, cluster, offered);
+    // What a cluster can use must not depend on the pool. It would otherwise take the last free
+    // nodes, find them useless and return them, for ever.
+    let has_spares = offered.is_some() || !state.indexes.pool.is_empty();
     let queue = state.indexes.queues.get(&cluster.name);
     let queued = queue.into_iter().flat_map(|queue| queue.values());
     for job in queued.take(LOOK_AHEAD) {
@@ -214,7 +214,7 @@ fn needed(
             let failed = retries::suspects(job.model())
                 .len()
                 .min(job.model().attempts.len());
-            let spare = capacity::count(failed) * u32::from(!state.indexes.pool.is_empty());
+            let spare = capacity::count(failed) * u32::from(has_spares);
             widest = widest.max(count.saturating_add(spare).min(maximum));
         }
         if total >= maximum {
@@ -267,10 +267,7 @@ pub(crate) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
 
 /// How many nodes its running and queued jobs can use, if the cluster can have no more than `most`.
 pub(crate) fn runnable(state: &State, cluster: &Cluster, most: u32, admission: &Admission) -> u32 {
-    let selection = Selection::new(state, cluster);
-    needed(state, cluster, selection, most, admission)
-        .0
-        .min(most)
+    needed(state, cluster, None, most, admission).0.min(most)
 }
 
 /// Queued jobs that auto-scale looks at: what lies behind them will be looked at when they have

@@ -68,6 +68,11 @@ fn spare_nodes_for_a_retry_do_not_move_back_and_forth() {
 }
 
 #[test]
+fn nodes_of_two_racks_are_not_reclaimed_for_one_segment() {
+    check(68_421_579_300_921, 1);
+}
+
+#[test]
 fn new_histories_hold() {
     let first = fastrand::u64(..1 << 48);
     println!("seeds {first} to {}", first + FRESH - 1);

@@ -132,7 +132,7 @@ impl<'a, 'w> LentNodes<'a, 'w> {
         let offered: Vec<&Node> = (state.pool_nodes().chain(returned))
             .chain(self.coming.iter().copied())
             .collect();
-        if targets::useful(state, cluster, &offered, most, admission) <= has {
+        if targets::useful(state, cluster, &offered, has + nodes, admission) <= has {
             return Returned::default();
         }
         // Later claims must not count on these nodes.

@@ -2,7 +2,7 @@
 //! a lease.
 
 use super::*;
-use trainyard_proto::v1::{Inventory, NodeState};
+use trainyard_proto::v1::{HeartbeatAck, Inventory, NodeState, scheduler_message};
 use trainyard_store::v1::{RegisterNode, command::Kind};
 
 const TIMES: LeaseTimes = LeaseTimes {

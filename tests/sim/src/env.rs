@@ -58,8 +58,8 @@ impl Env {
         let mut conditions = Conditions::draw(&mut rng);
         conditions.add_lease_features(seed);
         conditions.add_repairs(seed);
-        // After a shutdown, a copy may take the node over. Its removal costs a whole lease, which
-        // no fault of a patient history may.
+        // After a shutdown, a copy may take the node over. Its removal costs a whole lease, but
+        // all faults of a patient history must be shorter.
         let is_exempt = conditions.patient && conditions.copies > 0;
         conditions.shutdowns = seed.is_multiple_of(4) && !is_exempt;
         conditions.abandons = seed.is_multiple_of(2);

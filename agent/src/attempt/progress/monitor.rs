@@ -271,15 +271,15 @@ impl Monitor {
             .clone()
             .max(self.waiting.clone())
             .unwrap_or_default();
-        // Only time that samples have covered counts towards a proof.
-        let (unseen_ms, unseen) = self.ranks.unseen().unwrap_or_default();
-        let mut waiting_ms = if self.still_samples >= STILL_SAMPLES {
-            self.still_ms().saturating_sub(unseen_ms)
-        } else {
-            0
-        };
-        if self.still_samples >= STILL_SAMPLES && unseen_ms > waiting_ms {
-            (waiting_ms, doubt) = (0, unseen);
+        let mut waiting_ms = 0;
+        if self.still_samples >= STILL_SAMPLES {
+            // Only time that samples have covered counts towards a proof. If that is the smaller
+            // part, the user is told.
+            let (unseen_ms, unseen) = self.ranks.unseen().unwrap_or_default();
+            waiting_ms = self.still_ms().saturating_sub(unseen_ms);
+            if unseen_ms > waiting_ms {
+                (waiting_ms, doubt) = (0, unseen);
+            }
         }
         let (own_sockets, awaited_sockets) = self.ranks.sockets();
         AttemptProgress {

@@ -389,7 +389,7 @@ fn retries(c: &mut Checker, constraints: &JobConstraints) {
         if !known(*cause) {
             c.wrong(
                 &key,
-                "unknown value; write one of exitcode, preparation, mount, launch, wallclock",
+                "unknown value; write one of exitcode, preparation, mount, launch, wallclock, stall, nan",
             );
         } else if constraints.retry_on[..index].contains(cause) {
             c.wrong(&key, "is already listed; remove the duplicate");

@@ -76,7 +76,7 @@ def create(programs: list[Path], speed: int) -> None:
         shell(f"""
             cd {SITE}; cp -r node {node}; cd {node}
             (printf 'busy %d000\\n' {{0..7}}; echo spinning 0; echo count 8) >driver; chmod 666 driver
-            mkdir disk; mount -t tmpfs -o size=256m,mode=755 disk disk; mkdir -m 1777 disk/scratch
+            mkdir disk; mount -t tmpfs -o size=1g,mode=755 disk disk; mkdir -m 1777 disk/scratch
             ip netns add {node}; ip link add {node} up master hub type veth peer name eth0 netns {node}
             printf '%s\\n' 'link set lo up' 'link set eth0 up' 'address add {ADDRESSES[node]}/24 dev eth0' \\
                 'route change 10.84.0.0/24 dev eth0 quickack 1' | ip -n {node} -batch -""")

@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn documented_calls_parse() {
-        let document = include_str!("../../../docs/dev/benchmarks.md");
+        let document = include_str!("../../../docs/dev/benchmarks.md").replace("\\\n", "");
         let calls: Vec<&str> = document
             .lines()
             .filter(|line| line.starts_with("target/release/trainyard-bench "))

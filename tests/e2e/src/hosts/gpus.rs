@@ -2,7 +2,8 @@
 //! `tests/data/gpus/nvml.c`.
 //!
 //! The agent's helpers have no environment variables, so a host finds the library through the
-//! linker's cache, as real hosts do.
+//! linker's cache, as real hosts do. Do not install packages while these tests run: `ldconfig`
+//! replaces the cache file, which detaches the mount on every test host.
 
 use std::fs;
 use std::io::Write;

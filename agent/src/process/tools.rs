@@ -4,6 +4,9 @@
 //! A container has a different C library or none, so the copy includes the program's loader and
 //! libraries. The directory also has the `trainyard` command and the socket for job credentials. It
 //! contains nothing secret, and every user of the host may read it.
+//!
+//! No file is a hard link, or a change of modes, owners or SELinux labels in the data directory
+//! would also change the host's C library.
 
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
@@ -11,7 +14,6 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use parking_lot::Mutex;
 use trainyard_shared::job::shell::quote;
@@ -77,6 +79,15 @@ impl Tools {
             place(&library, &dir.join(name))?;
             if name.starts_with("ld-") {
                 loader = Some(name.to_owned());
+            }
+        }
+        // Up to feature level 20, agents created hard links, also to files that are not needed now.
+        for entry in fs::read_dir(&dir)?.flatten() {
+            if entry
+                .metadata()
+                .is_ok_and(|file| file.is_file() && file.nlink() > 1)
+            {
+                place(&entry.path(), &entry.path())?;
             }
         }
         let is_noexec = statvfs(&dir)?.flags().contains(FsFlags::ST_NOEXEC);
@@ -254,36 +265,38 @@ fn libraries() -> Vec<PathBuf> {
     found
 }
 
-/// Puts a file there by a link, or by a copy from another file system. A process may run the older
-/// one: it is replaced, never written to.
+/// Copies a file, unless the copy is current. A process may run the older copy: it is replaced,
+/// never written to.
 fn place(from: &Path, to: &Path) -> io::Result<()> {
     let source = fs::metadata(from)?;
-    if fs::metadata(to).is_ok_and(|there| is_same(&source, &there)) {
+    if fs::metadata(to).is_ok_and(|there| is_copy(&there, &source)) {
         return Ok(());
     }
-    let beside = to.with_extension("new");
+    let beside = to.with_added_extension("new");
     let _ = fs::remove_file(&beside);
-    let linked = nix::unistd::linkat(
-        AT_FDCWD,
-        from,
-        AT_FDCWD,
-        &beside,
-        AtFlags::AT_SYMLINK_FOLLOW,
-    );
-    if linked.is_err() {
-        fs::copy(from, &beside)?;
-        fs::set_permissions(&beside, fs::Permissions::from_mode(0o755))?;
-        fs::File::options()
-            .write(true)
-            .open(&beside)?
-            .set_modified(source.modified()?)?;
+    let copy = || {
+        let mut file = fs::File::create_new(&beside)?;
+        io::copy(&mut fs::File::open(from)?, &mut file)?;
+        file.set_permissions(fs::Permissions::from_mode(0o755))?;
+        file.set_modified(source.modified()?)
+    };
+    let Err(error) = copy() else {
+        return fs::rename(&beside, to);
+    };
+    let _ = fs::remove_file(&beside);
+    // An upgraded agent must start on a full disk too, or its running jobs would be lost.
+    if error.kind() == io::ErrorKind::StorageFull && to.exists() {
+        tracing::warn!(path = %to.display(), "the disk is too full to update this file; free space and restart the agent");
+        return Ok(());
     }
-    fs::rename(&beside, to)
+    Err(error)
 }
 
-fn is_same(a: &fs::Metadata, b: &fs::Metadata) -> bool {
-    let inode = (a.dev(), a.ino()) == (b.dev(), b.ino());
-    inode || (a.len() == b.len() && a.mtime() == b.mtime() && a.mtime_nsec() == b.mtime_nsec())
+fn is_copy(file: &fs::Metadata, source: &fs::Metadata) -> bool {
+    file.nlink() == 1
+        && file.mode() & 0o7777 == 0o755
+        && file.len() == source.len()
+        && file.modified().ok() == source.modified().ok()
 }
 
 #[cfg(test)]
@@ -327,5 +340,26 @@ mod tests {
             "{found:?}"
         );
         assert!(found.iter().all(|path| path.is_file()), "{found:?}");
+    }
+
+    #[test]
+    fn the_hard_links_of_an_older_agent_become_copies() {
+        let root = tempfile::tempdir().unwrap();
+        let tools = Tools::install(root.path().join("tools")).unwrap();
+        for name in [CLIENT, "libunused.so.1"] {
+            fs::write(tools.dir.join(name), name).unwrap();
+        }
+        let names = ["libc.so.6", CLIENT, "libunused.so.1"];
+        for name in names {
+            fs::hard_link(tools.dir.join(name), root.path().join(name)).unwrap();
+        }
+        Tools::install(tools.dir.clone()).unwrap();
+        for file in fs::read_dir(&tools.dir).unwrap().flatten() {
+            assert_eq!(file.metadata().unwrap().nlink(), 1, "{file:?}");
+        }
+        for name in names {
+            let read = |dir: &Path| fs::read(dir.join(name)).unwrap();
+            assert!(read(&tools.dir) == read(root.path()), "{name}");
+        }
     }
 }

@@ -29,6 +29,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
+use tower::util::MapRequestLayer;
 use tracing::{info, warn};
 use trainyard_grpc::node_file_service_server::NodeFileServiceServer;
 use trainyard_grpc::node_inside_service_server::NodeInsideServiceServer;
@@ -41,6 +42,7 @@ use trainyard_proto::v1::Hello;
 use trainyard_runtime::client::renewal;
 use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::daemon::stop_signals::{Reload, Stop, StopSignal};
+use trainyard_runtime::rpc::budget::{self, Budget};
 use trainyard_runtime::rpc::http2;
 use trainyard_runtime::rpc::status_size;
 use trainyard_runtime::tls::Guarded;
@@ -357,12 +359,15 @@ async fn start_services(
         cluster_id,
         config.allow_node_exec,
     );
+    let budget = Budget::new(budget::DEFAULT_MIB);
+    let charge = move |request| crate::rpc::budget::charge(&budget, request);
     let serving = spawn::spawn(
         http2::server(tonic::transport::Server::builder())
             // A scheduler that vanished must not keep its readers alive.
             .http2_keepalive_interval(Some(Duration::from_secs(20)))
             .http2_keepalive_timeout(Some(Duration::from_secs(10)))
             .layer(status_size::layer())
+            .layer(MapRequestLayer::new(charge))
             .add_service(NodeFileServiceServer::new(files))
             .add_service(NodeInsideServiceServer::new(inside))
             .add_service(NodeMaintenanceServiceServer::new(maintenance))

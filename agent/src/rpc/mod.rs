@@ -2,6 +2,7 @@
 //!
 //! A service checks its caller, takes a permit and calls a lower layer.
 
+pub(crate) mod budget;
 pub(crate) mod callers;
 pub mod files;
 pub(crate) mod inside;

@@ -92,10 +92,12 @@ async fn answer(State(context): State<Arc<Context>>, request: Request) -> Respon
 async fn handle(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
     let origin = Origin::of(&parts, &context.settings)?;
+    // First, because the port limits the body by its sender.
+    let user = handlers::sign_in::bearer(&context.site, &parts.headers).await;
     // Always read the whole body, or a client that is still sending would see a broken connection
     // instead of the response.
     let body = body::read(body).await;
-    let user = handlers::sign_in::bearer(&context.site, &parts.headers).await?;
+    let user = user?;
     let req = ApiRequest::new(context, &parts, origin, body?, user)?;
     route::answer(&req).await
 }

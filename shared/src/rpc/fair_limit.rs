@@ -29,10 +29,17 @@ impl FairLimit {
     /// Takes a slot for `who`. Returns false if they may not have another now.
     #[must_use]
     pub fn enter(&mut self, who: &str) -> bool {
+        self.enter_many(who, 1, 1)
+    }
+
+    /// Takes `count` slots for `who`, if that leaves `factor` times as many free as they held. One
+    /// holder can thus get half of the slots with the factor 1, and a third with 2.
+    #[must_use]
+    pub fn enter_many(&mut self, who: &str, count: usize, factor: usize) -> bool {
         let free = self.limit.saturating_sub(self.taken);
-        let may = self.held.get(who).copied().unwrap_or(0) < free;
+        let may = count.saturating_add(self.held(who) * factor) <= free;
         if may {
-            self.take(who);
+            self.take(who, count);
         }
         may
     }
@@ -44,31 +51,43 @@ impl FairLimit {
         self.leave(from);
         let may = self.enter(to);
         if !may {
-            self.take(from);
+            self.take(from, 1);
         }
         may
     }
 
-    fn take(&mut self, who: &str) {
+    fn take(&mut self, who: &str, count: usize) {
         match self.held.get_mut(who) {
-            Some(held) => *held += 1,
+            Some(held) => *held += count,
             None => {
-                self.held.insert(who.to_owned(), 1);
+                self.held.insert(who.to_owned(), count);
             }
         }
-        self.taken += 1;
+        self.taken += count;
     }
 
     /// Releases one of `who`'s slots, if they hold any.
     pub fn leave(&mut self, who: &str) {
+        self.leave_many(who, 1);
+    }
+
+    /// Releases up to `count` of `who`'s slots.
+    pub fn leave_many(&mut self, who: &str, count: usize) {
         let Some(held) = self.held.get_mut(who) else {
             return;
         };
-        *held -= 1;
-        self.taken -= 1;
+        let count = count.min(*held);
+        *held -= count;
+        self.taken -= count;
         if *held == 0 {
             self.held.remove(who);
         }
+    }
+
+    /// The number of slots that `who` holds.
+    #[must_use]
+    pub fn held(&self, who: &str) -> usize {
+        self.held.get(who).copied().unwrap_or(0)
     }
 
     /// The number of slots in use.

@@ -16,12 +16,12 @@ use trainyard_core::access::{Credential, TokenRefusal};
 use trainyard_core::levels::Feature;
 use trainyard_proto::v1::Token;
 use trainyard_runtime::client::TOKEN_EXPIRY;
+use trainyard_runtime::rpc::http2::REQUEST_WINDOW_BYTES;
 
 use super::sessions::{self, Session};
 use super::token_lifetime;
 use crate::context::Context;
 use crate::peers;
-use crate::rpc::backpressure::RequestClass;
 use crate::rpc::status;
 
 /// The prefix of every token, by which people and secret scanners recognise one.
@@ -245,13 +245,11 @@ async fn authenticate(
     let look = || presented.use_now(context);
     let mut found = look();
     if found == Err(TokenRefusal::Unknown) {
-        // It is made up, or too new to be known here. Those who guess have the places of one
-        // caller.
+        // It is made up, or too new to be known here. During the wait, its sender can fill the
+        // request's window.
         let from = from.map_or_else(String::new, |address| address.to_string());
-        let mut place = context
-            .load
-            .admit(RequestClass::Read, &format!("token/{from}"))?;
-        place.turn().await;
+        let mut charge = context.load.budget().for_anonymous(from);
+        charge.set(REQUEST_WINDOW_BYTES as usize)?;
         peers::catch_up(context).await?;
         found = look();
     }

@@ -184,6 +184,8 @@ pub struct LimitsConfig {
     pub watches: usize,
     /// Streams of logs and lists of files. Default: 1,024.
     pub files: usize,
+    /// MiB of [requests in memory](docs/reference/request-limits.md#memory). Default: 256.
+    pub buffered_mib: usize,
 }
 
 impl Default for LimitsConfig {
@@ -194,6 +196,7 @@ impl Default for LimitsConfig {
             lists: 128,
             watches: 4096,
             files: 1024,
+            buffered_mib: trainyard_runtime::rpc::budget::DEFAULT_MIB,
         }
     }
 }
@@ -538,12 +541,13 @@ fn check_limits(file: &File, at: ErrorAt<'_>, wrong: &mut ErrorList) -> LimitsCo
         ("watches", limits.watches),
         ("files", limits.files),
     ];
+    let all = all.into_iter().map(|(key, limit)| (key, limit, 2));
     // A member passes all that it took in on to the leader, over one connection.
-    for (key, limit) in all {
-        if !(2..=4096).contains(&limit) {
+    for (key, limit, least) in all.chain([("buffered_mib", limits.buffered_mib, 16)]) {
+        if !(least..=4096).contains(&limit) {
             wrong.add(at(
                 spanned.span().start,
-                format!("limits.{key}: {limit} must be between 2 and 4096"),
+                format!("limits.{key}: {limit} must be between {least} and 4096"),
             ));
         }
     }

@@ -18,7 +18,6 @@ use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tonic_reflection::server::Builder;
-use tower::util::MapRequestLayer;
 use trainyard_grpc::peer_service_server::PeerServiceServer;
 use trainyard_http::Site;
 use trainyard_replication::store::data_dir;
@@ -54,7 +53,7 @@ use crate::replica::clock::Clock;
 use crate::replica::clock_trust::Clocks;
 use crate::replica::feature_level;
 use crate::replica::state_machine::{Decision, Machine};
-use crate::router::request::{MAX_CLIENT_BYTES, MAX_SUBMISSION_BYTES};
+use crate::router::request::{MAX_AGENT_BYTES, MAX_CLIENT_BYTES, MAX_SUBMISSION_BYTES};
 use crate::rpc::backpressure::Load;
 use crate::rpc::channels::{self, Channels};
 use crate::rpc::connections::{self, Connection, OpenConnections};
@@ -69,8 +68,6 @@ use crate::services::{
     Usages, Vouching, Workspaces,
 };
 
-/// Largest message of an agent: a whole view.
-const MAX_AGENT_BYTES: usize = 4 * 1024 * 1024;
 /// How long leadership may take to be handed over at a stop.
 const HANDOVER_WAIT: Duration = Duration::from_secs(3);
 /// How long calls may take to finish at a stop.
@@ -468,7 +465,6 @@ fn serve(
         .layer(crate::meters::grpc::layer(Arc::clone(
             &context.meters.calls,
         )))
-        .layer(MapRequestLayer::new(crate::router::messages::decompressed))
         .layer(StreamsLayer::start(shared()))
         .layer(crate::router::layer(shared()))
         .add_routes(routes)

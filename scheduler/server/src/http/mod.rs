@@ -5,6 +5,7 @@
 //! and bodies are limited, and a response must start before a timeout.
 
 mod batchai;
+mod body;
 mod goodput;
 mod local_user;
 mod metrics;
@@ -15,7 +16,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::header::{CONTENT_TYPE, HOST, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -23,7 +23,6 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use http_body_util::Limited;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -170,18 +169,9 @@ fn routes(context: Arc<Context>, site: Site) -> Router {
 }
 
 /// Bounds and counts every request.
-async fn guard(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
+async fn guard(State(context): State<Arc<Context>>, mut request: Request, next: Next) -> Response {
     let begun = Instant::now();
     let part = part(request.uri().path());
-    let most = match request
-        .uri()
-        .path()
-        .starts_with(trainyard_rest::STORAGE_PATH)
-    {
-        true => trainyard_rest::MAX_STORAGE_BYTES,
-        false => MAX_CLIENT_BYTES,
-    };
-    let mut request = request.map(|body| Body::new(Limited::new(body, most)));
     // HTTP/2 names the host in the address instead.
     if let Some(host) = request.uri().authority().cloned()
         && !request.headers().contains_key(HOST)
@@ -190,10 +180,11 @@ async fn guard(State(context): State<Arc<Context>>, request: Request, next: Next
         request.headers_mut().insert(HOST, host);
     }
     let caller = request.extensions().get::<Caller>().copied();
+    let handling = body::within(context.load.budget(), request, next);
     let answer = async {
         match caller {
-            Some(caller) => trainyard_http::answer(caller.address.ip(), next.run(request)).await,
-            None => next.run(request).await,
+            Some(caller) => trainyard_http::answer(caller.address.ip(), handling).await,
+            None => handling.await,
         }
     };
     let answer = tokio::time::timeout(LONGEST, answer).await;

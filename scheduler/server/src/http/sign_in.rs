@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tonic::Status;
 use trainyard_http::{SignIn, caller_address};
 
+use super::body;
 use crate::auth;
 use crate::context::Context;
 
@@ -19,18 +20,20 @@ impl SignIn for Tokens {
         &'a self,
         token: &'a str,
     ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
-        Box::pin(auth::sign_in(&self.0, token, caller_address()))
+        Box::pin(async {
+            let user = auth::sign_in(&self.0, token, caller_address()).await;
+            user.inspect(|user| body::set_user(user))
+        })
     }
 
     fn visitor<'a>(
         &'a self,
         cookie: &'a str,
     ) -> Pin<Box<dyn Future<Output = Result<String, Status>> + Send + 'a>> {
-        Box::pin(auth::sign_in_to_dashboard(
-            &self.0,
-            cookie,
-            caller_address(),
-        ))
+        Box::pin(async {
+            let user = auth::sign_in_to_dashboard(&self.0, cookie, caller_address()).await;
+            user.inspect(|user| body::set_user(user))
+        })
     }
 
     fn session(&self, token: &str) -> Option<String> {

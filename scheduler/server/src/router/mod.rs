@@ -8,7 +8,7 @@
 //! leader. The scheduler that handles a request passes it through [`audit`].
 
 mod credential;
-pub mod messages;
+mod messages;
 pub mod request;
 
 use std::convert::Infallible;
@@ -313,10 +313,7 @@ impl Router {
             request.extensions_mut().insert(caller);
         }
         let place = match method.demand {
-            Some(demand) => {
-                let who = on_behalf_of(request);
-                Some(self.context.load.admit(demand, &who)?)
-            }
+            Some(demand) => Some(self.admit(method, demand, request).await?),
             None => None,
         };
         let stale = |request: &Request<Body>| {
@@ -338,6 +335,24 @@ impl Router {
             }
         };
         Ok((place, route))
+    }
+
+    /// Receives a request within its sender's budget, and takes a permit for it.
+    async fn admit(
+        &self,
+        method: Method,
+        demand: RequestClass,
+        request: &mut Request<Body>,
+    ) -> Result<Permit, Status> {
+        let (load, who) = (&self.context.load, on_behalf_of(request, method));
+        let charge = match who.clone() {
+            Some(client) => load
+                .budget()
+                .for_client(client, request::max_bytes(request)),
+            None => load.budget().for_anonymous(asker(request).address),
+        };
+        let charge = request::receive(request, method, charge).await?;
+        Ok(load.admit(demand, &who.unwrap_or_default())?.with(charge))
     }
 
     /// Checks the request and its user's rights. A scheduler's own requests have no user.
@@ -532,13 +547,14 @@ impl Router {
     }
 }
 
-/// The user of a direct or forwarded request that has passed [`Router::caller`].
-fn on_behalf_of(request: &Request<Body>) -> String {
+/// The sender of a direct or forwarded request that has passed [`Router::caller`]. `None` if it
+/// came without a credential, also to another scheduler.
+fn on_behalf_of(request: &Request<Body>, method: Method) -> Option<String> {
     let user = request.headers().get(USER).and_then(|u| u.to_str().ok());
-    match (role_of(request.extensions()), user) {
-        (Some(Role::Member(_)), Some(user)) => Role::Client(user.to_owned()).to_string(),
-        (Some(role), _) => role.to_string(),
-        (None, _) => String::new(),
+    match (role_of(request.extensions())?, user) {
+        (Role::Member(_), Some(user)) => Some(Role::Client(user.to_owned()).to_string()),
+        (Role::Member(_), None) if method.callers == Callers::Strangers => None,
+        (role, _) => Some(role.to_string()),
     }
 }
 

@@ -1,70 +1,80 @@
-//! Checks a client request before its service sees it: the size, and that it has no fields from a
-//! newer release, which decoding would drop silently. Also reads the caller's deadline.
+//! Receives and checks a request before its service sees it: the size, and that it has no fields
+//! from a newer release, which decoding would drop silently. Also reads the caller's deadline.
 
 use std::time::Duration;
 
 use bytes::Buf as _;
 use http::{HeaderMap, Request};
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt as _, Full};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Code, Status};
 use trainyard_runtime::client::REQUEST_ID;
+use trainyard_runtime::rpc::budget::Charge;
+use trainyard_runtime::rpc::request_body::{HEAD_BYTES, RequestBody};
 use trainyard_shared::rpc::unknown_fields::{newer_field, request_of};
 use trainyard_shared::rpc::wire_field::text_at;
 
 use crate::auth::audit;
 use crate::replica::feature_level::VERSION;
+use crate::rpc::methods::{Callers, Method};
 use crate::rpc::status;
 
 /// Largest message of a client. A job file is far below it.
 pub const MAX_CLIENT_BYTES: usize = 1024 * 1024;
 /// Largest request that creates jobs, which may carry a script and an environment.
 pub const MAX_SUBMISSION_BYTES: usize = 5 * MAX_CLIENT_BYTES / 2;
-/// Before each message: whether it is compressed, and its length.
-pub(super) const HEAD_BYTES: usize = 5;
+/// Largest message of an agent: a whole view.
+pub const MAX_AGENT_BYTES: usize = 4 * 1024 * 1024;
 /// A call gives up this long before its deadline, or a tenth of its time if that is less, so that
 /// the response still arrives.
 const MARGIN: Duration = Duration::from_millis(20);
 
-/// Reads and checks the request's message, and returns the resource name in the field `at`.
-/// Services check their streams themselves.
+/// The service and the method of a request.
+fn names(request: &Request<Body>) -> (&str, &str) {
+    let path = request.uri().path().trim_start_matches('/');
+    path.split_once('/').unwrap_or_default()
+}
+
+/// The size limit for each message of an authenticated caller.
+pub(super) fn max_bytes(request: &Request<Body>) -> usize {
+    match names(request) {
+        (_, "CreateJob" | "CreateJobArray" | "ReadJobFile") => MAX_SUBMISSION_BYTES,
+        ("trainyard.v1.VouchService", _) => MAX_AGENT_BYTES,
+        _ => MAX_CLIENT_BYTES,
+    }
+}
+
+/// Charges the request's body to the budget. A unary request is read completely, so that a slow
+/// sender holds no permit and no turn; its charge is returned. A stream's body keeps the charge.
+pub(super) async fn receive(
+    request: &mut Request<Body>,
+    method: Method,
+    charge: Charge,
+) -> Result<Option<Charge>, Status> {
+    let (service, name) = names(request);
+    let is_unary = method.callers == Callers::Strangers || request_of(service, name).is_some();
+    let mut body = RequestBody::take(request, charge);
+    if !is_unary {
+        body.pause()?;
+        *request.body_mut() = Body::new(body);
+        return Ok(None);
+    }
+    let (message, charge) = body.unary().await?;
+    *request.body_mut() = Body::new(Full::new(message));
+    Ok(Some(charge))
+}
+
+/// Checks the message of a request that has been received, and returns the resource name in the
+/// field `at`. Services check their streams themselves.
 pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>, String), Status> {
-    let mut path = request.uri().path().trim_start_matches('/').split('/');
-    let method = path.next().zip(path.next());
-    let Some(message) = method.and_then(|(service, method)| request_of(service, method)) else {
+    let (service, method) = names(&request);
+    let Some(message) = request_of(service, method) else {
         return Ok((request, String::new()));
     };
-    let limit = match method {
-        Some((_, "CreateJob" | "CreateJobArray" | "ReadJobFile")) => MAX_SUBMISSION_BYTES,
-        _ => MAX_CLIENT_BYTES,
-    };
     let (parts, body) = request.into_parts();
-    let body = Limited::new(body, limit + HEAD_BYTES)
-        .collect()
-        .await
-        .map_err(|error| {
-            if error.is::<LengthLimitError>() {
-                too_large(limit)
-            } else if let Some(status) = error.downcast_ref::<Status>().filter(|status| {
-                matches!(
-                    status.code(),
-                    Code::ResourceExhausted | Code::InvalidArgument
-                )
-            }) {
-                status.clone()
-            } else {
-                Status::cancelled(format!("the request was not received completely: {error}"))
-            }
-        })?;
-    let bytes = body.to_bytes();
+    let bytes = body.collect().await?.to_bytes();
     let encoded = match bytes.chunk().split_at_checked(HEAD_BYTES) {
-        // Only what the service will read counts.
-        Some((&[0, ref length @ ..], rest)) => {
-            let length = length
-                .iter()
-                .fold(0, |sum, byte| sum << 8 | usize::from(*byte));
-            rest.get(..length).unwrap_or(rest)
-        }
+        Some((&[0, ..], encoded)) => encoded,
         // Gzip has been removed, and no service accepts another compression.
         _ => &[],
     };
@@ -91,12 +101,6 @@ pub async fn checked(request: Request<Body>, at: &str) -> Result<(Request<Body>,
     let about = about.to_owned();
     let request = Request::from_parts(parts, Body::new(Full::new(bytes)));
     Ok((request, about))
-}
-
-pub(super) fn too_large(limit: usize) -> Status {
-    Status::resource_exhausted(format!(
-        "the request is larger than {limit} bytes; send less at a time"
-    ))
 }
 
 /// The ID by which repeats of the request are recognised, if the client sent one.

@@ -1,5 +1,5 @@
-//! Backpressure: every client request needs a permit before it may use memory or time, and returns
-//! the permit when the last byte of its response is sent.
+//! Backpressure: every client request is received within the [`Budget`], then needs a permit before
+//! it may use time, and returns the permit when the last byte of its response is sent.
 //!
 //! Each class of request has its own limit, so a flood of watches does not affect creates. The
 //! shared crate decides who gets a permit (one client never gets all), [`FairQueue`] decides whose
@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
 use trainyard_core::load::{FairQueue, RetrySchedule};
+use trainyard_runtime::rpc::budget::{Budget, Charge};
 use trainyard_shared::rpc::fair_limit::FairLimit;
 
 use crate::config::LimitsConfig;
@@ -62,6 +63,7 @@ pub struct Load(RwLock<(LimitsConfig, Limiters)>);
 
 #[derive(Debug)]
 struct Limiters {
+    budget: Budget,
     writes: Arc<Limiter>,
     reads: Arc<Limiter>,
     lists: Arc<Limiter>,
@@ -89,6 +91,11 @@ impl Load {
         differs
     }
 
+    /// The budget for buffered requests.
+    pub fn budget(&self) -> Budget {
+        self.0.read().1.budget.clone()
+    }
+
     /// Takes a place for a request of `who`. Before it is worked on here, it waits for
     /// [`Permit::turn`].
     pub fn admit(&self, demand: RequestClass, who: &str) -> Result<Permit, Status> {
@@ -97,8 +104,17 @@ impl Load {
 
     /// A permit that an agent holds until it is registered. A new leader thus admits only as many
     /// agents as it can serve soon, and tells the others when to retry.
-    pub fn arrive(&self, node: &str) -> Result<Permit, Status> {
-        self.room(|rooms| &rooms.arrivals).enter(node)
+    ///
+    /// A node has one session, which is outside the budget, so that no load can cost it its lease.
+    /// Each further one that it opens at the same time is charged for a message of `max_bytes`.
+    pub fn arrive(&self, node: &str, max_bytes: usize) -> Result<Permit, Status> {
+        let permit = self.room(|rooms| &rooms.arrivals).enter(node)?;
+        if permit.limiter.queue.lock().room.held(node) == 1 {
+            return Ok(permit);
+        }
+        let mut charge = self.budget().for_client("sessions".to_owned(), max_bytes);
+        charge.set(max_bytes)?;
+        Ok(permit.with(Some(charge)))
     }
 
     fn room(&self, which: impl Fn(&Limiters) -> &Arc<Limiter>) -> Arc<Limiter> {
@@ -124,6 +140,7 @@ impl Limiters {
             })
         };
         Self {
+            budget: Budget::new(limits.buffered_mib),
             writes: limiter(
                 "commands",
                 limits.writes,
@@ -209,6 +226,7 @@ impl Limiter {
             limiter: Arc::clone(self),
             who: who.to_owned(),
             ticket: None,
+            charge: None,
         })
     }
 }
@@ -238,9 +256,17 @@ pub struct Permit {
     who: String,
     /// While it waits for its turn or has it.
     ticket: Option<u64>,
+    charge: Option<Charge>,
 }
 
 impl Permit {
+    /// Also holds the charge for the request's message, from which its response may be made.
+    #[must_use]
+    pub fn with(mut self, charge: Option<Charge>) -> Self {
+        self.charge = charge;
+        self
+    }
+
     /// Waits until it is this request's turn to be worked on. A request that is passed on to
     /// another member needs none here.
     pub async fn turn(&mut self) {

@@ -10,7 +10,7 @@
 //! | Watches | `watches`; one event is buffered for a slow reader | The request is refused. A watcher that falls 100,000 events or 64 MiB behind must list the resources again. |
 //! | Log streams and file listings | `files`; four chunks of 64 KiB are buffered per reader | The request is refused. |
 //! | Requests about the membership of schedulers | 64 | The request is refused. |
-//! | Requests with unknown API tokens | Each source address is limited like the reads of one client | The request is refused. |
+//! | Requests with unknown API tokens | The budget of callers without a credential | The request is refused. |
 //! | Refused requests waiting for the audit trail | 100 kinds per five seconds | Further refusals are recorded as one total. |
 //! | Requests forwarded to the leader | The limits above, on both the forwarding scheduler and the leader | Either scheduler refuses the request. |
 //! | Agents that are starting a session | 256 at a time on the leader | The agents are given evenly spread retry times. |

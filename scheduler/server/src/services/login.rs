@@ -13,10 +13,11 @@ use trainyard_core::access::Credential;
 use trainyard_grpc::login_service_server::LoginService;
 use trainyard_proto::v1::{
     CreateInvitationRequest, CreateInvitationResponse, DeleteInvitationsRequest,
-    FinishSingleSignOnRequest, FinishSingleSignOnResponse, GetLoginOptionsRequest, LinkUserRequest,
-    LoginOptions, LoginRequest, LoginResponse, OidcIdentity, StartSingleSignOnRequest,
-    StartSingleSignOnResponse, Token, User,
+    FinishSingleSignOnRequest, FinishSingleSignOnResponse, GetLoginOptionsRequest, GroupKind,
+    LinkUserRequest, LoginOptions, LoginRequest, LoginResponse, OidcIdentity,
+    StartSingleSignOnRequest, StartSingleSignOnResponse, Token, User,
 };
+use trainyard_runtime::rpc::budget::MAX_ANONYMOUS_BYTES;
 use trainyard_runtime::tls::{Invitation, NoInvitation};
 use trainyard_shared::names::{UserName, last_segment};
 use trainyard_shared::text::{escape, hex};
@@ -164,6 +165,7 @@ impl LoginService for Logins {
                 if let Some(text) = gaps.refusal(&self.0.state(), settings, &account) {
                     return Err(refused(&text));
                 }
+                self.limit_groups(&mut account.groups);
                 // It must be remembered as long as the flow or a proof of it is valid.
                 account.expire_time = Some(after(now, flow.expires_s - now.seconds + 2 * PROOF_S));
                 let proof = store::LoginProof {
@@ -269,6 +271,17 @@ impl Logins {
     fn apply_settings(&self, provider: &Provider, account: &mut store::ProviderAccount) {
         account.may_link = provider.config().link_existing_users;
         account.is_reserved = self.0.config.administrators.contains(&account.username);
+    }
+
+    /// The proof comes back without a credential, so it must be small. Groups with a role come
+    /// first, as when they are stored.
+    fn limit_groups(&self, groups: &mut Vec<String>) {
+        let (state, mut bytes) = (self.0.state(), 0);
+        groups.sort_by_cached_key(|group| !state.group_has_role(GroupKind::Oidc, group));
+        groups.retain(|group| {
+            bytes += prost::Message::encoded_len(group);
+            bytes <= MAX_ANONYMOUS_BYTES * 3 / 4
+        });
     }
 
     fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {

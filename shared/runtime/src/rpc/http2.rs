@@ -3,8 +3,8 @@
 //!
 //! One caller on such a connection must not be able to end or block the requests of others. HTTP/2
 //! libraries defend against a bad peer by closing the whole connection, with limits that suit a
-//! browser. Here the peer is authenticated by its certificate, and each caller is limited
-//! beforehand ([`fair_limit`](trainyard_shared::rpc::fair_limit)). Therefore:
+//! browser. Here each caller's requests are limited in number and in
+//! [bytes](crate::rpc::budget) instead. Therefore:
 //!
 //! - All open requests may be cancelled at once, any number of times.
 //! - The connection's flow-control window never runs out before the windows of its streams, so a
@@ -26,7 +26,7 @@ pub const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// How much of one response may be buffered unread.
 const ANSWER_WINDOW_BYTES: u32 = 1 << 20;
 /// How much of one request may be buffered unread.
-const REQUEST_WINDOW_BYTES: u32 = 256 << 10;
+pub const REQUEST_WINDOW_BYTES: u32 = 256 << 10;
 /// Size limit for response headers. The peer may be an older release that does not shorten them.
 pub const MAX_ANSWER_HEADERS: u32 = 256 << 10;
 /// In bytes.

@@ -65,7 +65,7 @@ impl State {
     }
 
     /// Whether the group that a directory service calls `name` has a role.
-    pub(crate) fn group_has_role(&self, kind: GroupKind, name: &str) -> bool {
+    pub fn group_has_role(&self, kind: GroupKind, name: &str) -> bool {
         GroupName::of(kind, name).is_some_and(|group| !self.group_grants(&group).is_empty())
     }
 

@@ -48,6 +48,7 @@ use crate::context::term::{Heard, Leadership, Superseded};
 use crate::pki::authority;
 use crate::replica::changes::Subscription;
 use crate::router::certified_role;
+use crate::router::request::MAX_AGENT_BYTES;
 use crate::rpc::backpressure::Permit;
 use crate::rpc::connections::Caller;
 use crate::rpc::status;
@@ -78,7 +79,7 @@ impl AgentService for Sessions {
             return Err(Status::permission_denied("only agents can open sessions"));
         };
         let leadership = self.0.leading()?;
-        let arrival = self.0.load.arrive(&certified)?;
+        let arrival = self.0.load.arrive(&certified, MAX_AGENT_BYTES)?;
         check_term(&self.0, &leadership, &certified, request.metadata()).await?;
         let context = Arc::clone(&self.0);
         let caller = request.extensions().get::<Caller>();

@@ -41,7 +41,7 @@ use half_close::ClientMessage;
 use locate::Target;
 pub use storage::Storages;
 
-/// Messages on their way to a client, and to an agent.
+/// Messages on their way to a client.
 const QUEUED: usize = 4;
 /// How long a client may take to say what it wants.
 const FIRST_WAIT: Duration = Duration::from_secs(10);
@@ -209,7 +209,8 @@ impl Inside {
                 .exclusive(node, &place.address)
                 .map(|(channel, hangup)| (channel, Some(hangup)))?,
         };
-        let (to, messages) = mpsc::channel(QUEUED);
+        // The stream is charged for one message.
+        let (to, messages) = mpsc::channel(1);
         // There is room.
         let _ = to.send(first).await;
         let (confirm, confirmation) = mpsc::channel(1);

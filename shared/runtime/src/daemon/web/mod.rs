@@ -146,6 +146,7 @@ where
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(IDLE)
+        .initial_connection_window_size(crate::rpc::http2::REQUEST_WINDOW_BYTES)
         .max_header_list_size(u32::try_from(MAX_HEADERS).unwrap_or(u32::MAX))
         .max_concurrent_streams(MAX_STREAMS);
     let serving = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));

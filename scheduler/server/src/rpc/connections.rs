@@ -1,8 +1,9 @@
 //! Incoming connections: their limits and their owners.
 //!
-//! A connection is anonymous until its first request presents a certificate. All anonymous
-//! connections share the allowance of one caller, so neither a flood of idle connections nor one
-//! busy client can take the last slot from an agent or another scheduler.
+//! A connection is anonymous until a request presents a credential. If there are too many, the
+//! oldest is closed, so a flood of idle connections neither fills the memory nor keeps out clients,
+//! which authenticate at once. An anonymous connection is not read while it leaves its responses
+//! unread, or its refusals would accumulate.
 //!
 //! TLS handshakes are expensive, so only a few run at a time. After a leader change thousands of
 //! agents connect, and if all handshakes shared the CPU, all would miss their deadlines. More
@@ -10,12 +11,13 @@
 //! waited for seconds is about to give up, and an overloaded host would soon spend all its time on
 //! abandoned handshakes.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -32,7 +34,9 @@ use tonic::transport::server::TcpIncoming;
 use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::rpc::coalesce::Coalesced;
 use trainyard_runtime::rpc::http2;
-use trainyard_runtime::tls::{Certified, Describe, Guard, Latch, Latched, Role};
+use trainyard_runtime::tls::{
+    Certified, Describe, Guard, Latch, Latched, MAX_ANONYMOUS_CONNECTIONS, Role,
+};
 use trainyard_shared::rpc::fair_limit::FairLimit;
 
 use crate::rpc::status;
@@ -125,6 +129,8 @@ async fn accept_all(
 ) {
     let places: ConnectionSlots = Arc::new(Mutex::new(FairLimit::new(limit)));
     let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+    let mut anonymous: VecDeque<Weak<Owner>> = VecDeque::new();
+    let max_anonymous = MAX_ANONYMOUS_CONNECTIONS.min(limit / 3);
     while let Ok(handshake) = Arc::clone(&handshakes).acquire_owned().await {
         let stream = match incoming.next().await {
             Some(Ok(stream)) => stream,
@@ -152,11 +158,23 @@ async fn accept_all(
             latch: Latch::default(),
         });
         open.add(&owner);
+        anonymous.retain(|owner| {
+            owner
+                .upgrade()
+                .is_some_and(|owner| owner.caller.get().is_none())
+        });
+        if anonymous.len() >= max_anonymous
+            && let Some(oldest) = anonymous.pop_front().and_then(|owner| owner.upgrade())
+        {
+            oldest.latch.close();
+        }
+        anonymous.push_back(Arc::downgrade(&owner));
         let stream = Coalesced::new(stream);
         let guard = Admission {
             owner,
             handshake: Mutex::new(Some(handshake)),
             patience: Some(AnonymousTimeout::new()),
+            is_write_blocked: false,
         };
         if accepted
             .send(Ok(Connection { stream, guard }))
@@ -248,6 +266,7 @@ pub struct Admission {
     handshake: Mutex<Option<OwnedSemaphorePermit>>,
     /// Until its first request.
     patience: Option<AnonymousTimeout>,
+    is_write_blocked: bool,
 }
 
 /// The timeout of a connection that has no caller yet.
@@ -314,11 +333,21 @@ impl Guard for Admission {
         &self.owner.latch
     }
 
-    fn before_read(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn before_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.patience.is_some() && self.is_given_up(cx) {
-            return Err(io::ErrorKind::TimedOut.into());
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        Ok(())
+        if self.patience.is_some() && self.is_write_blocked {
+            return Poll::Pending;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn after_write(&mut self, cx: &Context<'_>, is_blocked: bool) {
+        let was_blocked = std::mem::replace(&mut self.is_write_blocked, is_blocked);
+        if self.patience.is_some() && was_blocked && !is_blocked {
+            cx.waker().wake_by_ref();
+        }
     }
 }
 
@@ -342,5 +371,47 @@ mod tests {
         let mut greeting = [0; 7];
         connection.read_exact(&mut greeting).await.unwrap();
         assert_eq!(&greeting, b"patient");
+    }
+
+    #[tokio::test]
+    async fn a_new_connection_replaces_the_oldest_anonymous_one() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut accepted = Box::pin(accept(listener, 8, OpenConnections::default()).0);
+        let mut pairs = Vec::new();
+        for _ in 0..4 {
+            let mut client = TcpStream::connect(address).await.unwrap();
+            client.write_u8(1).await.unwrap();
+            pairs.push((client, accepted.next().await.unwrap().unwrap()));
+            let member = Caller(Arc::new(Role::Member(1)));
+            pairs[0].1.guard.owner.caller(|| Ok(member)).unwrap();
+        }
+        for ((_, connection), is_open) in pairs.iter_mut().zip([true, false, true, true]) {
+            assert_eq!(connection.read_u8().await.is_ok(), is_open);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_anonymous_client_that_reads_nothing_is_not_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let mut accepted = Box::pin(accept(listener, 8, OpenConnections::default()).0);
+        let mut connection = accepted.next().await.unwrap().unwrap();
+        let (wait, block) = (Duration::from_millis(100), vec![0; 1 << 20]);
+        while tokio::time::timeout(wait, connection.write_all(&block))
+            .await
+            .is_ok()
+        {}
+        client.write_u8(1).await.unwrap();
+        assert!(
+            tokio::time::timeout(wait, connection.read_u8())
+                .await
+                .is_err()
+        );
+        tokio::spawn(async move { tokio::io::copy(&mut client, &mut tokio::io::sink()).await });
+        connection.write_all(&block).await.unwrap();
+        assert_eq!(connection.read_u8().await.unwrap(), 1);
     }
 }

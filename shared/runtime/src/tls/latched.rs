@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
@@ -23,10 +23,13 @@ pub trait Guard {
     /// Checked before each read, write and flush.
     fn latch(&self) -> &Latch;
 
-    /// An error fails the read.
-    fn before_read(&mut self, _: &mut Context<'_>) -> io::Result<()> {
-        Ok(())
+    /// An error fails the read, and `Pending` delays it.
+    fn before_read(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
+
+    /// Called after each write or flush, with whether it has to wait for the peer.
+    fn after_write(&mut self, _: &Context<'_>, _is_blocked: bool) {}
 }
 
 /// Tells a server's requests about their [`Latched`] connection.
@@ -52,8 +55,8 @@ impl<T: AsyncRead + Unpin, G: Guard + Unpin> AsyncRead for Latched<T, G> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.guard.before_read(cx)?;
         self.guard.latch().check(cx)?;
+        ready!(self.guard.before_read(cx))?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
@@ -65,7 +68,9 @@ impl<T: AsyncWrite + Unpin, G: Guard + Unpin> AsyncWrite for Latched<T, G> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.guard.latch().check(cx)?;
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.guard.after_write(cx, result.is_pending());
+        result
     }
 
     fn poll_write_vectored(
@@ -74,7 +79,9 @@ impl<T: AsyncWrite + Unpin, G: Guard + Unpin> AsyncWrite for Latched<T, G> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.guard.latch().check(cx)?;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        let result = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.guard.after_write(cx, result.is_pending());
+        result
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -83,7 +90,9 @@ impl<T: AsyncWrite + Unpin, G: Guard + Unpin> AsyncWrite for Latched<T, G> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.guard.latch().check(cx)?;
-        Pin::new(&mut self.stream).poll_flush(cx)
+        let result = Pin::new(&mut self.stream).poll_flush(cx);
+        self.guard.after_write(cx, result.is_pending());
+        result
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -5,6 +5,7 @@
 //! keeps the certificate that it started with.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::net::IpAddr;
@@ -19,7 +20,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -42,6 +43,9 @@ use super::{bundle, refusal};
 use crate::daemon::spawn;
 use crate::rpc::coalesce::{self, Coalesced};
 use trainyard_shared::names::last_segment;
+
+/// Connections of a port that have shown no credential yet. A further one replaces the oldest.
+pub const MAX_ANONYMOUS_CONNECTIONS: usize = 1_024;
 
 /// The ALPN name of HTTP/2, which gRPC requires.
 const PROTOCOL: &[u8] = b"h2";
@@ -221,17 +225,22 @@ impl Live {
         spawn::spawn(async move {
             let mut incoming = pin!(incoming);
             let mut under_way = JoinSet::new();
+            let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
             loop {
                 tokio::select! {
                     next = incoming.next() => match next {
                         Some(Ok(stream)) => {
                             let (live, sender) = (live.clone(), sender.clone());
-                            under_way.spawn(async move {
+                            by_age.retain(|handshake| !handshake.is_finished());
+                            if by_age.len() >= MAX_ANONYMOUS_CONNECTIONS {
+                                by_age.pop_front().inspect(AbortHandle::abort);
+                            }
+                            by_age.push_back(under_way.spawn(async move {
                                 if let Some(stream) = live.shake_hands(stream, limit, address).await {
                                     // Fails only if the server is shutting down.
                                     let _ = sender.send(Ok(stream)).await;
                                 }
-                            });
+                            }));
                         }
                         Some(Err(error)) => {
                             let _ = sender.send(Err(error)).await;

@@ -1,7 +1,5 @@
 //! Finds the exception that made a task fail, in the end of its output. Pure.
 
-use trainyard_shared::text::escape::without_terminal_codes;
-
 /// What gloo, NCCL and PyTorch's store say when a peer is gone, in lower case.
 pub(super) const PEER_LOST: [&str; 5] = [
     "connection closed by peer",
@@ -42,23 +40,6 @@ const CHAINED: [&str; 2] = [
 /// launcher print more than one process.
 const LINES_AFTER: usize = 40;
 const LINES_AFTER_RANKS: usize = 2_000;
-/// Replaces a secret.
-const HIDDEN: &str = "***";
-/// Shortest line of a multi-line secret that is hidden on its own.
-const SECRET_LINE_MIN: usize = 4;
-
-/// The output without terminal codes and without these secrets.
-pub(super) fn sanitized(output: &str, secrets: &[&str]) -> String {
-    let lines = secrets
-        .iter()
-        .flat_map(|secret| secret.lines().map(str::trim));
-    let mut parts: Vec<&str> = lines.filter(|line| line.len() >= SECRET_LINE_MIN).collect();
-    parts.extend(secrets.iter().filter(|secret| !secret.is_empty()));
-    // One secret may contain another.
-    parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
-    let hide = |text: String, part: &&str| text.replace(part, HIDDEN);
-    parts.iter().fold(without_terminal_codes(output), hide)
-}
 
 /// Whether several ranks wrote the output.
 pub(super) fn has_ranks(output: &str) -> bool {
@@ -261,12 +242,5 @@ mod tests {
         }
         let only = format!("{own}{}{gives_up}", report(1));
         assert_eq!(last_run(&only), only);
-    }
-
-    #[test]
-    fn secrets_and_terminal_codes_are_removed() {
-        let log = "\u{1b}[1;35mKeyError\u{1b}[0m: 'line-one\\nline-two' abc abcdef";
-        let secrets = ["abc", "", "abcdef", "line-one\nline-two"];
-        assert_eq!(sanitized(log, &secrets), "KeyError: '***\\n***' *** ***");
     }
 }

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use trainyard_proto::v1::Assignment;
+use trainyard_shared::job::mask::Mask;
+use trainyard_shared::job::{inherited, secret_values};
 
 /// The orders for one attempt, as its runner gets them.
 #[derive(Debug, Clone)]
@@ -13,4 +15,35 @@ pub struct Goal {
     pub stop: bool,
     /// The lease is over: kill the tasks at once.
     pub fence: bool,
+    /// Hides the job's secrets.
+    pub mask: Mask,
+    /// Whether the mask may be incomplete. The record from which a restarted agent resumes has no
+    /// secrets, and the schedulers send them again.
+    pub awaits_secrets: bool,
+}
+
+impl Goal {
+    /// `had_secrets`: what the record of a resumed attempt says.
+    pub(super) fn new(assignment: Assignment, had_secrets: bool) -> Self {
+        // Records up to feature level 20 do not count the environment of `--here`.
+        let is_unchecked = assignment.spec.iter().any(|spec| spec.inherit_environment);
+        let mut goal = Self {
+            assignment: Arc::default(),
+            stop: false,
+            fence: false,
+            mask: Mask::default(),
+            awaits_secrets: had_secrets || is_unchecked,
+        };
+        goal.assign(assignment);
+        goal
+    }
+
+    pub(super) fn assign(&mut self, assignment: Assignment) {
+        if let Some(spec) = assignment.spec.as_ref().filter(|_| self.mask.is_empty()) {
+            self.mask = Mask::from_iter(secret_values::of(spec));
+            self.awaits_secrets &=
+                self.mask.is_empty() && inherited::environment(spec).next().is_none();
+        }
+        self.assignment = Arc::new(assignment);
+    }
 }

@@ -79,11 +79,8 @@ impl Attempt {
     ) -> Attempt {
         let key = AttemptKey::of(&assignment);
         show(host, &assignment, found.as_ref(), true);
-        let goal = watch::Sender::new(Goal {
-            assignment: Arc::new(assignment),
-            stop: false,
-            fence: false,
-        });
+        let had_secrets = found.as_ref().is_some_and(|found| found.has_secrets);
+        let goal = watch::Sender::new(Goal::new(assignment, had_secrets));
         let idle_gpus = idle_gpus::watch(
             Arc::clone(host),
             registry.metrics.clone(),
@@ -108,7 +105,7 @@ impl Attempt {
             if *goal.assignment == *assignment {
                 return false;
             }
-            goal.assignment = Arc::new(assignment.clone());
+            goal.assign(assignment.clone());
             true
         });
     }

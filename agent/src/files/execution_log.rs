@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use tracing::{debug, warn};
 use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::private_dir;
+use trainyard_shared::job::mask::Mask;
 use trainyard_shared::text::{escape, shorten};
 
 use crate::files::job::{JobFiles, JobFilesError};
@@ -32,6 +33,8 @@ pub(crate) struct ExecutionLog {
     spool: PathBuf,
     file: Option<File>,
     publisher: Option<Publisher>,
+    /// Applied to each line.
+    pub(crate) mask: Mask,
 }
 
 #[derive(Debug)]
@@ -76,6 +79,7 @@ impl ExecutionLog {
             spool,
             file,
             publisher: None,
+            mask: Mask::default(),
         }
     }
 
@@ -89,7 +93,7 @@ impl ExecutionLog {
     pub(crate) fn line(&mut self, text: &str) {
         let time = clock::rfc3339(&clock::wall());
         // A message of a program may have several lines; each stands under the same time.
-        let text = shorten::cut(text.trim_end(), MAX_LINE).replace("\r\n", "\n");
+        let text = shorten::cut(self.mask.text(text).trim_end(), MAX_LINE).replace("\r\n", "\n");
         let text = escape::lines(&text).replace('\n', &format!("\n{time} | "));
         debug!("{text}");
         if let Some(file) = &mut self.file

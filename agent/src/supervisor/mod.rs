@@ -232,7 +232,7 @@ impl Supervisor {
         })
     }
 
-    fn take(&mut self, desired: Box<Desired>) -> bool {
+    fn take(&mut self, mut desired: Box<Desired>) -> bool {
         if desired.revision < self.revision {
             debug!(
                 revision = desired.revision,
@@ -247,6 +247,8 @@ impl Supervisor {
         let orders = desired.hardware_orders.unwrap_or_default();
         self.host.driver.tell(orders);
         if let Some(saved) = &self.saved {
+            let earlier = self.desired.take().or_else(|| saved.read().map(Box::new));
+            saved_view::keep_credentials(&mut desired, &earlier.unwrap_or_default());
             saved.write(&desired);
         }
         self.desired = Some(desired);

@@ -10,7 +10,32 @@ use prost::Message;
 use ring::digest::{SHA256, digest};
 use trainyard_proto::v1::Desired;
 use trainyard_runtime::daemon::atomic_file;
+use trainyard_shared::job::inherited;
+use trainyard_shared::job::secret_values::in_environment;
 use trainyard_shared::text::hex;
+
+/// The schedulers send a Slurm job's environment only until its script starts. This copies its
+/// credentials from view to view, so that the next agent can still mask them.
+pub(super) fn keep_credentials(view: &mut Desired, earlier: &Desired) {
+    for assignment in &mut view.assignments {
+        let slurm = assignment
+            .spec
+            .as_mut()
+            .and_then(|spec| spec.slurm_settings.as_mut());
+        if let Some(slurm) = slurm.filter(|slurm| slurm.environment.is_empty()) {
+            let known = earlier
+                .assignments
+                .iter()
+                .find(|known| known.uid == assignment.uid);
+            let entries = known
+                .into_iter()
+                .flat_map(|known| &known.spec)
+                .flat_map(inherited::environment);
+            let credentials = entries.filter(|entry| in_environment([entry]).next().is_some());
+            slurm.environment = credentials.map(<[u8]>::to_vec).collect();
+        }
+    }
+}
 
 /// The file of one agent.
 pub(super) struct SavedView(PathBuf);

@@ -1,6 +1,8 @@
 //! Which of its submitter's environment variables a job inherits, from `sbatch`, `srun` and
 //! `run --here` alike.
 
+use trainyard_proto::v1::JobSpec;
+
 /// What describes the job from which a job is submitted, or the submitter's host and credentials.
 const NOT_INHERITED: [&str; 8] = [
     "SLURM_",
@@ -23,4 +25,20 @@ pub fn is_inherited(name: &str) -> bool {
     name == DEFAULTS_OF_NODE
         || name.starts_with(PMIX_SETTINGS)
         || !NOT_INHERITED.iter().any(|start| name.starts_with(start))
+}
+
+/// Whether the job has its submitter's environment, even if that is sealed or was removed.
+#[must_use]
+pub fn has_environment(spec: &JobSpec) -> bool {
+    spec.inherit_environment || spec.slurm_settings.is_some()
+}
+
+/// The submitter's environment, as `NAME=VALUE`.
+pub fn environment(spec: &JobSpec) -> impl Iterator<Item = &[u8]> {
+    let slurm = spec
+        .slurm_settings
+        .iter()
+        .flat_map(|slurm| &slurm.environment);
+    let caller = spec.caller_environment.iter().map(String::as_bytes);
+    slurm.map(Vec::as_slice).chain(caller)
 }

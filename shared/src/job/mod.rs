@@ -18,6 +18,7 @@ pub mod idle_gpus;
 pub mod image;
 pub mod inherited;
 pub mod log_metrics;
+pub mod mask;
 pub mod memory;
 pub mod mount_options;
 pub mod notifications;

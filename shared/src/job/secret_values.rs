@@ -3,9 +3,11 @@
 
 use trainyard_proto::v1::JobSpec;
 
+use super::inherited;
+
 /// Shorter values in a submitter's environment are switches, as in `USE_TOKEN=true`. Masking them
 /// would garble errors.
-const MIN_CREDENTIAL_BYTES: usize = 6;
+pub(super) const MIN_CREDENTIAL_BYTES: usize = 6;
 
 /// Values that are never credentials.
 const SWITCHES: &str = "0 1 true false yes no on off none null";
@@ -24,19 +26,20 @@ const TOKEN_PREFIXES: &str = "AIza AKIA ASIA eyJ gho_ ghp_ ghs_ github_pat_ glpa
 const CREDENTIAL_PARTS: &str = "accountkey=|accesskey=|access_key=|api_key=|api-key=|apikey=|password=|;pwd=|secret=|signature=|?sig=|&sig=|?token=|&token=|\
     access_token=|\"password\":|secret\":|authorization:|authorization=|bearer |private key-----|hooks.slack.com/|/api/webhooks/|.webhook.office.com/";
 
-/// The values of the job's `secrets`, and the credentials in the environment that a Slurm command
-/// passed on.
+/// The values of the job's `secrets`, and the credentials in its inherited environment.
 pub fn of(spec: &JobSpec) -> Vec<String> {
     let declared = spec.secrets.iter().map(|secret| secret.value.clone());
-    let slurm = spec.slurm_settings.iter();
-    let inherited = slurm.flat_map(|slurm| in_environment(&slurm.environment));
-    declared.chain(inherited).collect()
+    declared
+        .chain(in_environment(inherited::environment(spec)))
+        .collect()
 }
 
 /// The values that look like credentials, among entries of the form `NAME=VALUE`.
-pub fn in_environment(environment: &[Vec<u8>]) -> impl Iterator<Item = String> {
-    environment.iter().filter_map(|entry| {
-        let entry = String::from_utf8_lossy(entry);
+pub fn in_environment(
+    environment: impl IntoIterator<Item: AsRef<[u8]>>,
+) -> impl Iterator<Item = String> {
+    environment.into_iter().filter_map(|entry| {
+        let entry = String::from_utf8_lossy(entry.as_ref());
         let (name, value) = entry.split_once('=')?;
         (value.len() >= MIN_CREDENTIAL_BYTES && is_secret(name, value)).then(|| value.to_owned())
     })

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use trainyard_shared::job::log_metrics::{Parser, Source, Summary, may_have_readings};
+use trainyard_shared::job::mask::Mask;
 
 use super::curves::Curves;
 use crate::isolation::paths::beneath::open_root;
@@ -41,6 +42,8 @@ pub(super) struct Logs {
     pub(super) skipped_bytes: u64,
     /// The tasks failed or were stopped, so a last line without a line feed may be cut off.
     pub(super) is_cut_off: bool,
+    /// Keeps a printed secret from becoming the name of a metric.
+    pub(super) mask: Mask,
 }
 
 /// How far a file has been read.
@@ -54,6 +57,7 @@ struct Cursor {
     is_inside_line: bool,
     /// See [`Logs::is_cut_off`].
     is_cut_off: bool,
+    mask: Mask,
     /// Only for the script's file of metrics.
     curves: Option<Curves>,
 }
@@ -81,6 +85,7 @@ impl Logs {
                 };
             }
             cursor.is_cut_off = self.is_cut_off;
+            cursor.mask = self.mask.clone();
             let summary = match source {
                 Source::Stdout | Source::Stderr => &mut self.printed,
                 Source::MetricsFile => &mut self.written,
@@ -156,6 +161,7 @@ impl Cursor {
         let ignored = usize::from(std::mem::take(&mut self.is_inside_line));
         if may_have_readings(&block[..used]) {
             let text = String::from_utf8_lossy(&block[..used]);
+            let text = self.mask.text(&text);
             let lines = text.split('\n').flat_map(|line| line.split('\r'));
             for readings in lines.skip(ignored).map(|line| self.parser.line(line)) {
                 if let Some(curves) = &mut self.curves {

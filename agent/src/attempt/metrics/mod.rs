@@ -24,6 +24,7 @@ use trainyard_shared::job::log_metrics::{
 };
 
 use super::runner::Runner;
+use crate::attempt::goal::Goal;
 use crate::attempt::usage::{Metrics, process_ids};
 use crate::files::job::events::{FILES_MAX, Search};
 use crate::isolation::paths::UserPath;
@@ -77,6 +78,7 @@ impl Runner {
         let since = SystemTime::now() - age - CLOCK_TICK;
         let collector = Box::new(Collector {
             host: Arc::clone(&self.host),
+            goal: self.goal.clone(),
             usage: self.registry.metrics.clone(),
             key: self.key.clone(),
             search: search(&layout, since),
@@ -205,6 +207,7 @@ fn search(layout: &Layout, since: SystemTime) -> Search {
 
 struct Collector {
     host: Arc<Host>,
+    goal: watch::Receiver<Goal>,
     usage: Metrics,
     key: AttemptKey,
     layout: Arc<Layout>,
@@ -306,6 +309,7 @@ impl Collector {
     }
 
     async fn read_logs(&mut self, time: Duration, is_last: bool) {
+        self.logs.mask = self.goal.borrow().mask.clone();
         let (mut logs, layout) = (std::mem::take(&mut self.logs), Arc::clone(&self.layout));
         let read = move || {
             logs.read(&layout.spool_dir, &layout.job_root, time, is_last);

@@ -8,10 +8,8 @@
 //! | the files that a shell error in stderr names, read as the job's user | a hint |
 
 use std::path::Path;
-use std::sync::Arc;
 
 use tokio::io::AsyncReadExt;
-use trainyard_shared::job::secret_values;
 use trainyard_shared::text::{escape, shorten};
 
 use super::{Runner, task_user};
@@ -131,23 +129,13 @@ impl Runner {
 
     /// Adds sentences with the task's exception and with a hint, as far as its output has them.
     fn quote(&self, problem: &mut Problem, layout: &Layout, stderr: &str) {
-        // The record from which a restarted agent resumes has no secrets. The schedulers send them
-        // again.
-        let told = Arc::clone(&self.goal.borrow().assignment);
-        let specs = told.spec.iter().chain(&self.assignment.spec);
-        let secrets: Vec<String> = specs.flat_map(secret_values::of).collect();
-        let secrets: Vec<&str> = secrets.iter().map(String::as_str).collect();
-        if self.progress.has_secrets && secrets.is_empty() {
+        if self.goal.borrow().awaits_secrets {
             return;
         }
         let read = |name: &str| {
             let text = tail(&layout.spool(name), EXCEPTION_TAIL).unwrap_or_default();
-            // A line that is cut off may start in the middle of a secret.
-            let whole = match text.len() as u64 >= EXCEPTION_TAIL {
-                true => text.split_once(['\n', '\r']).map_or("", |(_, rest)| rest),
-                false => &text,
-            };
-            exception::sanitized(whole, &secrets)
+            self.mask()
+                .output(&text, text.len() as u64 >= EXCEPTION_TAIL)
         };
         let mut output = read(stderr);
         if output.trim().is_empty() {

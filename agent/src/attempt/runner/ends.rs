@@ -43,6 +43,8 @@ pub(super) enum Verdict {
 impl Runner {
     /// Evaluates a report. `plans`: the launcher's tasks on this node.
     pub(super) async fn evaluate(&mut self, plans: &[TaskPlan], report: Report) -> Verdict {
+        // A restarted agent learns the secrets after it has opened the log.
+        self.log.mask = self.mask();
         let ended = match report {
             Report::Ended(ended) => *ended,
             Report::Fault { step, message } => {

@@ -42,7 +42,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 use trainyard_proto::v1::{Assignment, AttemptNodePhase, BatchAiError};
-use trainyard_shared::job::secret_values;
+use trainyard_shared::job::mask::Mask;
 
 use super::ending::{End, Ending};
 use super::metrics::Collection;
@@ -148,16 +148,14 @@ impl Runner {
     ) -> Runner {
         let assignment = Arc::clone(&goal.borrow().assignment);
         let spool = host.dirs.spool_dir(&key.uid, key.attempt);
-        let log = ExecutionLog::open(&spool, log_name(&assignment));
+        let mut log = ExecutionLog::open(&spool, log_name(&assignment));
+        log.mask = goal.borrow().mask.clone();
         let resumed = found.is_some();
         let mut progress = found.unwrap_or_else(|| Progress {
             boot_id: host.boot_id.clone(),
             begun_ns: Some(clock::boottime_ns()),
             adjustable: true,
-            has_secrets: assignment
-                .spec
-                .iter()
-                .any(|spec| !secret_values::of(spec).is_empty()),
+            has_secrets: !log.mask.is_empty(),
             user: host.facts.user_of(&assignment).ok(),
             private: host.facts.isolation.private,
             cgroup_base: host.controllers.as_ref().and_then(Controllers::base),
@@ -388,6 +386,25 @@ impl Runner {
         self.progress.status.files = std::iter::once(log).chain(launch::files(tasks)).collect();
     }
 
+    pub(super) fn mask(&self) -> Mask {
+        self.goal.borrow().mask.clone()
+    }
+
+    /// Hides the job's secrets in its errors, which can name expanded paths and arguments.
+    fn mask_errors(&mut self) {
+        let (mask, status) = (self.mask(), &mut self.progress.status);
+        let failures = status.subtasks.failures.iter_mut();
+        let of_subtasks = failures.filter_map(|failure| Some(&mut failure.error.as_mut()?.message));
+        for message in status
+            .errors
+            .iter_mut()
+            .map(|error| &mut error.message)
+            .chain(of_subtasks)
+        {
+            *message = mask.text(message).into_owned();
+        }
+    }
+
     pub(super) fn fail(&mut self, mut problem: Problem) {
         self.add_refusal(&mut problem);
         self.log.line(&format!(
@@ -427,6 +444,7 @@ impl Runner {
         let peak = self.registry.metrics.peak_memory(&self.key);
         status.peak_memory_bytes = status.peak_memory_bytes.max(peak);
         self.note_oom_kills();
+        self.mask_errors();
         traces::reach(
             &self.host.traces,
             &self.assignment,
@@ -450,6 +468,7 @@ impl Runner {
     }
 
     pub(super) fn store(&mut self) {
+        self.mask_errors();
         self.progress.log_on_share |= self.log.is_on_share();
         let dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
         if let Err(error) = record::store(&dir, &self.progress) {

@@ -173,7 +173,13 @@ impl Runner {
         let text: String = variables
             .iter()
             .filter(|(name, _)| !is_secret(name))
-            .map(|(name, value)| format!("{}={}\n", on_one_line(name), on_one_line(value)))
+            .map(|(name, value)| {
+                format!(
+                    "{}={}\n",
+                    on_one_line(name),
+                    on_one_line(&self.mask().text(value))
+                )
+            })
             .collect();
         let path = layout.spool(&layout.environment_file());
         if let Err(error) = replace(&path, text.as_bytes()) {

@@ -162,8 +162,9 @@ impl Coordinator {
         let allocations: BTreeMap<u32, String> = nodes
             .map(|it| (*it, allocation(&assignment, *it)))
             .collect();
+        let mask = self.context.goal.borrow().mask.clone();
         let step = Step {
-            name: start.name.chars().take(NAME_MAX).collect(),
+            name: mask.text(&start.name).chars().take(NAME_MAX).collect(),
             nodes: allocations.keys().copied().collect(),
             task_count,
             cpus: task_count.saturating_mul(plan.cpus_per_task),

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use trainyard_proto::v1::NodeSetupOrder;
+use trainyard_shared::job::mask::Mask;
 use trainyard_shared::job::remote_storage::bucket_of;
 
 use crate::isolation::paths::UserPath;
@@ -38,6 +39,8 @@ pub(super) struct Task {
     pub(super) spec: TaskSpec,
     /// Name of the file of its stderr.
     pub(super) stderr: String,
+    /// Hides its secrets.
+    pub(super) mask: Mask,
 }
 
 /// Files of one run.
@@ -195,6 +198,11 @@ impl Plan {
                 withheld,
                 spec,
                 stderr,
+                mask: wanted
+                    .secrets
+                    .iter()
+                    .map(|secret| secret.value.clone())
+                    .collect(),
             }),
         })
     }

@@ -2,7 +2,6 @@
 //!
 //! Starting the task is never cancelled midway, so a started task is always tracked.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use tracing::warn;
@@ -127,7 +126,7 @@ impl Reconciler {
         if code == 0 {
             return Ok(());
         }
-        let quoted = last_lines(&task.spec.stderr.spool);
+        let quoted = last_lines(task);
         let last = quoted.lines().next_back().unwrap_or_default();
         let said = if last.is_empty() {
             String::new()
@@ -206,9 +205,10 @@ impl Reconciler {
     }
 }
 
-/// The last lines of a file on the agent's own disk.
-fn last_lines(path: &Path) -> String {
-    let text = tail(path, QUOTED_BYTES).unwrap_or_default();
+/// The last lines of the task's stderr.
+fn last_lines(task: &Task) -> String {
+    let text = tail(&task.spec.stderr.spool, QUOTED_BYTES).unwrap_or_default();
+    let text = task.mask.output(&text, text.len() as u64 >= QUOTED_BYTES);
     let lines: Vec<&str> = text.trim_end().lines().collect();
     lines[lines.len().saturating_sub(QUOTED_LINES)..].join("\n")
 }

@@ -13,6 +13,8 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::unistd::{AccessFlags, access, execve};
+use trainyard_shared::job::mask::Mask;
+use trainyard_shared::job::secret_values::in_environment;
 use trainyard_shared::text::file::script_problem;
 
 use super::exit::{ExitReason, ExitRecord};
@@ -69,6 +71,17 @@ pub(super) fn note_failure(late: Option<File>, record: &mut ExitRecord) {
     if !message.is_empty() && record.reason == ExitReason::Exited {
         record.reason = ExitReason::NotStarted;
         record.message = String::from_utf8_lossy(&message).into_owned();
+    }
+}
+
+/// Hides the credentials of the task's environment, which only the job's first node knows.
+pub(super) fn mask(spec: &TaskSpec, record: &mut ExitRecord) {
+    let failure = (record.reason == ExitReason::NotStarted).then_some(&mut record.message);
+    for message in failure.into_iter().chain(&mut record.share_error) {
+        let environment = spec.slurm.iter().flat_map(|task| &task.environment);
+        *message = Mask::from_iter(in_environment(environment))
+            .text(message)
+            .into_owned();
     }
 }
 

@@ -168,6 +168,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         share_error = share_error.or(finished.err());
     }
     record.share_error = share_error;
+    slurm_exec::mask(spec, &mut record);
     supervisor.logs.finish();
     if let Some(group) = &spec.group {
         job_groups::remove(group);

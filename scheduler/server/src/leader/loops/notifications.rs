@@ -16,7 +16,7 @@ use trainyard_core::summarized_count;
 use trainyard_proto::v1::{Job, NotificationChannel as Channel, NotificationEvent, Role};
 use trainyard_runtime::daemon::spawn::boxed;
 use trainyard_shared::job::notifications::subscriber;
-use trainyard_shared::job::secret_values;
+use trainyard_shared::job::{inherited, secret_values};
 use trainyard_shared::rpc::redact;
 use trainyard_store::v1::command::Kind;
 use trainyard_store::v1::{
@@ -353,12 +353,11 @@ async fn last_output(context: &Arc<Context>, message: &Notification) -> String {
     tail.ok().flatten().unwrap_or_default()
 }
 
-/// Whether the environment that a Slurm command gave the job has credentials, or can no longer be
-/// checked.
+/// Whether the job's inherited environment has credentials, or can no longer be checked.
 fn may_have_inherited_secrets(context: &Context, name: &str) -> bool {
     let state = context.state();
-    let is_slurm = |job: &Job| job.spec.iter().any(|spec| spec.slurm_settings.is_some());
-    if state.job(name).is_some_and(|job| !is_slurm(&job)) {
+    let inherits = |job: &Job| job.spec.iter().any(inherited::has_environment);
+    if state.job(name).is_some_and(|job| !inherits(&job)) {
         return false;
     }
     let sealed = state.sealed_secrets(name);

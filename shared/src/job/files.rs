@@ -11,9 +11,6 @@ pub const WORKDIR: &str = "workdir";
 /// a valid ID in a client's request.
 pub const NAMED_WORKDIR: &str = "/workingDirectory";
 
-/// The entry of the scratch directory that is the working directory of a job with `--context`.
-const CONTEXT: &str = "context";
-
 /// Whether a path in the scratch directory is only for users who may enter the job: the temporary
 /// directories, the job's volumes, and the hidden entries of the working directory.
 #[must_use]
@@ -21,15 +18,15 @@ pub fn is_private(path: &Path) -> bool {
     let is_reserved = ["tmp", "shared", "mounts"]
         .iter()
         .any(|name| path.starts_with(name));
-    is_reserved || is_hidden(path.strip_prefix(CONTEXT).unwrap_or(path))
+    is_reserved || is_hidden(path)
 }
 
-/// Whether a path in a working directory starts with a hidden entry, such as `$HOME`, `.netrc` or
-/// `.env`.
+/// Whether a path in a working directory has a hidden part, such as `$HOME`, `.netrc` or
+/// `app/.env`.
 #[must_use]
 pub fn is_hidden(path: &Path) -> bool {
-    let top = path.iter().next();
-    top.is_some_and(|top| top.as_encoded_bytes().starts_with(b"."))
+    path.iter()
+        .any(|name| name.as_encoded_bytes().starts_with(b"."))
 }
 
 /// Metadata key of an agent's NOT_FOUND whose message says when and why the agent removed the

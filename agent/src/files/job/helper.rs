@@ -269,15 +269,18 @@ fn send(
     mode: ReadMode,
     output: &mut impl Write,
 ) -> io::Result<()> {
+    let mut rights = None;
     let opened = root.open(account).and_then(|(directory, reader)| {
         // Nothing after this request needs the agent's rights.
-        let user = AsUser::permanently(&reader)?;
+        let user = AsUser::permanently(rights.insert(reader))?;
         let inside = root.resolve(&user, &directory, path)?;
-        follow::Follower::open(directory, &inside, mode == ReadMode::Follow)
+        let follower =
+            follow::Follower::open(directory.try_clone()?, &inside, mode == ReadMode::Follow)?;
+        Ok((follower, user, directory))
     });
     let opened = opened.map_err(|error| root.path.join(path).error(error));
-    let mut follower = match opened {
-        Ok(follower) => follower,
+    let (mut follower, user, directory) = match opened {
+        Ok(opened) => opened,
         Err(error) => return write_line(output, &answer(Err(error))),
     };
     write_line(
@@ -299,6 +302,10 @@ fn send(
             let count = file.read_at(&mut block, offset)?;
             if count == 0 {
                 break;
+            }
+            if mode == ReadMode::Follow && root.access.is_limited() {
+                // The file may have been created or closed since the request.
+                root.resolve(&user, &directory, path)?;
             }
             output.write_all(&block[..count])?;
             offset += count as u64;

@@ -2,12 +2,15 @@
 //!
 //! The client reads with the rights of the job's account. It must therefore never get a directory
 //! that was put in the place of the job's ([`crate::isolation::paths::identity`]), and a client
-//! that may not enter the job must never get its home or temporary files.
+//! that may not enter the job must never get its home, its temporary files, or files whose modes
+//! close them to other users.
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::AtFlags;
+use nix::sys::stat::fstatat;
 use serde::{Deserialize, Serialize};
 use trainyard_shared::job::files::{is_hidden, is_private};
 use trainyard_shared::text::file_name;
@@ -43,6 +46,12 @@ pub enum Access {
     Visible,
     /// Whatever is at the path, because the client may enter the job.
     Any,
+}
+
+impl Access {
+    pub(super) fn is_limited(self) -> bool {
+        matches!(self, Self::Results | Self::Visible)
+    }
 }
 
 impl Root {
@@ -83,14 +92,14 @@ impl Root {
     ) -> io::Result<PathBuf> {
         let inside = beneath::inside(opened, &self.names(user), path);
         let is_withheld = match self.access {
-            Access::Results => is_private(&inside),
-            Access::Visible => is_hidden(&inside),
+            Access::Results => is_private(&inside) || is_closed(opened, &inside),
+            Access::Visible => is_hidden(&inside) || is_closed(opened, &inside),
             Access::Own | Access::Any => false,
         };
         if is_withheld {
             return Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
-                "only users who may run commands in the job can read its home, temporary and hidden files",
+                "only users who may run commands in the job can read its home, temporary and hidden files, and those whose modes close them to others",
             ));
         }
         Ok(inside)
@@ -107,7 +116,7 @@ impl Root {
         AsUser::during(&reader, |user| {
             let directory = self.resolve(user, &opened, directory)?;
             let mut page = list_at(&opened, &self.names(user), &directory, after, PAGE_ENTRIES)?;
-            if matches!(self.access, Access::Results | Access::Visible) {
+            if self.access.is_limited() {
                 // Also the links to such files: one that is listed and cannot be read would stop a
                 // download.
                 page.entries.retain(|entry| {
@@ -122,4 +131,17 @@ impl Root {
     fn names<'a>(&'a self, user: &'a AsUser<'_>) -> [&'a Path; 2] {
         [user.path(&self.path), user.path(&self.known_as)]
     }
+}
+
+/// Whether others lack the permission to read `path`, or to enter a directory on the way to it.
+fn is_closed(root: &OwnedFd, path: &Path) -> bool {
+    path.ancestors().any(|part| {
+        let needed = if part == path {
+            libc::S_IROTH
+        } else {
+            libc::S_IXOTH
+        };
+        fstatat(root, part, AtFlags::AT_SYMLINK_NOFOLLOW)
+            .is_ok_and(|found| found.st_mode & needed == 0)
+    })
 }

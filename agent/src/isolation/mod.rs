@@ -44,6 +44,10 @@ pub struct PrivateDirs {
     /// The paths at which it sees its own volumes and its cluster's.
     #[serde(default)]
     pub mounts: bool,
+    /// Whether those paths have the job's UUID. An attempt that an older agent started keeps its
+    /// paths.
+    #[serde(default)]
+    pub named_mounts: bool,
 }
 
 /// What the host can do.
@@ -74,6 +78,7 @@ pub(crate) fn decide(config: &Config, host: &HostSupport) -> (Isolation, Vec<Iso
         tmp: config.private_tmp && abilities.is_some(),
         home: config.private_home,
         mounts: abilities.is_some_and(|can| can.has_mount_root),
+        named_mounts: abilities.is_some(),
     };
     let has_namespaces = private.shm || private.tmp;
     let shares_mounts = abilities.is_some_and(|can| can.shares_mounts);
@@ -177,6 +182,7 @@ mod tests {
         let (isolation, fixes) = decided("", |_| ());
         let only_mounts = PrivateDirs {
             mounts: true,
+            named_mounts: true,
             ..PrivateDirs::default()
         };
         assert_eq!(isolation.private, only_mounts);

@@ -32,7 +32,9 @@ pub(crate) const TMP: &str = "/tmp";
 pub(crate) const SHM_NAME: &str = "shm";
 /// The attempt's `/tmp`, in its state directory.
 pub(crate) const TMP_NAME: &str = "tmp";
-/// Where each job sees its own volumes. On the host, the directory is empty.
+/// Where each job sees its own volumes, below its UUID. The host has links there.
+pub(crate) const JOB_MOUNTS: &str = "/run/trainyard-jobs";
+/// A second path of a job's volumes, which is the same for all jobs. On the host, it is empty.
 pub(crate) const JOB_MOUNT_ROOT: &str = "/run/trainyard-mounts";
 /// Where jobs see the volumes of their cluster, below its name. The host has links there.
 pub(crate) const CLUSTER_MOUNTS: &str = "/run/trainyard-clusters";
@@ -136,6 +138,14 @@ impl Sandbox {
         {
             keep_private(&real)?;
             mount(Some(hosts), &real, NONE, MsFlags::MS_BIND, NONE)?;
+        }
+        if self
+            .views
+            .iter()
+            .any(|view| view.target.starts_with(JOB_MOUNTS))
+        {
+            // Hides the host's links. A program that resolved one would store the attempt's path.
+            cover(JOB_MOUNTS, &Detached::tmpfs()?)?;
         }
         for View { source, target } in &self.views {
             fs::create_dir_all(target)?;
@@ -241,7 +251,7 @@ pub(crate) struct SandboxSupport {
     pub(crate) shares_mounts: bool,
     /// Whether `hidepid` is an option of one mount of `/proc`, as from Linux 5.8 on.
     pub(crate) hides_processes: bool,
-    /// Whether [`JOB_MOUNT_ROOT`] exists.
+    /// Whether [`JOB_MOUNTS`] and [`JOB_MOUNT_ROOT`] exist.
     pub(crate) has_mount_root: bool,
 }
 
@@ -257,7 +267,9 @@ impl ProbeRequest {
         let before = device()?;
         Ok(SandboxSupport {
             shares_mounts,
-            has_mount_root: fs::create_dir_all(JOB_MOUNT_ROOT).is_ok(),
+            has_mount_root: fs::create_dir_all(JOB_MOUNTS)
+                .and(fs::create_dir_all(JOB_MOUNT_ROOT))
+                .is_ok(),
             hides_processes: hide_processes().is_ok() && device()? != before,
         })
     }

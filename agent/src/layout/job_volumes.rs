@@ -2,10 +2,12 @@
 //!
 //! The agent mounts them in the attempt's scratch directory. Programs store absolute paths, so
 //! tasks see that directory, and the cluster's, at paths that are the same for every attempt and
-//! node.
+//! node. Jobs pass these paths to services of the host, such as Docker, so the host has links
+//! there.
 //!
 //! An object store has no owners, so jobs cannot share its mount. Each job gets its own mount of
-//! the cluster's stores, and sees it at the cluster's mount point.
+//! the cluster's stores, and sees it at the cluster's mount point. The host must tell these mounts
+//! apart, so such a job sees its cluster's volumes at a path of its own too.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,48 +18,82 @@ use trainyard_shared::job::remote_storage::bucket_of;
 use super::Layout;
 use super::dirs::make_directory;
 use super::mounts::{MountPoint, mount_points};
+use crate::isolation::PrivateDirs;
 use crate::isolation::paths::UserPath;
-use crate::isolation::sandbox::{CLUSTER_MOUNTS, JOB_MOUNT_ROOT, View};
+use crate::isolation::sandbox::{CLUSTER_MOUNTS, JOB_MOUNT_ROOT, JOB_MOUNTS, View};
+
+fn view(source: impl Into<PathBuf>, target: impl Into<PathBuf>) -> View {
+    View {
+        source: source.into(),
+        target: target.into(),
+    }
+}
 
 impl Layout {
-    /// `is_private`: tasks can have their own mount namespace.
-    pub(super) fn plan_volumes(&mut self, assignment: &Assignment, is_private: bool) {
+    pub(super) fn plan_volumes(&mut self, assignment: &Assignment, private: PrivateDirs) {
         for point in mount_points(&self.job_mounts, &assignment.job_volumes) {
             let (target, source) = (point.target.clone(), self.add_volume(point));
             if source != target {
                 self.volume_links.push(View { source, target });
             }
         }
-        if !is_private {
+        if !private.mounts {
             return;
         }
+        let own = private
+            .named_mounts
+            .then(|| Path::new(JOB_MOUNTS).join(&self.uid));
         if !assignment.job_volumes.is_empty() {
-            let (source, target) = (self.job_mounts.clone(), JOB_MOUNT_ROOT.into());
-            self.views.push(View { source, target });
+            let named = own.as_ref().map(|own| view(&self.job_mounts, own));
+            self.host_links.extend(named.clone());
+            self.views.extend(named);
+            self.views.push(view(&self.job_mounts, JOB_MOUNT_ROOT));
         }
-        if let Some(parent) = self
-            .mount_root
+        self.plan_cluster_volumes(
+            assignment,
+            own.map(|own| own.with_added_extension("cluster")),
+        );
+    }
+
+    /// `own`: the path of the cluster's volumes if the job gets an object store among them.
+    fn plan_cluster_volumes(&mut self, assignment: &Assignment, own: Option<PathBuf>) {
+        let (root, mounts) = (self.mount_root.clone(), self.cluster_mounts(assignment));
+        let Some((parent, name)) = root
             .parent()
-            .filter(|_| !assignment.cluster_volumes.is_empty())
-        {
-            let (source, target) = (parent.to_owned(), CLUSTER_MOUNTS.into());
-            self.views.push(View { source, target });
+            .zip(root.file_name())
+            .filter(|_| !mounts.is_empty())
+        else {
+            return;
+        };
+        let common = Path::new(CLUSTER_MOUNTS).join(name);
+        let own = own.filter(|_| {
+            mounts
+                .iter()
+                .any(|point| bucket_of(&point.volume).is_some())
+        });
+        // For the host: a link to each volume, as this job gets it.
+        let links = self.job_mounts.join(".cluster");
+        if let Some(own) = &own {
+            self.views.push(view(&root, own));
+            self.host_links.push(view(&links, own));
         }
-        for (index, MountPoint { volume, target }) in
-            self.cluster_mounts(assignment).into_iter().enumerate()
-        {
+        self.views.push(view(parent, CLUSTER_MOUNTS));
+        self.host_links.push(view(&root, &common));
+        for (index, MountPoint { volume, target }) in mounts.into_iter().enumerate() {
+            let Ok(below) = target.strip_prefix(&root) else {
+                continue;
+            };
+            let mut source = target.clone();
             if bucket_of(&volume).is_some() {
-                let own = self.job_mounts.join(format!(".cluster-{index}"));
-                let source = self.add_volume(MountPoint {
-                    volume,
-                    target: own,
-                });
-                // Scripts may name the host's path.
-                let targets = [self.in_job(&target), target];
-                self.views.extend(targets.map(|target| View {
-                    source: source.clone(),
-                    target,
-                }));
+                let target = self.job_mounts.join(format!(".cluster-{index}"));
+                source = self.add_volume(MountPoint { volume, target });
+                // Scripts may name any of these roots.
+                let roots = own.iter().chain([&common, &root]);
+                self.views
+                    .extend(roots.map(|root| view(&source, root.join(below))));
+            }
+            if own.is_some() {
+                self.host_links.push(view(&source, links.join(below)));
             }
         }
     }
@@ -105,15 +141,28 @@ impl Layout {
         values.find(|value| value != directory && self.on_host(value) == *directory)
     }
 
-    /// Links the further names of a storage to its mount. Only the agent can write there.
+    /// Removes the host's links to this attempt, unless another agent on the host has replaced
+    /// them.
+    pub(crate) fn remove_host_links(&self) {
+        for View { source, target } in &self.host_links {
+            if target.starts_with(JOB_MOUNTS) && target.read_link().is_ok_and(|to| to == *source) {
+                let _ = std::fs::remove_file(target);
+            }
+        }
+    }
+
+    /// Creates the host's links, and links the further names of a storage to its mount. Only the
+    /// agent can write in these places.
     pub(crate) fn create_volume_links(&self) -> io::Result<()> {
-        // Jobs pass `$AZ_BATCHAI_MOUNT_ROOT` to services of the host.
-        let seen = self.in_job(&self.mount_root);
-        if seen != self.mount_root && seen.read_link().ok().as_ref() != Some(&self.mount_root) {
-            make_directory(CLUSTER_MOUNTS.as_ref(), 0o755)?;
-            let new = seen.with_file_name(format!(".{}", self.group_name()));
-            std::os::unix::fs::symlink(&self.mount_root, &new)?;
-            std::fs::rename(new, seen)?;
+        for View { source, target } in &self.host_links {
+            if !target.read_link().is_ok_and(|to| to == *source) {
+                make_directory(target.parent().unwrap_or(target), 0o755)?;
+                let new = target.with_file_name(format!(".{}", self.group_name()));
+                let _ = std::fs::remove_file(&new);
+                std::os::unix::fs::symlink(source, &new)?;
+                std::fs::rename(new, target)
+                    .map_err(|error| UserPath::from(target).error(error))?;
+            }
         }
         for View { source, target } in &self.volume_links {
             let parent = target.parent().unwrap_or(target);

@@ -129,6 +129,8 @@ pub struct Layout {
     pub views: Vec<View>,
     /// The further names of storage that the job names more than once.
     volume_links: Vec<View>,
+    /// The links by which services of the host find what the job's variables name.
+    host_links: Vec<View>,
     /// Directory that all nodes of the job share where they can: see `shared_target`.
     pub shared_temp: PathBuf,
     /// The target of `shared_temp` if there are several nodes and stdouterr is on a volume: a
@@ -227,6 +229,7 @@ impl Layout {
             volumes: Vec::new(),
             views: Vec::new(),
             volume_links: Vec::new(),
+            host_links: Vec::new(),
             shared_temp: job_root.join("shared"),
             shared_target: None,
             home: if facts.isolation.private.home {
@@ -280,7 +283,7 @@ impl Layout {
             uid,
             job_root,
         };
-        layout.plan_volumes(assignment, facts.isolation.private.mounts);
+        layout.plan_volumes(assignment, facts.isolation.private);
         layout.mount_targets = layout.targets(assignment)?;
         let mut environment = layout.base_environment(assignment, facts);
         caller::add(&mut environment, spec, facts);
@@ -437,7 +440,11 @@ impl Layout {
             .cluster_mounts(assignment)
             .into_iter()
             .chain(self.volumes.clone());
-        let links = self.volume_links.iter().map(|link| link.target.clone());
+        // Root creates these links, so they must not be on a volume.
+        let links = self.volume_links.iter().chain(&self.host_links);
+        let links = links
+            .map(|link| link.target.clone())
+            .filter(|link| link.starts_with(&self.job_mounts));
         let targets: Vec<PathBuf> = mounts.map(|mount| mount.target).chain(links).collect();
         check_separate(&targets, &[&self.mount_root, &self.job_mounts])?;
         Ok(targets)

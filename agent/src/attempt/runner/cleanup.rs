@@ -384,6 +384,7 @@ impl Runner {
                 self.remove_daemon_groups(&layout).await;
             }
             self.end_mount_commands(&layout).await;
+            layout.remove_host_links();
             for mount in layout.cluster_mounts(&self.assignment).iter().rev() {
                 step(self.release(&mount.target, user).await)?;
             }

@@ -16,7 +16,7 @@ use nix::mount::{MntFlags, umount2};
 use serde::{Deserialize, Serialize};
 
 use super::record::{MountOrigin, MountRecord};
-use crate::isolation::sandbox::{CLUSTER_MOUNTS, JOB_MOUNT_ROOT};
+use crate::isolation::sandbox::{CLUSTER_MOUNTS, JOB_MOUNT_ROOT, JOB_MOUNTS};
 use crate::os::mountinfo::{self, MountEntry};
 use crate::os::processes;
 use crate::process::helper::{Failure, Helper, HelperError, Request};
@@ -133,7 +133,7 @@ fn elsewhere(mounted: &MountEntry) -> io::Result<bool> {
     let copied = mounted.target.strip_prefix("/").unwrap_or(&mounted.target);
     let is_copy = |other: &MountEntry| {
         other.target.ends_with(copied)
-            || [JOB_MOUNT_ROOT, CLUSTER_MOUNTS]
+            || [JOB_MOUNTS, JOB_MOUNT_ROOT, CLUSTER_MOUNTS]
                 .iter()
                 .any(|root| other.target.starts_with(root))
     };

@@ -13,7 +13,8 @@ fn nightly_a_store_of_the_cluster_is_mounted_once_for_each_job_and_within_its_li
     site.mount_in_cluster();
     let gate = Gate::new(site.cluster.folder(), "look").unwrap();
     let command = format!(
-        "test . -ef $AZ_BATCHAI_MOUNT_ROOT/data && df --output=fstype . | grep -q rclone && echo seen at $(pwd -P) && \
+        "test . -ef /run/trainyard-mounts/data && test . -ef /run/trainyard-clusters/{CLUSTER}/data && \
+         test . -ef $AZ_BATCHAI_MOUNT_ROOT/data && df --output=fstype . | grep -q rclone && echo seen at $(pwd -P) && \
          trainyard-run node-2 touch $AZ_BATCHAI_MOUNT_ROOT/data/second && test -e second || exit; \
          echo >$AZ_BATCHAI_OUTPUT_model/weights; {}",
         gate.wait_command()
@@ -25,22 +26,30 @@ fn nightly_a_store_of_the_cluster_is_mounted_once_for_each_job_and_within_its_li
             &job(&command).nodes(2).set("outputDirectories", outputs),
         )
         .unwrap();
-    site.wait_log("look", "stdout.txt", "seen at /run/trainyard-mounts/data");
+    let uid = site.cluster.show("look").unwrap()["uid"].clone();
+    let own = format!("/run/trainyard-jobs/{}", uid.as_str().unwrap());
+    site.wait_log("look", "stdout.txt", &format!("seen at {own}/data"));
+    site.on_node(&format!(
+        "echo host >{own}.cluster/data/service && grep host {own}/data/service"
+    ));
     let mounts = site.on_node("findmnt --noheadings --types fuse.rclone --output TARGET");
     assert!(
         mounts.lines().count() == 1 && mounts.contains("/jobs/"),
         "{mounts}"
     );
     let groups = site.on_node("cat /proc/$(pgrep -x rclone --oldest)/cgroup");
-    let uid = site.cluster.show("look").unwrap()["uid"].clone();
     assert!(groups.contains(uid.as_str().unwrap()), "{groups}");
     gate.open().unwrap();
     site.succeeds("look");
+    assert_eq!(site.read("service"), "host\n");
+    site.on_node(&format!("test ! -L {own} && test ! -L {own}.cluster"));
     let list = in_experiment(&["job", "file", "list"], &["-n", "look", "-d", "model"]);
     assert!(site.cluster.command(list).unwrap().contains("weights"));
 
     let image = Image::make("bucket", TOOLS, &[]);
-    let copy = job("echo inside >$AZ_BATCHAI_MOUNT_ROOT/data/one && cat one >two");
+    let copy = job(
+        "echo inside >$AZ_BATCHAI_MOUNT_ROOT/data/one && cat /run/trainyard-mounts/data/one >two",
+    );
     site.cluster
         .submit("inside", &in_image(copy, &image.0))
         .unwrap();

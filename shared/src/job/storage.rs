@@ -1,5 +1,6 @@
 //! Expands a job's `context`, `outputStorage` and `mounts` to volumes, directories and variables.
-//! The job is stored as it was submitted, and expanded on the way to its nodes.
+//! The job is stored as it was submitted, and expanded on the way to its nodes. Clients get it
+//! with [its directories](show_directories).
 //!
 //! ```text
 //! STORAGE/.trainyard/contexts/USER/SHA256.tar
@@ -28,6 +29,7 @@ pub const SCRATCH: &str = "$AZ_BATCHAI_JOB_TEMP_DIR";
 pub const CONTEXTS: &str = ".trainyard/contexts";
 /// See `JobContext.import_hook`.
 pub const IMPORT_HOOK: &str = ".trainyard-python";
+const OUTPUT_VARIABLE: &str = "TRAINYARD_OUTPUT";
 const OUTPUT_MOUNT: &str = "trainyard-output";
 const CONTEXT_MOUNT: &str = "trainyard-context";
 /// The working directory with a context: a directory, or a link to the one on the storage.
@@ -78,18 +80,13 @@ pub fn expanded(job: &Job) -> JobSpec {
 /// Without the `workspace`, every storage is taken for a binding.
 #[must_use]
 pub fn expand(mut spec: JobSpec, workspace: Option<&Workspace>) -> JobSpec {
-    let mount = |spec: &mut JobSpec, storage: &str, at: &str| {
-        let is_bound = workspace.is_none_or(|workspace| {
-            workspace
-                .storage_bindings
-                .iter()
-                .any(|binding| binding.share == storage)
-        });
-        add_volume(spec, storage, is_bound, at.to_owned());
-        format!("$AZ_BATCHAI_JOB_MOUNT_ROOT/{at}")
-    };
     for (number, wanted) in (1..).zip(std::mem::take(&mut spec.mounts)) {
-        let path = mount(&mut spec, &wanted.storage, wanted.path.trim_matches('/'));
+        let path = mount(
+            &mut spec,
+            &wanted.storage,
+            wanted.path.trim_matches('/'),
+            workspace,
+        );
         spec.input_directories.push(InputDirectory {
             id: format!("MOUNT_{number}"),
             path,
@@ -97,18 +94,78 @@ pub fn expand(mut spec: JobSpec, workspace: Option<&Workspace>) -> JobSpec {
         });
     }
     let output = std::mem::take(&mut spec.output_storage);
-    let is_mounted = ![NONE, ""].contains(&&*output) && directory(&spec, OUTPUT).is_none();
-    let root = is_mounted.then(|| mount(&mut spec, &output, OUTPUT_MOUNT));
+    let mut root = None;
     if !output.is_empty() {
-        add_output(&mut spec, root.as_deref().unwrap_or(SCRATCH));
+        root = add_output(&mut spec, &output, workspace);
+        add_output_variable(&mut spec);
     }
     if let Some(mut context) = spec.context.take() {
         let root = root.filter(|_| context.storage == output);
-        context.storage = root.unwrap_or_else(|| mount(&mut spec, &context.storage, CONTEXT_MOUNT));
+        context.storage =
+            root.unwrap_or_else(|| mount(&mut spec, &context.storage, CONTEXT_MOUNT, workspace));
         add_context(&mut spec, &mut context);
         spec.context = Some(context);
     }
     spec
+}
+
+/// Adds the directories of a job's logs and results, and their volume, for programs that know
+/// neither `outputStorage` nor `context`. Those fields stay, for the programs that do.
+pub fn show_directories(spec: &mut JobSpec, workspace: Option<&Workspace>) {
+    if spec.output_storage.is_empty() {
+        return;
+    }
+    let storage = spec.output_storage.clone();
+    add_output(spec, &storage, workspace);
+    if let Some(place) = spec.context.as_ref().map(|context| context.unpack_on()) {
+        add_workdir(spec, place);
+    }
+}
+
+/// Undoes [`show_directories`], so that a job can be read, changed and submitted again.
+pub fn hide_directories(spec: &mut JobSpec) {
+    // Older clients wrote the same directories themselves, together with this variable.
+    let is_own =
+        (spec.environment_variables.iter()).any(|variable| variable.name == OUTPUT_VARIABLE);
+    let Some(output) = directory(spec, OUTPUT)
+        .filter(|_| !spec.output_storage.is_empty())
+        .cloned()
+    else {
+        return;
+    };
+    let prefix = &output.path_prefix;
+    if spec.context.is_some() {
+        let workdir = new_directory(WORKDIR, prefix, "context");
+        spec.output_directories.retain(|other| *other != workdir);
+    }
+    let is_added = [SCRATCH, &mount_path(OUTPUT_MOUNT)].contains(&&**prefix);
+    if is_own || !is_added || output != new_directory(OUTPUT, prefix, "results") {
+        return;
+    }
+    spec.output_directories.retain(|other| *other != output);
+    if spec.std_out_err_path_prefix == *prefix && spec.slurm_settings.is_none() {
+        spec.std_out_err_path_prefix.clear();
+    }
+    spec.mount_volumes.take_if(|volumes| {
+        (volumes.azure_blob_file_systems)
+            .retain(|volume| volume.relative_mount_path != OUTPUT_MOUNT);
+        (volumes.file_servers).retain(|volume| volume.relative_mount_path != OUTPUT_MOUNT);
+        *volumes == Default::default()
+    });
+}
+
+fn mount_path(at: &str) -> String {
+    format!("$AZ_BATCHAI_JOB_MOUNT_ROOT/{at}")
+}
+
+/// Adds a storage as a volume, and returns its path.
+fn mount(spec: &mut JobSpec, storage: &str, at: &str, workspace: Option<&Workspace>) -> String {
+    let is_bound = workspace.is_none_or(|workspace| {
+        let mut bindings = workspace.storage_bindings.iter();
+        bindings.any(|binding| binding.share == storage)
+    });
+    add_volume(spec, storage, is_bound, at.to_owned());
+    mount_path(at)
 }
 
 fn add_volume(spec: &mut JobSpec, storage: &str, is_bound: bool, relative_mount_path: String) {
@@ -133,17 +190,27 @@ fn add_volume(spec: &mut JobSpec, storage: &str, is_bound: bool, relative_mount_
     }
 }
 
-/// A job's own output directory `output` takes precedence.
-fn add_output(spec: &mut JobSpec, prefix: &str) {
-    let output = directory(spec, OUTPUT).cloned();
-    let output = output.unwrap_or_else(|| add_directory(spec, OUTPUT, prefix, "results"));
+/// A job's own output directory `output` takes precedence. Returns the storage's path, if it is
+/// mounted.
+fn add_output(spec: &mut JobSpec, storage: &str, workspace: Option<&Workspace>) -> Option<String> {
+    let own = directory(spec, OUTPUT).map(|output| output.path_prefix.clone());
+    let root =
+        (storage != NONE && own.is_none()).then(|| mount(spec, storage, OUTPUT_MOUNT, workspace));
+    let prefix = own.unwrap_or_else(|| {
+        let prefix = root.as_deref().unwrap_or(SCRATCH);
+        spec.output_directories
+            .push(new_directory(OUTPUT, prefix, "results"));
+        prefix.to_owned()
+    });
     if spec.std_out_err_path_prefix.is_empty() && spec.slurm_settings.is_none() {
-        spec.std_out_err_path_prefix = output.path_prefix;
+        spec.std_out_err_path_prefix = prefix;
     }
-    let own = variable(
-        "TRAINYARD_OUTPUT",
-        format!("$AZ_BATCHAI_OUTPUT_{}", output.id),
-    );
+    root
+}
+
+fn add_output_variable(spec: &mut JobSpec) {
+    let id = directory(spec, OUTPUT).map_or(OUTPUT, |output| &output.id);
+    let own = variable(OUTPUT_VARIABLE, format!("$AZ_BATCHAI_OUTPUT_{id}"));
     let variables = &mut spec.environment_variables;
     if variables.iter().all(|variable| variable.name != own.name) {
         // First, so that the job's other variables can refer to it.
@@ -151,28 +218,31 @@ fn add_output(spec: &mut JobSpec, prefix: &str) {
     }
 }
 
-fn add_directory(spec: &mut JobSpec, id: &str, prefix: &str, suffix: &str) -> OutputDirectory {
-    let added = OutputDirectory {
+fn new_directory(id: &str, prefix: &str, suffix: &str) -> OutputDirectory {
+    OutputDirectory {
         id: id.to_owned(),
         path_prefix: prefix.to_owned(),
         path_suffix: suffix.to_owned(),
-    };
-    spec.output_directories.push(added.clone());
-    added
+    }
+}
+
+/// Adds the working directory beside the output, unless it is on the node. Returns whether it did.
+fn add_workdir(spec: &mut JobSpec, wanted: UnpackPlace) -> bool {
+    let prefix = directory(spec, OUTPUT).map_or(SCRATCH, |output| &output.path_prefix);
+    if wanted == UnpackPlace::Node || is_on_node(prefix) || directory(spec, WORKDIR).is_some() {
+        return false;
+    }
+    let workdir = new_directory(WORKDIR, prefix, "context");
+    spec.output_directories.push(workdir);
+    true
 }
 
 fn add_context(spec: &mut JobSpec, context: &mut JobContext) {
-    let prefix = directory(spec, OUTPUT)
-        .map_or(SCRATCH, |output| &output.path_prefix)
-        .to_owned();
-    if is_on_node(&prefix) || directory(spec, WORKDIR).is_some() {
-        context.set_unpack_on(UnpackPlace::Node);
-    }
-    let place = if context.unpack_on() == UnpackPlace::Node {
-        PLACE.to_owned()
-    } else {
-        add_directory(spec, WORKDIR, &prefix, "context");
+    let place = if add_workdir(spec, context.unpack_on()) {
         format!("$AZ_BATCHAI_OUTPUT_{WORKDIR}")
+    } else {
+        context.set_unpack_on(UnpackPlace::Node);
+        PLACE.to_owned()
     };
     PLACE.clone_into(&mut spec.working_directory);
     let mut own = vec![
@@ -205,5 +275,36 @@ fn variable(name: &str, value: impl ToString) -> EnvironmentVariable {
     EnvironmentVariable {
         name: name.to_owned(),
         value: value.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shown_job_has_its_real_directories_and_can_be_submitted_again() {
+        let without_bindings = Workspace::default();
+        for storage in [NONE, "data"] {
+            for place in [None, Some(UnpackPlace::Node), Some(UnpackPlace::Storage)] {
+                for (logs, workspace) in [("", None), ("/logs", Some(&without_bindings))] {
+                    let mut stored = JobSpec::default();
+                    storage.clone_into(&mut stored.output_storage);
+                    logs.clone_into(&mut stored.std_out_err_path_prefix);
+                    if let Some(place) = place {
+                        stored.context.get_or_insert_default().set_unpack_on(place);
+                    }
+                    let (mut shown, real) = (stored.clone(), expand(stored.clone(), workspace));
+                    show_directories(&mut shown, workspace);
+                    // Clients that know the short form expand it again.
+                    for seen in [&shown, &expand(shown.clone(), workspace)] {
+                        assert_eq!(seen.output_directories, real.output_directories);
+                        assert_eq!(seen.std_out_err_path_prefix, real.std_out_err_path_prefix);
+                    }
+                    hide_directories(&mut shown);
+                    assert_eq!(shown, stored);
+                }
+            }
+        }
     }
 }

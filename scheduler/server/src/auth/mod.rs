@@ -158,10 +158,12 @@ impl Reader {
         })
     }
 
-    /// A job without the names of jobs that they may not read. Every job in a response passes
-    /// through here.
+    /// A job with its directories, and without the names of jobs that they may not read. Every job
+    /// in a response passes through here.
     pub fn view_of(&self, context: &Context, mut job: Job) -> Job {
-        self.rights(context, &context.state()).limit_job(&mut job);
+        let state = context.state();
+        self.rights(context, &state).limit_job(&mut job);
+        state.show_directories(&mut job);
         job
     }
 

@@ -113,6 +113,7 @@ pub(super) fn complete(
     sweep: Option<&ParameterSweep>,
 ) -> Result<Vec<String>, Status> {
     let (parent, mut warnings) = (name.workspace(), Vec::new());
+    storage::hide_directories(spec);
     let needs_cluster = spec.cluster.is_none() && spec.clusters.is_empty();
     // Other jobs must not wait for the state.
     if needs_cluster || storage::has_default_output(spec) || storage::names_storage(spec) {

@@ -10,6 +10,7 @@ use trainyard_proto::v1::{
     JobConstraints, JobSpec, ResourcesPerNode, SchedulingPriority,
 };
 use trainyard_shared::job::accessors::clusters;
+use trainyard_shared::job::storage::hide_directories;
 use trainyard_shared::text::json::to_json;
 use trainyard_shared::text::{duration, env_file};
 
@@ -94,6 +95,7 @@ impl Draft {
             draft.set("cluster", &ids(&only.id));
         }
         spec.cluster = None;
+        hide_directories(&mut spec);
         let shapes = spec
             .shapes
             .iter_mut()

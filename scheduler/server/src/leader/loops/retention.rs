@@ -89,7 +89,7 @@ pub(super) async fn jobs(context: Arc<Context>) {
     }
 }
 
-async fn retire(context: &Arc<Context>, now: Timestamp, retired: Vec<Job>) -> Step {
+async fn retire(context: &Arc<Context>, now: Timestamp, mut retired: Vec<Job>) -> Step {
     let jobs: Vec<JobReference> = retired
         .iter()
         .map(|job| JobReference {
@@ -98,6 +98,9 @@ async fn retire(context: &Arc<Context>, now: Timestamp, retired: Vec<Job>) -> St
         })
         .collect();
     let dir = context.config.export_dir.clone();
+    for job in &mut retired {
+        context.state().show_directories(job);
+    }
     if !write(move || export::jobs(&dir, &now, &retired)).await {
         return Step::Later(REPAIR);
     }

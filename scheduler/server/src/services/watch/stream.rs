@@ -13,6 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use trainyard_core::access::Need;
 use trainyard_grpc::watch_service_server::WatchService;
+use trainyard_proto::v1::watch_event::Resource;
 use trainyard_proto::v1::{WatchEvent, WatchEventType, WatchRequest};
 use trainyard_runtime::daemon::spawn;
 
@@ -220,10 +221,13 @@ fn wants(prefixes: &[String], name: &str) -> bool {
 }
 
 fn message(context: &Context, event: Event, next_revision: u64) -> WatchEvent {
-    let resource = match event.kind {
+    let mut resource = match event.kind {
         WatchEventType::Deleted => None,
         _ => context.state().resource(&event.name),
     };
+    if let Some(Resource::Job(job)) = &mut resource {
+        context.state().show_directories(job);
+    }
     WatchEvent {
         revision: event.revision,
         r#type: event.kind.into(),

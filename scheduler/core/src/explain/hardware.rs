@@ -22,6 +22,7 @@ use crate::model::levels::Feature;
 use crate::placement::nodes::selection::Selection;
 use crate::rules::teams::is_team;
 use crate::state::State;
+use crate::state::index::topology::label_of;
 
 /// Kinds of nodes, and other clusters, that a message lists.
 const LISTED: usize = 4;
@@ -80,6 +81,23 @@ impl State {
             self.unknown_node(&member)
                 .or_else(|| self.unmet_in_all(workspace, &named, &member))
         })
+    }
+
+    /// Whether the job's clusters have nodes or can get some, and none has a topology label.
+    pub fn is_one_domain(&self, workspace: &WorkspaceName, spec: &JobSpec) -> bool {
+        let mut labels = Vec::new();
+        for named in clusters(spec) {
+            let name = self.cluster_meant(workspace, &named.id).ok();
+            if let Some(cluster) = name.and_then(|name| self.clusters.get(name.as_str())) {
+                let selection = Selection::new(self, cluster);
+                labels.extend(
+                    self.staying(&cluster.name)
+                        .chain(selection.obtainable())
+                        .map(label_of),
+                );
+            }
+        }
+        !labels.is_empty() && labels.iter().all(|label| label.is_empty())
     }
 
     /// A misspelled name would exclude or select nothing.

@@ -141,6 +141,13 @@ pub(super) fn complete(
     check(name, &validate::job(spec))?;
     check_cluster(context, &parent, spec)?;
     check_priority(context, name, spec)?;
+    if spec.segment > 1 && context.state().is_one_domain(&parent, spec) {
+        spec.segment = 0;
+        warnings.push(
+            "the segment size has no effect, because no node of the cluster has a `topology`"
+                .to_owned(),
+        );
+    }
     Ok(warnings)
 }
 

@@ -7,6 +7,9 @@ use trainyard_shared::names::check_user_id;
 use super::signature::signed_claims;
 use crate::config::login::OidcConfig;
 
+/// How far the provider's clock may be ahead. Most providers set `nbf` to the time of issue.
+const CLOCK_SKEW_S: f64 = 300.0;
+
 /// The claims of a valid ID token. `nonce` is empty in the device flow, which has none. `now_s` is
 /// the Unix time.
 ///
@@ -42,6 +45,11 @@ pub(super) fn verify(
         "has the wrong audience: it was issued to another client"
     } else if expiry_s.ok_or("is malformed (`exp` and `iat` must be numbers)")? <= now_s {
         "has expired by the scheduler's clock"
+    } else if claims["nbf"]
+        .as_f64()
+        .is_some_and(|from_s| from_s > now_s + CLOCK_SKEW_S)
+    {
+        "is not valid yet by the scheduler's clock"
     } else if !nonce.is_empty() && claims["nonce"] != nonce {
         "has the nonce of another sign-in"
     } else if !claims["sub"].as_str().is_some_and(is_subject) {
@@ -155,6 +163,7 @@ mod tests {
             (json!({ "nonce": "m" }), "nonce"),
             (json!({ "nonce": null }), "nonce"),
             (json!({ "exp": 2 }), "expired"),
+            (json!({ "nbf": 8_000_000_000_u64 }), "not valid yet"),
             (json!({ "sub": "" }), "subject"),
         ] {
             let error = verified(&changes, "EdDSA", 1).unwrap_err();

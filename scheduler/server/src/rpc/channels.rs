@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use tower::ServiceExt as _;
 use trainyard_proto::v1::Certificate;
 use trainyard_runtime::rpc::http2;
 use trainyard_runtime::tls::{Gate, Latch, Live, Rules, Server};
@@ -109,6 +110,19 @@ impl Channels {
         let latch = Arc::new(Latch::default());
         let channel = self.connect_agent(node, address, Some(Arc::clone(&latch)))?;
         Ok((channel, ConnectionGuard(latch)))
+    }
+
+    /// Opens and closes a connection to the agent of a node.
+    pub async fn probe(&self, node: &str, address: &str, limit: Duration) -> Result<(), String> {
+        let connector = self
+            .identity
+            .node_connector(node, self.gate.clone(), None, 2 * limit);
+        let connecting = connector.oneshot(endpoint(address)?.uri().clone());
+        match tokio::time::timeout(limit, connecting).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) => Err(error.source().unwrap_or(&*error).to_string()),
+            Err(_) => Err("no response".to_owned()),
+        }
     }
 
     /// Refuses agents with these certificates from now on, and closes the connections to them.

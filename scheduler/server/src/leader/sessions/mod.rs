@@ -211,7 +211,7 @@ async fn serve(
     let result = match session.take(answer) {
         Ok(()) => tokio::select! {
             ended = session.run(inbound, desired) => ended,
-            never = call_back::run(call_back, &address, outbound) => match never {},
+            never = call_back::run(call_back, &context.channels, &node, &address, outbound) => match never {},
         },
         Err(status) => Err(status),
     };

@@ -10,7 +10,7 @@ use trainyard_runtime::daemon::logging;
 use trainyard_runtime::daemon::stop_signals::Reload;
 use trainyard_runtime::tls::{Live, TlsError};
 
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, HookConfig};
 use crate::node::host::Host;
 
 /// Reads the settings from where they came from at the start.
@@ -54,14 +54,22 @@ fn take(host: &Host, old: &Config, new: &Config, certificate: Result<bool, TlsEr
         Ok(false) => {}
         Err(error) => error!("log: {error}"),
     }
-    let (before, now) = (host.hooks.reload(new.hooks.clone()), &new.hooks);
+    let before = host.hooks.reload(new.hooks.clone());
+    let HookConfig {
+        prolog,
+        epilog,
+        reboot,
+        gpu_reset,
+        deadline,
+        required_mounts,
+    } = &new.hooks;
     let hooks = [
-        (before.prolog != now.prolog).then_some("prolog"),
-        (before.epilog != now.epilog).then_some("epilog"),
-        (before.reboot != now.reboot).then_some("reboot_command"),
-        (before.gpu_reset != now.gpu_reset).then_some("gpu_reset_command"),
-        (before.deadline != now.deadline).then_some("hook_deadline_s"),
-        (before.required_mounts != now.required_mounts).then_some("required_mounts"),
+        (before.prolog != *prolog).then_some("prolog"),
+        (before.epilog != *epilog).then_some("epilog"),
+        (before.reboot != *reboot).then_some("reboot_command"),
+        (before.gpu_reset != *gpu_reset).then_some("gpu_reset_command"),
+        (before.deadline != *deadline).then_some("hook_deadline_s"),
+        (before.required_mounts != *required_mounts).then_some("required_mounts"),
     ];
     taken.extend(hooks.into_iter().flatten());
     let list = |names: &[&str]| match names {

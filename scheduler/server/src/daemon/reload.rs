@@ -49,9 +49,11 @@ pub fn reload(context: &Context, read: Result<Config, String>) {
 /// Settings that differ and count from the next start on.
 fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
     macro_rules! differing {
-        ($($name:literal: $field:ident,)*) => {
-            [$((old.$field != new.$field).then_some($name)),*]
-        };
+        ($($name:literal: $field:ident,)*) => {{
+            // Without `..`, so that a new setting does not compile until it is listed.
+            let Config { $($field,)* limits: _, log: _, source: _ } = new;
+            [$((old.$field != *$field).then_some($name)),*]
+        }};
     }
     let differing = differing! {
         "member_id": member_id,
@@ -62,6 +64,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "members": members,
         "join": join,
         "lease": lease,
+        "lease": lease_is_set,
         "lease_witnesses": lease_witnesses,
         "user_queued_jobs, user_stored_mib or restrict_bindings": user_limits,
         "raft": raft,
@@ -80,6 +83,9 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "notifications": notifications,
         "administrators": administrators,
         "batchai": batchai,
+        "the highest feature level": feature_level,
     };
-    differing.into_iter().flatten().collect()
+    let mut names: Vec<_> = differing.into_iter().flatten().collect();
+    names.dedup();
+    names
 }

@@ -85,12 +85,8 @@ const NOW_OPTIONAL: &[&str] = &[
 
 #[test]
 fn what_earlier_releases_said_means_the_same() {
-    for release in [
-        "level-1", "level-3", "level-4", "level-5", "level-6", "level-7", "level-8", "level-9",
-        "level-10", "level-11", "level-12", "level-13", "level-14", "level-15", "level-16",
-        "level-17", "level-18", "level-19",
-    ] {
-        means_the_same(release);
+    for (_, release) in trainyard_builders::releases::fixtures() {
+        means_the_same(&release);
     }
 }
 

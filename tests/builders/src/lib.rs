@@ -3,6 +3,8 @@
 //!
 //! Depends only on the messages, so that the core's tests need no runtime.
 
+pub mod releases;
+
 use trainyard_proto::v1::{CustomToolkitSettings, JobSpec, ResourceId};
 
 /// The toolkit settings that run a shell command on a job's first node.

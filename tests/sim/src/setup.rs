@@ -5,7 +5,7 @@
 //! from each other.
 
 use trainyard_core::State;
-use trainyard_core::levels::Level;
+use trainyard_core::levels::Feature;
 use trainyard_proto::v1::{
     AutoScaleSettings, Cluster, Experiment, IdleGpuPolicy, ManualScaleSettings, PreemptionSettings,
     ScaleSettings, SchedulingPolicy, Workspace,
@@ -45,7 +45,9 @@ pub(crate) fn steps(nodes: u32, shared: bool, rises: bool) -> Vec<Step> {
         steps.extend(of(second, 1));
     }
     steps.extend(of(first, 0));
-    steps.extend((shared || rises).then_some(Step::Level(Level::NEWEST.number() - 1)));
+    // A later rise then moves the verdicts to the leader in the middle of the history.
+    let level = Feature::VERDICTS.level().number() - 1;
+    steps.extend((shared || rises).then_some(Step::Level(level)));
     steps
 }
 

@@ -45,7 +45,7 @@ impl Level {
     /// Supported by every release, including those from before feature levels.
     pub const LOWEST: Self = Self(1);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self(20);
+    pub const NEWEST: Self = Self(21);
 
     /// 0, which releases from before feature levels report, is the lowest level.
     pub fn new(number: u32) -> Self {

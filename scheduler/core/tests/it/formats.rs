@@ -14,7 +14,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use prost::Message;
 use trainyard_core::State;
-use trainyard_core::levels::{self, Feature, Level, level_of};
+use trainyard_core::levels::{self, Level, level_of};
 use trainyard_store::v1::{Command, RaiseFeatureLevel, Snapshot, command::Kind};
 
 use crate::chaos::{Chaos, Step, prelude};
@@ -30,24 +30,19 @@ fn read(release: &str, file: &str) -> Vec<u8> {
 
 #[test]
 fn commands_of_earlier_releases_give_the_same_state() {
-    same_state("level-1", Level::LOWEST, 28);
-    same_state("level-3", Feature::JOB_FIELDS.level(), 29);
-    same_state("level-4", Feature::PREEMPTION.level(), 31);
-    same_state("level-5", Feature::SHARED_POOL.level(), 31);
-    same_state("level-6", Feature::JOB_GROUPS.level(), 31);
-    same_state("level-7", Feature::AUTHORITIES.level(), 48);
-    same_state("level-8", Feature::JOURNAL.level(), 48);
-    same_state("level-9", Feature::JOB_BLOCKS.level(), 48);
-    same_state("level-10", Feature::REVOCATION.level(), 48);
-    same_state("level-11", Feature::HARDWARE_CHOICE.level(), 54);
-    same_state("level-12", Feature::PLAIN_MESSAGES.level(), 54);
-    same_state("level-13", Feature::SLURM.level(), 67);
-    same_state("level-14", Feature::WITNESSES.level(), 68);
-    same_state("level-15", Feature::HOST_FAULTS.level(), 68);
-    same_state("level-16", Feature::ELASTIC_HISTORY.level(), 69);
-    same_state("level-17", Feature::STEP_TIMEOUTS.level(), 69);
-    same_state("level-18", Feature::FAILURE_RATES.level(), 69);
-    same_state("level-19", Feature::COMMON_NODES.level(), 69);
+    for (level, release) in trainyard_builders::releases::fixtures() {
+        let kinds = match level {
+            1 => 28,
+            3 => 29,
+            4..=6 => 31,
+            7..=10 => 48,
+            11 | 12 => 54,
+            13 => 67,
+            14 | 15 => 68,
+            _ => 69,
+        };
+        same_state(&release, Level::new(level), kinds);
+    }
 }
 
 /// Random commands seldom lead to a quarantine, so these histories have faulty nodes.

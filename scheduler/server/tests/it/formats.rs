@@ -68,12 +68,8 @@ fn unpack(release: &str, into: &Path) -> PathBuf {
 
 #[tokio::test]
 async fn the_data_of_earlier_releases_gives_the_same_state() {
-    for release in [
-        "level-1", "level-3", "level-4", "level-5", "level-6", "level-7", "level-8", "level-9",
-        "level-10", "level-11", "level-12", "level-13", "level-14", "level-15", "level-16",
-        "level-17", "level-18", "level-19",
-    ] {
-        same_state(release).await;
+    for (_, release) in trainyard_builders::releases::fixtures() {
+        same_state(&release).await;
     }
 }
 

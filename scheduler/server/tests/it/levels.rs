@@ -10,7 +10,7 @@ use trainyard_store::v1::{RaiseFeatureLevel, command::Kind};
 
 use crate::common::{Group, create_job, furnish, within};
 
-const NEWEST: u32 = 20;
+const NEWEST: u32 = 21;
 
 /// Ids of the members that stand in for an older release from their next start on.
 type Older = Arc<Mutex<BTreeSet<u64>>>;

@@ -15,7 +15,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const WRITERS: usize = 3;
 /// What every scheduler logs when the group has risen.
-const RISEN: &str = "the schedulers are at feature level 20";
+const RISEN: &str = "the schedulers are at feature level 21";
 
 /// Three schedulers and a node of the older release.
 fn start_older() -> Cluster {

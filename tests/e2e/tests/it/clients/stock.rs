@@ -163,7 +163,8 @@ fn nightly_grpcurl_runs_jobs_commands_and_steps() {
 #[test]
 #[ignore = "needs micromamba"]
 fn nightly_the_protocol_breaks_no_client_of_the_last_release() {
-    let script = "git archive 20661078:proto | buf breaking proto --against=-#format=tar";
+    let (_, commit) = trainyard_builders::releases::last();
+    let script = format!("git archive {commit}:proto | buf breaking proto --against=-#format=tar");
     run(with_tools(&format!("set -o pipefail; {script}")))
         .unwrap()
         .success()

@@ -14,7 +14,14 @@ use crate::state::State;
 use crate::state::index::user_totals::Amount;
 
 /// The keys of `Job.operator_limits`.
-const LIMITS: [&str; 4] = ["priority", "time limit", "retries", "running jobs"];
+const LIMITS: [&str; 5] = [
+    "priority",
+    "time limit",
+    "retries",
+    "running jobs",
+    STALL_TIMEOUT,
+];
+const STALL_TIMEOUT: &str = "stall timeout";
 
 /// Why a job's user may not run it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +43,7 @@ pub(crate) struct Request {
     /// The change in the size of the specification.
     growth: i32,
     /// Each of [`LIMITS`] before and after.
-    limits: [[u64; 4]; 2],
+    limits: [[u64; 5]; 2],
 }
 
 impl Request {
@@ -73,12 +80,13 @@ impl Request {
     }
 }
 
-fn limits(spec: &JobSpec, running_jobs: u32) -> [u64; 4] {
+fn limits(spec: &JobSpec, running_jobs: u32) -> [u64; 5] {
     let constraints = spec.constraints.as_deref();
     let time = constraints.and_then(|constraints| constraints.max_wall_clock_time);
     let time = time.map_or(DEFAULT_WALL_CLOCK_S, |time| time.seconds);
     // A job can keep working through its grace time.
     let grace = constraints.and_then(|constraints| constraints.stop_grace_time);
+    let stall = constraints.and_then(|constraints| constraints.stall_timeout);
     [
         match spec.scheduling_priority() {
             SchedulingPriority::Unspecified => SchedulingPriority::Normal as u64,
@@ -94,6 +102,9 @@ fn limits(spec: &JobSpec, running_jobs: u32) -> [u64; 4] {
             running_jobs
         }
         .into(),
+        stall
+            .filter(|stall| stall.seconds > 0)
+            .map_or(u32::MAX.into(), |stall| stall.seconds as u64),
     ]
 }
 
@@ -142,6 +153,9 @@ impl State {
             job.held_by_operator = hold && is_of_other;
         }
         for (limit, (before, after)) in request.changed_limits() {
+            if limit == STALL_TIMEOUT && !self.level.has(Feature::OPERATOR_STALL_TIMEOUT) {
+                continue;
+            }
             if job.operator_limits.contains_key(limit) || is_of_other && after < before {
                 job.operator_limits.insert(limit.to_owned(), after);
             }

@@ -51,6 +51,13 @@ fn time(seconds: i64) -> JobChange {
     }
 }
 
+fn stall(seconds: i64) -> JobChange {
+    JobChange {
+        stall_timeout: time(seconds).max_wall_clock_time,
+        ..action(JobAction::Update)
+    }
+}
+
 fn change(w: &mut World, caller: &str, change: JobChange) -> Result<(), String> {
     let command = Kind::ChangeJobs(store::ChangeJobs {
         experiment: E.into(),
@@ -69,6 +76,8 @@ fn a_user_undoes_only_their_own_decisions() {
         (action(JobAction::Hold), action(JobAction::Release)),
         (priority(Low), priority(Normal)),
         (time(60), time(120)),
+        (stall(600), stall(0)),
+        (stall(600), stall(900)),
     ] {
         let mut w = site();
         change(&mut w, "ann", lower.clone()).unwrap();

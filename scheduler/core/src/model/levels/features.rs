@@ -202,4 +202,7 @@ impl Feature {
     pub const TURNS: Self = Self(20);
     /// A node's inventory identifies the data directory of its agent.
     pub const DATA_DIRECTORY_ID: Self = Self(20);
+
+    /// A user cannot lengthen or remove a stall timeout that an operator has set.
+    pub const OPERATOR_STALL_TIMEOUT: Self = Self(21);
 }

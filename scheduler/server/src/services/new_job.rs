@@ -97,6 +97,8 @@ pub(super) async fn prepare(
             spec: Some(spec),
             user,
             held: request.hold,
+            only_workspace: auth::caller()
+                .is_some_and(|caller| context.state().limits_jobs(&caller)),
             ..Job::default()
         },
         sweep,

@@ -142,6 +142,7 @@ impl State {
             etag: context.etag(),
             sequence: context.index,
             user: wanted.user.clone(),
+            only_workspace: wanted.only_workspace,
             ..Job::default()
         };
         match waits {

@@ -205,4 +205,6 @@ impl Feature {
 
     /// A user cannot lengthen or remove a stall timeout that an operator has set.
     pub const OPERATOR_STALL_TIMEOUT: Self = Self(21);
+    /// A job keeps the limit of the token with which it was submitted.
+    pub const LIMITED_JOBS: Self = Self(21);
 }

@@ -6,6 +6,7 @@ use trainyard_store::v1::command::Kind;
 
 use super::features::Feature;
 use super::replay::fields::{self as released, Rule};
+use super::replay::new_jobs::created_by;
 
 /// Each feature with the test of whether a command uses it, in any order.
 const RULES: &[Rule] = &[
@@ -35,6 +36,9 @@ const RULES: &[Rule] = &[
     (Feature::VERDICTS, |kind| match kind {
         Kind::ApplyPlan(plan) => !plan.attempt_verdicts.is_empty() || !plan.node_effects.is_empty(),
         _ => false,
+    }),
+    (Feature::LIMITED_JOBS, |kind| {
+        created_by(kind).is_some_and(|job| job.only_workspace)
     }),
 ];
 

@@ -9,7 +9,7 @@ use crate::rules::resolve;
 use crate::state::State;
 
 impl State {
-    /// A job of another workspace gets a store only if its user could do the same with
+    /// A job of another workspace gets a store only if its submitter could do the same with
     /// `trainyard file` in `owner`, the cluster's workspace.
     pub(crate) fn job_gets(&self, job: &Job, owner: &str, volume: &Volume) -> bool {
         bucket_of(volume).is_none_or(|bucket| {
@@ -20,7 +20,7 @@ impl State {
             };
             let started = job.attempts.last().and_then(|attempt| attempt.start_time);
             let rights = self.rights_at(&job.user, false, &started.unwrap_or_default());
-            workspace_of(&job.name) == owner || rights.include(role, owner)
+            workspace_of(&job.name) == owner || !job.only_workspace && rights.include(role, owner)
         })
     }
 

@@ -126,6 +126,17 @@ impl State {
         limit.is_ok_and(|limit| limit.is_none_or(|limit| limit.highest > Role::Reader))
     }
 
+    /// The value of `Job.only_workspace` for the jobs that this request creates.
+    pub fn limits_jobs(&self, caller: &Caller) -> bool {
+        let token = token_id(caller).and_then(|id| self.token_with_id(id));
+        let is_limited = token.is_some_and(|token| !token.workspace.is_empty())
+            || self
+                .jobs
+                .model(&caller.job)
+                .is_some_and(|job| job.only_workspace);
+        is_limited && self.level.has(Feature::LIMITED_JOBS)
+    }
+
     fn limit_of(&self, caller: &Caller) -> Result<Option<Limit<'_>>, Lapsed> {
         if !caller.job.is_empty() {
             let job = self.jobs.model(&caller.job);

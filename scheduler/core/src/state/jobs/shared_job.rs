@@ -286,6 +286,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         held_by_suspension,
         held_by_operator,
         operator_limits,
+        only_workspace,
         awaits_recovery,
         awaits_begin_time,
         // Never stored.
@@ -331,6 +332,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         && *held_by_suspension == other.held_by_suspension
         && *held_by_operator == other.held_by_operator
         && *operator_limits == other.operator_limits
+        && *only_workspace == other.only_workspace
         && *awaits_recovery == other.awaits_recovery
         && *awaits_begin_time == other.awaits_begin_time
 }

@@ -170,9 +170,27 @@ fn neither_a_guest_nor_root_gets_a_bucket_that_the_owners_jobs_can_write() {
     }));
     w.start_team_job("a/guest", gpus(1));
     w.start_team_job("w/own", gpus(1));
+    for (id, only_workspace) in [("a/member", false), ("a/token", true)] {
+        let job = Some(Job {
+            name: job(id),
+            uid: id.replace('/', "-"),
+            user: "admin".into(),
+            spec: Some(gpus(1)),
+            only_workspace,
+            ..Job::default()
+        });
+        w.ok(Kind::CreateJob(store::CreateJob {
+            job,
+            ..Default::default()
+        }));
+    }
+    w.plan();
     let assignments = w.state.desired("nodes/n1").assignments;
     let volumes = assignments
         .iter()
         .map(|job| (job.user.as_str(), job.cluster_volumes.len()));
-    assert_eq!(Vec::from_iter(volumes), [("a", 0), ("w", 2)]);
+    assert_eq!(
+        Vec::from_iter(volumes),
+        [("a", 0), ("admin", 2), ("admin", 0), ("w", 2)]
+    );
 }

@@ -41,6 +41,7 @@ mod lease;
 mod limits;
 mod lists;
 mod login;
+mod new_fields;
 mod node_tests;
 mod nodes;
 mod notifications;

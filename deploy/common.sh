@@ -21,6 +21,16 @@ prepare_cargo() {
   fi
 }
 
+# lock_host --shared|--exclusive: holds the lock that all users' test runs on this host take, until descriptor 9 is closed.
+lock_host() {
+  local file=${TEST_LOCK_FILE:-/tmp/trainyard-tests.lock}
+  [ -e "$file" ] || (umask 022 && : >>"$file")
+  exec 9<"$file" || fail "cannot read $file; remove it"
+  flock --nonblock "$1" 9 && return
+  echo "waiting for another test run on this host, which holds $file" >&2
+  flock "$1" 9 || exit
+}
+
 # Prints the packages of a C compiler, unless there is one.
 compiler_packages() { cc -E - <<<'#include <stdio.h>' >/dev/null 2>&1 || echo gcc libc6-dev; }
 

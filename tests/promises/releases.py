@@ -1,0 +1,113 @@
+"""Programs of earlier releases keep working: `releases.py DIRECTORY...`, with directories of `tests/older-release`, oldest first.
+
+The command and the Python package of each release and of the checkout submit jobs, and each reads the jobs of all. That is done at the
+newest feature level, and with the level held at the last release's, where that release's own tests also run with the new clients.
+"""
+
+import json
+import sys
+from pathlib import Path
+
+import dev_site
+
+TRAIN = """
+echo weights >$TRAINYARD_OUTPUT/model.pt; echo notes >notes.txt; echo loss=0.5
+test $AZ_BATCHAI_JOB_MOUNT_ROOT -ef /run/trainyard-mounts && test -d /data/workspaces
+"""
+SUBMIT = """
+trainyard run -n $NAME-command -g 1 --context project --mount logs:/data -- bash train.sh
+python3 -c "import trainyard
+trainyard.Client().run('bash train.sh', name='$NAME-python', gpus=1, context='project', mounts={'logs': '/data'}).wait()"
+trainyard run -n $NAME-node -g 1 --context project --mount logs:/data --no-output-storage -- bash train.sh
+trainyard run -d -n $NAME-sweep -g 1 --context project --mount logs:/data --param A=1,2 -- bash train.sh
+trainyard job wait -n $NAME-sweep
+cd work; mkdir $NAME; trainyard-slurm links $NAME
+$NAME/sbatch --wait -N2 --segment=2 -o $NAME.out --wrap 'srun echo step'
+test $(grep -c step $NAME.out) = 2
+"""
+READ = """
+cd "$(mktemp -d -p .)"
+trainyard job logs -n $JOB | grep loss >&2
+trainyard job show -n $JOB | grep -e '-d output' >&2
+trainyard job file get -n $JOB -d output model.pt; trainyard job file get -n $JOB -d workdir notes.txt
+python3 -c "import trainyard
+job = trainyard.Client().jobs.get('$JOB')
+assert job.metrics['loss'] == 0.5 and 'loss' in ''.join(job.logs())
+job.download('model.pt', to='one'); job.download('notes.txt', to='one'); job.download('**/*', to='all')"
+test "$(cat {.,one,all}/model.pt {.,one}/notes.txt | xargs)" = 'weights weights weights notes notes'
+test ! -e all/train.sh
+trainyard job show -n $JOB -o json
+"""
+AGAIN = """
+python3 -c "import trainyard
+from trainyard.v1 import job_pb2, services_pb2
+client = trainyard.Client()
+old = client.jobs.get('$JOB').message
+new = client.call(services_pb2.CreateJobRequest(parent=old.name.split('/jobs/')[0], job_id='$NAME-$JOB', job=job_pb2.Job(spec=old.spec)))
+assert new.spec == old.spec, (old.spec, new.spec)
+client.jobs.get(new.name).wait().download('notes.txt', to='again')"
+"""
+HOST_SERVICE = """
+trainyard run -d -n service --afs-name logs -- "realpath \\$AZ_BATCHAI_JOB_MOUNT_ROOT >$PWD/work/root; sleep 600"
+until [ -s work/root ]; do sleep 0.2; done
+echo model >"$(<work/root)/afs/of-service"; test -s logs/of-service
+trainyard job delete -y -n service
+while [ -L "$(<work/root)" ]; do sleep 0.2; done
+"""
+# A test of level 19 takes `nodeCount: 0` as its example of a mistake. That has become valid, which breaks no working program.
+SITE_TESTS = """
+sed -i 's/{"nodeCount": 0}/{"nodeCount": 1000000}/' $TESTS/test_site.py
+python3 -m unittest discover -s $TESTS -p test_site.py
+"""
+CLIENT_TESTS = "python3 $TESTS/parity.py; python3 $TESTS/contexts.py $PWD/work"
+
+
+def client(site, programs, commit):
+    """The variables that select a release's clients."""
+    source = site.source(commit)
+    return {
+        "NAME": f"of-{commit or 'new'}",
+        "PATH": f"{programs}:/usr/bin",
+        "PYTHONPATH": source / "clients/python/src",
+        "TESTS": source / "clients/python/tests",
+        "TRAINYARD_TEST_COMMAND": programs / "trainyard",
+        "TRAINYARD_TEST_EXAMPLES": source / "examples",
+        "TRAINYARD_TEST_REPOSITORY": source,
+    }
+
+
+def clients_of(site):
+    return [*(client(site, programs, programs.name) for programs in map(Path, sys.argv[1:])), client(site, dev_site.BIN, None)]
+
+
+def share_jobs(site):
+    site.run('mkdir project; echo "$TRAIN" >project/train.sh', TRAIN=TRAIN)
+    clients = clients_of(site)
+    for submitter in clients:
+        site.run(SUBMIT, **submitter)
+        for reader in clients:
+            print(f"the clients {reader['NAME']} read the jobs {submitter['NAME']}", flush=True)
+            for kind in "command", "python", "node", "sweep-1":
+                shown = site.run(READ, JOB=f"{submitter['NAME']}-{kind}", **reader)
+                assert json.loads(shown[shown.index("{") :])["spec"]["stdOutErrPathPrefix"]
+            site.run(AGAIN, JOB=f"{submitter['NAME']}-command", **reader)
+    site.run(HOST_SERVICE)
+
+
+assert sys.argv[1:], __doc__
+dev_site.isolate()
+level = (dev_site.ROOT / "tests/data/releases").read_text().splitlines()[-1].split()[0]
+held = {"TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL": level}
+for variables in {}, held:
+    with dev_site.start(**variables) as site:
+        share_jobs(site)
+for programs in map(Path, sys.argv[1:]):
+    with dev_site.start() as site:
+        print(f"the tests of {programs.name} run with its own clients", flush=True)
+        site.run(SITE_TESTS, **client(site, programs, programs.name))
+for tests in SITE_TESTS, CLIENT_TESTS:
+    with dev_site.start(**held) as site:
+        print(f"tests of the last release run with the new clients at level {level}", flush=True)
+        *_, last, new = clients_of(site)
+        site.run(tests, **new | {"TESTS": last["TESTS"]})
+        site.run(f"grep '^{level} ' dev/members/1/data/feature-level")

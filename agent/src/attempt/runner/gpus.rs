@@ -62,9 +62,12 @@ pub(super) fn grant(host: &Host, assignment: &Assignment, progress: &mut Progres
 }
 
 impl Runner {
-    /// Fails the attempt if one of its GPUs was withdrawn after placement: the filter would deny
-    /// it.
+    /// Fails the attempt if the driver has failed or one of its GPUs was withdrawn after placement.
     pub(super) fn check_gpus(&self) -> Step<()> {
+        let needs_driver = !self.progress.launched && !held(&self.assignment).is_empty();
+        if let Some(fault) = self.host.driver.common_fault().filter(|_| needs_driver) {
+            return Err(Problem::node(&self.assignment, "its GPUs", &fault).into());
+        }
         let occupied = self.host.driver.occupied(held(&self.assignment));
         if let Some((index, reason)) = occupied.filter(|_| !self.progress.launched) {
             return Err(Problem::node(&self.assignment, &format!("GPU {index}"), &reason).into());

@@ -6,13 +6,8 @@
 //! manager](docs/admin/gpu-host.md#2-start-the-fabric-manager).
 //!
 //! Condition `GpuDriverFails` (error): The NVIDIA driver is not installed, is not loaded, does not
-//! match its library, hangs, or has no working GPU. Fix: See
+//! match its library, hangs, has no working GPU, or cannot start CUDA. Fix: See
 //! [GPUs](docs/admin/gpus.md#gpu-and-driver-failures).
-//!
-//! Hopper and later GPUs report the state of their NVLink fabric. On other hosts with several GPUs,
-//! such as HGX A100, the agent calls `cuInit` once a minute in a helper process, and only error
-//! 802, `system not yet initialized`, counts. A node recovers within 10 seconds after the fabric is
-//! ready.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -154,8 +149,8 @@ impl Driver {
         }
     }
 
-    /// A sentence about a fault of these GPUs or of their fabric that explains why a program
-    /// failed.
+    /// A sentence about a fault of these GPUs, their fabric or their driver that explains why a
+    /// program failed.
     #[must_use]
     pub fn explanation(&self, gpus: &[u32]) -> Option<String> {
         let offer = self.0.as_ref()?.offer.borrow();
@@ -169,9 +164,23 @@ impl Driver {
         };
         match offer.failed(&cards).or_else(failing) {
             Some(gpu) => Some(format!("A GPU of the job failed: {gpu}.")),
-            None if cards.is_empty() || offer.fabric_fault.is_empty() => None,
-            None => Some(format!("{}.", offer.fabric_fault)),
+            None if cards.is_empty() => None,
+            None => offer
+                .common_fault()
+                .map(|fault| format!("The node cannot use its GPUs: {fault}.")),
         }
+    }
+
+    /// Why the node accepts no jobs, whichever GPUs they have.
+    #[must_use]
+    pub fn common_fault(&self) -> Option<String> {
+        self.0
+            .as_ref()?
+            .offer
+            .borrow()
+            .as_ref()?
+            .common_fault()
+            .cloned()
     }
 
     /// As [`Self::check`], after a job has failed: CUDA is tried too.

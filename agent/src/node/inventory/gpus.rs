@@ -456,7 +456,13 @@ impl Offer {
 
     /// Whether the node accepts no jobs.
     pub(super) fn is_unusable(&self) -> bool {
-        !self.fault.is_empty() || !self.fabric_fault.is_empty() || self.total_loss().is_some()
+        self.common_fault().is_some() || self.total_loss().is_some()
+    }
+
+    /// The fault of the driver or the fabric.
+    pub(super) fn common_fault(&self) -> Option<&String> {
+        let faults = [&self.fault, &self.fabric_fault];
+        faults.into_iter().find(|fault| !fault.is_empty())
     }
 
     /// The first of these GPUs on which no job can continue.

@@ -1,9 +1,9 @@
-//! Reads what NVIDIA's libraries say about the health of a GPU and of the NVLink fabric. Runs in a
+//! Reads what NVML says about the health of a GPU and of the NVLink fabric. Runs in a
 //! helper process.
 //!
 //! [`super::withholding`] decides what follows. A call that the GPU or the driver does not support
 //! must never count as a fault.
-#![allow(unsafe_code)] // nvml-wrapper has no methods for the fabric and for clock events, and CUDA's library is loaded at run time.
+#![allow(unsafe_code)] // nvml-wrapper has no methods for the fabric and for clock events.
 
 use nvml_wrapper::Device;
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
@@ -14,14 +14,10 @@ use nvml_wrapper::structs::device::FieldId;
 use nvml_wrapper::sys_exports::field_id::{
     NVML_FI_DEV_GET_GPU_RECOVERY_ACTION, NVML_FI_DEV_NVLINK_GET_STATE, NVML_FI_DEV_REMAPPED_FAILURE,
 };
-use serde::{Deserialize, Serialize};
 use trainyard_shared::text::escape;
 
 use super::gpus::{Fabric, Health, Occupant, Recovery};
-use crate::process::helper::{Failure, Request};
 
-/// `CUDA_ERROR_SYSTEM_NOT_READY`.
-const SYSTEM_NOT_READY: i32 = 802;
 /// Processes of one GPU that are named.
 const OCCUPANTS_MAX: usize = 3;
 
@@ -210,35 +206,4 @@ pub(super) fn occupants(device: &Device<'_>) -> Vec<Occupant> {
         Occupant { pid, name }
     };
     pids.into_iter().take(OCCUPANTS_MAX).map(named).collect()
-}
-
-/// Asks whether CUDA waits for the fabric manager. GPUs before Hopper do not report the state of
-/// their fabric in any other way.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct CudaRequest;
-
-impl Request for CudaRequest {
-    type Answer = bool;
-    const KIND: &'static str = "cuda";
-
-    fn what(&self) -> String {
-        "initialising CUDA".to_owned()
-    }
-
-    fn perform(self) -> Result<bool, Failure> {
-        // SAFETY: both names end with a null byte, the library is never unloaded, and `cuInit` has
-        // this signature.
-        let code = unsafe {
-            let library = libc::dlopen(c"libcuda.so.1".as_ptr(), libc::RTLD_NOW);
-            if library.is_null() {
-                return Ok(false);
-            }
-            let symbol = libc::dlsym(library, c"cuInit".as_ptr());
-            if symbol.is_null() {
-                return Ok(false);
-            }
-            std::mem::transmute::<*mut libc::c_void, extern "C" fn(u32) -> i32>(symbol)(0)
-        };
-        Ok(code == SYSTEM_NOT_READY)
-    }
 }

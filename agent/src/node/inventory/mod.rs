@@ -9,6 +9,7 @@ pub mod access;
 mod allocated;
 mod amd;
 pub mod card;
+mod cuda;
 mod devices;
 pub mod driver;
 pub mod filter;
@@ -40,9 +41,9 @@ use crate::os::machine::machine;
 use crate::os::network::{hardware_address, interface_of};
 use crate::process::helper::Helper;
 
+pub(crate) use cuda::CudaRequest;
 use filter::GpuFilter;
 use gpus::FoundGpu;
-pub(crate) use health::CudaRequest;
 pub(crate) use nvml::NvmlRequest;
 
 /// Longest wait for the driver in [`summary`].

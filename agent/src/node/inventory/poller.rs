@@ -30,9 +30,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{error, info, warn};
 use trainyard_proto::v1::{HardwareOrders, NodeCondition};
 
+use super::cuda::Probe;
 use super::devices;
 use super::gpus::{Answer, Cause, Fabric, GpuLoad, LastAnswer, Offer, WithheldGpu};
-use super::health::CudaRequest;
 use super::kernel_log::{Culprit, KERNEL_LOG, KernelLog, Report};
 use super::memory::Memory;
 use super::nvml::NvmlRequest;
@@ -130,8 +130,7 @@ pub(super) struct Poller {
     held: BTreeSet<u32>,
     /// Why the driver gives no newer one; empty: it does.
     fault: String,
-    /// When CUDA was last tried, and whether it waited for the fabric.
-    cuda: Option<(Instant, bool)>,
+    cuda: Probe,
     /// Until when attempts of an earlier agent may not have been resumed.
     resuming_until: Instant,
     /// The kernel's last report that was a fault.
@@ -161,7 +160,7 @@ impl Poller {
             answer: None,
             held: BTreeSet::new(),
             fault: String::new(),
-            cuda: None,
+            cuda: Probe::default(),
             resuming_until: Instant::now() + if is_known { RESUME_MAX } else { Duration::ZERO },
             last_fault: None,
             settings,
@@ -196,6 +195,7 @@ impl Poller {
                         None => return,
                     },
                     () = sleep_until(due) => break,
+                    () = self.cuda.finished() => self.refresh(),
                     Ok(()) = self.orders.changed() => self.refresh(),
                     () = sleep(LOG_INTERVAL), if reads_log => {
                         if self.read_log() && !has_hung {
@@ -239,10 +239,9 @@ impl Poller {
         self.shared.holdings.lock().released.clear();
         self.shared.holdings.lock().seen = Some(Instant::now());
         let is_resuming = Instant::now() < self.resuming_until;
-        let job_failed = self.shared.job_failed.swap(false, Ordering::Relaxed);
-        let is_fresh = |(time, waits): (Instant, bool)| !waits && time.elapsed() < INTERVAL;
-        let tries_cuda = job_failed || !self.cuda.is_some_and(is_fresh);
-        let mut asked = Box::pin(query(self.settings.helper.clone(), tries_cuda));
+        self.cuda.is_requested |= self.shared.job_failed.swap(false, Ordering::Relaxed);
+        let helper = self.settings.helper.clone();
+        let mut asked = Box::pin(helper.ask_within(NvmlRequest, ANSWER_MAX));
         let mut slow = Box::pin(sleep(SLOW));
         let mut is_slow = false;
         let result = loop {
@@ -258,7 +257,7 @@ impl Poller {
                 }
             }
         };
-        let (mut answer, cuda_waits) = match result {
+        let mut answer = match result {
             Ok(found) => found,
             Err(error @ HelperError::Deadline { .. }) => {
                 self.fail(format!("the NVIDIA driver is hung: {error}"));
@@ -269,10 +268,7 @@ impl Poller {
                 warn!(%error, "cannot start the process that queries the GPUs");
                 return (FAULT_INTERVAL, false);
             }
-            Err(error) => (
-                Answer::fault(format!("cannot query the NVIDIA driver: {error}")),
-                None,
-            ),
+            Err(error) => Answer::fault(format!("cannot query the NVIDIA driver: {error}")),
         };
         if let Some(names) = &mut self.allocated {
             super::allocated::restrict(&mut answer, names);
@@ -286,9 +282,6 @@ impl Poller {
             // Before jobs get them.
             let missing = devices::make().await.into_iter().collect();
             self.settings.observed.set_conditions(DEVICES, missing);
-        }
-        if let Some(waits) = cuda_waits {
-            self.cuda = Some((Instant::now(), waits));
         }
         self.held = {
             let holdings = self.shared.holdings.lock();
@@ -310,6 +303,10 @@ impl Poller {
             .any(|gpu| gpu.health.fabric == Fabric::Waiting);
         let is_used = answer.occupancies.iter().any(|it| it.memory_bytes > 0);
         (self.answer, self.fault) = (Some(answer), String::new());
+        // A GPU that is withheld must not make CUDA fail for the others. Links count only
+        // afterwards, because they are down while CUDA waits for the fabric.
+        let (offered, _) = self.evaluate(false);
+        self.cuda.update(&helper, &offered.gpus).await;
         self.refresh();
         let offer = self.offer.borrow().clone().unwrap_or_default();
         let is_occupied = offer
@@ -334,7 +331,16 @@ impl Poller {
         if known.is_none() && self.answer.is_none() && self.fault.is_empty() {
             return;
         }
-        let before = known.clone().unwrap_or_default();
+        let (new, warnings) = self.evaluate(true);
+        self.settings.observed.set_conditions(KERNEL, warnings);
+        if known.as_ref() != Some(&new) {
+            self.publish(&known.unwrap_or_default(), new);
+        }
+    }
+
+    /// The next offer, and the warnings beside it.
+    fn evaluate(&mut self, records_links: bool) -> (Offer, Vec<NodeCondition>) {
+        let before = self.offer.borrow().clone().unwrap_or_default();
         let (remembered, mut reports) = (self.memory.clone(), self.shared.reports());
         reports.retain(|report| !self.memory.is_outdated(report));
         self.memory
@@ -342,7 +348,8 @@ impl Poller {
         self.memory.note(&reports);
         let cuda_waits = self
             .cuda
-            .map_or(!before.fabric_fault.is_empty(), |(_, waits)| waits);
+            .waits_for_fabric()
+            .unwrap_or(!before.fabric_fault.is_empty());
         let mut new = match &self.answer {
             Some(answer) => before.after(answer.clone()),
             None => before,
@@ -359,8 +366,10 @@ impl Poller {
         self.shared.holdings.lock().foreign_process = withholding::foreign_process(&new, &evidence);
         withholding::apply(&mut new, &evidence);
         self.memory.complete(&mut new);
-        new.fault.clone_from(&self.fault);
-        let readings = self.answer.as_ref().map_or(&[][..], |answer| &answer.links);
+        let of_cuda = self.cuda.fault().filter(|_| self.fault.is_empty());
+        new.fault = of_cuda.unwrap_or_else(|| self.fault.clone());
+        let answer = self.answer.as_ref().filter(|_| records_links);
+        let readings = answer.map_or(&[][..], |answer| &answer.links);
         let degraded = self.memory.links.compare(&new, readings);
         if self.memory != remembered {
             store(&self.settings.memory_file, &self.memory);
@@ -370,10 +379,7 @@ impl Poller {
         if self.answer.is_some() {
             warnings.extend(unknown_names(&new, &self.settings.excluded));
         }
-        self.settings.observed.set_conditions(KERNEL, warnings);
-        if known.as_ref() != Some(&new) {
-            self.publish(&known.unwrap_or_default(), new);
-        }
+        (new, warnings)
     }
 
     fn publish(&self, known: &Offer, new: Offer) {
@@ -403,25 +409,6 @@ impl Poller {
         let observed = &self.settings.observed;
         observed.set_conditions(CONDITION_SOURCE, new.conditions());
         self.offer.send_replace(Some(new));
-    }
-}
-
-/// The driver's list, and whether CUDA waits for the fabric, if that was to be found out.
-async fn query(helper: Helper, tries_cuda: bool) -> Result<(Answer, Option<bool>), HelperError> {
-    let answer = helper.ask_within(NvmlRequest, ANSWER_MAX).await?;
-    let is_told = answer
-        .gpus
-        .iter()
-        .any(|gpu| gpu.health.fabric != Fabric::Unknown);
-    if is_told || answer.gpus.len() < 2 {
-        return Ok((answer, Some(false)));
-    }
-    if !tries_cuda {
-        return Ok((answer, None));
-    }
-    match helper.ask_within(CudaRequest, ANSWER_MAX).await {
-        Err(error @ HelperError::Deadline { .. }) => Err(error),
-        waits => Ok((answer, Some(waits.unwrap_or(false)))),
     }
 }
 

@@ -249,13 +249,13 @@ fn nightly_a_gpu_that_was_filled_since_the_last_query_is_not_given_out() {
     assert_eq!(site.output_of("one"), "GPU-1");
 }
 
-#[test]
-fn nightly_cuda_that_waits_for_the_fabric_manager_closes_the_node_and_costs_no_job() {
+/// A site whose `cuInit` returns this C expression until the returned file is removed.
+fn with_broken_cuda(result: &str) -> (Site, std::path::PathBuf) {
     let site = Site::start_after("count 2\n", |cluster| {
         let directory = cluster.open_folder("driver").unwrap();
         let stopped = directory.join("stopped");
         let source = format!(
-            "#include <unistd.h>\nint cuInit(unsigned flags) {{ return access({stopped:?}, F_OK) ? 0 : 802; }}"
+            "#include <unistd.h>\nint cuInit(unsigned flags) {{ return access({stopped:?}, F_OK) ? 0 : {result}; }}"
         );
         fs::write(directory.join("cuda.c"), source).unwrap();
         let mut compiler = Command::new("gcc");
@@ -264,6 +264,35 @@ fn nightly_cuda_that_waits_for_the_fabric_manager_closes_the_node_and_costs_no_j
     });
     let stopped = site.cluster.folder().join("driver/stopped");
     fs::write(&stopped, "").unwrap();
+    (site, stopped)
+}
+
+#[test]
+fn nightly_cuda_that_does_not_start_closes_the_node_and_costs_no_job() {
+    let (site, stopped) = with_broken_cuda("999");
+    site.cluster
+        .submit("early", &with_gpus("test $TRAINYARD_ATTEMPT = 2", 1))
+        .unwrap();
+    site.expect(2, &["GpuDriverFails", "error 999"]);
+    fs::remove_file(stopped).unwrap();
+    assert_eq!(site.cluster.wait("early").unwrap(), 0);
+}
+
+#[test]
+fn nightly_cuda_that_hangs_blocks_no_job() {
+    let (site, _) = with_broken_cuda("pause()");
+    for (name, status) in [("one", 3), ("two", 4), ("three", 0)] {
+        site.cluster
+            .submit(name, &with_gpus(&format!("exit {status}"), 1))
+            .unwrap();
+        assert_eq!(site.cluster.wait(name).unwrap(), status);
+    }
+    site.expect(2, &[]);
+}
+
+#[test]
+fn nightly_cuda_that_waits_for_the_fabric_manager_closes_the_node_and_costs_no_job() {
+    let (site, stopped) = with_broken_cuda("802");
     let command = "test $TRAINYARD_ATTEMPT = 2 && exit; echo 'Error 802: system not yet initialized' >&2; exit 1";
     site.cluster
         .submit("early", &with_gpus(command, 1))

@@ -5,12 +5,20 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-use super::secret_values::MIN_CREDENTIAL_BYTES;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::secret_values::{MIN_CREDENTIAL_BYTES, url_passwords};
 use crate::text::escape::without_terminal_codes;
 
+/// What a URL must encode.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 const HIDDEN: &str = "***";
-/// Shortest line of a multi-line secret that is hidden on its own.
-const MIN_LINE_BYTES: usize = 4;
+/// Shortest part of a secret that is hidden on its own: a line, or the password of a URL.
+const MIN_PART_BYTES: usize = 4;
 
 /// The values to hide, the longest first, because one may contain another.
 #[derive(Clone, Default)]
@@ -26,13 +34,17 @@ impl FromIterator<String> for Mask {
     fn from_iter<I: IntoIterator<Item = String>>(secrets: I) -> Self {
         let mut parts = Vec::new();
         for secret in secrets.into_iter().filter(|secret| !secret.is_empty()) {
-            let lines = secret.lines().map(str::trim);
+            let lines = secret.lines().map(str::trim).chain(url_passwords(&secret));
             parts.extend(
                 lines
-                    .filter(|line| line.len() >= MIN_LINE_BYTES)
+                    .filter(|line| line.len() >= MIN_PART_BYTES)
                     .map(str::to_owned),
             );
-            parts.push(secret);
+            // Exceptions quote values as string literals, and in URLs.
+            let escaped = secret.replace('\\', r"\\");
+            let encoded = utf8_percent_encode(&secret, RESERVED).to_string();
+            parts.extend([escaped.replace('"', "\\\""), escaped]);
+            parts.extend([encoded.replace("%2F", "/"), encoded, secret]);
         }
         parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
         parts.dedup();
@@ -85,5 +97,12 @@ mod tests {
         assert_eq!(mask.output(log, false), "KeyError: '***\\n***' *** ***");
         assert_eq!(mask.output("cdef\nend", true), "end");
         assert_eq!(mask.text("abc /abcdef/"), "abc /***/");
+    }
+
+    #[test]
+    fn quoted_forms_and_the_password_of_a_url_are_hidden() {
+        let mask = Mask::from_iter([r#"a@b/c\d""#, "postgres://u:hunter22@db/x"].map(String::from));
+        let log = r#"a%40b/c%5Cd%22 a%40b%2Fc%5Cd%22 a@b/c\\d" a@b/c\\d\" u:hunter22@db"#;
+        assert_eq!(mask.text(log), "*** *** *** *** u:***@db");
     }
 }

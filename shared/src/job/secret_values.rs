@@ -97,18 +97,17 @@ fn is_in(list: &str, word: &str) -> bool {
     list.split(' ').any(|known| known == word)
 }
 
+/// The passwords of the URLs in a text.
+pub(super) fn url_passwords(text: &str) -> impl Iterator<Item = &str> {
+    text.split("://").skip(1).filter_map(|rest| {
+        let authority = rest.split(['/', '?', ' ']).next()?;
+        let (_, password) = authority.rsplit_once('@')?.0.split_once(':')?;
+        (!password.is_empty()).then_some(password)
+    })
+}
+
 /// Whether the text has a well-known form of credential.
 fn has_credential(value: &str) -> bool {
-    let has_password = |after_scheme: &str| {
-        let authority = after_scheme
-            .split(['/', '?', ' '])
-            .next()
-            .unwrap_or_default();
-        let user = authority
-            .rsplit_once('@')
-            .and_then(|(user, _)| user.split_once(':'));
-        user.is_some_and(|(_, password)| !password.is_empty())
-    };
     let is_token = |word: &str| {
         TOKEN_PREFIXES
             .split(' ')
@@ -116,7 +115,7 @@ fn has_credential(value: &str) -> bool {
             && word.split(['_', '-']).any(|part| part.len() >= 16)
     };
     let lower = value.to_ascii_lowercase();
-    value.split("://").skip(1).any(has_password)
+    url_passwords(value).next().is_some()
         || value
             .split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-')
             .any(is_token)

@@ -30,6 +30,7 @@ trainyard job create -n path -f job.yaml
 python3 -c 'import trainyard; trainyard.Client().run("python3 fail.py", name="python", here=True)'
 sbatch --wrap 'python3 fail.py'
 sbatch -N2 --export=PATH,HF_TOKEN --wrap 'srun $HF_TOKEN; srun python3 fail.py'
+printf '#!/bin/sh\\nexport HF_TOKEN=%s\\npython3 fail.py' $HF_TOKEN | env -u HF_TOKEN sbatch
 ! srun python3 fail.py
 """
 RESTART = """
@@ -40,7 +41,7 @@ while [ -e /proc/$agent ]; do sleep 0.2; done
 xargs -0 env <arguments >>../dev/logs/restarted.log 2>&1 &
 touch go
 """
-JOBS = 10
+JOBS = 11
 COLLECT = """
 mkdir seen; cd seen
 trainyard job export >export; trainyard events -o json >events; trainyard audit -o json >audit

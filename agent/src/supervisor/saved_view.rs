@@ -10,11 +10,10 @@ use prost::Message;
 use ring::digest::{SHA256, digest};
 use trainyard_proto::v1::Desired;
 use trainyard_runtime::daemon::atomic_file;
-use trainyard_shared::job::inherited;
-use trainyard_shared::job::secret_values::in_environment;
+use trainyard_shared::job::secret_values::{hidden_entries, in_environment};
 use trainyard_shared::text::hex;
 
-/// The schedulers send a Slurm job's environment only until its script starts. This copies its
+/// The schedulers send a Slurm job's script and environment only until it starts. This copies their
 /// credentials from view to view, so that the next agent can still mask them.
 pub(super) fn keep_credentials(view: &mut Desired, earlier: &Desired) {
     for assignment in &mut view.assignments {
@@ -30,9 +29,9 @@ pub(super) fn keep_credentials(view: &mut Desired, earlier: &Desired) {
             let entries = known
                 .into_iter()
                 .flat_map(|known| &known.spec)
-                .flat_map(inherited::environment);
+                .flat_map(hidden_entries);
             let credentials = entries.filter(|entry| in_environment([entry]).next().is_some());
-            slurm.environment = credentials.map(<[u8]>::to_vec).collect();
+            slurm.environment = credentials.collect();
         }
     }
 }

@@ -19,10 +19,18 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 const HIDDEN: &str = "***";
 /// Shortest part of a secret that is hidden on its own: a line, or the password of a URL.
 const MIN_PART_BYTES: usize = 4;
+/// This many letters and digits of a secret in a row are hidden, whatever stands between them. That
+/// covers a shortened token, a field of a key file, and most ways to quote.
+const FRAGMENT: usize = 16;
 
-/// The values to hide, the longest first, because one may contain another.
+/// The values to hide.
 #[derive(Clone, Default)]
-pub struct Mask(Arc<[String]>);
+pub struct Mask {
+    /// The longest first, because one may contain another.
+    parts: Arc<[String]>,
+    /// The letters and digits of all secrets, with a space after each secret.
+    letters: Arc<str>,
+}
 
 impl fmt::Debug for Mask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -32,8 +40,9 @@ impl fmt::Debug for Mask {
 
 impl FromIterator<String> for Mask {
     fn from_iter<I: IntoIterator<Item = String>>(secrets: I) -> Self {
-        let mut parts = Vec::new();
+        let (mut parts, mut all_letters) = (Vec::new(), String::new());
         for secret in secrets.into_iter().filter(|secret| !secret.is_empty()) {
+            all_letters.extend(letters(&secret).map(|(_, letter)| letter).chain([' ']));
             let lines = secret.lines().map(str::trim).chain(url_passwords(&secret));
             parts.extend(
                 lines
@@ -43,12 +52,20 @@ impl FromIterator<String> for Mask {
             // Exceptions quote values as string literals, and in URLs.
             let escaped = secret.replace('\\', r"\\");
             let encoded = utf8_percent_encode(&secret, RESERVED).to_string();
-            parts.extend([escaped.replace('"', "\\\""), escaped]);
+            let quoted = ['"', '\''].map(|quote| escaped.replace(quote, &format!("\\{quote}")));
+            parts.extend(
+                quoted
+                    .into_iter()
+                    .chain([escaped, encoded.replace("%20", "+")]),
+            );
             parts.extend([encoded.replace("%2F", "/"), encoded, secret]);
         }
         parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
         parts.dedup();
-        Self(parts.into())
+        Self {
+            parts: parts.into(),
+            letters: all_letters.into(),
+        }
     }
 }
 
@@ -56,7 +73,7 @@ impl Mask {
     /// Whether it hides nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.parts.is_empty()
     }
 
     /// The end of a job's output, for quoting. If it `is_cut`, the first line is left out, because
@@ -77,13 +94,49 @@ impl Mask {
 
     fn hide<'a>(&self, text: &'a str, min_bytes: usize) -> Cow<'a, str> {
         let mut text = Cow::from(text);
-        for part in self.0.iter().take_while(|part| part.len() >= min_bytes) {
+        for part in self.parts.iter().take_while(|part| part.len() >= min_bytes) {
             if text.contains(part) {
                 text = text.replace(part, HIDDEN).into();
             }
         }
-        text
+        self.without_fragments(&text).map_or(text, Cow::from)
     }
+
+    /// `None` if the text has none.
+    fn without_fragments(&self, text: &str) -> Option<String> {
+        if self.letters.len() < FRAGMENT {
+            return None;
+        }
+        let (offsets, all): (Vec<usize>, String) = letters(text).unzip();
+        let (mut shown, mut hidden_to) = (String::new(), 0);
+        for (index, window) in offsets.windows(FRAGMENT).enumerate() {
+            if self.letters.contains(all.get(index..index + FRAGMENT)?) {
+                if let Some(before) = text.get(hidden_to..*window.first()?) {
+                    shown.extend([before, HIDDEN]);
+                }
+                hidden_to = window.last()? + 1;
+            }
+        }
+        shown.push_str(text.get(hidden_to..).filter(|_| hidden_to > 0)?);
+        Some(shown)
+    }
+}
+
+/// The ASCII letters and digits of a text with their offsets, without those of `%2F` and `\n`.
+fn letters(text: &str) -> impl Iterator<Item = (usize, char)> {
+    let bytes = text.as_bytes();
+    let is_escape = move |offset: usize| {
+        let is_code = |start: Option<usize>| {
+            let code = start.and_then(|start| bytes.get(start..start + 3));
+            matches!(code, Some([b'%', a, b]) if a.is_ascii_hexdigit() && b.is_ascii_hexdigit())
+        };
+        let previous = offset.checked_sub(1);
+        previous.is_some_and(|start| bytes.get(start..=offset) == Some(br"\n"))
+            || is_code(previous)
+            || is_code(offset.checked_sub(2))
+    };
+    (text.char_indices())
+        .filter(move |(offset, c)| c.is_ascii_alphanumeric() && !is_escape(*offset))
 }
 
 #[cfg(test)]
@@ -97,6 +150,27 @@ mod tests {
         assert_eq!(mask.output(log, false), "KeyError: '***\\n***' *** ***");
         assert_eq!(mask.output("cdef\nend", true), "end");
         assert_eq!(mask.text("abc /abcdef/"), "abc /***/");
+    }
+
+    #[test]
+    fn long_parts_of_a_secret_are_hidden_however_they_are_quoted() {
+        let key = r#"{"type":"sa","key":"MIIEvQIBAD/ANBgkqhki\nG9w0BAQEFAASC"}"#;
+        let secrets = ["hf_AbCdEfGhIjKlMnOpQrStUvWx", key, "a b'c\"d"];
+        let mask = Mask::from_iter(secrets.map(String::from));
+        for (text, shown) in [
+            ("é hf_AbCdEfGhIjKlMnOpQ... é", "é ***... é"),
+            (
+                "KeyError: 'MIIEvQIBAD%2FANBgkqhki\nG9w0BAQEFAASC'",
+                "KeyError: '***'",
+            ),
+            (r#"pw=a+b%27c%22d 'a b\'c"d'"#, "pw=*** '***'"),
+            (
+                "the type of the key is sa, not hf_AbCd",
+                "the type of the key is sa, not hf_AbCd",
+            ),
+        ] {
+            assert_eq!(mask.text(text), shown);
+        }
     }
 
     #[test]

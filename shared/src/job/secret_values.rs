@@ -26,12 +26,45 @@ const TOKEN_PREFIXES: &str = "AIza AKIA ASIA eyJ gho_ ghp_ ghs_ github_pat_ glpa
 const CREDENTIAL_PARTS: &str = "accountkey=|accesskey=|access_key=|api_key=|api-key=|apikey=|password=|;pwd=|secret=|signature=|?sig=|&sig=|?token=|&token=|\
     access_token=|\"password\":|secret\":|authorization:|authorization=|bearer |private key-----|hooks.slack.com/|/api/webhooks/|.webhook.office.com/";
 
-/// The values of the job's `secrets`, and the credentials in its inherited environment.
+/// The values of the job's `secrets`, and the credentials in its inherited environment and script.
 pub fn of(spec: &JobSpec) -> Vec<String> {
     let declared = spec.secrets.iter().map(|secret| secret.value.clone());
     declared
-        .chain(in_environment(inherited::environment(spec)))
+        .chain(in_environment(hidden_entries(spec)))
         .collect()
+}
+
+/// The variables that a job's readers cannot see, as `NAME=VALUE`.
+pub fn hidden_entries(spec: &JobSpec) -> Vec<Vec<u8>> {
+    let of_script = (spec.slurm_settings.iter()).flat_map(|slurm| assignments(&slurm.script));
+    let inherited = inherited::environment(spec).map(<[u8]>::to_vec);
+    inherited.chain(of_script).collect()
+}
+
+/// The literal values that a shell script gives to variables and options, as `NAME=VALUE`.
+pub fn assignments(script: &[u8]) -> Vec<Vec<u8>> {
+    let script = String::from_utf8_lossy(script);
+    let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+    let mut found = Vec::new();
+    for line in script.lines() {
+        let mut rest = line;
+        while let Some((before, after)) = rest.split_once('=') {
+            let name = before.rsplit(|c| !is_name(c)).next().unwrap_or_default();
+            let quote = after.chars().next().filter(|c| ['"', '\''].contains(c));
+            let parts = match quote {
+                Some(quote) => after
+                    .strip_prefix(quote)
+                    .and_then(|it| it.split_once(quote)),
+                None => after.split_once([' ', '\t', ';']),
+            };
+            let value;
+            (value, rest) = parts.unwrap_or((after, ""));
+            if quote == Some('\'') || !value.contains(['$', '`']) {
+                found.push(format!("{name}={value}").into_bytes());
+            }
+        }
+    }
+    found
 }
 
 /// The values that look like credentials, among entries of the form `NAME=VALUE`.
@@ -41,8 +74,19 @@ pub fn in_environment(
     environment.into_iter().filter_map(|entry| {
         let entry = String::from_utf8_lossy(entry.as_ref());
         let (name, value) = entry.split_once('=')?;
-        (value.len() >= MIN_CREDENTIAL_BYTES && is_secret(name, value)).then(|| value.to_owned())
+        if value.len() >= MIN_CREDENTIAL_BYTES && is_secret(name, value) {
+            return Some(value.to_owned());
+        }
+        url_token(value).map(str::to_owned)
     })
+}
+
+/// The user of a web address, if it has no password. Package indexes and Git take a token there.
+fn url_token(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once("https://")?;
+    let (user, _) = rest.split(['/', '?', ' ']).next()?.rsplit_once('@')?;
+    let is_generated = user.len() >= 8 && user.contains(|c: char| c.is_ascii_digit());
+    is_generated.then_some(user)
 }
 
 /// Whether a variable holds a credential, judged by its name and its value. `_secrets.py` is the
@@ -193,6 +237,14 @@ mod tests {
         let environment = entries.map(|entry| entry.as_bytes().to_vec());
         let found: Vec<String> = in_environment(&environment).collect();
         assert_eq!(found, ["hf_a=bcd", "pg://u:pw@db"]);
+    }
+
+    #[test]
+    fn the_credentials_that_a_script_sets_are_secret() {
+        let script = b"#SBATCH --time=1:00:00\nexport HF_TOKEN=hf_abcdef; LR=0.0001 DB_PASSWORD='two $words' \\\n\
+            train --api-key=\"a81f03c2\" MY_TOKEN=$OTHER_TOKEN\nINDEX=https://tok99xab@pypi.example/simple\nA=\"";
+        let found: Vec<String> = in_environment(assignments(script)).collect();
+        assert_eq!(found, ["hf_abcdef", "two $words", "a81f03c2", "tok99xab"]);
     }
 
     #[test]

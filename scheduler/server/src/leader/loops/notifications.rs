@@ -353,7 +353,7 @@ async fn last_output(context: &Arc<Context>, message: &Notification) -> String {
     tail.ok().flatten().unwrap_or_default()
 }
 
-/// Whether the job's inherited environment has credentials, or can no longer be checked.
+/// Whether the job's inherited environment or script has credentials, or can no longer be checked.
 fn may_have_inherited_secrets(context: &Context, name: &str) -> bool {
     let state = context.state();
     let inherits = |job: &Job| job.spec.iter().any(inherited::has_environment);
@@ -363,7 +363,8 @@ fn may_have_inherited_secrets(context: &Context, name: &str) -> bool {
     let sealed = state.sealed_secrets(name);
     let values = sealed.and_then(|sealed| context.secrets.open(sealed).ok());
     values.is_none_or(|values| {
-        secret_values::in_environment(&values.environment)
+        let of_script = secret_values::assignments(&values.script);
+        secret_values::in_environment(values.environment.iter().chain(&of_script))
             .next()
             .is_some()
     })

@@ -287,6 +287,9 @@ fn blocker_text(blocker: &Blocker) -> String {
             format!("waiting for the directory service: {}", wait.message)
         }
         Some(Reason::WaitingForStorage(it)) => format!("waiting for storage: {}", it.message),
+        Some(Reason::WaitingAfterFailures(it)) => {
+            format!("{}, until {}", it.message, time(it.end_time.as_ref()))
+        }
         Some(Reason::NoSuitableNodes(it)) => it.message.clone(),
         Some(Reason::BeginTime(begin)) => format!("the job's begin time is {}", time(Some(begin))),
         Some(Reason::Held(_)) => "the job is held".to_owned(),

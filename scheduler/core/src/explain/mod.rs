@@ -216,7 +216,10 @@ impl State {
                 let remedy = limit_remedy(reason);
                 blockers.push(blocker(reason.clone(), remedy));
             }
-            Decision::NeverFits | Decision::Waits => {}
+            Decision::NeverFits | Decision::Waits => {
+                let waits = queue_position.wait.iter();
+                blockers.extend(waits.map(|wait| blocker(wait.clone(), limit_remedy(wait))));
+            }
         }
         if queue_position.free < fewest {
             blockers.extend(self.shared_nodes(held, fewest, unresponsive, now));
@@ -430,6 +433,9 @@ fn summary(blocker: &Blocker) -> String {
             let service = if r.is_directory_service { "the directory service" } else { "storage" };
             format!("the job is waiting for {service}: {}", r.message.trim_end_matches('.'))
         }
+        Some(Reason::WaitingAfterFailures(r)) => {
+            format!("{}, until {}", r.message, time::readable(&r.end_time.unwrap_or_default()))
+        }
         Some(Reason::SitePaused(pause)) => outage::describe(pause),
         Some(Reason::NoSuitableNodes(r)) => r.message.clone(),
         Some(Reason::BeginTime(begin)) => format!("the job's begin time is {}", time::readable(begin)),
@@ -452,6 +458,12 @@ fn limit_remedy(reason: &Reason) -> String {
         Reason::WaitingForStorage(_) => {
             "it is retried within 30 s, until the storage responds or the job is cancelled"
                 .to_owned()
+        }
+        Reason::WaitingAfterFailures(wait) if wait.node.is_empty() => {
+            "no action is needed; `trainyard job logs` shows why it failed".to_owned()
+        }
+        Reason::WaitingAfterFailures(_) => {
+            "it starts earlier if another node becomes free".to_owned()
         }
         Reason::ArrayLimit(_) => "the job starts when another job of its array finishes".to_owned(),
         Reason::OverQuota(over) => limits::remedy(over),

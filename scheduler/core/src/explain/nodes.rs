@@ -119,8 +119,7 @@ impl State {
             || is_short && in_service + found.avoided >= found.wanted;
         if let Some(node) = look.avoided.first().filter(|_| avoiding_matters) {
             format!(
-                "it avoids {node}, where it or other jobs of its user failed, and starts when another node is free or the waiting period ends; \
-                 `trainyard job show` lists its attempts, and `trainyard status` any pause"
+                "it avoids {node}, where it or other jobs of its user failed; `trainyard job show` lists its attempts"
             )
         } else if found.busy > 0 && !is_short {
             "it starts when running jobs finish".to_owned()

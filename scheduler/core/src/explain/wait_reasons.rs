@@ -163,6 +163,10 @@ fn set_reason(row: &mut JobSummary, job: &Job, reason: &Reason) {
             row.estimated_start_time = Some(*time);
             WaitReason::BeginTime
         }
+        Reason::WaitingAfterFailures(wait) => {
+            row.estimated_start_time = wait.end_time;
+            WaitReason::BeginTime
+        }
         Reason::ArrayLimit(_) => WaitReason::ArrayLimit,
         Reason::OverQuota(over) => {
             row.limit_name.clone_from(&over.limit_name);

@@ -130,6 +130,11 @@ pub(crate) fn end(attempt: &mut Attempt, now: &Timestamp) {
     attempt.release_time = measured.and(Some(*now));
 }
 
+/// When an ended attempt released its nodes, in seconds.
+pub(crate) fn release_time(attempt: &Attempt) -> Option<i64> {
+    Some(attempt.release_time.or(attempt.end_time)?.seconds)
+}
+
 /// Whether this node has just failed, and the attempt has enough other nodes to continue.
 pub(crate) fn can_drop(attempt: &Attempt, part: &AttemptNode) -> bool {
     let others = nodes_left(attempt).filter(|other| other.node != part.node);

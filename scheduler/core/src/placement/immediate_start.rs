@@ -24,6 +24,7 @@ use crate::placement::start;
 use crate::rules::scaling;
 use crate::state::State;
 use crate::state::jobs::shared_job::SharedJob;
+use crate::verdicts::record::suspicion;
 
 /// Nodes of a cluster that are looked at for one job alone: with more, a plan for several at once
 /// is worth waiting for.
@@ -87,6 +88,13 @@ pub fn start_with(
     let mut admission =
         super::queue::quota_claims::admission(state, |node| unresponsive.contains(node), now);
     match walk.next(&waits, &mut admission) {
+        // A plan may find a better node in the pool.
+        Decision::Starts(nodes)
+            if scaling::auto(cluster).is_some()
+                && nodes.iter().any(|part| suspicion(state, &part.node) > 0) =>
+        {
+            None
+        }
         Decision::Starts(nodes) => Some(ApplyPlan {
             starts: vec![start(job.model(), nodes)],
             ..ApplyPlan::default()

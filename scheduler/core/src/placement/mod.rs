@@ -10,17 +10,19 @@
 //! | | `pool/suitable_nodes` | which pool nodes meet the hardware requirements of a cluster's jobs |
 //! | | `pool/shares`, `pool/reclaim` | each workspace's share of the pool, and which borrowed nodes are returned |
 //! | | `pool/turns` | which nodes are drained for a job that has lacked nodes for a day |
+//! | | `pool/spares` | which free pool nodes a cluster takes, so that its jobs can leave failing nodes |
 //! | | `replacements` | replacement nodes for elastic jobs that lost a node |
 //! | 2 | `queue/order` | the order of each queue: priority, then the cluster's `policy`, then age |
 //! | | `queue/team_usage` | how much each workspace uses of a shared cluster |
 //! | | `queue/quota_claims` | for which waiting jobs quota is reserved |
 //! | 3, 4 | `nodes/fit` | which nodes have capacity for a job, and which of them it gets: all or none |
 //! | | `nodes/selection` | which nodes meet a job's hardware requirements |
-//! | | `nodes/suspects` | which nodes a job avoids after failures |
+//! | | `nodes/suspects`, `queue/avoidance` | which nodes a job avoids, or uses last after failures |
 //! | | `nodes/team_nodes` | which nodes are reserved for one workspace |
 //! | 5 | `queue/walk` | which jobs start, which wait with a reservation, and which are backfilled |
 //! | | `queue/cluster_choice` | in which of its clusters a job starts |
 //! | | `queue/reservations` | which nodes stay reserved between plans, and which job is overdue |
+//! | | `queue/restarts` | which nodes are held for a job that has failed and runs again |
 //! | 6 | `queue/preemption` | which running jobs are preempted for a higher priority or for a guarantee |
 //! | | `queue/idle_gpus` | which jobs are stopped because their GPUs are idle |
 //!
@@ -52,7 +54,8 @@ use trainyard_store::v1::{ApplyPlan, Start, StartNode};
 
 use crate::model::time;
 use crate::placement::pool::growth::{Growth, grow_clusters, pooled};
-use crate::placement::pool::{releases, targets};
+use crate::placement::pool::spares::Unwanted;
+use crate::placement::pool::{releases, spares, targets};
 use crate::placement::queue::cluster_choice::{Alternatives, Turn};
 use crate::placement::queue::idle_gpus::IdleJobs;
 use crate::placement::queue::preemption::evictions;
@@ -117,6 +120,9 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
             .collect(),
         ..ApplyPlan::default()
     };
+    if turn.is_none() {
+        spares::add(&mut plan, state, (&lacking, unresponsive), &admission, now);
+    }
     state.remove_suspended(&mut plan);
     if state.pause().is_some() {
         return plan;
@@ -136,6 +142,12 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         let Some(cluster) = state.clusters.get(name) else {
             continue;
         };
+        // The next plan has, or can take, other nodes than those on which attempts have failed.
+        let may_grow = plan.targets.iter().any(|it| it.cluster == *name)
+            || plan.assignments.iter().any(|it| it.cluster == *name);
+        if may_grow && !Unwanted::of(state, cluster).is_empty() {
+            continue;
+        }
         let mut walk = Walk::new(state, cluster, now, absent);
         // Jobs for which others may be preempted.
         let mut asking = if queue::preemption::preempts(state, cluster) {
@@ -150,17 +162,12 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         let mut users = queue::quota_claims::Users::new(state, cluster, &walk);
         let mut queue = walk.queue(now);
         let stopped = plan.preemptions.len() + plan.idle_stops.len();
-        // A retry waits for the next plan, which may have another node for it.
-        let may_grow = plan.targets.iter().any(|it| it.cluster == *name)
-            || plan.assignments.iter().any(|it| it.cluster == *name);
         while let Some(waits) = queue.next() {
-            let awaits_node =
-                may_grow && !verdicts::retries::suspects(waits.job.model()).is_empty();
-            if awaits_node || plan.starts.len() >= MAX_STARTS || parts >= MAX_PARTS {
+            if plan.starts.len() >= MAX_STARTS || parts >= MAX_PARTS {
                 break;
             }
             let may_stop = asking > 0 || idle.is_searching();
-            if !may_stop && (walk.is_over() || walk.is_hopeless(&admission)) {
+            if !may_stop && walk.is_done(&admission) {
                 break;
             }
             idle.count();
@@ -279,6 +286,8 @@ pub fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
         state.next_quota_period(now),
         node_reservations::next_change(state, now),
         verdicts::next_change(state, now),
+        nodes::suspects::next_change(state, now.seconds)
+            .map(|seconds| Timestamp { seconds, nanos: 0 }),
         queue::idle_gpus::next_change(state, now),
         queue::preemption::next_change(state, now.seconds)
             .map(|seconds| Timestamp { seconds, nanos: 0 }),

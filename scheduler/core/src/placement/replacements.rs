@@ -15,7 +15,7 @@ use crate::model::{joins, time};
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::nodes::fit::FreeCapacity;
 use crate::placement::nodes::selection::Selection;
-use crate::placement::nodes::suspects::Suspects;
+use crate::placement::nodes::suspects::quarantines;
 use crate::placement::nodes::team_nodes::TeamNodes;
 use crate::placement::queue::quota_claims::admission;
 use crate::placement::queue::reservations::claimed;
@@ -109,7 +109,7 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
         let one = Shape::new(Part::of(spec), 1);
         let cluster = cluster_of(job);
         closed.extend(joins::excluded(job));
-        let suspected: Vec<&str> = Suspects::new(state, now.seconds).closed(job).collect();
+        let suspected: Vec<&str> = quarantines(state, job).map(|wait| wait.place.0).collect();
         let room = (self.rooms.entry(cluster))
             .or_insert_with(|| FreeCapacity::new(state, cluster, now, self.absent));
         // The GPUs of a lost node still count against the quotas, so only a vacancy needs more.

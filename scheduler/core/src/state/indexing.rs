@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trainyard_proto::v1::{ExecutionState, Job, Node, ProvisioningState};
+use trainyard_proto::v1::{AttemptOutcome, ExecutionState, Job, Node, ProvisioningState};
 use trainyard_shared::job::accessors::{all_parts, has_ended};
 use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::job::hardware::{Requirement, lacking_gpus};
 
 use crate::model::architecture::Architecture;
-use crate::model::attempt::{is_cleaned, missing_nodes};
+use crate::model::attempt::{is_cleaned, missing_nodes, release_time};
 use crate::model::capacity::Holding;
 use crate::model::file_server::managed;
 use crate::model::job::{
@@ -173,6 +173,12 @@ impl State {
             } else {
                 self.indexes.undecided.remove(name);
             }
+            if attempt.outcome() == AttemptOutcome::Failed && !has_ended(job) {
+                let release = release_time(attempt).unwrap_or(i64::MAX);
+                self.indexes.restarting.insert(Arc::clone(name), release);
+            } else {
+                self.indexes.restarting.remove(name);
+            }
             if missing_nodes(attempt) > 0 {
                 self.indexes.short.insert(name.to_string());
             } else {
@@ -236,6 +242,7 @@ impl State {
     pub(crate) fn remove_job(&mut self, name: &str) {
         self.indexes.short.remove(name);
         self.indexes.undecided.remove(name);
+        self.indexes.restarting.remove(name);
         if self.indexes.runs.contains(name) {
             self.record_usage(name);
         }

@@ -1,16 +1,20 @@
 //! The verdicts of one log entry, with the records that they change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Attempt, AttemptOutcome, FailureCause, Job, NodeQuarantine};
+use trainyard_proto::v1::{
+    Attempt, AttemptNode, AttemptOutcome, FailureCause, Job, NodeQuarantine,
+};
 use trainyard_store::v1::{AttemptVerdict, FailedAttempt, JobAction, NodeRecord};
 
 use super::failure::{Failure, Kind, nodes, run_time_s};
 use super::{backoff, jobs, record, retries};
 use crate::apply::nodes::health::reports_error;
+use crate::model::attempt::ran_too_long;
 use crate::model::job::{cluster_of, is_node_test};
+use crate::model::levels::Feature;
 use crate::state::State;
 
 /// The failure of a larger gang is recorded only for the node that it names.
@@ -23,6 +27,8 @@ pub(super) struct Batch<'a> {
     pub(super) verdicts: BTreeMap<(String, u64), AttemptVerdict>,
     /// Copies of what is stored, by node.
     pub(super) nodes: BTreeMap<String, Draft>,
+    /// The users whose jobs these verdicts queue again.
+    pub(super) requeued_users: BTreeSet<String>,
     /// About the size of the entry.
     pub(super) bytes: usize,
 }
@@ -88,7 +94,9 @@ impl Batch<'_> {
         verdict.avoided_nodes.clone_from(&job.avoided_nodes);
         match Failure::of(last) {
             _ if is_node_test(&job) => {}
-            Some(failure) => self.add_failure(&job, failure, action == JobAction::Conclude),
+            Some(failure) if failure.kind == Kind::Job => self.add_inconclusive(&job, last),
+            None if ran_too_long(last) => self.add_inconclusive(&job, last),
+            Some(failure) => self.add_failure(&job, failure),
             None if last.outcome() == AttemptOutcome::Succeeded => {
                 verdict
                     .avoided_nodes
@@ -98,14 +106,25 @@ impl Batch<'_> {
             }
             None => {}
         }
+        if action != JobAction::Conclude {
+            self.requeued_users.insert(job.user.clone());
+        }
+        // The job may be fixed before a user retries it, so a later success would prove nothing.
+        if action == JobAction::Conclude && Failure::of(last).is_some() && !is_node_test(&job) {
+            for node in job.attempts.iter().flat_map(nodes) {
+                for failed in &mut self.draft(node).record.failures {
+                    failed.is_final |= failed.job == job.name;
+                }
+            }
+        }
         self.bytes += verdict.encoded_len();
         self.verdicts
             .insert((job.name.clone(), last.epoch), verdict);
     }
 
-    fn add_failure(&mut self, job: &Job, failure: Failure<'_>, is_final: bool) {
+    fn add_failure(&mut self, job: &Job, failure: Failure<'_>) {
         let (state, now, attempt) = (self.state, self.now.seconds, failure.attempt);
-        let has_run = matches!(failure.kind, Kind::Program | Kind::Interrupted);
+        let has_run = failure.has_run();
         let slows_user = |record: &&NodeRecord| {
             record
                 .backoffs
@@ -120,11 +139,11 @@ impl Batch<'_> {
             .collect();
         if has_run && !nodes(attempt).any(|node| slowed.contains(&node)) {
             for node in slowed {
-                backoff::skip_pause(&mut self.draft(node).record, &job.user);
+                backoff::skip_pause(&mut self.draft(node).record, &job.user, now);
             }
         }
         let concerns_all = failure.is_ambiguous() && attempt.nodes.len() <= LARGEST_GANG;
-        for part in attempt.nodes.iter().filter(|_| failure.kind != Kind::Job) {
+        for part in &attempt.nodes {
             let is_named = failure.node == Some(&part.node);
             let Some(node) = state
                 .nodes
@@ -134,31 +153,36 @@ impl Batch<'_> {
                 continue;
             };
             let draft = self.draft(&part.node);
-            let ran_s = attempt.launch_time.map_or(0, |_| run_time_s(attempt));
-            record::add_run(&mut draft.record, (job, attempt, part), ran_s);
             let failed = FailedAttempt {
-                job: job.name.clone(),
-                epoch: attempt.epoch,
-                user: job.user.clone(),
-                gpus: part.gpus.clone(),
-                time: now,
-                run_time_s: ran_s,
                 has_run,
                 is_named,
                 is_reported: failure.kind == Kind::Node,
                 is_cleared: reports_error(node) || state.is_blame_suspended(&part.node),
-                ..FailedAttempt::default()
+                ..note_run(&mut draft.record, (job, attempt, part), now)
             };
             record::add(&mut draft.record, failed);
             (draft.has_evidence, draft.record.reason) = (true, failure.reason(&job.name));
             if has_run {
-                backoff::extend(&mut draft.record, job, attempt.epoch, (state.index(), now));
+                backoff::extend(&mut draft.record, state, job, attempt.epoch, now);
             }
         }
-        // The job may be fixed before a user retries it, so a later success would prove nothing.
-        for node in job.attempts.iter().filter(|_| is_final).flat_map(nodes) {
-            for failed in &mut self.draft(node).record.failures {
-                failed.is_final |= failed.job == job.name;
+    }
+
+    /// Notes an attempt that may have ended like this on any node.
+    fn add_inconclusive(&mut self, job: &Job, attempt: &Attempt) {
+        let (state, now) = (self.state, self.now.seconds);
+        if !state.has_feature(Feature::INCONCLUSIVE_FAILURES) || attempt.nodes.len() > LARGEST_GANG
+        {
+            return;
+        }
+        for part in &attempt.nodes {
+            if state.nodes.get(&part.node).is_some() {
+                let record = &mut self.draft(&part.node).record;
+                let failed = FailedAttempt {
+                    is_inconclusive: true,
+                    ..note_run(record, (job, attempt, part), now)
+                };
+                record::add(record, failed);
             }
         }
     }
@@ -167,6 +191,12 @@ impl Batch<'_> {
         for part in &attempt.nodes {
             let draft = self.draft(&part.node);
             record::add_run(&mut draft.record, (job, attempt, part), i64::MAX);
+            // A restart in place has cleared these, and shows that the job failed by chance.
+            let failures = draft.record.failures.iter_mut();
+            for failed in failures.filter(|it| it.job == job.name && it.is_cleared && !it.is_final)
+            {
+                failed.success_epoch = attempt.epoch;
+            }
             let passes = |probation: &NodeQuarantine| {
                 probation.on_probation
                     && attempt.epoch > draft.record.settled_epoch
@@ -193,6 +223,26 @@ impl Batch<'_> {
                 verdict.set_cause(FailureCause::Node);
             }
         }
+    }
+}
+
+/// Clears the earlier failures that a failed attempt has outlasted, and returns its own entry.
+fn note_run(
+    record: &mut NodeRecord,
+    run: (&Job, &Attempt, &AttemptNode),
+    now: i64,
+) -> FailedAttempt {
+    let (job, attempt, part) = run;
+    let ran_s = attempt.launch_time.map_or(0, |_| run_time_s(attempt));
+    record::add_run(record, run, ran_s);
+    FailedAttempt {
+        job: job.name.clone(),
+        epoch: attempt.epoch,
+        user: job.user.clone(),
+        gpus: part.gpus.clone(),
+        time: now,
+        run_time_s: ran_s,
+        ..FailedAttempt::default()
     }
 }
 

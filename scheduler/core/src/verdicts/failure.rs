@@ -22,7 +22,7 @@ pub(super) enum Kind {
     Interrupted,
     /// The program could not be started. Every code that this release does not know belongs here.
     Start,
-    /// The user's program exited with an error, or stalled.
+    /// The user's program exited with an error, stalled, or computed NaN.
     Program,
     /// The job would fail on any node.
     Job,
@@ -61,8 +61,8 @@ impl<'a> Failure<'a> {
             _ if has_cause(error, "StorageTimeout") => Kind::StorageTimeout,
             _ if has_cause(error, "JobDefinition") => Kind::Job,
             _ if has_exited => Kind::Program,
-            Some(ErrorCode::JobStalled) => Kind::Program,
-            Some(ErrorCode::LossIsNaN | ErrorCode::UploadFailed) => Kind::Job,
+            Some(ErrorCode::JobStalled | ErrorCode::LossIsNaN) => Kind::Program,
+            Some(ErrorCode::UploadFailed) => Kind::Job,
             Some(ErrorCode::TaskLost) => Kind::Interrupted,
             _ if attempt.launch_time.is_some() || attempt.exit_code.is_some() => Kind::Interrupted,
             Some(ErrorCode::NodeError) => Kind::Node,
@@ -79,9 +79,18 @@ impl<'a> Failure<'a> {
     }
 
     /// Whether any of the attempt's nodes may be the cause. If a rank hangs, the first task to exit
-    /// is a healthy peer that has timed out.
+    /// is a healthy peer that has timed out. A NaN spreads to all ranks.
     pub(super) fn is_ambiguous(&self) -> bool {
-        self.node.is_none() || self.kind == Kind::Program && self.error.code == ErrorCode::JobFailed
+        self.node.is_none()
+            || self.kind == Kind::Program
+                && [ErrorCode::JobFailed, ErrorCode::LossIsNaN]
+                    .iter()
+                    .any(|code| self.error.code == *code)
+    }
+
+    /// Whether the user's program had started.
+    pub(super) fn has_run(&self) -> bool {
+        matches!(self.kind, Kind::Program | Kind::Interrupted)
     }
 
     pub(super) fn cause(&self) -> FailureCause {

@@ -5,8 +5,9 @@
 //! finds it in the state. The log carries the results with their text: a change of a threshold or
 //! a message here needs no feature level.
 //!
-//! `jobs` decides whether a job runs again. The three rules for nodes are `retries`, `backoff` and
-//! `quarantine`. None compares the results of different programs.
+//! `jobs` decides whether a job runs again. The four rules for nodes are `retries`, the last
+//! choices of `record`, `backoff` and `quarantine`. None compares the results of different
+//! programs.
 
 pub(crate) mod backoff;
 mod batch;
@@ -18,13 +19,16 @@ pub(crate) mod retries;
 mod review;
 mod subtasks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
-use trainyard_store::v1::{ApplyPlan, NodeRecord};
+use trainyard_proto::v1::Job;
+use trainyard_store::v1::{ApplyPlan, JobAction, NodeRecord};
 
 use self::batch::Batch;
+use self::failure::Failure;
 use crate::apply::nodes::health::is_of_failures;
+use crate::model::job::cluster_of;
 use crate::model::time;
 use crate::state::State;
 
@@ -38,6 +42,7 @@ pub(crate) fn decide(state: &State, now: &Timestamp) -> ApplyPlan {
         now,
         verdicts: BTreeMap::new(),
         nodes: BTreeMap::new(),
+        requeued_users: BTreeSet::new(),
         bytes: 0,
     };
     for job in state
@@ -66,6 +71,14 @@ pub(crate) fn decide(state: &State, now: &Timestamp) -> ApplyPlan {
     }
 }
 
+/// Whether a job whose program has failed will run again once its attempt has stopped.
+pub(crate) fn will_restart(state: &State, job: &Job, now: &Timestamp) -> bool {
+    let (mut job, size) = (job.clone(), state.node_counts(cluster_of(job)).0);
+    let action = jobs::judge(&mut job, size, now);
+    let failure = job.attempts.last().and_then(Failure::of);
+    action != JobAction::Conclude && failure.is_some_and(|failure| failure.has_run())
+}
+
 /// Other records are reviewed when an attempt on their node is judged.
 fn changes_with_time(state: &State, record: &NodeRecord, now: &Timestamp) -> bool {
     let has_condition = || {
@@ -75,6 +88,7 @@ fn changes_with_time(state: &State, record: &NodeRecord, now: &Timestamp) -> boo
             .is_some_and(|node| node.conditions.iter().any(is_of_failures))
     };
     record.has_outage
+        || !record.backoffs.is_empty()
         || record
             .failures
             .last()
@@ -82,26 +96,20 @@ fn changes_with_time(state: &State, record: &NodeRecord, now: &Timestamp) -> boo
         || record.awaits_successes && has_condition()
 }
 
-/// When a pause or a quarantine next ends. Longer waits end with the leader's plan of each minute.
+/// When a wait for storage or a quarantine next ends.
 pub(crate) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
-    let records = || state.node_records.values();
-    let mut failures = records().filter_map(|record| record.failures.last());
+    let mut failures = state
+        .node_records
+        .values()
+        .filter_map(|record| record.failures.last());
     let awaits_storage = !state.indexes.queues.is_empty()
         && failures.any(|last| {
             !last.has_run && now.seconds.abs_diff(last.time) <= retries::STORAGE_PAUSE_S.1
         });
-    let pauses = records()
-        .flat_map(|record| &record.backoffs)
-        .map(|backoff| Timestamp {
-            seconds: backoff.start.saturating_add_unsigned(backoff.pause_s),
-            nanos: 0,
-        });
     let quarantined = state.indexes.quarantined.iter();
     let quarantines =
         quarantined.filter_map(|name| state.nodes.get(name)?.quarantine.as_ref()?.end_time);
-    let ends = pauses
-        .chain(quarantines)
-        .chain(awaits_storage.then(|| time::after_ms(now, 1_000)));
+    let ends = quarantines.chain(awaits_storage.then(|| time::after_ms(now, 1_000)));
     ends.filter(|end| !time::passed(end, now))
         .min_by_key(time::key)
 }

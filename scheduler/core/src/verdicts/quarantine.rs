@@ -1,4 +1,4 @@
-//! The third rule: a node is quarantined only for *faults*, which are its own reports, and jobs
+//! The fourth rule: a node is quarantined only for *faults*, which are its own reports, and jobs
 //! that failed there and then succeeded elsewhere.
 //!
 //! ```text

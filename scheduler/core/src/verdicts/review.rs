@@ -84,10 +84,18 @@ impl<'a> Batch<'a> {
         let mut record = self.draft(&node.name).record.clone();
         let mut backoffs = std::mem::take(&mut record.backoffs);
         backoffs.retain(|backoff| {
-            backoff::failures_of(&record, &backoff.user).count() >= IN_A_ROW
-                && backoff::has_backlog(self.state, &node.cluster, backoff)
+            backoff::keep_failing(&record, &backoff.user)
+                && (self.requeued_users.contains(&backoff.user)
+                    || backoff::has_backlog(self.state, &node.cluster, backoff)
+                    || backoff::has_retry(self.state, &node.cluster, backoff))
                 && !self.is_widespread(&node.cluster, Scope::User(backoff.user.clone()), widespread)
         });
+        // Retries may still succeed, so their first pause is no reason for a warning.
+        let warned = backoffs.iter().filter(|backoff| {
+            backoff::is_extended(backoff)
+                || backoff::has_backlog(self.state, &node.cluster, backoff)
+        });
+        let warned: Vec<&str> = warned.map(|backoff| &*backoff.user).collect();
         let scope = if is_named(&record) {
             Scope::Named
         } else {
@@ -95,17 +103,16 @@ impl<'a> Batch<'a> {
         };
         let has_peers = self.state.node_counts(&node.cluster).0 > 1;
         let count = record::open(&record).count();
-        let stands_out = !backoffs.is_empty()
+        let stands_out = !warned.is_empty()
             || count >= IN_A_ROW
                 && record::has_recent_failure(&record, self.now.seconds)
                 && !(has_peers && self.is_widespread(&node.cluster, scope, widespread));
         for failure in record
             .failures
             .iter_mut()
-            .filter(|it| stands_out && !it.is_cleared && !it.is_in_series)
+            .filter(|it| stands_out && !it.is_cleared && !it.is_inconclusive && !it.is_in_series)
         {
-            failure.is_in_series = count >= 2 * IN_A_ROW
-                || backoffs.iter().any(|backoff| backoff.user == failure.user);
+            failure.is_in_series = count >= 2 * IN_A_ROW || warned.contains(&&*failure.user);
             if failure.is_in_series
                 && failure.is_final
                 && let Some(verdict) = self.amend(&failure.job, failure.epoch)
@@ -247,7 +254,7 @@ impl<'a> Batch<'a> {
                 .map_or(Some(*self.now), |known| known.time),
             tolerated: false,
         });
-        let awaits_successes = quarantine.is_some() || record::open(record).next().is_some();
+        let awaits_successes = quarantine.is_some() || record::uncleared(record).next().is_some();
         let effect = NodeEffect {
             node: node.name.clone(),
             version: record.version,

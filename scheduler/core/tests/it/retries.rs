@@ -73,6 +73,8 @@ fn a_failure_is_retried_until_the_retries_are_used_up() {
         assert_eq!(retries(&w), (ExecutionState::Queued, count));
         assert!(w.job("j").execution_info.unwrap().errors.is_empty());
     }
+    // The second retry is delayed.
+    w.now += 20;
     w.run("j", 8);
     assert_eq!(retries(&w), (ExecutionState::Failed, 2));
     let j = w.job("j");

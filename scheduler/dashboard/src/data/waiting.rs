@@ -98,6 +98,7 @@ pub(crate) fn label(blocker: Option<&Blocker>) -> &'static str {
             "The directory service is not responding"
         }
         Some(Why::WaitingForStorage(_)) => "Storage is not responding",
+        Some(Why::WaitingAfterFailures(_)) => "Waiting after failures",
         Some(Why::Held(_)) => "On hold",
         Some(Why::BeginTime(_)) => "Its begin time has not come yet",
         Some(Why::SharedNodes(_)) => "Other workspaces are using the shared nodes",

@@ -15,15 +15,9 @@ const SEEDS: u64 = 3;
 
 /// The goals that a run has missed.
 fn missed(situation: &Situation, seen: &Seen) -> Vec<&'static str> {
-    let batch = situation.batches.last().unwrap();
     let is_healthy = |node: &String| situation.faults.iter().all(|(id, _)| !node.ends_with(id));
     let is_unnamed =
         |(node, length): (&String, &usize)| *length >= SERIES && !seen.named.contains(node);
-    let bearable = if batch.retries >= 3 {
-        0
-    } else {
-        batch.count / 3
-    };
     let goals = [
         (
             seen.quarantined.iter().any(is_healthy),
@@ -34,7 +28,12 @@ fn missed(situation: &Situation, seen: &Seen) -> Vec<&'static str> {
             "broken job run again",
         ),
         (seen.waited_s > 0, "a person waited"),
-        (seen.lost > bearable, "too many jobs lost"),
+        (seen.retry_waited_s > 0, "a first retry waited"),
+        (seen.lost > situation.most_lost, "too many jobs lost"),
+        (
+            seen.idle_s > situation.most_idle_s,
+            "GPUs idle for too long",
+        ),
         (
             seen.longest_series.iter().any(is_unnamed),
             "bad node not named",
@@ -49,17 +48,20 @@ fn missed(situation: &Situation, seen: &Seen) -> Vec<&'static str> {
 #[test]
 fn every_situation_meets_the_goals() {
     let mut failed = Vec::new();
-    println!("{:46} lost  named  quarantined  seconds", "worst run of");
+    println!(
+        "{:46} lost  idle GPU-s  restart  named  quarantined  seconds",
+        "worst run of"
+    );
     for situation in table::all() {
         let runs = (0..SEEDS).map(|seed| Site::run(&situation, seed).seen);
         let seen = runs
-            .max_by_key(|seen| (missed(&situation, seen).len(), seen.lost, seen.took_s))
+            .max_by_key(|seen| (missed(&situation, seen).len(), seen.lost, seen.idle_s))
             .unwrap();
         let (name, missed) = (situation.name, missed(&situation, &seen).join(", "));
         let (named, quarantined) = (seen.named.len(), seen.quarantined.len());
         println!(
-            "{name:46} {:4} {named:6} {quarantined:12} {:8}  {missed}",
-            seen.lost, seen.took_s
+            "{name:46} {:4} {:11} {:8} {named:6} {quarantined:12} {:8}  {missed}",
+            seen.lost, seen.idle_s, seen.restart_s, seen.took_s
         );
         failed.extend((!missed.is_empty()).then_some(name));
     }

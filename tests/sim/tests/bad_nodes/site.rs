@@ -26,6 +26,12 @@ pub(crate) struct Seen {
     pub(crate) reruns: usize,
     /// The longest wait of a job that was submitted by hand.
     pub(crate) waited_s: i64,
+    /// GPU-seconds for which healthy GPUs were idle while a job waited that they could run.
+    pub(crate) idle_s: i64,
+    /// Seconds for which first retries waited beside free GPUs, other than for a pause.
+    pub(crate) retry_waited_s: i64,
+    /// The longest time from a failure to the retry.
+    pub(crate) restart_s: i64,
     pub(crate) took_s: i64,
 }
 
@@ -87,10 +93,47 @@ impl<'a> Site<'a> {
                 let times = ends
                     .chain(site.due.iter().map(|(_, at)| *at))
                     .chain(change.map(|at| at.seconds));
-                site.now = times.fold(site.now + 60, i64::min).max(site.now + 1);
+                let next = times.fold(site.now + 60, i64::min).max(site.now + 1);
+                site.count_idle(next - site.now);
+                site.now = next;
             }
         }
         site
+    }
+
+    fn count_idle(&mut self, seconds: i64) {
+        let nodes = self.state.nodes("", usize::MAX);
+        let jobs = self.open.keys().map(|name| self.state.job(name).unwrap());
+        let queued = jobs.filter(|job| job.execution_state() == ExecutionState::Queued);
+        let free = |node: &Node| node.free_gpus.filter(|_| node.quarantine.is_none());
+        let healthy = |node: &Node| {
+            let mut faults = self.situation.faults.iter();
+            match faults.find(|(id, _)| node.name.ends_with(id)) {
+                None => free(node),
+                Some((_, Fault::Gpu(_))) => free(node)?.checked_sub(1),
+                Some(_) => None,
+            }
+        };
+        let has_pause = |job: &str| {
+            let explanation = self.state.explain(job, &BTreeSet::new(), &self.time());
+            let summary = explanation.unwrap().summary;
+            summary.starts_with("jobs keep failing") || summary.starts_with("jobs kept failing")
+        };
+        let (mut wanted, mut is_retry_waiting, mut has_claim) = (0, false, false);
+        for job in queued {
+            let batch = self.situation.batches[self.open[&job.name].batch];
+            let fits = |gpus: &dyn Fn(&Node) -> Option<u32>| {
+                let enough = nodes.iter().filter(|node| gpus(node) >= Some(batch.gpus));
+                enough.count() >= batch.nodes as usize
+            };
+            wanted += u32::from(fits(&healthy)) * batch.nodes * batch.gpus;
+            is_retry_waiting |= job.retry_count == 1 && fits(&free) && !has_pause(&job.name);
+            // A delayed retry keeps its GPUs.
+            has_claim |= job.retry_count > 1;
+        }
+        let idle = wanted.min(nodes.iter().filter_map(healthy).sum());
+        self.seen.idle_s += i64::from(idle) * seconds;
+        self.seen.retry_waited_s += i64::from(is_retry_waiting && !has_claim) * seconds;
     }
 
     fn time(&self) -> Timestamp {
@@ -120,12 +163,12 @@ impl<'a> Site<'a> {
         let mut create = store::CreateCluster::default();
         let cluster = create.cluster.get_or_insert_default();
         cluster.name = "workspaces/w/clusters/c".into();
-        cluster
-            .scale_settings
-            .get_or_insert_default()
-            .manual
-            .get_or_insert_default()
-            .target_node_count = nodes;
+        let scale = cluster.scale_settings.get_or_insert_default();
+        if self.situation.is_auto {
+            scale.auto_scale.get_or_insert_default().maximum_node_count = nodes;
+        } else {
+            scale.manual.get_or_insert_default().target_node_count = nodes;
+        }
         self.apply(Kind::CreateCluster(create));
         for number in 1..=nodes {
             let gpu = |index| Gpu {
@@ -225,6 +268,10 @@ impl<'a> Site<'a> {
         let batch = self.situation.batches[open.batch];
         self.seen.lost += usize::from(open.has_met_fault);
         self.seen.reruns += job.attempts.len() - 1 - job.retry_count as usize;
+        for pair in job.attempts.windows(2) {
+            let waited = pair[1].start_time.unwrap().seconds - pair[0].end_time.unwrap().seconds;
+            self.seen.restart_s = self.seen.restart_s.max(waited);
+        }
         if batch.pace == Pace::ByHand {
             let waited =
                 job.attempts[0].start_time.unwrap().seconds - job.creation_time.unwrap().seconds;
@@ -240,12 +287,14 @@ impl<'a> Site<'a> {
             self.situation.batches[open.batch],
             &job.attempts.last().unwrap().nodes,
         );
-        let has_bug = match batch.bug {
-            Bug::Flaky(percent) => self.rng.u32(..100) < percent,
-            Bug::Until(at) => self.now < at,
-            _ => open.is_broken,
+        let (has_bug, after) = match batch.bug {
+            Bug::Flaky(percent) => (self.rng.u32(..100) < percent, 1),
+            Bug::Until(at) => (self.now < at, 1),
+            Bug::First(attempts, after) => (job.retry_count < attempts, after),
+            Bug::Outage(from, to) => (self.now < to, (from - self.now).max(1)),
+            _ => (open.is_broken, 1),
         };
-        let mut failure = has_bug.then(|| (parts[0].node.clone(), Fault::Crash(1)));
+        let mut failure = has_bug.then(|| (parts[0].node.clone(), Fault::Crash(after)));
         for (id, fault) in self.situation.faults.iter().filter(|_| !has_bug) {
             let Some(part) = parts.iter().find(|part| part.node.ends_with(id)) else {
                 continue;
@@ -266,12 +315,17 @@ impl<'a> Site<'a> {
                 }
             }
         }
-        open.has_met_fault = failure.is_some() && !has_bug;
+        open.has_met_fault =
+            failure.is_some() && (!has_bug || matches!(batch.bug, Bug::Outage(..)));
         let after = match failure {
             None => batch.run_s + self.rng.i64(0..=batch.run_s / 10),
             Some((
                 _,
-                Fault::Crash(after) | Fault::Stall(after, _) | Fault::PeersTimeOut(after, _),
+                Fault::Crash(after)
+                | Fault::Nan(after)
+                | Fault::Slow(after)
+                | Fault::Stall(after, _)
+                | Fault::PeersTimeOut(after, _),
             )) => after,
             Some(_) => 1,
         };
@@ -306,6 +360,11 @@ impl<'a> Site<'a> {
                     self.stall(job, bad, *is_named);
                     continue;
                 }
+                Some((_, Fault::Slow(_))) => {
+                    self.time_out(job);
+                    continue;
+                }
+                Some((_, Fault::Nan(_))) => (Some("LossIsNaN"), None),
                 Some((_, Fault::NoStart(code))) => (Some(*code), None),
                 Some(_) => (Some("JobFailed"), Some(1)),
             };
@@ -323,10 +382,20 @@ impl<'a> Site<'a> {
             self.report(job, &part.node, phase, status.clone());
         }
         // The leader plans after each report, and so can reuse a node before the others are free.
-        for (part, status) in parts.iter().zip(statuses) {
+        let start = job.attempts.last().unwrap().start_time.unwrap();
+        for (part, mut status) in parts.iter().zip(statuses) {
+            status.run_time.get_or_insert_default().seconds = self.now - start.seconds;
             self.report(job, &part.node, AttemptNodePhase::Cleaned, status);
             self.plan();
         }
+    }
+
+    fn time_out(&mut self, job: &Job) {
+        self.apply(Kind::TerminateJob(store::TerminateJob {
+            name: job.name.clone(),
+            cause: store::TerminateCause::WallClock.into(),
+            ..Default::default()
+        }));
     }
 
     fn stall(&mut self, job: &Job, node: &str, odd: bool) {
@@ -384,5 +453,6 @@ fn spec(batch: &Batch, index: usize) -> JobSpec {
         .spec();
     spec.resources_per_node.get_or_insert_default().gpus = Some(batch.gpus);
     spec.constraints.get_or_insert_default().max_retry_count = batch.retries;
+    spec.set_scheduling_priority(batch.priority);
     spec
 }

@@ -7,6 +7,7 @@ use trainyard_shared::job::accessors::{forbids_requeue, has_ended};
 
 use crate::apply::context::{Context, set_state};
 use crate::model::job::is_node_test;
+use crate::model::levels::Feature;
 use crate::model::stops::was_abandoned;
 use crate::model::{attempt, cause, restarts, retry};
 use crate::state::State;
@@ -38,6 +39,7 @@ impl State {
                 AttemptOutcome::Succeeded => {
                     last.number > 1 || records.any(|record| record.awaits_successes)
                 }
+                _ if attempt::ran_too_long(last) => self.level.has(Feature::INCONCLUSIVE_FAILURES),
                 outcome => outcome == AttemptOutcome::Failed,
             }
         };

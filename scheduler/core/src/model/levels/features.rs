@@ -207,4 +207,7 @@ impl Feature {
     pub const OPERATOR_STALL_TIMEOUT: Self = Self(21);
     /// A job keeps the limit of the token with which it was submitted.
     pub const LIMITED_JOBS: Self = Self(21);
+    /// An attempt that reaches its time limit awaits a verdict, and a node's record has failures
+    /// that prove nothing.
+    pub const INCONCLUSIVE_FAILURES: Self = Self(21);
 }

@@ -40,6 +40,14 @@ const RULES: &[Rule] = &[
     (Feature::LIMITED_JOBS, |kind| {
         created_by(kind).is_some_and(|job| job.only_workspace)
     }),
+    (Feature::INCONCLUSIVE_FAILURES, |kind| match kind {
+        Kind::ApplyPlan(plan) => {
+            let records = plan.node_effects.iter().flat_map(|effect| &effect.record);
+            let mut failures = records.flat_map(|record| &record.failures);
+            failures.any(|failure| failure.is_inconclusive)
+        }
+        _ => false,
+    }),
 ];
 
 fn inventory(kind: &Kind) -> Option<&Inventory> {

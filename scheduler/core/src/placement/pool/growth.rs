@@ -31,6 +31,7 @@ use crate::rules::admission::Admission;
 use crate::rules::{node_reservations, scaling};
 use crate::state::index::topology;
 use crate::state::{State, nodes_of};
+use crate::verdicts::record::suspicion;
 
 /// A cluster that has fewer nodes than its goal, after what the pool has for it.
 #[derive(Debug, Clone, Copy)]
@@ -97,9 +98,11 @@ pub(crate) fn grow_clusters<'a>(
         .filter_map(|name| state.nodes.get(name))
         .filter(|node| capacity::is_ready(node) && node.power_state() != PowerState::Stopping);
     let mut nodes: Vec<&Node> = nodes.collect();
-    if !state.indexes.incomplete.is_empty() {
-        // Nodes that have all their GPUs are taken first.
-        nodes.sort_by_key(|node| state.indexes.incomplete.contains(&node.name));
+    let has_faults = !state.indexes.incomplete.is_empty() || !state.node_records.is_empty();
+    if has_faults && !short.is_empty() {
+        // Last choices are taken last, and before them the nodes that lack some of their GPUs.
+        let is_incomplete = |node: &Node| state.indexes.incomplete.contains(&node.name);
+        nodes.sort_by_cached_key(|node| (suspicion(state, &node.name), is_incomplete(node)));
     }
     let mut pool = Pool {
         state,

@@ -5,6 +5,7 @@ pub(crate) mod reclaim;
 pub(crate) mod releases;
 pub(crate) mod shares;
 pub(crate) mod short_cluster;
+pub(crate) mod spares;
 pub(crate) mod suitable_nodes;
 pub(crate) mod targets;
 pub(crate) mod turns;

@@ -15,6 +15,7 @@ use crate::rules::scaling::{
     auto, deallocation, goal, is_deleting, is_low_priority, is_usable, release,
 };
 use crate::state::State;
+use crate::verdicts::record::suspicion;
 
 /// Nodes that are to leave: those beyond the goals, and those that dedicated clusters need.
 /// `targets` are goals that the same plan sets, `missing` what dedicated clusters lack after taking
@@ -139,14 +140,21 @@ fn preempt(
     releases
 }
 
-/// Nodes that stay so far, the first to leave first: unusable ones, then idle ones by how long they
-/// have been, then the one whose job started last.
+/// Nodes that stay so far, the first to leave first: unusable ones, then idle ones by their failures
+/// and by how long they have been idle, then the one whose job started last.
 fn in_order_of_leaving<'a>(state: &'a State, cluster: &str) -> Vec<&'a Node> {
     let mut nodes: Vec<&Node> = state.staying(cluster).collect();
     nodes.sort_by_key(|node| {
         let started = latest_start(state, node);
         let idle = node.idle_since.as_ref().map(time::key);
-        (is_usable(node), started.is_some(), Reverse(started), idle)
+        let failures = Reverse(suspicion(state, &node.name));
+        (
+            is_usable(node),
+            started.is_some(),
+            Reverse(started),
+            failures,
+            idle,
+        )
     });
     nodes
 }

@@ -8,12 +8,12 @@ use crate::model::attempt::{is_vacant, missing_nodes};
 use crate::model::capacity::{self, Part, Shape};
 use crate::model::job::cluster_of;
 use crate::model::time;
+use crate::placement::pool::spares::Unwanted;
 use crate::placement::pool::suitable_nodes::Budgets;
 use crate::rules::admission::Admission;
 use crate::rules::node_reservations;
 use crate::rules::scaling::{auto, is_deleting, is_usable, takes_all};
 use crate::state::State;
-use crate::verdicts::retries;
 
 /// How long a node is idle before auto-scale lets it go, where the cluster does not say.
 const DEFAULT_IDLE: Duration = Duration {
@@ -68,8 +68,11 @@ pub(crate) fn wanted(
         return None;
     }
     let maximum = auto.maximum_node_count.max(auto.minimum_node_count);
-    let (runnable, least) = needed(state, cluster, None, maximum, admission);
-    let needed = runnable.max(least).clamp(auto.minimum_node_count, maximum);
+    let need = needed(state, cluster, None, maximum, admission);
+    let needed = need
+        .runnable
+        .max(need.least)
+        .clamp(auto.minimum_node_count, maximum);
     let mut held = 0_u32;
     let mut rested = 0_u32;
     let mut broken = 0_u32;
@@ -87,7 +90,9 @@ pub(crate) fn wanted(
     // What cannot be used is replaced as long as its place is needed, and is the first to go when
     // it is not.
     let replaced = if needed > held { broken } else { 0 };
-    let kept = (held - rested).min(maximum);
+    // Spares stay until their jobs have started, but raise no target: see `spares`.
+    let with_spares = Unwanted::of(state, cluster).with_spares(&need).min(held);
+    let kept = (held - rested).max(with_spares).min(maximum);
     Some(needed.saturating_add(replaced).min(maximum).max(kept))
 }
 
@@ -111,22 +116,32 @@ pub(crate) fn useful(
 ) -> u32 {
     match auto(cluster) {
         Some(auto) if cluster.follows_jobs && !is_deleting(cluster) => {
-            let (runnable, _) = needed(state, cluster, Some(offered), most, admission);
+            let runnable = needed(state, cluster, Some(offered), most, admission).runnable;
             runnable.max(auto.minimum_node_count).min(most)
         }
         Some(_) | None => most,
     }
 }
 
-/// Nodes with which running and queued jobs can run, a gang with all of its nodes or none, parts of
-/// nodes packed; and those of the largest gang. `offered`: the only nodes that it can get.
-fn needed(
+/// What the jobs of a cluster need.
+pub(super) struct Need {
+    /// Nodes with which running and queued jobs can run, a gang with all of its nodes or none,
+    /// parts of nodes packed.
+    pub(super) runnable: u32,
+    /// The nodes of the largest gang.
+    least: u32,
+    /// The nodes of the queued jobs among them, if each job had its own.
+    pub(super) queued_parts: u32,
+}
+
+/// `offered`: the only nodes that the cluster can get.
+pub(super) fn needed(
     state: &State,
     cluster: &Cluster,
     offered: Option<&[&Node]>,
     maximum: u32,
     admission: &Admission,
-) -> (u32, u32) {
+) -> Need {
     let mut total = 0_u32;
     let mut free_gpus = 0_u32;
     let mut free_cpus = 0_u32;
@@ -159,11 +174,9 @@ fn needed(
     let mut least = 0_u32;
     // However small the parts of a gang are, each has a node of its own.
     let mut widest = 0_u32;
+    let mut queued_parts = 0_u32;
     let mut admission = admission.clone();
     let mut budgets = Budgets::new(state, cluster, offered);
-    // What a cluster can use must not depend on the pool. It would otherwise take the last free
-    // nodes, find them useless and return them, for ever.
-    let has_spares = offered.is_some() || !state.indexes.pool.is_empty();
     let queue = state.indexes.queues.get(&cluster.name);
     let queued = queue.into_iter().flat_map(|queue| queue.values());
     for job in queued.take(LOOK_AHEAD) {
@@ -210,18 +223,18 @@ fn needed(
         let more = budget.map_or(more, |own| own.take(more, count));
         if total.saturating_add(more) <= maximum {
             total += more;
-            // A retry takes free nodes of the pool, instead of those on which it has failed.
-            let failed = retries::suspects(job.model())
-                .len()
-                .min(job.model().attempts.len());
-            let spare = capacity::count(failed) * u32::from(has_spares);
-            widest = widest.max(count.saturating_add(spare).min(maximum));
+            widest = widest.max(count.min(maximum));
+            queued_parts = queued_parts.saturating_add(count);
         }
         if total >= maximum {
             break;
         }
     }
-    (total.max(widest), least)
+    Need {
+        runnable: total.max(widest),
+        least,
+        queued_parts,
+    }
 }
 
 /// The nodes that a running elastic job lacks, without the vacancies that its quotas keep empty.
@@ -267,7 +280,9 @@ pub(crate) fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
 
 /// How many nodes its running and queued jobs can use, if the cluster can have no more than `most`.
 pub(crate) fn runnable(state: &State, cluster: &Cluster, most: u32, admission: &Admission) -> u32 {
-    needed(state, cluster, None, most, admission).0.min(most)
+    needed(state, cluster, None, most, admission)
+        .runnable
+        .min(most)
 }
 
 /// Queued jobs that auto-scale looks at: what lies behind them will be looked at when they have

@@ -138,7 +138,7 @@ impl<'a> Alternatives<'a> {
             }
             let mut admission = admission.clone();
             for waits in walk.queue(now) {
-                if jobs.len() >= MAX_STARTS || walk.is_over() || walk.is_hopeless(&admission) {
+                if jobs.len() >= MAX_STARTS || walk.is_done(&admission) {
                     break;
                 }
                 if let Decision::Starts(_) = walk.next(&waits, &mut admission) {

@@ -31,9 +31,7 @@ impl<'a> Walk<'a> {
             return Some(reported(self.state, self.now, &claim, None));
         }
         self.keep(LOOKED_AT);
-        let avoided = self.avoided(waits);
-        let nodes = self.reserved_nodes(waits);
-        let mut found = self.room.reserve(waits, self.now, &avoided, nodes, false)?;
+        let mut found = self.reserve(waits, false)?;
         if self.policy.depth == 0 {
             found.from = found.from.max(self.latest);
             let earlier = self

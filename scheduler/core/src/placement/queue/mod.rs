@@ -1,6 +1,7 @@
 //! Works through the queue of a cluster: order, reservations, backfill and preemption, and the
 //! queue positions and start estimates that follow from them.
 
+mod avoidance;
 pub(crate) mod cluster_choice;
 mod estimate;
 pub(crate) mod forecast;
@@ -11,5 +12,6 @@ pub(crate) mod preemption;
 pub(crate) mod quota_claim;
 pub(crate) mod quota_claims;
 pub(crate) mod reservations;
+mod restarts;
 pub(crate) mod team_usage;
 pub(crate) mod walk;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use prost_types::{Duration, Timestamp};
+use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::start_option::Change;
 use trainyard_proto::v1::{Cluster, ResourceId, StartEstimate, StartOption};
 
@@ -38,6 +39,8 @@ pub(crate) struct QueuePosition {
     pub(crate) free: u32,
     /// Nodes that have room for it too, but which it avoids.
     pub(crate) avoided: Vec<String>,
+    /// The wait after which it can use enough of them.
+    pub(crate) wait: Option<Reason>,
     /// What is free of each node that accepts jobs, once the jobs before it have started.
     pub(crate) room: BTreeMap<String, Part>,
     /// Jobs before it that wait for nodes, and the first of them.
@@ -103,7 +106,7 @@ pub(crate) fn queue_position(
             continue;
         }
         let (mut estimate, mut options, mut kept_from) = (None, Vec::new(), None);
-        let mut starts_alone = true;
+        let (mut starts_alone, mut wait) = (true, None);
         if found == Decision::Waits {
             walk.keep_before(&waits);
             let alone = Walk::new(state, cluster, now, &absent);
@@ -117,7 +120,13 @@ pub(crate) fn queue_position(
             options.extend(changes.into_iter().map(|change| StartOption {
                 change: Some(change),
             }));
-            estimate = walk.estimate(&waits);
+            wait = walk.first_wait(&waits);
+            // An estimate counts only on other nodes.
+            let is_sooner = |estimate: &StartEstimate| {
+                let time = estimate.time.unwrap_or_default().seconds;
+                wait.as_ref().is_none_or(|wait| time < wait.end)
+            };
+            estimate = walk.estimate(&waits).filter(is_sooner);
         }
         return Some(QueuePosition {
             place: index as u64 + 1,
@@ -125,6 +134,7 @@ pub(crate) fn queue_position(
             found,
             free,
             avoided,
+            wait: wait.map(|wait| wait.reason()),
             room,
             starts_alone,
             before,

@@ -26,6 +26,7 @@ use crate::placement::nodes::fit::{Hold, Reservation};
 use crate::rules::admission::Admission;
 use crate::state::State;
 use crate::state::index::queue::{Entry, QueueIndex};
+use crate::verdicts::retries::CLAIM_S;
 
 /// Seconds of waiting after which a job can become overdue.
 const OVERDUE_AFTER_S: i64 = 24 * 3600;
@@ -53,6 +54,11 @@ impl<'a> Walk<'a> {
     fn stored_for(&self, waits: &Waiting<'_>) -> Option<&'a JobReservation> {
         let mut all = self.stored()?.reservations.iter();
         all.find(|it| it.job == waits.job.name() && it.sequence == waits.job.order_key().0)
+    }
+
+    /// Whether jobs have been preempted for this one.
+    pub(super) fn has_claim(&self, waits: &Waiting<'_>) -> bool {
+        self.stored_for(waits).is_some_and(|it| it.is_claim)
     }
 
     /// The job of this name and sequence number, if it is in the queue.
@@ -107,9 +113,7 @@ impl<'a> Walk<'a> {
             if self.claimed_by(&waits).is_some() {
                 continue;
             }
-            let (avoided, nodes) = (self.avoided(&waits), self.reserved_nodes(&waits));
-            let Some(reservation) = self.room.reserve(&waits, self.now, &avoided, nodes, true)
-            else {
+            let Some(reservation) = self.reserve(&waits, true) else {
                 continue;
             };
             let wait = reservation.from.saturating_sub(self.now);
@@ -123,6 +127,26 @@ impl<'a> Walk<'a> {
             let hold = self.hold_of(&waits, &reservation);
             self.hold(waits, reservation, hold, firm_from);
         }
+    }
+
+    /// When, and on which nodes, the job can start. A brief pause on a node that it has already
+    /// reserved only postpones that. `with_away`: whether nodes that do not answer may be chosen.
+    pub(super) fn reserve(
+        &mut self,
+        waits: &Waiting<'a>,
+        with_away: bool,
+    ) -> Option<Reservation<'a>> {
+        let nodes = self.reserved_nodes(waits);
+        let all = self.suspects.waits(waits.job.model()).into_iter();
+        let (brief, long): (Vec<_>, Vec<_>) = all.partition(|wait| {
+            wait.end.abs_diff(self.now) < CLAIM_S && nodes.iter().any(|node| node == wait.place.0)
+        });
+        let avoided = self.avoided_with(waits, &long);
+        let mut found = self
+            .room
+            .reserve(waits, self.now, &avoided, nodes, with_away)?;
+        found.from = brief.iter().map(|wait| wait.end).fold(found.from, i64::max);
+        Some(found)
     }
 
     /// What a reservation of this job demands of the jobs behind it.

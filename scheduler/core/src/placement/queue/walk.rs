@@ -10,30 +10,31 @@
 //! A job with several shapes starts in the first that fits now. Its reservation, quota claim and
 //! preemptions are for its smallest shape.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
+use trainyard_proto::v1::Cluster;
 use trainyard_proto::v1::blocker::Reason;
-use trainyard_proto::v1::{Cluster, NodeState};
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_store::v1::StartNode;
 
 use crate::model::capacity::Shape;
-use crate::model::joins;
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::nodes::fit::FreeCapacity;
 use crate::placement::nodes::selection::Selection;
 use crate::placement::nodes::suspects::Suspects;
 use crate::placement::nodes::team_nodes::TeamNodes;
 use crate::placement::policy::Policy;
+use crate::placement::queue::avoidance::delay;
 use crate::placement::queue::order::{Hardware, QueueIter, Waiting};
 use crate::placement::queue::quota_claim::claim;
 use crate::placement::queue::reservations::NewReservation;
+use crate::placement::queue::restarts::Restarts;
 use crate::placement::run_time::ExpectedRunTime;
 use crate::rules::admission::Admission;
 use crate::state::State;
 use crate::state::index::queue::QueueIndex;
-use crate::verdicts::retries::storage_pause;
+use crate::verdicts::retries::{delay_end, storage_pause};
 
 /// Jobs before the one in question whose reservations an estimate counts in one by one.
 pub(super) const LOOKED_AT: usize = 256;
@@ -49,7 +50,8 @@ pub(crate) struct Walk<'a> {
     pub(crate) policy: Policy,
     bounds: ClusterSize,
     pub(crate) room: FreeCapacity<'a>,
-    suspects: Suspects<'a>,
+    pub(super) suspects: Suspects<'a>,
+    pub(super) restarts: Restarts<'a>,
     pub(crate) reserved: TeamNodes<'a>,
     pub(crate) selection: Selection<'a>,
     /// The first jobs that do not fit: they hold, or are to get, a reservation.
@@ -113,7 +115,8 @@ impl<'a> Walk<'a> {
             policy: Policy::of(cluster),
             bounds: ClusterSize::of(state, cluster),
             room: FreeCapacity::new(state, &cluster.name, now, absent),
-            suspects: Suspects::new(state, now.seconds),
+            suspects: Suspects::new(state, cluster, now.seconds),
+            restarts: Restarts::of(state, cluster, now),
             reserved: TeamNodes::new(state, &cluster.name, now),
             selection: Selection::new(state, cluster),
             blocked: Vec::new(),
@@ -138,7 +141,12 @@ impl<'a> Walk<'a> {
         QueueIter::new(self.state, self.cluster, hardware, self.promoted(), now)
     }
 
-    /// Whether no further job can start.
+    /// Whether the rest of the queue need not be looked at.
+    pub(crate) fn is_done(&mut self, admission: &Admission) -> bool {
+        (self.is_over() || self.is_hopeless(admission)) && !self.restarts.awaits_turn()
+    }
+
+    /// Whether no further job can start, except on nodes that are held for it.
     pub(crate) fn is_over(&self) -> bool {
         self.room.is_full() || self.policy.depth == 0 && !self.blocked.is_empty()
     }
@@ -155,7 +163,7 @@ impl<'a> Walk<'a> {
 
     /// Whether none of the jobs that have not come up yet can start. It looks only after several
     /// have not, and then ever more seldom.
-    pub(crate) fn is_hopeless(&mut self, admission: &Admission) -> bool {
+    fn is_hopeless(&mut self, admission: &Admission) -> bool {
         if self.in_vain < PATIENCE || !self.in_vain.is_power_of_two() {
             return false;
         }
@@ -221,8 +229,16 @@ impl<'a> Walk<'a> {
 
     /// Looks at the next job of the queue.
     pub(crate) fn next(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Decision {
-        let found = self.find(waits, admission);
-        if matches!(found, Decision::Limited(_) | Decision::Waits) {
+        let held = self.hold_restarts(waits, admission);
+        self.room.own_spots = held.iter().flat_map(|it| it.spots.clone()).collect();
+        let wait = held.and_then(|held| held.wait);
+        let found = self.find(waits, wait.clone(), admission);
+        self.room.own_spots.clear();
+        if matches!(found, Decision::Starts(_)) {
+            self.restarts.forget(waits.job);
+        } else if wait.is_some() {
+            admission.take_queued(waits.job, waits.fewest_gpus());
+        } else if found != Decision::NeverFits {
             claim(self.state, &self.cluster.name, waits, admission);
         }
         self.in_vain = match found {
@@ -234,7 +250,13 @@ impl<'a> Walk<'a> {
         found
     }
 
-    fn find(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Decision {
+    /// `wait`: why the job does not yet use the nodes that are held for it.
+    fn find(
+        &mut self,
+        waits: &Waiting<'a>,
+        wait: Option<Reason>,
+        admission: &mut Admission,
+    ) -> Decision {
         let spec = waits.job.model().spec.as_ref();
         let has_choices = spec.is_some_and(|spec| !spec.shapes.is_empty());
         let never_fits = self.bounds.excludes(&waits.shape) || self.selection.excludes(spec);
@@ -259,6 +281,10 @@ impl<'a> Walk<'a> {
             }
             None if never_fits => Decision::NeverFits,
             None => {
+                // It needs no reservation, and preempts no one merely to move.
+                if let Some(wait) = wait {
+                    return Decision::Limited(wait);
+                }
                 self.renew_claim(waits);
                 if self.blocked.len() < self.policy.depth.max(LOOKED_AT) {
                     self.blocked.push(*waits);
@@ -296,6 +322,7 @@ impl<'a> Walk<'a> {
         admitted
             .err()
             .or_else(|| storage_pause(waits.job.model(), self.now).map(Reason::WaitingForStorage))
+            .or_else(|| delay_end(waits.job.model(), self.now).map(delay))
     }
 
     /// Places the first of a job's shapes that fits and that its quotas allow.
@@ -304,12 +331,14 @@ impl<'a> Walk<'a> {
         waits: &Waiting<'a>,
         admission: &Admission,
     ) -> Option<(Waiting<'a>, Vec<StartNode>)> {
-        if self.is_over() {
+        if self.is_over() && self.room.own_spots.is_empty() {
             return None;
         }
         let job = waits.job.model();
         // A shape must not be a reason to use nodes that have failed the job.
-        let suspects = self.suspect_groups(waits).concat();
+        let suspects = self
+            .suspect_groups(waits, &self.suspects.waits(job))
+            .concat();
         let avoided = if suspects.is_empty() {
             Vec::new()
         } else {
@@ -336,125 +365,43 @@ impl<'a> Walk<'a> {
     }
 
     fn place(&mut self, waits: &Waiting<'a>) -> Option<Vec<StartNode>> {
-        if self.is_over() {
+        let is_held = !self.room.own_spots.is_empty();
+        if self.is_over() && !is_held {
             return None;
         }
         let (group, unsuitable) = self.selection.group(waits.job.model().spec.as_ref());
         let shape = (waits.shape.with_nodes(waits.shape.fewest), group);
         let (longest, limit) = (waits.length.longest, waits.length.at_most());
-        let failed = self.failed.get(&shape);
+        let failed = self.failed.get(&shape).filter(|_| !is_held);
         if failed.is_some_and(|(least, lowest)| longest >= *least && limit >= *lowest) {
             return None;
         }
         // Capacity is reserved only once a later job could take it.
         if self.room.has(&waits.shape) {
-            self.keep(self.policy.depth);
-            let name = waits.job.name();
+            // Without backfill, a restart must not take the nodes for which an earlier job waits.
+            self.keep(self.policy.depth.max(1));
             let mut avoided = self.avoided(waits);
             avoided.extend(self.rival_claims(waits));
             let (job, shape) = (waits.job.model(), &waits.shape);
-            let mut last: Vec<&str> = joins::unproven(job).collect();
-            last.extend(self.suspects.last_choices(job, shape));
-            // As many as possible of the last choices are left out.
-            let counts: Vec<usize> = (1..=last.len()).collect();
-            let count = counts.partition_point(|count| {
-                let without: BTreeSet<&str> =
-                    avoided.iter().chain(&last[..*count]).copied().collect();
-                let size = |without: &dyn Fn(&str) -> bool| {
-                    self.room
-                        .choose(shape, self.now, waits.length, |node| !without(node))
-                        .map(|nodes| nodes.len())
-                };
-                // An elastic job gives up a node only for the first of them.
-                let found = size(&|node| without.contains(node));
-                found.is_some()
-                    && (*count <= joins::unproven(job).count().max(1)
-                        || found == size(&|node| avoided.contains(&node)))
-            });
-            let last: BTreeSet<&str> = last.into_iter().take(count).collect();
-            let allowed = |node: &str| !avoided.contains(&node) && !last.contains(node);
-            let mut shunned = self.suspects.paused(job);
-            shunned.extend(self.suspects.left(job));
-            let gpus = (wanted_gpus(waits), &shunned[..]);
-            let placed = self
-                .room
-                .place(name, shape, gpus, self.now, waits.length, allowed);
+            let last = self.suspects.last_choices(job, shape);
+            let count = self.dispensable(waits, &avoided, &last);
+            let allowed =
+                |node: &str| !avoided.contains(&node) && !last.is_among_worst(node, count);
+            let gpus = (wanted_gpus(waits), &self.suspects.shunned(job)[..]);
+            let placed = self.room.place(
+                waits.job.name(),
+                shape,
+                gpus,
+                self.now,
+                waits.length,
+                allowed,
+            );
             if placed.is_some() || avoided.len() > unsuitable {
                 return placed;
             }
         }
         self.failed.insert(shape, (longest, limit));
         None
-    }
-
-    /// Nodes on which the job does not start, even if it has to wait for others. If too few others
-    /// could take it, only its hardware requirements, quarantines and reservations count.
-    pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
-        let mut avoided = self.selection.unsuitable(waits.job.model().spec.as_ref());
-        avoided.extend(self.room.without_usable_gpus(wanted_gpus(waits)));
-        avoided.extend(self.suspects.closed(waits.job.model()));
-        let reserved = self.reserved.against(waits.job.name(), waits.length.limit);
-        avoided.extend(reserved.map(|(node, _)| node));
-        for group in self
-            .suspect_groups(waits)
-            .into_iter()
-            .filter(|group| !group.is_empty())
-        {
-            let closed = avoided.len();
-            avoided.extend(group);
-            if !self.has_others(&waits.shape, &avoided) {
-                avoided.truncate(closed);
-            }
-        }
-        // On a node that it does not avoid as a whole, the job waits for the other GPUs.
-        let job = waits.job.model();
-        let places = self
-            .suspects
-            .paused(job)
-            .into_iter()
-            .chain(self.suspects.left(job));
-        let full =
-            places.filter(|place| self.room.fits_beside(place, waits.shape.part) == Some(false));
-        avoided.extend(full.map(|(node, _)| node));
-        avoided
-    }
-
-    /// The nodes that could not start the job or its user's jobs, the node that its retry leaves,
-    /// and the nodes on which its user has a pause.
-    fn suspect_groups(&self, waits: &Waiting<'a>) -> [Vec<&'a str>; 4] {
-        let job = waits.job.model();
-        let mut paused = self.suspects.paused(job);
-        paused.retain(|place| self.room.fits_beside(place, waits.shape.part).is_none());
-        [
-            job.avoided_nodes
-                .iter()
-                .map(|avoided| &*avoided.node)
-                .collect(),
-            self.suspects.failed_starts(job),
-            self.suspects
-                .left(job)
-                .iter()
-                .map(|(node, _)| *node)
-                .collect(),
-            paused.iter().map(|(node, _)| *node).collect(),
-        ]
-    }
-
-    /// Whether enough nodes other than the `avoided` ones could take such a job once their running
-    /// jobs have ended.
-    pub(crate) fn has_others(&self, shape: &Shape, avoided: &[&str]) -> bool {
-        // A node that is silent, or is being set up or cleaned, usually accepts jobs again soon.
-        let returns_soon = |name: &str| {
-            self.state.nodes.get(name).is_some_and(|node| {
-                !node.leaving && matches!(node.state(), NodeState::Preparing | NodeState::Cleaning)
-            })
-        };
-        let others = self.room.open_nodes().filter(|node| {
-            (node.serves || returns_soon(&node.name))
-                && shape.part.is_within(node.size)
-                && !avoided.contains(&&*node.name)
-        });
-        shape.fits_on(others)
     }
 
     /// Keeps room for those before a job that waits, which the walk has just come to: what it would

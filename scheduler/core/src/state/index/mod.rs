@@ -70,6 +70,9 @@ pub(crate) struct Indexes {
     pub(crate) runs: RunningJobs,
     /// Jobs whose attempt awaits the leader's verdict.
     pub(crate) undecided: BTreeSet<Arc<str>>,
+    /// Jobs that are queued after a failed attempt, each with the time in seconds at which the
+    /// attempt released its nodes. The time is `i64::MAX` while the attempt is stopping.
+    pub(crate) restarting: BTreeMap<Arc<str>, i64>,
     /// Jobs that run without some of the nodes that they asked for, and would take others.
     pub(crate) short: BTreeSet<String>,
     /// Jobs of each cluster that have not ended. A queued job belongs to all of its clusters.

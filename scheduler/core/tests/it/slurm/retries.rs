@@ -117,6 +117,7 @@ fn a_stalled_job_is_queued_again_three_times_unless_it_forbids_requeues() {
             assert_eq!(w.execution("j"), ExecutionState::Queued);
             w.plan();
             w.report("n1", "j", AttemptNodePhase::Running);
+            w.now += 300;
             let mark = store::ReportProgress {
                 job: job("j"),
                 epoch: w.attempt("j").epoch,

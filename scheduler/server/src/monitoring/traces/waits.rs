@@ -160,6 +160,7 @@ fn code(reason: &Blocked) -> &'static str {
         Blocked::SharedNodes(_) => "sharedNodes",
         Blocked::Held(_) => "held",
         Blocked::WaitingForStorage(_) => "waitingForStorage",
+        Blocked::WaitingAfterFailures(_) => "waitingAfterFailures",
         Blocked::SitePaused(_) => "sitePaused",
         Blocked::BeginTime(_) => "beginTime",
     }

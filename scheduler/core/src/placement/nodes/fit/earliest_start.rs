@@ -81,7 +81,7 @@ impl<'a> FreeCapacity<'a> {
     }
 
     /// Learns what runs on these nodes.
-    fn ask(&mut self, spots: impl Iterator<Item = usize>) {
+    pub(super) fn ask(&mut self, spots: impl Iterator<Item = usize>) {
         if let Some(ahead) = &mut self.ahead {
             spots.for_each(|index| ahead.ask(index));
         }

@@ -55,6 +55,10 @@ pub(crate) struct FreeCapacity<'a> {
     uses: BTreeMap<usize, Vec<Use<'a>>>,
     /// What is left of the nodes of which this plan takes parts.
     taken: BTreeMap<usize, Free>,
+    /// What is held for restarts of the free part of each node.
+    held: BTreeMap<usize, Part>,
+    /// The nodes that are held for the restart of the job that is being placed, in order.
+    pub(crate) own_spots: Vec<usize>,
     /// What runs. Only computed for a plan that keeps room.
     ahead: Option<Availability<'a>>,
 }
@@ -91,7 +95,7 @@ pub(crate) enum Hold {
     Estimated,
     /// They must be gone by then by their time limits.
     Firm,
-    /// They do not start on the node at all: it is being freed by preemption.
+    /// They do not get the part at all: it is being freed by preemption, or held for a restart.
     Claim,
 }
 
@@ -140,6 +144,8 @@ impl<'a> FreeCapacity<'a> {
             domains: fleet.and_then(Fleet::domains),
             uses: BTreeMap::new(),
             taken: BTreeMap::new(),
+            held: BTreeMap::new(),
+            own_spots: Vec::new(),
             ahead: None,
         };
         let mut open = Vec::new();
@@ -312,7 +318,8 @@ impl<'a> FreeCapacity<'a> {
 
     /// Takes the room for a whole gang, or for as much of it as there is and the job can start
     /// with, or nothing. Only `allowed` nodes count, and none that is kept for others before this
-    /// job ends. The `shunned` GPUs are taken only if their node has too few others.
+    /// job ends. The `shunned` GPUs, and those on which jobs keep failing, are taken only if their
+    /// node has too few others.
     pub(crate) fn place(
         &mut self,
         job: &'a str,
@@ -401,9 +408,13 @@ impl<'a> FreeCapacity<'a> {
             .taken
             .entry(index)
             .or_insert_with(|| capacity::free(node, self.state.indexes.holdings.get(&node.name)));
-        let shunned = shunned
-            .iter()
-            .filter(|(name, _)| *name == node.name && !taken.part.whole_node);
+        let failing = [(
+            &*node.name,
+            recent_failures::failing_gpus(self.state, &node.name),
+        )];
+        let shunned = shunned.iter().chain(&failing).filter(|(name, gpus)| {
+            *name == node.name && !gpus.is_empty() && !taken.part.whole_node
+        });
         let mut set_aside = Vec::new();
         for (_, shunned) in shunned {
             let mut others = free.clone();
@@ -518,8 +529,11 @@ impl<'a> FreeCapacity<'a> {
     /// needed.
     fn leaves_reserved(&self, index: usize, part: Part, now: i64, length: ExpectedRunTime) -> bool {
         // Capacity that is free now stays free, unless a job with a reservation starts.
-        self.met(index, now, length)
-            .all(|held| self.fits_at(index, part, held.from))
+        self.own_spots.binary_search(&index).is_ok()
+            || self.leaves_held(index, part)
+                && self
+                    .met(index, now, length)
+                    .all(|held| self.fits_at(index, part, held.from))
     }
 
     /// Whether a job of this length could have such a part from then on.

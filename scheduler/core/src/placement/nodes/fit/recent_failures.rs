@@ -1,12 +1,69 @@
-//! Keeps jobs off the nodes and GPUs on which jobs have failed.
+//! Keeps jobs off the nodes and GPUs on which jobs have failed, and holds nodes for restarts.
 
-use super::FreeCapacity;
+use super::{FreeCapacity, Hold, Use};
 use crate::model::capacity::{self, Part, Shape};
 use crate::placement::nodes::suspects::NodeGpus;
 use crate::placement::run_time::ExpectedRunTime;
-use crate::verdicts::record::has_recent_failure;
+use crate::state::State;
+use crate::verdicts::record::{self, has_recent_failure};
 
-impl FreeCapacity<'_> {
+/// The GPUs that make a node a last choice.
+pub(super) fn failing_gpus(state: &State, node: &str) -> Vec<u32> {
+    let record = state.node_records.get(node);
+    let failing = record.filter(|_| record::suspicion(state, node) > 0);
+    record::gpus(failing.into_iter().flat_map(record::uncleared))
+}
+
+impl<'a> FreeCapacity<'a> {
+    /// Holds a part of each node for a job that restarts at `start`, and returns their places.
+    /// `None` if one of them has no room, or is reserved for a job that would be delayed.
+    pub(crate) fn hold_for_restart(
+        &mut self,
+        job: &'a str,
+        (nodes, part): (&[&str], Part),
+        (now, start): (i64, i64),
+        length: ExpectedRunTime,
+    ) -> Option<Vec<usize>> {
+        let spots = nodes.iter().map(|node| self.fleet?.place(node).ok());
+        let mut spots: Vec<usize> = spots.collect::<Option<_>>()?;
+        spots.sort_unstable();
+        self.look_ahead(now);
+        self.ask(spots.iter().copied());
+        let from = now.saturating_add(1);
+        let has_room = |index: &usize| {
+            let spot = self.spots.get(*index);
+            // Agents are away for a moment at each change of leader.
+            spot.is_some_and(|spot| part.is_in(spot.free) || spot.is_away && !spot.is_closed)
+                && self.leaves_held(*index, part)
+                && self.is_free(*index, part, from, length)
+        };
+        if !spots.iter().all(has_room) {
+            return None;
+        }
+        let held = Use {
+            job,
+            part,
+            from,
+            until: start.max(from).saturating_add(length.expected),
+            basis: length.basis,
+            hold: Hold::Claim,
+        };
+        for index in &spots {
+            self.plan_use(*index, held);
+            let sum = self.held.get(index).map_or(part, |sum| sum.and(part));
+            self.held.insert(*index, sum);
+        }
+        Some(spots)
+    }
+
+    /// Whether such a part fits beside what is held for restarts, however soon other jobs end.
+    pub(super) fn leaves_held(&self, index: usize, part: Part) -> bool {
+        self.held.get(&index).is_none_or(|held| {
+            let sum = part.and(*held);
+            !sum.whole_node && (self.spots.get(index)).is_some_and(|spot| sum.is_within(spot.free))
+        })
+    }
+
     /// Whether the node could ever hold the part without these GPUs, and if so, whether it can now.
     pub(crate) fn fits_beside(&self, (node, gpus): &NodeGpus<'_>, part: Part) -> Option<bool> {
         let place = self.fleet?.place(node).ok()?;

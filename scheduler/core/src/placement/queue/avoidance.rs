@@ -1,0 +1,183 @@
+//! The nodes on which a job of the walk does not start, or starts only if no others have room.
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::blocker::Reason;
+use trainyard_proto::v1::{NodeState, WaitingAfterFailures};
+use trainyard_shared::names::last_segment;
+
+use super::order::Waiting;
+use super::walk::{Walk, wanted_gpus};
+use crate::model::capacity::Shape;
+use crate::model::joins;
+use crate::placement::nodes::suspects::{LastChoices, Wait, WaitCause, quarantines};
+use crate::verdicts::retries::Evidence;
+
+impl<'a> Walk<'a> {
+    /// Nodes on which the job does not start, even if it has to wait for others. If too few others
+    /// could take it, only its hardware requirements, quarantines and reservations count.
+    pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
+        self.avoided_with(waits, &self.suspects.waits(waits.job.model()))
+    }
+
+    /// The same if only these waits are left.
+    pub(super) fn avoided_with(&self, waits: &Waiting<'a>, left: &[Wait<'a>]) -> Vec<&'a str> {
+        let job = waits.job.model();
+        let mut avoided = self.selection.unsuitable(job.spec.as_ref());
+        avoided.extend(self.room.without_usable_gpus(wanted_gpus(waits)));
+        avoided.extend(quarantines(self.state, job).map(|wait| wait.place.0));
+        let reserved = self.reserved.against(waits.job.name(), waits.length.limit);
+        avoided.extend(reserved.map(|(node, _)| node));
+        let groups = self.suspect_groups(waits, left).into_iter();
+        for group in groups.filter(|group| !group.is_empty()) {
+            let closed = avoided.len();
+            avoided.extend(group);
+            if !self.has_others(&waits.shape, &avoided) {
+                avoided.truncate(closed);
+            }
+        }
+        // On a node that it does not avoid as a whole, the job waits for the other GPUs.
+        let places = left.iter().map(|wait| &wait.place);
+        let full = places.filter(|it| self.room.fits_beside(it, waits.shape.part) == Some(false));
+        avoided.extend(full.map(|(node, _)| *node));
+        avoided
+    }
+
+    /// The nodes that could not start the job or its user's jobs, the node that it has evidence
+    /// against, the nodes on which its user has a pause, and those that a new node will replace.
+    pub(super) fn suspect_groups(
+        &self,
+        waits: &Waiting<'a>,
+        left: &[Wait<'a>],
+    ) -> [Vec<&'a str>; 5] {
+        let job = waits.job.model();
+        let mut groups: [Vec<&'a str>; 5] = Default::default();
+        let [failed, failed_for_user, evident, paused, replaced] = &mut groups;
+        failed.extend(job.avoided_nodes.iter().map(|avoided| &*avoided.node));
+        *failed_for_user = self.suspects.failed_starts(job);
+        for Wait { place, cause, .. } in left {
+            match cause {
+                WaitCause::Evidence(_) | WaitCause::Sweep => evident.push(place.0),
+                WaitCause::Setup => replaced.push(place.0),
+                _ if self.room.fits_beside(place, waits.shape.part).is_some() => {}
+                WaitCause::Pause | WaitCause::Trial | WaitCause::Quarantine => paused.push(place.0),
+            }
+        }
+        groups
+    }
+
+    /// Whether enough nodes other than the `avoided` ones could take such a job once their running
+    /// jobs have ended.
+    pub(crate) fn has_others(&self, shape: &Shape, avoided: &[&str]) -> bool {
+        // A node that is silent, or is being set up or cleaned, usually accepts jobs again soon.
+        let returns_soon = |name: &str| {
+            self.state.nodes.get(name).is_some_and(|node| {
+                !node.leaving && matches!(node.state(), NodeState::Preparing | NodeState::Cleaning)
+            })
+        };
+        let others = self.room.open_nodes().filter(|node| {
+            (node.serves || returns_soon(&node.name))
+                && shape.part.is_within(node.size)
+                && !avoided.contains(&&*node.name)
+        });
+        shape.fits_on(others)
+    }
+
+    /// How many of its last choices the job can leave out and still start now.
+    pub(super) fn dispensable(
+        &self,
+        waits: &Waiting<'a>,
+        avoided: &[&str],
+        last: &LastChoices<'_>,
+    ) -> usize {
+        let size = |count: usize| {
+            let allowed =
+                |node: &str| !avoided.contains(&node) && !last.is_among_worst(node, count);
+            let nodes = self
+                .room
+                .choose(&waits.shape, self.now, waits.length, allowed);
+            nodes.map(|nodes| nodes.len())
+        };
+        let Some(most) = (last.len() > 0).then(|| size(0)).flatten() else {
+            return 0;
+        };
+        // An elastic job gives up a node only for the likeliest cause of its own failure.
+        let given_up = last.up_to_own(joins::unproven(waits.job.model()).count());
+        let is_dispensable =
+            |count| size(count).is_some_and(|size| size == most || count <= given_up);
+        let (mut low, mut high) = (0, last.len());
+        let mut count = high;
+        while low < high {
+            if is_dispensable(count) {
+                low = count;
+            } else {
+                high = count - 1;
+            }
+            count = (low + high).div_ceil(2);
+        }
+        low
+    }
+
+    /// The first wait after which enough nodes have room for a job that cannot start now.
+    pub(super) fn first_wait(&self, waits: &Waiting<'a>) -> Option<Wait<'a>> {
+        let job = waits.job.model();
+        let mut left = self.suspects.waits(job);
+        left.extend(quarantines(self.state, job));
+        left.sort_by_key(|wait| wait.end);
+        let has_room = |over: usize| {
+            let (ended, left) = left.split_at(over);
+            let mut avoided = self.avoided_with(waits, left);
+            let reopened = ended.iter().filter(|it| it.cause == WaitCause::Quarantine);
+            reopened.for_each(|wait| avoided.retain(|node| *node != wait.place.0));
+            self.room.count(&waits.shape, &avoided) >= waits.shape.fewest
+        };
+        let counts: Vec<usize> = (0..=left.len()).collect();
+        let over = counts.partition_point(|over| !has_room(*over));
+        left.get(over.checked_sub(1)?).cloned()
+    }
+}
+
+/// The delay of a retry, as a reason why it waits.
+pub(super) fn delay(end: i64) -> Reason {
+    let message = "the retry is delayed, because the last attempt failed within a minute";
+    waiting(end, "", message.to_owned())
+}
+
+impl Wait<'_> {
+    pub(crate) fn reason(&self) -> Reason {
+        let node = last_segment(self.place.0);
+        let message = match self.cause {
+            WaitCause::Pause => {
+                format!("jobs keep failing on {node}, so this user's jobs pause there")
+            }
+            WaitCause::Trial => {
+                format!(
+                    "jobs kept failing on {node}, so this user's jobs wait for the one that tries it again"
+                )
+            }
+            WaitCause::Evidence(Evidence::Stalls) => {
+                format!("the job has stalled twice on {node}, so it waits for another node")
+            }
+            WaitCause::Evidence(Evidence::NodeError) => {
+                format!("{node} could not run the last attempt, so the job waits for another node")
+            }
+            WaitCause::Sweep => format!(
+                "this is the job's last retry, so another job of its user tries {node} first"
+            ),
+            WaitCause::Setup => {
+                format!(
+                    "attempts have failed on {node}, so the job waits for the setup of another node"
+                )
+            }
+            WaitCause::Quarantine => format!("{node} is quarantined for this user's jobs"),
+        };
+        waiting(self.end, self.place.0, message)
+    }
+}
+
+fn waiting(seconds: i64, node: &str, message: String) -> Reason {
+    Reason::WaitingAfterFailures(WaitingAfterFailures {
+        end_time: Some(Timestamp { seconds, nanos: 0 }),
+        node: node.to_owned(),
+        message,
+    })
+}

@@ -1,0 +1,257 @@
+//! Holds the nodes of a job whose program has failed, until it runs again.
+//!
+//! A gang releases its nodes one by one, and a retry may be delayed or pause. Without a hold, one
+//! small job could take a node meanwhile, and the retry would wait for as long as that job runs.
+//!
+//! A hold binds the jobs of the same and of lower priorities, wherever the retry stands in the
+//! queue. The retry moves to other nodes only in its own turn, so it takes none that an earlier job
+//! has reserved. Holds follow from the job's attempts, and are not stored.
+
+use std::cmp::Reverse;
+
+use prost_types::Timestamp;
+use trainyard_proto::v1::blocker::Reason;
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, Cluster};
+
+use super::avoidance::delay;
+use super::order::Waiting;
+use super::walk::Walk;
+use crate::model::attempt::{is_vacant, phase_of};
+use crate::model::capacity::{Part, Shape, count};
+use crate::model::job::{DEFAULT_WALL_CLOCK_S, is_startable, open_attempt};
+use crate::model::run_time::own_limit;
+use crate::placement::nodes::suspects::{Wait, WaitCause};
+use crate::placement::run_time::ExpectedRunTime;
+use crate::rules::admission::Admission;
+use crate::state::State;
+use crate::state::jobs::shared_job::SharedJob;
+use crate::verdicts::retries::{self, CLAIM_S};
+use crate::verdicts::{backoff, will_restart};
+
+/// Most jobs whose nodes one walk holds: those that failed last.
+const MAX_RESTARTS: usize = 1_024;
+
+/// A job that claims the nodes of its failed attempt.
+#[derive(Debug, Clone)]
+struct Restart<'a> {
+    job: &'a SharedJob,
+    /// The parts that it has released.
+    parts: Vec<&'a AttemptNode>,
+    /// When the claim ends, in seconds.
+    end: i64,
+    /// Whether the claim also binds jobs of the same priority.
+    keeps_turn: bool,
+}
+
+/// The nodes that a walk holds for a queued job.
+#[derive(Debug, Clone)]
+pub(super) struct Held {
+    pub(super) spots: Vec<usize>,
+    /// Why the job does not use them yet.
+    pub(super) wait: Option<Reason>,
+}
+
+/// The restarts of one cluster during a walk.
+#[derive(Debug, Clone)]
+pub(super) struct Restarts<'a> {
+    /// The claims that bind no job so far, the first to do so last.
+    pending: Vec<Restart<'a>>,
+    /// The holds of queued jobs, until the walk reaches them.
+    held: Vec<(Restart<'a>, Held)>,
+}
+
+impl<'a> Restarts<'a> {
+    pub(super) fn of(state: &'a State, cluster: &Cluster, now: &Timestamp) -> Self {
+        let mut recent: Vec<(i64, &str)> = (state.indexes.restarting.iter())
+            .filter(|(_, release)| now.seconds.saturating_sub(**release) < CLAIM_S.cast_signed())
+            .map(|(name, release)| (*release, &**name))
+            .collect();
+        recent.sort_unstable_by_key(|entry| Reverse(*entry));
+        let jobs = recent
+            .into_iter()
+            .filter_map(|(_, name)| state.jobs.kept(name));
+        let restarts = jobs.filter_map(|job| Restart::of(state, cluster, job, now));
+        let mut pending: Vec<Restart<'a>> = restarts.take(MAX_RESTARTS).collect();
+        pending.sort_by_key(|it| Reverse((it.strength(), it.job.order_key())));
+        Self {
+            pending,
+            held: Vec::new(),
+        }
+    }
+
+    /// Whether a job further on in the queue may start on nodes that are held for it.
+    pub(super) fn awaits_turn(&self) -> bool {
+        self.held.iter().any(|(restart, _)| restart.keeps_turn)
+    }
+
+    /// Drops the claim of a job that starts.
+    pub(super) fn forget(&mut self, job: &SharedJob) {
+        if !job.model().attempts.is_empty() {
+            self.pending.retain(|it| it.job.name() != job.name());
+        }
+    }
+}
+
+impl<'a> Restart<'a> {
+    fn of(
+        state: &'a State,
+        cluster: &Cluster,
+        job: &'a SharedJob,
+        now: &Timestamp,
+    ) -> Option<Self> {
+        let model = job.model();
+        let attempt = model.attempts.last()?;
+        let parts = attempt.nodes.iter();
+        let parts: Vec<&AttemptNode> = parts
+            .filter(|part| !is_vacant(part) && phase_of(part) == AttemptNodePhase::Cleaned)
+            .collect();
+        if state.nodes.get(&parts.first()?.node)?.cluster != cluster.name {
+            return None;
+        }
+        let end = if open_attempt(model).is_some() {
+            let failure = stop_time(attempt)?;
+            let is_recent = now.seconds.abs_diff(failure) < CLAIM_S;
+            (is_recent && will_restart(state, model, now)).then_some(i64::MAX)?
+        } else {
+            let queue = state.indexes.queue_indexes.get(&cluster.name)?;
+            queue.get(job).and(retries::claim_end(model, now.seconds))?
+        };
+        let mut restart = Self {
+            job,
+            parts,
+            end,
+            keeps_turn: false,
+        };
+        restart.keeps_turn = !restart.is_out_of_time()
+            && !restart.was_backfilled(state, cluster)
+            && !restart.seems_broken(state)
+            && !retries::lets_sweep_try(state, &cluster.name, job.model());
+        Some(restart)
+    }
+
+    /// Claims with a lower value bind more jobs.
+    fn strength(&self) -> (Reverse<i32>, bool) {
+        (self.job.queue_key().0, !self.keeps_turn)
+    }
+
+    /// A job could otherwise keep its nodes for ever, by failing just before its time limit.
+    fn is_out_of_time(&self) -> bool {
+        let job = self.job.model();
+        retries::time_used_s(job) >= own_limit(job).unwrap_or(DEFAULT_WALL_CLOCK_S)
+    }
+
+    /// Whether an earlier job has reserved one of the nodes.
+    fn was_backfilled(&self, state: &State, cluster: &Cluster) -> bool {
+        let stored = state.queue_reservations.get(&cluster.name).into_iter();
+        stored.flat_map(|queue| &queue.reservations).any(|earlier| {
+            earlier.sequence < self.job.order_key().0
+                && state.jobs.model(&earlier.job).is_some_and(is_startable)
+                && self
+                    .parts
+                    .iter()
+                    .any(|part| earlier.nodes.contains(&part.node))
+        })
+    }
+
+    /// The jobs of a broken sweep would otherwise hold their GPUs through all their delays, one
+    /// after another.
+    fn seems_broken(&self, state: &State) -> bool {
+        let job = self.job.model();
+        let mut records = (self.parts.iter()).filter_map(|part| state.node_records.get(&part.node));
+        retries::has_never_worked(job) && records.any(|it| backoff::keep_failing(it, &job.user))
+    }
+}
+
+/// When the first node of a stopping attempt was done with it.
+fn stop_time(attempt: &Attempt) -> Option<i64> {
+    let statuses = attempt.nodes.iter().flat_map(|part| &part.status);
+    let times = statuses.filter_map(|status| {
+        let measured = || {
+            Some(
+                attempt
+                    .start_time?
+                    .seconds
+                    .saturating_add(status.run_time?.seconds),
+            )
+        };
+        let is_cleaned = status.phase() == AttemptNodePhase::Cleaned;
+        let measured = is_cleaned.then(measured).flatten();
+        measured.or(status.failure_time.map(|time| time.seconds))
+    });
+    times.min()
+}
+
+impl<'a> Walk<'a> {
+    /// Holds the nodes of the restarts that go before this job, and returns those of its own.
+    pub(super) fn hold_restarts(
+        &mut self,
+        waits: &Waiting<'a>,
+        admission: &Admission,
+    ) -> Option<Held> {
+        let binds =
+            |restart: &mut Restart<'a>| restart.strength() <= (waits.job.queue_key().0, false);
+        // A job for which others were preempted counts on the nodes of stopping jobs too.
+        if !self.restarts.pending.is_empty() && !self.has_claim(waits) {
+            while let Some(restart) = self.restarts.pending.pop_if(binds) {
+                let held = self.hold_nodes(&restart, admission);
+                let held = held.filter(|_| is_startable(restart.job.model()));
+                self.restarts.held.extend(held.map(|held| (restart, held)));
+            }
+        }
+        waits.job.model().attempts.last()?;
+        let mut held = self.restarts.held.iter();
+        let position = held.position(|(restart, _)| restart.job.name() == waits.job.name())?;
+        Some(self.restarts.held.swap_remove(position).1)
+    }
+
+    fn hold_nodes(&mut self, restart: &Restart<'a>, admission: &Admission) -> Option<Held> {
+        let (job, first) = (restart.job.model(), restart.parts.first()?);
+        let spec = job.spec.as_ref()?;
+        let part = Part {
+            whole_node: first.whole_node,
+            gpus: count(first.gpus.len()),
+            ..Part::of(spec)
+        };
+        let nodes: Vec<&str> = restart.parts.iter().map(|part| &*part.node).collect();
+        let gpus = part.gpus.saturating_mul(count(nodes.len()));
+        let waits = Waiting {
+            job: restart.job,
+            shape: Shape::of(spec),
+            gpus,
+            length: ExpectedRunTime::of(self.state, job, gpus),
+        };
+        let is_queued = is_startable(job);
+        let admitted = admission.admits_queued(self.state, &self.cluster.name, restart.job, gpus);
+        let closed = self.avoided_with(&waits, &[]);
+        if is_queued && admitted.is_err() || nodes.iter().any(|node| closed.contains(node)) {
+            return None;
+        }
+        let wait = is_queued.then(|| self.wait_on(&waits, &nodes)).flatten();
+        let start = wait.as_ref().map_or(self.now, |(end, _)| *end);
+        if start > restart.end {
+            return None;
+        }
+        // Jobs of a higher priority reserve their nodes first.
+        self.keep(self.policy.depth.max(1));
+        let times = (self.now, start);
+        let spots = (self.room).hold_for_restart(&job.name, (&nodes, part), times, waits.length)?;
+        let wait = wait.map(|(_, reason)| reason);
+        Some(Held { spots, wait })
+    }
+
+    /// Until when, and why, the job does not start on these nodes.
+    fn wait_on(&self, waits: &Waiting<'a>, nodes: &[&str]) -> Option<(i64, Reason)> {
+        let job = waits.job.model();
+        let mut all = self.suspects.waits(job);
+        let avoided = self.avoided_with(waits, &all);
+        all.retain(|wait| nodes.contains(&wait.place.0) && avoided.contains(&wait.place.0));
+        // A trial may succeed at any time.
+        let earliest_end = |wait: &Wait<'_>| match wait.cause {
+            WaitCause::Trial => self.now,
+            _ => wait.end,
+        };
+        let of_nodes = all.iter().map(|wait| (earliest_end(wait), wait.reason()));
+        let delayed = retries::delay_end(job, self.now).map(|end| (end, delay(end)));
+        of_nodes.chain(delayed).max_by_key(|(end, _)| *end)
+    }
+}

@@ -10,7 +10,7 @@
 //! | | `pool/suitable_nodes` | which pool nodes meet the hardware requirements of a cluster's jobs |
 //! | | `pool/shares`, `pool/reclaim` | each workspace's share of the pool, and which borrowed nodes are returned |
 //! | | `pool/turns` | which nodes are drained for a job that has lacked nodes for a day |
-//! | | `pool/spares` | which free pool nodes a cluster takes, so that its jobs can leave failing nodes |
+//! | | `pool/unwanted`, `pool/spares` | which free pool nodes a cluster takes, so that its jobs can leave failing nodes |
 //! | | `replacements` | replacement nodes for elastic jobs that lost a node |
 //! | 2 | `queue/order` | the order of each queue: priority, then the cluster's `policy`, then age |
 //! | | `queue/team_usage` | how much each workspace uses of a shared cluster |
@@ -22,7 +22,7 @@
 //! | 5 | `queue/walk` | which jobs start, which wait with a reservation, and which are backfilled |
 //! | | `queue/cluster_choice` | in which of its clusters a job starts |
 //! | | `queue/reservations` | which nodes stay reserved between plans, and which job is overdue |
-//! | | `queue/restarts` | which nodes are held for a job that has failed and runs again |
+//! | | `queue/restarts`, `queue/holds` | which nodes are held for a job that has failed and runs again |
 //! | 6 | `queue/preemption` | which running jobs are preempted for a higher priority or for a guarantee |
 //! | | `queue/idle_gpus` | which jobs are stopped because their GPUs are idle |
 //!
@@ -54,7 +54,7 @@ use trainyard_store::v1::{ApplyPlan, Start, StartNode};
 
 use crate::model::time;
 use crate::placement::pool::growth::{Growth, grow_clusters, pooled};
-use crate::placement::pool::spares::Unwanted;
+use crate::placement::pool::unwanted::Unwanted;
 use crate::placement::pool::{releases, spares, targets};
 use crate::placement::queue::cluster_choice::{Alternatives, Turn};
 use crate::placement::queue::idle_gpus::IdleJobs;

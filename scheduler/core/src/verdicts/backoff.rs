@@ -126,8 +126,8 @@ pub(super) fn skip_pause(record: &mut NodeRecord, user: &str, now: i64) {
     }
 }
 
-/// Whether new jobs of the user wait that were submitted with the failed job, or after it. A person who
-/// waits for each result has none.
+/// Whether new jobs of the user wait that were submitted with the failed job, or after it. A person
+/// who waits for each result has none.
 pub(super) fn has_backlog(state: &State, cluster: &str, backoff: &Backoff) -> bool {
     let queues = state.indexes.queue_indexes.get(cluster).into_iter();
     let own = queues

@@ -7,3 +7,4 @@ pub(crate) mod fit;
 pub(crate) mod selection;
 pub(crate) mod suspects;
 pub(crate) mod team_nodes;
+pub(crate) mod waits;

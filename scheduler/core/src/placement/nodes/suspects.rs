@@ -11,9 +11,10 @@ use trainyard_store::v1::StartNode;
 use crate::model::capacity::Shape;
 use crate::model::job::{cluster_of, open_attempt};
 use crate::model::joins;
+use crate::placement::nodes::waits::{NodeGpus, Wait, WaitCause};
 use crate::rules::scaling;
 use crate::state::State;
-use crate::verdicts::retries::{self, CLAIM_S, Evidence};
+use crate::verdicts::retries::{self, CLAIM_S};
 use crate::verdicts::{backoff, record};
 
 /// Seconds for which jobs wait for the setup of a node from the pool, instead of using a suspect.
@@ -21,34 +22,6 @@ const SETUP_S: u64 = 30;
 
 /// Seconds for which a last retry leaves a free node to the other jobs of its sweep.
 const HEAD_START_S: i64 = 2;
-
-/// A node with some of its GPUs. Without GPUs, it stands for the whole node.
-pub(crate) type NodeGpus<'a> = (&'a str, Vec<u32>);
-
-/// A place that a job does not use for some time.
-#[derive(Debug, Clone)]
-pub(crate) struct Wait<'a> {
-    pub(crate) place: NodeGpus<'a>,
-    /// In seconds.
-    pub(crate) end: i64,
-    pub(crate) cause: WaitCause,
-}
-
-/// Why a job does not use a place.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WaitCause {
-    /// Jobs keep failing there.
-    Pause,
-    /// The job that started after the pause has no result yet.
-    Trial,
-    Evidence(Evidence),
-    /// Another job of the sweep tries the node before this job's last retry.
-    Sweep,
-    /// A better node is being set up.
-    Setup,
-    /// The node is quarantined for the job's user.
-    Quarantine,
-}
 
 /// Where a user's jobs keep failing.
 #[derive(Debug, Clone)]

@@ -9,3 +9,4 @@ pub(crate) mod spares;
 pub(crate) mod suitable_nodes;
 pub(crate) mod targets;
 pub(crate) mod turns;
+pub(crate) mod unwanted;

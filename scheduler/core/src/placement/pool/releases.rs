@@ -140,8 +140,8 @@ fn preempt(
     releases
 }
 
-/// Nodes that stay so far, the first to leave first: unusable ones, then idle ones by their failures
-/// and by how long they have been idle, then the one whose job started last.
+/// Nodes that stay so far, the first to leave first: unusable ones, then idle ones by their
+/// failures and by how long they have been idle, then the one whose job started last.
 fn in_order_of_leaving<'a>(state: &'a State, cluster: &str) -> Vec<&'a Node> {
     let mut nodes: Vec<&Node> = state.staying(cluster).collect();
     nodes.sort_by_key(|node| {

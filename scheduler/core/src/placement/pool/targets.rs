@@ -8,8 +8,8 @@ use crate::model::attempt::{is_vacant, missing_nodes};
 use crate::model::capacity::{self, Part, Shape};
 use crate::model::job::cluster_of;
 use crate::model::time;
-use crate::placement::pool::spares::Unwanted;
 use crate::placement::pool::suitable_nodes::Budgets;
+use crate::placement::pool::unwanted::Unwanted;
 use crate::rules::admission::Admission;
 use crate::rules::node_reservations;
 use crate::rules::scaling::{auto, is_deleting, is_usable, takes_all};
@@ -91,7 +91,9 @@ pub(crate) fn wanted(
     // it is not.
     let replaced = if needed > held { broken } else { 0 };
     // Spares stay until their jobs have started, but raise no target: see `spares`.
-    let with_spares = Unwanted::of(state, cluster).with_spares(&need).min(held);
+    let with_spares = Unwanted::of(state, cluster)
+        .with_spares(need.runnable, need.queued_parts)
+        .min(held);
     let kept = (held - rested).max(with_spares).min(maximum);
     Some(needed.saturating_add(replaced).min(maximum).max(kept))
 }

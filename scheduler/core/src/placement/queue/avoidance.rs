@@ -1,16 +1,13 @@
 //! The nodes on which a job of the walk does not start, or starts only if no others have room.
 
-use prost_types::Timestamp;
-use trainyard_proto::v1::blocker::Reason;
-use trainyard_proto::v1::{NodeState, WaitingAfterFailures};
-use trainyard_shared::names::last_segment;
+use trainyard_proto::v1::NodeState;
 
 use super::order::Waiting;
 use super::walk::{Walk, wanted_gpus};
 use crate::model::capacity::Shape;
 use crate::model::joins;
-use crate::placement::nodes::suspects::{LastChoices, Wait, WaitCause, quarantines};
-use crate::verdicts::retries::Evidence;
+use crate::placement::nodes::suspects::{LastChoices, quarantines};
+use crate::placement::nodes::waits::{Wait, WaitCause};
 
 impl<'a> Walk<'a> {
     /// Nodes on which the job does not start, even if it has to wait for others. If too few others
@@ -134,50 +131,4 @@ impl<'a> Walk<'a> {
         let over = counts.partition_point(|over| !has_room(*over));
         left.get(over.checked_sub(1)?).cloned()
     }
-}
-
-/// The delay of a retry, as a reason why it waits.
-pub(super) fn delay(end: i64) -> Reason {
-    let message = "the retry is delayed, because the last attempt failed within a minute";
-    waiting(end, "", message.to_owned())
-}
-
-impl Wait<'_> {
-    pub(crate) fn reason(&self) -> Reason {
-        let node = last_segment(self.place.0);
-        let message = match self.cause {
-            WaitCause::Pause => {
-                format!("jobs keep failing on {node}, so this user's jobs pause there")
-            }
-            WaitCause::Trial => {
-                format!(
-                    "jobs kept failing on {node}, so this user's jobs wait for the one that tries it again"
-                )
-            }
-            WaitCause::Evidence(Evidence::Stalls) => {
-                format!("the job has stalled twice on {node}, so it waits for another node")
-            }
-            WaitCause::Evidence(Evidence::NodeError) => {
-                format!("{node} could not run the last attempt, so the job waits for another node")
-            }
-            WaitCause::Sweep => format!(
-                "this is the job's last retry, so another job of its user tries {node} first"
-            ),
-            WaitCause::Setup => {
-                format!(
-                    "attempts have failed on {node}, so the job waits for the setup of another node"
-                )
-            }
-            WaitCause::Quarantine => format!("{node} is quarantined for this user's jobs"),
-        };
-        waiting(self.end, self.place.0, message)
-    }
-}
-
-fn waiting(seconds: i64, node: &str, message: String) -> Reason {
-    Reason::WaitingAfterFailures(WaitingAfterFailures {
-        end_time: Some(Timestamp { seconds, nanos: 0 }),
-        node: node.to_owned(),
-        message,
-    })
 }

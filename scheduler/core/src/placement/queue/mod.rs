@@ -5,6 +5,7 @@ mod avoidance;
 pub(crate) mod cluster_choice;
 mod estimate;
 pub(crate) mod forecast;
+mod holds;
 pub(crate) mod idle_gpus;
 pub(crate) mod order;
 pub(crate) mod position;

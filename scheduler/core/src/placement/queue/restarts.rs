@@ -1,11 +1,9 @@
-//! Holds the nodes of a job whose program has failed, until it runs again.
+//! Finds the jobs that claim their nodes from the failure of their program until they run again.
 //!
-//! A gang releases its nodes one by one, and a retry may be delayed or pause. Without a hold, one
+//! A gang releases its nodes one by one, and a retry may be delayed or pause. Without a claim, one
 //! small job could take a node meanwhile, and the retry would wait for as long as that job runs.
 //!
-//! A hold binds the jobs of the same and of lower priorities, wherever the retry stands in the
-//! queue. The retry moves to other nodes only in its own turn, so it takes none that an earlier job
-//! has reserved. Holds follow from the job's attempts, and are not stored.
+//! Claims follow from the jobs' attempts, and are not stored. [`super::holds`] enforces them.
 
 use std::cmp::Reverse;
 
@@ -13,16 +11,9 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, Cluster};
 
-use super::avoidance::delay;
-use super::order::Waiting;
-use super::walk::Walk;
 use crate::model::attempt::{is_vacant, phase_of};
-use crate::model::capacity::{Part, Shape, count};
 use crate::model::job::{DEFAULT_WALL_CLOCK_S, is_startable, open_attempt};
 use crate::model::run_time::own_limit;
-use crate::placement::nodes::suspects::{Wait, WaitCause};
-use crate::placement::run_time::ExpectedRunTime;
-use crate::rules::admission::Admission;
 use crate::state::State;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::verdicts::retries::{self, CLAIM_S};
@@ -33,12 +24,12 @@ const MAX_RESTARTS: usize = 1_024;
 
 /// A job that claims the nodes of its failed attempt.
 #[derive(Debug, Clone)]
-struct Restart<'a> {
-    job: &'a SharedJob,
+pub(super) struct Restart<'a> {
+    pub(super) job: &'a SharedJob,
     /// The parts that it has released.
-    parts: Vec<&'a AttemptNode>,
+    pub(super) parts: Vec<&'a AttemptNode>,
     /// When the claim ends, in seconds.
-    end: i64,
+    pub(super) end: i64,
     /// Whether the claim also binds jobs of the same priority.
     keeps_turn: bool,
 }
@@ -55,9 +46,9 @@ pub(super) struct Held {
 #[derive(Debug, Clone)]
 pub(super) struct Restarts<'a> {
     /// The claims that bind no job so far, the first to do so last.
-    pending: Vec<Restart<'a>>,
+    pub(super) pending: Vec<Restart<'a>>,
     /// The holds of queued jobs, until the walk reaches them.
-    held: Vec<(Restart<'a>, Held)>,
+    pub(super) held: Vec<(Restart<'a>, Held)>,
 }
 
 impl<'a> Restarts<'a> {
@@ -130,7 +121,7 @@ impl<'a> Restart<'a> {
     }
 
     /// Claims with a lower value bind more jobs.
-    fn strength(&self) -> (Reverse<i32>, bool) {
+    pub(super) fn strength(&self) -> (Reverse<i32>, bool) {
         (self.job.queue_key().0, !self.keeps_turn)
     }
 
@@ -179,79 +170,4 @@ fn stop_time(attempt: &Attempt) -> Option<i64> {
         measured.or(status.failure_time.map(|time| time.seconds))
     });
     times.min()
-}
-
-impl<'a> Walk<'a> {
-    /// Holds the nodes of the restarts that go before this job, and returns those of its own.
-    pub(super) fn hold_restarts(
-        &mut self,
-        waits: &Waiting<'a>,
-        admission: &Admission,
-    ) -> Option<Held> {
-        let binds =
-            |restart: &mut Restart<'a>| restart.strength() <= (waits.job.queue_key().0, false);
-        // A job for which others were preempted counts on the nodes of stopping jobs too.
-        if !self.restarts.pending.is_empty() && !self.has_claim(waits) {
-            while let Some(restart) = self.restarts.pending.pop_if(binds) {
-                let held = self.hold_nodes(&restart, admission);
-                let held = held.filter(|_| is_startable(restart.job.model()));
-                self.restarts.held.extend(held.map(|held| (restart, held)));
-            }
-        }
-        waits.job.model().attempts.last()?;
-        let mut held = self.restarts.held.iter();
-        let position = held.position(|(restart, _)| restart.job.name() == waits.job.name())?;
-        Some(self.restarts.held.swap_remove(position).1)
-    }
-
-    fn hold_nodes(&mut self, restart: &Restart<'a>, admission: &Admission) -> Option<Held> {
-        let (job, first) = (restart.job.model(), restart.parts.first()?);
-        let spec = job.spec.as_ref()?;
-        let part = Part {
-            whole_node: first.whole_node,
-            gpus: count(first.gpus.len()),
-            ..Part::of(spec)
-        };
-        let nodes: Vec<&str> = restart.parts.iter().map(|part| &*part.node).collect();
-        let gpus = part.gpus.saturating_mul(count(nodes.len()));
-        let waits = Waiting {
-            job: restart.job,
-            shape: Shape::of(spec),
-            gpus,
-            length: ExpectedRunTime::of(self.state, job, gpus),
-        };
-        let is_queued = is_startable(job);
-        let admitted = admission.admits_queued(self.state, &self.cluster.name, restart.job, gpus);
-        let closed = self.avoided_with(&waits, &[]);
-        if is_queued && admitted.is_err() || nodes.iter().any(|node| closed.contains(node)) {
-            return None;
-        }
-        let wait = is_queued.then(|| self.wait_on(&waits, &nodes)).flatten();
-        let start = wait.as_ref().map_or(self.now, |(end, _)| *end);
-        if start > restart.end {
-            return None;
-        }
-        // Jobs of a higher priority reserve their nodes first.
-        self.keep(self.policy.depth.max(1));
-        let times = (self.now, start);
-        let spots = (self.room).hold_for_restart(&job.name, (&nodes, part), times, waits.length)?;
-        let wait = wait.map(|(_, reason)| reason);
-        Some(Held { spots, wait })
-    }
-
-    /// Until when, and why, the job does not start on these nodes.
-    fn wait_on(&self, waits: &Waiting<'a>, nodes: &[&str]) -> Option<(i64, Reason)> {
-        let job = waits.job.model();
-        let mut all = self.suspects.waits(job);
-        let avoided = self.avoided_with(waits, &all);
-        all.retain(|wait| nodes.contains(&wait.place.0) && avoided.contains(&wait.place.0));
-        // A trial may succeed at any time.
-        let earliest_end = |wait: &Wait<'_>| match wait.cause {
-            WaitCause::Trial => self.now,
-            _ => wait.end,
-        };
-        let of_nodes = all.iter().map(|wait| (earliest_end(wait), wait.reason()));
-        let delayed = retries::delay_end(job, self.now).map(|end| (end, delay(end)));
-        of_nodes.chain(delayed).max_by_key(|(end, _)| *end)
-    }
 }

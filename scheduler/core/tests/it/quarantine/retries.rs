@@ -1,4 +1,4 @@
-//! Where the retry of a failure starts, for how long it waits, and who may take its nodes meanwhile.
+//! Where a retry starts, for how long it waits, and who may take its nodes meanwhile.
 
 use trainyard_builders::JobBuilder;
 use trainyard_core::stalls;

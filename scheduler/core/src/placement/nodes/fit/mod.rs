@@ -21,7 +21,7 @@ use trainyard_store::v1::StartNode;
 use crate::model::capacity::{self, Free, Part, Shape};
 use crate::model::job::workspace_of;
 use crate::placement::nodes::availability::{Availability, End, NEVER};
-use crate::placement::nodes::suspects::NodeGpus;
+use crate::placement::nodes::waits::NodeGpus;
 use crate::placement::run_time::ExpectedRunTime;
 use crate::rules::node_reservations;
 use crate::state::State;

@@ -2,7 +2,7 @@
 
 use super::{FreeCapacity, Hold, Use};
 use crate::model::capacity::{self, Part, Shape};
-use crate::placement::nodes::suspects::NodeGpus;
+use crate::placement::nodes::waits::NodeGpus;
 use crate::placement::run_time::ExpectedRunTime;
 use crate::state::State;
 use crate::verdicts::record::{self, has_recent_failure};

@@ -1,0 +1,91 @@
+//! Holds the nodes that [`super::restarts`] claim, as the walk reaches the jobs that a claim binds.
+//!
+//! A hold binds those jobs wherever the retry stands in the queue. The retry moves to other nodes
+//! only in its own turn, so it takes none that an earlier job has reserved.
+
+use trainyard_proto::v1::blocker::Reason;
+
+use super::order::Waiting;
+use super::restarts::{Held, Restart};
+use super::walk::Walk;
+use crate::model::capacity::{Part, Shape, count};
+use crate::model::job::is_startable;
+use crate::placement::nodes::waits::{Wait, WaitCause, delay};
+use crate::placement::run_time::ExpectedRunTime;
+use crate::rules::admission::Admission;
+use crate::verdicts::retries;
+
+impl<'a> Walk<'a> {
+    /// Holds the nodes of the restarts that go before this job, and returns those of its own.
+    pub(super) fn hold_restarts(
+        &mut self,
+        waits: &Waiting<'a>,
+        admission: &Admission,
+    ) -> Option<Held> {
+        let binds =
+            |restart: &mut Restart<'a>| restart.strength() <= (waits.job.queue_key().0, false);
+        // A job for which others were preempted counts on the nodes of stopping jobs too.
+        if !self.restarts.pending.is_empty() && !self.has_claim(waits) {
+            while let Some(restart) = self.restarts.pending.pop_if(binds) {
+                let held = self.hold_nodes(&restart, admission);
+                let held = held.filter(|_| is_startable(restart.job.model()));
+                self.restarts.held.extend(held.map(|held| (restart, held)));
+            }
+        }
+        waits.job.model().attempts.last()?;
+        let mut held = self.restarts.held.iter();
+        let position = held.position(|(restart, _)| restart.job.name() == waits.job.name())?;
+        Some(self.restarts.held.swap_remove(position).1)
+    }
+
+    fn hold_nodes(&mut self, restart: &Restart<'a>, admission: &Admission) -> Option<Held> {
+        let (job, first) = (restart.job.model(), restart.parts.first()?);
+        let spec = job.spec.as_ref()?;
+        let part = Part {
+            whole_node: first.whole_node,
+            gpus: count(first.gpus.len()),
+            ..Part::of(spec)
+        };
+        let nodes: Vec<&str> = restart.parts.iter().map(|part| &*part.node).collect();
+        let gpus = part.gpus.saturating_mul(count(nodes.len()));
+        let waits = Waiting {
+            job: restart.job,
+            shape: Shape::of(spec),
+            gpus,
+            length: ExpectedRunTime::of(self.state, job, gpus),
+        };
+        let is_queued = is_startable(job);
+        let admitted = admission.admits_queued(self.state, &self.cluster.name, restart.job, gpus);
+        let closed = self.avoided_with(&waits, &[]);
+        if is_queued && admitted.is_err() || nodes.iter().any(|node| closed.contains(node)) {
+            return None;
+        }
+        let wait = is_queued.then(|| self.wait_on(&waits, &nodes)).flatten();
+        let start = wait.as_ref().map_or(self.now, |(end, _)| *end);
+        if start > restart.end {
+            return None;
+        }
+        // Jobs of a higher priority reserve their nodes first.
+        self.keep(self.policy.depth.max(1));
+        let times = (self.now, start);
+        let spots = (self.room).hold_for_restart(&job.name, (&nodes, part), times, waits.length)?;
+        let wait = wait.map(|(_, reason)| reason);
+        Some(Held { spots, wait })
+    }
+
+    /// Until when, and why, the job does not start on these nodes.
+    fn wait_on(&self, waits: &Waiting<'a>, nodes: &[&str]) -> Option<(i64, Reason)> {
+        let job = waits.job.model();
+        let mut all = self.suspects.waits(job);
+        let avoided = self.avoided_with(waits, &all);
+        all.retain(|wait| nodes.contains(&wait.place.0) && avoided.contains(&wait.place.0));
+        // A trial may succeed at any time.
+        let earliest_end = |wait: &Wait<'_>| match wait.cause {
+            WaitCause::Trial => self.now,
+            _ => wait.end,
+        };
+        let of_nodes = all.iter().map(|wait| (earliest_end(wait), wait.reason()));
+        let delayed = retries::delay_end(job, self.now).map(|end| (end, delay(end)));
+        of_nodes.chain(delayed).max_by_key(|(end, _)| *end)
+    }
+}

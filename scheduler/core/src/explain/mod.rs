@@ -216,16 +216,16 @@ impl State {
                 let remedy = limit_remedy(reason);
                 blockers.push(blocker(reason.clone(), remedy));
             }
-            Decision::NeverFits | Decision::Waits => {
-                let waits = queue_position.wait.iter();
-                blockers.extend(waits.map(|wait| blocker(wait.clone(), limit_remedy(wait))));
-            }
+            Decision::NeverFits | Decision::Waits => blockers.extend(queue_position.wait.clone()),
         }
         if queue_position.free < fewest {
             blockers.extend(self.shared_nodes(held, fewest, unresponsive, now));
             blockers.push(self.not_enough(job, spec, queue_position, held, unresponsive, now));
         }
-        let has_room = queue_position.found == Decision::Waits && queue_position.free >= fewest;
+        blockers.extend(queue_position.minor_wait.clone());
+        let has_room = queue_position.found == Decision::Waits
+            && queue_position.free >= fewest
+            && queue_position.wait.is_none();
         let is_reserved =
             has_room && (queue_position.first.is_none() || !queue_position.starts_alone);
         if let Some(seconds) = queue_position.kept_from.filter(|_| is_reserved) {
@@ -462,9 +462,7 @@ fn limit_remedy(reason: &Reason) -> String {
         Reason::WaitingAfterFailures(wait) if wait.node.is_empty() => {
             "no action is needed; `trainyard job logs` shows why it failed".to_owned()
         }
-        Reason::WaitingAfterFailures(_) => {
-            "it starts earlier if another node becomes free".to_owned()
-        }
+        Reason::WaitingAfterFailures(_) => "it can start on another node meanwhile".to_owned(),
         Reason::ArrayLimit(_) => "the job starts when another job of its array finishes".to_owned(),
         Reason::OverQuota(over) => limits::remedy(over),
         _ => String::new(),

@@ -84,7 +84,10 @@ impl State {
             let job = waits.job.model();
             if let Some(row) = rows.remove(&waits.job.order_key()) {
                 row.queue_position = position;
-                match &decision {
+                let is_checked = decision == Decision::Waits && waiting_ahead < NODE_CHECKS;
+                let wait = is_checked.then(|| walk.first_wait(&waits)).flatten();
+                let limited = wait.map(|wait| Decision::Limited(wait.reason()));
+                match limited.as_ref().unwrap_or(&decision) {
                     Decision::Starts(_) => {}
                     Decision::Limited(reason) => set_reason(row, job, reason),
                     Decision::NeverFits => {

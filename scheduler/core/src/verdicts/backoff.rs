@@ -186,7 +186,7 @@ pub(super) fn warning(record: &NodeRecord, node: &Node) -> Option<String> {
     });
     Some(format!(
         "jobs of {users} keep failing on {place}{}. Either the node or the jobs may be at fault. Last failure: {}. \
-         `trainyard job retry --blamed-node {name}` queues the failed jobs again. The warning ends when a job runs well there, or with \
+         `trainyard job retry --blamed-node {name}` queues the failed jobs again. The warning ends when one of their jobs runs well there, or with \
          `trainyard node retry -n {name}`",
         effect.unwrap_or_default(),
         record.reason,

@@ -1,8 +1,8 @@
 //! The waits that failures cause, and how `job explain` words them. Each has an end.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::WaitingAfterFailures;
 use trainyard_proto::v1::blocker::Reason;
+use trainyard_proto::v1::{Blocker, WaitingAfterFailures};
 use trainyard_shared::names::last_segment;
 
 use crate::verdicts::retries::Evidence;
@@ -41,7 +41,30 @@ pub(crate) fn delay(end: i64) -> Reason {
     waiting(end, "", message.to_owned())
 }
 
+/// A node that is held for the restart of `job`, as a blocker of another job.
+pub(crate) fn held(job: &str, node: &str, end: i64) -> Blocker {
+    let (job, name) = (last_segment(job), last_segment(node));
+    let message = format!("{name} is held for the retry of {job}");
+    Blocker {
+        reason: Some(waiting(end, node, message)),
+        remedy: "this job starts when that one has finished, or on another node".to_owned(),
+    }
+}
+
 impl Wait<'_> {
+    pub(crate) fn blocker(&self) -> Blocker {
+        let advice = match self.cause {
+            WaitCause::Pause => {
+                ". If you have fixed the jobs, end the pause by holding and releasing all that are queued"
+            }
+            _ => "",
+        };
+        Blocker {
+            reason: Some(self.reason()),
+            remedy: format!("it can start on another node meanwhile{advice}"),
+        }
+    }
+
     pub(crate) fn reason(&self) -> Reason {
         let node = last_segment(self.place.0);
         let message = match self.cause {

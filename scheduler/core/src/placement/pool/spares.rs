@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Cluster, Node, PowerState};
+use trainyard_proto::v1::{Node, PowerState};
 use trainyard_store::v1::{ApplyPlan, ClusterTarget, NodeAssignment};
 
 use crate::model::capacity::{self, count, place};

@@ -115,11 +115,14 @@ impl<'a> Walk<'a> {
     }
 
     /// The first wait after which enough nodes have room for a job that cannot start now.
-    pub(super) fn first_wait(&self, waits: &Waiting<'a>) -> Option<Wait<'a>> {
+    pub(crate) fn first_wait(&self, waits: &Waiting<'a>) -> Option<Wait<'a>> {
         let job = waits.job.model();
         let mut left = self.suspects.waits(job);
         left.extend(quarantines(self.state, job));
         left.sort_by_key(|wait| wait.end);
+        if left.is_empty() {
+            return None;
+        }
         let has_room = |over: usize| {
             let (ended, left) = left.split_at(over);
             let mut avoided = self.avoided_with(waits, left);

@@ -3,6 +3,7 @@
 //! A hold binds those jobs wherever the retry stands in the queue. The retry moves to other nodes
 //! only in its own turn, so it takes none that an earlier job has reserved.
 
+use trainyard_proto::v1::Blocker;
 use trainyard_proto::v1::blocker::Reason;
 
 use super::order::Waiting;
@@ -10,7 +11,7 @@ use super::restarts::{Held, Restart};
 use super::walk::Walk;
 use crate::model::capacity::{Part, Shape, count};
 use crate::model::job::is_startable;
-use crate::placement::nodes::waits::{Wait, WaitCause, delay};
+use crate::placement::nodes::waits::{Wait, WaitCause, delay, held};
 use crate::placement::run_time::ExpectedRunTime;
 use crate::rules::admission::Admission;
 use crate::verdicts::retries;
@@ -68,9 +69,43 @@ impl<'a> Walk<'a> {
         // Jobs of a higher priority reserve their nodes first.
         self.keep(self.policy.depth.max(1));
         let times = (self.now, start);
-        let spots = (self.room).hold_for_restart(&job.name, (&nodes, part), times, waits.length)?;
+        let spots = (self.room).hold_for_restart(&job.name, (&nodes, part), times, waits.length);
+        let Some(spots) = spots else {
+            // A job in the queue reserves nodes in its turn, unless it is delayed.
+            if waits.shape.fewest > 1 && (!is_queued || retries::delay_end(job, self.now).is_some())
+            {
+                self.reserve_for_restart(&waits, start);
+            }
+            return None;
+        };
+        let end = if is_queued { start } else { restart.end };
+        self.restarts
+            .nodes
+            .extend(spots.iter().map(|spot| (*spot, &*job.name, end)));
         let wait = wait.map(|(_, reason)| reason);
         Some(Held { spots, wait })
+    }
+
+    /// A gang that has lost one of its nodes to a higher priority must not lose the others too.
+    fn reserve_for_restart(&mut self, waits: &Waiting<'a>, start: i64) {
+        if let Some(mut reservation) = self.reserve(waits, true) {
+            reservation.from = reservation.from.max(start).max(self.now.saturating_add(1));
+            let hold = self.hold_of(waits, &reservation);
+            self.room.keep(waits.job.name(), &reservation, hold);
+        }
+    }
+
+    /// The first hold to end among those on nodes that have room for a waiting job.
+    pub(super) fn blocking_hold(&self, waits: &Waiting<'a>) -> Option<Blocker> {
+        let avoided = self.avoided(waits);
+        let holds = self.restarts.nodes.iter().filter_map(|(spot, job, end)| {
+            let node = &*self.room.fleet_node(*spot)?.name;
+            let blocks = self.room.is_held_against(*spot, waits.shape.part);
+            (blocks && !avoided.contains(&node)).then_some((*end, node, *job))
+        });
+        let (end, node, job) = holds.min()?;
+        (self.room.count(&waits.shape, &avoided) >= waits.shape.fewest)
+            .then(|| held(job, node, end))
     }
 
     /// Until when, and why, the job does not start on these nodes.

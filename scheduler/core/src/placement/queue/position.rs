@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use prost_types::{Duration, Timestamp};
-use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::start_option::Change;
-use trainyard_proto::v1::{Cluster, ResourceId, StartEstimate, StartOption};
+use trainyard_proto::v1::{Blocker, Cluster, ResourceId, StartEstimate, StartOption};
 
 use crate::model::capacity::{Part, Shape};
 use crate::model::job::workspace_of;
+use crate::placement::nodes::waits::Wait;
 use crate::placement::queue::order::Waiting;
 use crate::placement::queue::walk::{Decision, Walk};
 use crate::placement::run_time::ExpectedRunTime;
@@ -39,8 +39,10 @@ pub(crate) struct QueuePosition {
     pub(crate) free: u32,
     /// Nodes that have room for it too, but which it avoids.
     pub(crate) avoided: Vec<String>,
-    /// The wait after which it can use enough of them.
-    pub(crate) wait: Option<Reason>,
+    /// The wait after failures, its own or another job's, without which it would have enough nodes.
+    pub(crate) wait: Option<Blocker>,
+    /// Otherwise the first wait for one of the avoided nodes.
+    pub(crate) minor_wait: Option<Blocker>,
     /// What is free of each node that accepts jobs, once the jobs before it have started.
     pub(crate) room: BTreeMap<String, Part>,
     /// Jobs before it that wait for nodes, and the first of them.
@@ -106,7 +108,7 @@ pub(crate) fn queue_position(
             continue;
         }
         let (mut estimate, mut options, mut kept_from) = (None, Vec::new(), None);
-        let (mut starts_alone, mut wait) = (true, None);
+        let (mut starts_alone, mut wait, mut minor_wait) = (true, None, None);
         if found == Decision::Waits {
             walk.keep_before(&waits);
             let alone = Walk::new(state, cluster, now, &absent);
@@ -120,11 +122,15 @@ pub(crate) fn queue_position(
             options.extend(changes.into_iter().map(|change| StartOption {
                 change: Some(change),
             }));
-            wait = walk.first_wait(&waits);
+            let first_wait = walk.first_wait(&waits);
+            wait = (first_wait.as_ref().map(Wait::blocker)).or_else(|| walk.blocking_hold(&waits));
+            let mut others = walk.suspects.waits(waits.job.model());
+            others.retain(|other| wait.is_none() && avoided.iter().any(|it| it == other.place.0));
+            minor_wait = others.iter().min_by_key(|it| it.end).map(Wait::blocker);
             // An estimate counts only on other nodes.
             let is_sooner = |estimate: &StartEstimate| {
                 let time = estimate.time.unwrap_or_default().seconds;
-                wait.as_ref().is_none_or(|wait| time < wait.end)
+                first_wait.as_ref().is_none_or(|wait| time < wait.end)
             };
             estimate = walk.estimate(&waits).filter(is_sooner);
         }
@@ -134,7 +140,8 @@ pub(crate) fn queue_position(
             found,
             free,
             avoided,
-            wait: wait.map(|wait| wait.reason()),
+            wait,
+            minor_wait,
             room,
             starts_alone,
             before,

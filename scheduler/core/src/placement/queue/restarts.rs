@@ -49,6 +49,8 @@ pub(super) struct Restarts<'a> {
     pub(super) pending: Vec<Restart<'a>>,
     /// The holds of queued jobs, until the walk reaches them.
     pub(super) held: Vec<(Restart<'a>, Held)>,
+    /// Each held node's place, with the job and the time at which the hold ends.
+    pub(super) nodes: Vec<(usize, &'a str, i64)>,
 }
 
 impl<'a> Restarts<'a> {
@@ -67,6 +69,7 @@ impl<'a> Restarts<'a> {
         Self {
             pending,
             held: Vec::new(),
+            nodes: Vec::new(),
         }
     }
 
@@ -102,7 +105,8 @@ impl<'a> Restart<'a> {
         let end = if open_attempt(model).is_some() {
             let failure = stop_time(attempt)?;
             let is_recent = now.seconds.abs_diff(failure) < CLAIM_S;
-            (is_recent && will_restart(state, model, now)).then_some(i64::MAX)?
+            (is_recent && will_restart(state, model, now))
+                .then(|| failure.saturating_add_unsigned(CLAIM_S))?
         } else {
             let queue = state.indexes.queue_indexes.get(&cluster.name)?;
             queue.get(job).and(retries::claim_end(model, now.seconds))?

@@ -327,3 +327,22 @@ fn a_brief_outage_causes_a_brief_pause_however_many_jobs_it_fails() {
     site.run_for(60, |_, _| End::Exit(DAY, 0));
     assert_eq!(site.node("n2").free_gpus, Some(0));
 }
+
+#[test]
+fn a_delayed_gang_that_loses_a_node_to_a_higher_priority_keeps_the_others() {
+    let mut w = world(3);
+    start(&mut w, "j", retried(3));
+    (0..2).for_each(|_| fail(&mut w, "j", 1));
+    submit(&mut w, "low", spec(1), SchedulingPriority::Low);
+    let summary = w.explain("low").summary;
+    assert!(
+        summary.contains("n1 is held for the retry of j"),
+        "{summary}"
+    );
+    submit(&mut w, "high", spec(1), SchedulingPriority::High);
+    w.run("high", 0);
+    w.now += 20;
+    w.plan();
+    assert_eq!(w.attempt("j").number, 3);
+    assert_eq!(w.execution("low"), ExecutionState::Queued);
+}

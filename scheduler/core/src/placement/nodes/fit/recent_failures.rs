@@ -56,6 +56,15 @@ impl<'a> FreeCapacity<'a> {
         Some(spots)
     }
 
+    /// Whether the node has room for such a part, but holds it for restarts.
+    pub(crate) fn is_held_against(&self, index: usize, part: Part) -> bool {
+        let has_room = self
+            .spots
+            .get(index)
+            .is_some_and(|spot| part.is_in(spot.free));
+        has_room && !self.leaves_held(index, part)
+    }
+
     /// Whether such a part fits beside what is held for restarts, however soon other jobs end.
     pub(super) fn leaves_held(&self, index: usize, part: Part) -> bool {
         self.held.get(&index).is_none_or(|held| {

@@ -9,9 +9,10 @@ use std::cmp::Reverse;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::blocker::Reason;
-use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, Cluster};
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodePhase, Cluster, Job};
 
 use crate::model::attempt::{is_vacant, phase_of};
+use crate::model::capacity::Shape;
 use crate::model::job::{DEFAULT_WALL_CLOCK_S, is_startable, open_attempt};
 use crate::model::run_time::own_limit;
 use crate::state::State;
@@ -135,16 +136,21 @@ impl<'a> Restart<'a> {
         retries::time_used_s(job) >= own_limit(job).unwrap_or(DEFAULT_WALL_CLOCK_S)
     }
 
-    /// Whether an earlier job has reserved one of the nodes.
+    /// Whether an earlier, larger job has reserved one of the nodes.
     fn was_backfilled(&self, state: &State, cluster: &Cluster) -> bool {
+        let own = self.job.model().spec.as_ref().map(Shape::of);
+        let is_larger = |job: &Job| {
+            let shapes = job.spec.as_ref().map(Shape::of).zip(own);
+            shapes.is_some_and(|(other, own)| {
+                other.fewest > own.fewest || !own.part.whole_node && !other.part.is_in(own.part)
+            })
+        };
         let stored = state.queue_reservations.get(&cluster.name).into_iter();
         stored.flat_map(|queue| &queue.reservations).any(|earlier| {
+            let job = state.jobs.model(&earlier.job);
             earlier.sequence < self.job.order_key().0
-                && state.jobs.model(&earlier.job).is_some_and(is_startable)
-                && self
-                    .parts
-                    .iter()
-                    .any(|part| earlier.nodes.contains(&part.node))
+                && job.is_some_and(|job| is_startable(job) && is_larger(job))
+                && (self.parts.iter()).any(|part| earlier.nodes.contains(&part.node))
         })
     }
 

@@ -5,8 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_types::Timestamp;
 use trainyard_agent::layout::AttemptKey;
+use trainyard_core::State;
 use trainyard_core::levels::{Feature, Level};
-use trainyard_proto::v1::{Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, Job, JobSpec};
+use trainyard_proto::v1::{
+    Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, Job, JobSpec, NodeState,
+};
 use trainyard_shared::job::accessors::{forbids_requeue, has_ended, held_nodes};
 
 use crate::clock::{MS, Nanos, SECOND};
@@ -83,19 +86,42 @@ impl Timing {
     }
 }
 
-/// What is wrong with the end of a job in a history with a bad host, where no job fails by its own
-/// fault.
-pub(crate) fn wrongly_failed(job: &Job) -> Option<String> {
-    let error = job.execution_info.as_ref()?.errors.first()?;
-    let constraints = job.spec.as_ref()?.constraints.as_ref();
-    let has_retry = constraints.is_some_and(|it| it.max_retry_count > 0);
-    let is_wrong = error.code == "LaunchError" || error.code == "JobFailed" && has_retry;
-    is_wrong.then(|| {
-        format!(
-            "{} has failed by one bad host: {:?}",
-            job.name, job.attempts
-        )
-    })
+/// Checks the ends of jobs in a history with a bad host, where no job fails by its own fault.
+#[derive(Debug, Default)]
+pub(crate) struct BadHostCheck {
+    /// By job and attempt: whether another node of its cluster was idle when it started.
+    had_choice: BTreeMap<(String, u32), bool>,
+}
+
+impl BadHostCheck {
+    /// A job may use up its retries on the bad host only while all other nodes are busy.
+    pub(crate) fn judge(&mut self, state: &State, job: &Job) -> Option<String> {
+        let (spec, last) = (job.spec.as_ref()?, job.attempts.last()?);
+        let key = (job.uid.clone(), last.number);
+        // A plan may not have seen a node that became idle after the verdict.
+        let before = job.attempts.iter().rev().nth(1);
+        let failure = before.and_then(|attempt| attempt.release_time.or(attempt.end_time));
+        let time = |at: Timestamp| (at.seconds, at.nanos);
+        let had_choice = *self.had_choice.entry(key).or_insert_with(|| {
+            state.nodes("", usize::MAX).iter().any(|node| {
+                spec.cluster.iter().any(|it| it.id == node.cluster)
+                    && node.state() == NodeState::Ready
+                    && !node.leaving
+                    && (node.idle_since.zip(failure))
+                        .is_some_and(|(idle, end)| time(idle) < time(end))
+            })
+        });
+        let error = job.execution_info.as_ref()?.errors.first()?;
+        let has_retry = spec.constraints.iter().any(|it| it.max_retry_count > 0);
+        let is_wrong =
+            error.code == "LaunchError" || error.code == "JobFailed" && has_retry && had_choice;
+        is_wrong.then(|| {
+            format!(
+                "{} has failed by one bad host: {:?}",
+                job.name, job.attempts
+            )
+        })
+    }
 }
 
 /// The UUID of each job that has ever had a number.

@@ -34,7 +34,9 @@ use trainyard_shared::job::accessors::has_ended;
 use trainyard_store::v1::{Command, command::Kind};
 
 use crate::clock::Nanos;
-use crate::job_checks::{Numbers, Timing, wrongly_requeued, wrongly_resized, wrongly_started};
+use crate::job_checks::{
+    BadHostCheck, Numbers, Timing, wrongly_requeued, wrongly_resized, wrongly_started,
+};
 use crate::situations::{self, Situation};
 
 /// States are compared at each index that this divides: encoding one is dear.
@@ -73,6 +75,7 @@ pub(crate) struct Witness {
     numbers: Numbers,
     /// One host fails every job, and no job fails by its own fault.
     pub(crate) has_bad_host: bool,
+    bad_host: BadHostCheck,
     /// Tasks that were started.
     pub(crate) tasks_started: u64,
     /// What clients asked and were told of registers.
@@ -255,7 +258,8 @@ impl Witness {
             violation = violation.or_else(|| self.steps.judge(job.as_ref()?));
             let ended = job.as_ref().is_none_or(|job| has_ended(job));
             if self.has_bad_host && violation.is_none() {
-                violation = job.as_deref().and_then(crate::job_checks::wrongly_failed);
+                violation =
+                    (job.as_deref()).and_then(|job| self.bad_host.judge(&ledger.state, job));
             }
             let task = self.tasks.iter().find(|(_, task)| task.job == name);
             if let Some(((uid, attempt, host), _)) = task

@@ -107,9 +107,15 @@ fn a_log_gets_the_number_of_the_attempt_that_wrote_it() {
         "echo attempt $TRAINYARD_ATTEMPT | tee $AZ_BATCHAI_STDOUTERR_DIR/stdout-own.txt; false",
     )
     .preparation("[ $((TRAINYARD_ATTEMPT % 2)) = 1 ]")
-    .set("constraints", json!({ "maxRetryCount": 4 }));
+    .set("constraints", json!({ "maxRetryCount": 1 }));
     cluster.submit("j", &job).unwrap();
     assert_eq!(cluster.wait("j").unwrap(), 1);
+    // Six attempts in three rounds, because a second automatic retry would be delayed.
+    for _ in 0..2 {
+        let retry = in_experiment(&["job", "retry"], &["-n", "j"]);
+        cluster.command(retry).unwrap();
+        assert_eq!(cluster.wait("j").unwrap(), 1);
+    }
     let entries = std::fs::read_dir(log_directory(&cluster))
         .unwrap()
         .flatten();
@@ -121,7 +127,7 @@ fn a_log_gets_the_number_of_the_attempt_that_wrote_it() {
         .filter(|log| log.starts_with("stdout.txt."))
         .collect();
     logs.sort();
-    let expected = [1, 3].map(|n| format!("stdout.txt.attempt-{n}: attempt {n}\n"));
+    let expected = [1, 3, 5].map(|n| format!("stdout.txt.attempt-{n}: attempt {n}\n"));
     assert_eq!(logs, expected);
     for (command, absent) in [
         (&["job", "logs"][..], "attempt"),

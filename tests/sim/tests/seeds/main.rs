@@ -37,9 +37,9 @@ fn known_histories_hold() {
 #[test]
 fn rare_histories_hold() {
     for (seed, situation) in [
-        (458, Situation::SmallGangNeedsLentNodes),
+        (9, Situation::SmallGangNeedsLentNodes),
         (44_743_526_940_451, Situation::SmallGangNeedsLentNodes),
-        (101, Situation::CleanupNotReported),
+        (49, Situation::CleanupNotReported),
         (2514, Situation::StepFailsUnderWrongClock),
         (110, Situation::RepeatedQuarantine),
         (139, Situation::RepeatedQuarantine),

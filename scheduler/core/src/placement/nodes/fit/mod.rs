@@ -408,25 +408,8 @@ impl<'a> FreeCapacity<'a> {
             .taken
             .entry(index)
             .or_insert_with(|| capacity::free(node, self.state.indexes.holdings.get(&node.name)));
-        let failing = [(
-            &*node.name,
-            recent_failures::failing_gpus(self.state, &node.name),
-        )];
-        let shunned = shunned.iter().chain(&failing).filter(|(name, gpus)| {
-            *name == node.name && !gpus.is_empty() && !taken.part.whole_node
-        });
-        let mut set_aside = Vec::new();
-        for (_, shunned) in shunned {
-            let mut others = free.clone();
-            others.gpus.retain(|gpu| !shunned.contains(gpu));
-            if capacity::take(taken.part, gpus, node, &mut others)
-                .gpus
-                .len()
-                == taken.part.gpus as usize
-            {
-                set_aside.extend(free.gpus.extract_if(.., |gpu| shunned.contains(gpu)));
-            }
-        }
+        let set_aside =
+            recent_failures::set_aside(self.state, node, (taken.part, gpus), shunned, free);
         let part = capacity::take(taken.part, gpus, node, free);
         free.gpus.extend(set_aside);
         let left = free.left();

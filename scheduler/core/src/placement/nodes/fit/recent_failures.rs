@@ -1,14 +1,42 @@
 //! Keeps jobs off the nodes and GPUs on which jobs have failed, and holds nodes for restarts.
 
+use trainyard_proto::v1::Node;
+use trainyard_shared::job::gpu_sharing::WantedGpus;
+
 use super::{FreeCapacity, Hold, Use};
-use crate::model::capacity::{self, Part, Shape};
+use crate::model::capacity::{self, Free, Part, Shape};
 use crate::placement::nodes::waits::NodeGpus;
 use crate::placement::run_time::ExpectedRunTime;
 use crate::state::State;
 use crate::verdicts::record::{self, has_recent_failure};
 
+/// Removes the shunned and the failing GPUs from `free`, as far as the part fits on the others, and
+/// returns them.
+pub(super) fn set_aside(
+    state: &State,
+    node: &Node,
+    (part, wanted): (Part, WantedGpus<'_>),
+    shunned: &[NodeGpus<'_>],
+    free: &mut Free,
+) -> Vec<u32> {
+    let failing = [(&*node.name, failing_gpus(state, &node.name))];
+    let places = shunned.iter().chain(&failing);
+    let mut set_aside = Vec::new();
+    for (name, gpus) in places {
+        if *name != node.name || gpus.is_empty() || part.whole_node {
+            continue;
+        }
+        let mut others = free.clone();
+        others.gpus.retain(|gpu| !gpus.contains(gpu));
+        if capacity::take(part, wanted, node, &mut others).gpus.len() == part.gpus as usize {
+            set_aside.extend(free.gpus.extract_if(.., |gpu| gpus.contains(gpu)));
+        }
+    }
+    set_aside
+}
+
 /// The GPUs that make a node a last choice.
-pub(super) fn failing_gpus(state: &State, node: &str) -> Vec<u32> {
+fn failing_gpus(state: &State, node: &str) -> Vec<u32> {
     let record = state.node_records.get(node);
     let failing = record.filter(|_| record::suspicion(state, node) > 0);
     record::gpus(failing.into_iter().flat_map(record::uncleared))

@@ -143,13 +143,15 @@ impl Controllers {
                     set("cpu.cfs_period_us", PERIOD_US),
                     set("cpu.cfs_quota_us", quota),
                 ];
+                let memory_settings = memory_settings.into_iter().filter(|_| bytes > 0);
                 let all = [
-                    (pids, processes, vec![set("pids.max", processes)]),
-                    (memory, bytes, memory_settings.into()),
-                    (cpu, quota, cpu_settings.into()),
+                    (pids, processes > 0, vec![set("pids.max", processes)]),
+                    // Without a limit, this group still counts the job's memory.
+                    (memory, true, memory_settings.collect()),
+                    (cpu, quota > 0, cpu_settings.into()),
                 ];
-                let wanted = all.into_iter().filter(|(_, most, _)| *most > 0);
-                let bound = |(base, _, settings): (&Option<PathBuf>, u64, _)| {
+                let wanted = all.into_iter().filter(|(_, is_wanted, _)| *is_wanted);
+                let bound = |(base, _, settings): (&Option<PathBuf>, bool, _)| {
                     Some(LimitGroup {
                         group: base.as_ref()?.join(job),
                         settings,
@@ -236,7 +238,7 @@ impl LimitGroup {
     /// Processes of the job that the kernel killed because there was no memory for them.
     pub(crate) fn killed_for_memory(&self) -> u64 {
         if self.joined && !self.limits_memory() {
-            // A group of another controller of cgroup v1.
+            // A group of cgroup v1 for another controller, or one that only counts.
             return 0;
         }
         let files = ["memory.events", "memory.oom_control"];
@@ -395,6 +397,7 @@ mod tests {
         let groups: Vec<_> = bounds.iter().map(|bound| bound.group.as_path()).collect();
         assert_eq!(groups, [Path::new("/p/n.u-1"), Path::new("/m/n.u-1")]);
         let any = separate.bounds("n.u-1", &ResourcesPerNode::default(), 100);
-        assert_eq!(any.len(), 1, "only the number of processes");
+        let settings: Vec<_> = any.iter().map(|bound| bound.settings.len()).collect();
+        assert_eq!(settings, [1, 0], "only the number of processes is limited");
     }
 }

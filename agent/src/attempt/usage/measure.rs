@@ -35,8 +35,7 @@ pub(super) fn tasks(attempts: &[&Path]) -> Vec<Usage> {
             group_memory(&std::fs::read_to_string(group.join("memory.stat")).ok()?)
         });
         Usage {
-            memory_bytes: of_group
-                .unwrap_or_else(|| found.values().filter_map(process_memory).sum()),
+            memory_bytes: of_group.unwrap_or_else(|| estimated_memory(&found)),
             processes: found.values().map(sample).collect(),
             reaped_ms: found.values().map(|it| it.child_ticks * tick_ms()).sum(),
         }
@@ -101,19 +100,41 @@ fn group_memory(stat: &str) -> Option<u64> {
     sum_of(stat, &v2).or_else(|| sum_of(stat, &["total_rss", "total_shmem"]))
 }
 
-/// A process's proportional share of memory, in which pages that it shares with its forks count
-/// once in total.
-fn process_memory(process: &Process) -> Option<u64> {
-    let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", process.pid)).ok();
-    // A process that waits for storage may hold the lock that reading its mappings needs.
-    let rollup = (process.state != 'D')
-        .then(|| read("smaps_rollup"))
-        .flatten();
-    let kilobytes = match rollup {
-        Some(it) => sum_of(&it, &["Pss_Anon:", "Pss_Shmem:"]).or_else(|| sum_of(&it, &["Pss:"])),
-        None => sum_of(&read("status")?, &["RssAnon:"]),
+/// The memory of processes without a cgroup, from the kernel's counters. Exact shares would need a
+/// walk through the page tables, which blocks the allocations of a large process.
+fn estimated_memory(processes: &BTreeMap<i32, Process>) -> u64 {
+    let sizes = processes
+        .keys()
+        .filter_map(|pid| Some((*pid, anonymous_memory(*pid)?)));
+    let sizes: BTreeMap<i32, u64> = sizes.collect();
+    let own = |process: &Process| {
+        // A fork shares the pages of its parent.
+        let shared = sizes.get(&process.parent).filter(|_| is_fork(process.pid));
+        Some(
+            sizes
+                .get(&process.pid)?
+                .saturating_sub(shared.copied().unwrap_or(0)),
+        )
     };
-    Some(kilobytes? * 1_024)
+    processes.values().filter_map(own).sum()
+}
+
+fn anonymous_memory(pid: i32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    Some(sum_of(&status, &["RssAnon:", "RssShmem:"])? * 1_024)
+}
+
+/// Whether the process has not executed a program since it was forked.
+fn is_fork(pid: i32) -> bool {
+    const PF_FORKNOEXEC: u64 = 0x40;
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let flags = stat
+        .rsplit(')')
+        .next()
+        .and_then(|it| it.split_ascii_whitespace().nth(6));
+    flags
+        .and_then(|it| it.parse::<u64>().ok())
+        .is_some_and(|it| it & PF_FORKNOEXEC != 0)
 }
 
 /// Milliseconds in one tick of the kernel's CPU time.
@@ -169,8 +190,8 @@ mod tests {
     #[test]
     fn a_process_is_seen_with_its_memory() {
         let own = processes::get(i32::try_from(std::process::id()).unwrap()).unwrap();
-        assert!(process_memory(&own).unwrap() > 0);
-        assert!(process_memory(&Process { state: 'D', ..own }).unwrap() > 0);
+        assert!(estimated_memory(&[(own.pid, own)].into()) > 0);
+        assert!(!is_fork(own.pid));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use trainyard_shared::job::accessors::array_name;
 
 use crate::model::job::{OrderKey, order_key};
 use crate::query::filter::Filter;
-use crate::query::lists::{JobScope, name_bounds, successor};
+use crate::query::lists::JobScope;
 use crate::state::State;
 use crate::state::jobs::Scan;
 
@@ -57,11 +57,12 @@ impl State {
             Selection::Array(array) => JobScope::starting_with(format!("{array}-")),
             Selection::Matching(parent, _) => JobScope::of(parent),
         };
-        let upper = successor(&scope.prefix);
-        let (from, to) = name_bounds(&scope.prefix, &upper, after, false);
+        let filter = match selection {
+            Selection::Array(_) => &Filter::default(),
+            Selection::Matching(_, filter) => filter,
+        };
         let scanned: Vec<_> = self
-            .jobs
-            .by_name(from, to, Scan::default())
+            .named(&scope, filter, after, Scan::default())
             .take(budget)
             .collect();
         let in_scope = scanned.iter().filter(|(name, _)| scope.holds(name));

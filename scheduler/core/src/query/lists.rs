@@ -5,7 +5,8 @@
 //! are created or removed in between may or may not appear, but a resource that exists the whole
 //! time appears exactly once.
 
-use std::ops::Bound;
+use std::collections::BTreeMap;
+use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -13,7 +14,7 @@ use trainyard_proto::v1::{Cluster, ExecutionState, Job, Node};
 use trainyard_store::v1::{TerminateCause, TerminateJob};
 
 use crate::model::iterators::{directed, is_empty};
-use crate::model::job::OrderKey;
+use crate::model::job::{OrderKey, order_key};
 use crate::query::filter::{Filter, Order};
 use crate::rules::teams;
 use crate::state::State;
@@ -108,7 +109,16 @@ impl State {
         if query.order.by_creation {
             let after_key = (!after.name.is_empty()).then_some((after.sequence, after.index));
             let (from, to) = creation_bounds(after_key, query.order.descending);
-            let found = self.jobs.by_creation(from, to, scan);
+            let few = self
+                .few_named(&scope, filter, scan, scan_budget)
+                .map(|mut few| {
+                    few.retain(|key, _| (from, to).contains(key));
+                    few
+                });
+            let found: Box<dyn Iterator<Item = _>> = match &few {
+                Some(few) => Box::new(directed(few.iter(), query.order.descending)),
+                None => Box::new(self.jobs.by_creation(from, to, scan)),
+            };
             let cursor = |(key, name): (&OrderKey, &Arc<str>)| ListCursor {
                 sequence: key.0,
                 index: key.1,
@@ -119,25 +129,66 @@ impl State {
                 limit,
                 scan_budget,
                 |(_, name)| {
-                    scope
-                        .holds(name)
+                    (scope.holds(name) && filter.admits_name(name))
                         .then(|| take(name, self.jobs.slot(name)?.1))?
                 },
                 cursor,
             )
         } else {
-            let upper = successor(&scope.prefix);
-            let (from, to) =
-                name_bounds(&scope.prefix, &upper, &after.name, query.order.descending);
-            let found = self.jobs.by_name(from, to, scan);
             slice(
-                found,
+                self.named(&scope, filter, &after.name, scan),
                 limit,
                 scan_budget,
                 |(name, slot)| scope.holds(name).then(|| take(name, slot))?,
                 |(name, _)| ListCursor::at(name),
             )
         }
+    }
+
+    /// The jobs after the name `after` that may be in the scope and match, in order of name. A filter
+    /// that limits the ID reads only that range of each experiment.
+    pub(super) fn named(
+        &self,
+        scope: &JobScope,
+        filter: &Filter,
+        after: &str,
+        scan: Scan,
+    ) -> impl Iterator<Item = (&Arc<str>, Slot<'_>)> + use<'_> {
+        let mut ranges = vec![(scope.prefix.clone(), successor(&scope.prefix))];
+        if let Some((first, last)) = filter.id_range() {
+            let range = |jobs: String| (format!("{jobs}{first}"), Some(format!("{jobs}{last}\0")));
+            ranges = if scope.prefix.ends_with("/jobs/") {
+                vec![range(scope.prefix.clone())]
+            } else {
+                let all = self.experiments.keys().map(|name| format!("{name}/jobs/"));
+                all.filter(|jobs| scope.holds(jobs)).map(range).collect()
+            };
+            ranges.sort();
+        }
+        let after = after.to_owned();
+        directed(ranges.into_iter(), scan.descending).flat_map(move |(start, end)| {
+            let (from, to) = name_bounds(&start, &end, &after, scan.descending);
+            self.jobs.by_name(from, to, scan)
+        })
+    }
+
+    /// The jobs of [`Self::named`] in order of creation, if the filter leaves at most `most`.
+    fn few_named(
+        &self,
+        scope: &JobScope,
+        filter: &Filter,
+        scan: Scan,
+        most: usize,
+    ) -> Option<BTreeMap<OrderKey, Arc<str>>> {
+        filter.id_range()?;
+        let named: Vec<_> = self
+            .named(scope, filter, "", scan)
+            .take(most.saturating_add(1))
+            .collect();
+        let ordered = |(name, slot): (&Arc<str>, Slot<'_>)| {
+            Some((order_key(&*slot.job(name)?), Arc::clone(name)))
+        };
+        (named.len() <= most).then(|| named.into_iter().filter_map(ordered).collect())
     }
 
     /// At most `limit` jobs below `parent` that match and have neither ended nor been told to, in

@@ -3,7 +3,7 @@
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::names::ids;
 
-use super::{Actual, Field, Filter};
+use super::{Actual, Field, Filter, Operator, Value};
 use crate::model::digest::Digest;
 use crate::state::jobs::Slot;
 
@@ -15,7 +15,27 @@ impl Filter {
             Slot::Sealed(..) | Slot::Open(..) => None,
         };
         let matches = || self.matches_digest(name, &digest?.map(|text| &**text));
-        self.admits(slot.state()) && matches() != Some(false)
+        self.admits(slot.state()) && self.admits_name(name) && matches() != Some(false)
+    }
+
+    /// Whether a job with this resource name could match.
+    pub(crate) fn admits_name(&self, name: &str) -> bool {
+        let mut terms = self.terms.iter().filter(|term| term.field == Field::Name);
+        terms.all(|term| term.matches(Actual::Text(name)))
+    }
+
+    /// The first and the last ID that a matching job can have, if the filter limits both.
+    pub(crate) fn id_range(&self) -> Option<(&str, &str)> {
+        let ids = |operators: [Operator; 3]| {
+            self.terms.iter().filter_map(move |term| match &term.value {
+                Value::Name(id) if term.field == Field::Name && !id.contains('/') => {
+                    operators.contains(&term.operator).then_some(id.as_str())
+                }
+                _ => None,
+            })
+        };
+        let first = ids([Operator::Equal, Operator::GreaterOrEqual, Operator::Greater]).max();
+        first.zip(ids([Operator::Equal, Operator::LessOrEqual, Operator::Less]).min())
     }
 
     /// Whether the job matches. `None` if that depends on a field that only the whole job has.

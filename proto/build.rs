@@ -44,6 +44,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".trainyard.v1.RaftMessages",
         ".trainyard.v1.SnapshotChunk",
         ".trainyard.v1.FileChunk",
+        ".trainyard.v1.FilePiece.data",
+        ".trainyard.v1.StorageRequest.data",
+        ".trainyard.v1.StorageResponse.data",
         ".trainyard.v1.StreamLogsResponse",
     ]);
     config.compile_fds(schema::read(".", &["trainyard/v1"])?)?;

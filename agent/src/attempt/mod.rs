@@ -27,6 +27,7 @@ pub mod failures;
 pub mod goal;
 mod input_pipe;
 mod interrupt;
+mod login_paths;
 mod lost_peer;
 mod metrics;
 pub(crate) mod monitor;

@@ -1,5 +1,6 @@
 //! The tables through which requests and the sampler find the running attempts.
 
+use super::login_paths::LoginPaths;
 use super::remote_run::Remote;
 use super::steps;
 use super::usage::Metrics;
@@ -10,6 +11,7 @@ pub struct Registry {
     pub(crate) remote: Remote,
     pub(crate) steps: steps::Table,
     pub(crate) metrics: Metrics,
+    pub(crate) login_paths: LoginPaths,
 }
 
 impl Registry {
@@ -20,6 +22,7 @@ impl Registry {
             remote,
             steps: steps::Table::default(),
             metrics: Metrics::default(),
+            login_paths: LoginPaths::default(),
         }
     }
 }

@@ -4,8 +4,12 @@
 //! Only helper processes with the user's rights touch these files. The daemon itself reads nothing
 //! but its spool.
 
+mod channel;
 pub mod context;
 pub(crate) mod execution_log;
 pub mod job;
+pub mod listing;
 pub mod reader;
+pub mod tail;
+mod tree;
 pub mod workspace;

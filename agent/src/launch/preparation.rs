@@ -8,6 +8,8 @@ use trainyard_shared::job::storage::archive_path;
 
 use super::shell;
 use super::task_plan::{Purpose, TaskPlan};
+use crate::files::context::manifest::STATE;
+use crate::isolation::paths::UserPath;
 use crate::layout::Layout;
 use crate::layout::environment::{expand, quote};
 
@@ -51,7 +53,7 @@ fn with_context(context: &JobContext, user: &str, layout: &Layout, own: Option<&
     rest.extend(own.map(|own| format!("(:\n{own}\n) || exit\n")));
     if context.unpack_on() != UnpackPlace::Node {
         let shared = expand(&format!("$AZ_BATCHAI_OUTPUT_{WORKDIR}"), &variables);
-        let lock = format!("{shared}/../.context/attempt-{}", layout.attempt);
+        let lock = format!("{shared}/../{STATE}/attempt-{}", layout.attempt);
         words.push(format!("--shared={shared}"));
         // An object store has no locks, so only the first node prepares the directory there.
         let mut buckets = layout
@@ -77,21 +79,36 @@ fn with_context(context: &JobContext, user: &str, layout: &Layout, own: Option<&
     )
 }
 
-/// Asks the account's login shell for its `PATH`, unless the job brings its own.
+/// How long a login profile may take.
+pub(crate) const PROFILE_SECONDS: u32 = 30;
+
+/// Asks the account's login shell for its `PATH`, unless the job brings its own. Prints `PATH=VALUE`
+/// and, for bash, `SOURCED=FILE` for each file that the profile reads.
 pub(crate) fn login_path(assignment: &Assignment, layout: &Layout) -> Option<TaskPlan> {
-    const ASK: &str = r#"shell=$(getent passwd $UID); exec -l "${shell##*:}" -c 'echo; env' 2>&1"#;
+    const ASK: &str = r#"shell=$(getent passwd $UID); shell=${shell##*:}
+if [[ $shell == */bash ]]; then trace=-x; export PS4=$'+\nSOURCED=${BASH_SOURCE-}\n+ ' BASH_XTRACEFD=3; fi
+exec -l "$shell" $trace -c 'echo; echo END-OF-PROFILE; env' 2>&1"#;
+    const FILTER: &str = "/^SOURCED=/p; /^END-OF-PROFILE$/,${/^PATH=/{p;q}}";
     let spec = assignment.spec.as_ref()?;
     let has_own =
         spec.inherit_environment || spec.slurm_settings.is_some() || !assignment.image.is_empty();
+    let home = layout.user.home.as_ref().filter(|_| !has_own)?;
     // A slow profile gets SIGTERM and a second to remove its locks, before it is killed.
     let script = format!(
-        "timeout 11 grep -am1 ^PATH= < <(timeout 10 \"$BASH\" -c {})",
+        "timeout {} sed -n {} < <(timeout {PROFILE_SECONDS} \"$BASH\" -c {} 3>&1) | sort -u",
+        PROFILE_SECONDS + 1,
+        quote(FILTER),
         quote(ASK)
     );
-    (!has_own && layout.user.home.is_some()).then(|| TaskPlan {
+    // Other jobs of the account use the answer too, so it must not depend on this job's variables.
+    let mut env = layout.environment();
+    env.retain(|name, _| ["USER", "LOGNAME", "TMPDIR"].contains(&name.as_str()));
+    env.insert("HOME".to_owned(), UserPath::from(home).to_string());
+    env.insert("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned());
+    Some(TaskPlan {
         name: "login-path".to_owned(),
         argv: shell::bash(script),
-        env: layout.environment(),
+        env,
         cwd: (&layout.job_root).into(),
         purpose: Purpose::Service,
         stdout: String::new(),

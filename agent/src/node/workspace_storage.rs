@@ -50,7 +50,7 @@ pub(crate) async fn begin(
     let access = host.mount_on_demand(place).await?;
     let known = find(host, place, access.as_deref())?;
     let writes = !matches!(&first.kind, Some(storage_request::Kind::Start(start))
-        if matches!(start.operation, Some(Operation::List(_) | Operation::Read(_))));
+        if matches!(start.operation, Some(Operation::List(_) | Operation::Read(_) | Operation::ReadFiles(_))));
     let start = async {
         let mut helper = host.share.program.start_helper(Role::Store)?;
         let mut request = Vec::new();

@@ -35,6 +35,14 @@ pub(crate) fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     )?)
 }
 
+/// Starts to write a file's data to its disk, so that a later sync waits less. Only a hint.
+pub(crate) fn start_writeback(file: &std::fs::File) {
+    // SAFETY: the call takes an open descriptor and no memory.
+    unsafe {
+        libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE);
+    }
+}
+
 /// A copy of a descriptor of another process. Needs Linux 5.6, and permission to trace the process.
 pub(crate) fn copy_descriptor(pid: i32, descriptor: i32) -> io::Result<OwnedFd> {
     let flags = process::PidfdGetfdFlags::empty();

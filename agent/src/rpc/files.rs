@@ -2,10 +2,12 @@
 
 use tonic::{Request, Response, Status};
 use trainyard_grpc::node_file_service_server::NodeFileService;
-use trainyard_proto::v1::{ListNodeFilesRequest, ListNodeFilesResponse, ReadNodeFileRequest};
+use trainyard_proto::v1::{
+    ListNodeFilesRequest, ListNodeFilesResponse, ReadNodeFileRequest, ReadNodeFilesRequest,
+};
 
 use super::callers::admit_member;
-use crate::files::reader::{Chunks, Files};
+use crate::files::reader::{Batches, Chunks, Files};
 
 const SERVICE: &str = "NodeFileService";
 
@@ -26,6 +28,7 @@ impl FileService {
 #[tonic::async_trait]
 impl NodeFileService for FileService {
     type ReadNodeFileStream = Chunks;
+    type ReadNodeFilesStream = Batches;
 
     async fn list_node_files(
         &self,
@@ -43,5 +46,14 @@ impl NodeFileService for FileService {
         admit_member(&request, &self.cluster_id, SERVICE)?;
         let chunks = self.files.read_file(request.into_inner()).await?;
         Ok(Response::new(chunks))
+    }
+
+    async fn read_node_files(
+        &self,
+        request: Request<ReadNodeFilesRequest>,
+    ) -> Result<Response<Batches>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let batches = self.files.read_tree(request.into_inner()).await?;
+        Ok(Response::new(batches))
     }
 }

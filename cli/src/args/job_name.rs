@@ -319,8 +319,14 @@ fn only(id: &str, found: &[String]) -> Result<JobName, Error> {
     }
 }
 
+/// The filter for the names that start with `ID-`. Unlike a pattern, a range lets the schedulers skip
+/// all other jobs.
+pub(crate) fn starting_with(id: &str) -> String {
+    format!("name >= \"{id}-\" AND name < \"{id}.\"")
+}
+
 /// Resource names of the arrays that are called `id`. Only if their first jobs were deleted are all
-/// jobs read.
+/// their jobs read.
 async fn arrays_called(
     api: &Api,
     parent: String,
@@ -328,7 +334,7 @@ async fn arrays_called(
     also: &str,
 ) -> Result<Vec<String>, Status> {
     let mut arrays = BTreeSet::new();
-    for filter in [format!("name = \"{id}-0\""), format!("name : \"{id}-\"")] {
+    for filter in [format!("name = \"{id}-0\""), starting_with(id)] {
         if arrays.is_empty() {
             let members = members_matching(api, parent.clone(), filter + also, id).await?;
             arrays.extend(
@@ -343,7 +349,7 @@ async fn arrays_called(
 
 /// The jobs of the array with this name, in order of index. Empty if there is no such array.
 pub(crate) async fn array_members(api: &Api, array: &JobName) -> Result<Vec<Job>, Status> {
-    let filter = format!("name : \"{}-\"", array.id());
+    let filter = starting_with(array.id());
     members_matching(api, array.experiment().to_string(), filter, array.id()).await
 }
 

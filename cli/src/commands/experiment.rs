@@ -10,7 +10,10 @@ use trainyard_shared::job::accessors::{array_name, is_cancelled};
 use trainyard_shared::names::ExperimentName;
 use trainyard_shared::text::json::to_json;
 
+use trainyard_shared::names::check_id;
+
 use crate::api::{Api, Query};
+use crate::args::job_name::starting_with;
 use crate::args::scope::{experiment_name, or_only_workspace, workspace, workspace_for};
 use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
 use crate::commands::job::metrics::Objective;
@@ -174,8 +177,16 @@ async fn show_best(
     array: Option<&str>,
     goal: &Objective,
 ) -> Result<(), Error> {
+    let is_uuid =
+        |text: &str| text.len() == 36 && text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
+    let filter = match array {
+        Some(uid) if is_uuid(uid) => format!("array = {uid:?}"),
+        Some(id) if check_id("array", id).is_ok() => starting_with(id),
+        _ => String::new(),
+    };
     let query = Query {
         parent: parent.clone(),
+        filter,
         ..Query::default()
     };
     let mut jobs = context.api()?.query_jobs_checked(&query).await?.jobs;
@@ -274,7 +285,7 @@ async fn wait(api: &Api, name: &str, console: &mut Console) -> Result<JobCounts,
     let to_go = |left: usize| format!("waiting for {} of {name}", count(left as u64, "job"));
     loop {
         // Finished jobs are fetched only once, at the end.
-        let open = unfinished(api, name, "state != succeeded AND state != failed").await?;
+        let open = unfinished(api, name, "").await?;
         if open.is_empty() {
             break;
         }

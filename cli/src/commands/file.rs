@@ -26,7 +26,6 @@ use crate::storage::download::download;
 use crate::storage::selection::Selection;
 use crate::storage::source::argument;
 use crate::storage::tree::failed;
-use crate::storage::warnings::Warnings;
 use crate::storage::{origin, pattern, upload};
 
 #[derive(Debug, Subcommand)]
@@ -66,6 +65,9 @@ pub(crate) struct PutArgs {
     /// Destination: a new name, or a directory if it ends with `/`
     #[arg(required = true, value_name = "STORAGE:PATH", value_parser = remote_path())]
     to: RemotePath,
+    /// Compare the contents of files even if their size and modification time are unchanged
+    #[arg(long)]
+    ignore_times: bool,
 }
 
 #[derive(Debug, Args)]
@@ -84,6 +86,9 @@ pub(crate) struct GetArgs {
         hide_default_value = true
     )]
     to: PathBuf,
+    /// Download files even if their size and modification time are unchanged
+    #[arg(long)]
+    ignore_times: bool,
 }
 
 #[derive(Debug, Args)]
@@ -172,15 +177,15 @@ async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
         );
         return Err(Error::usage(text));
     }
-    let (mut entries, mut warnings) = (Vec::new(), Warnings::default());
+    let mut entries = upload::Entries::default();
     for file in &args.files {
         let mut remote = decode(&args.to.path);
         if is_directory {
             remote.push(name_of(file)?);
         }
-        entries.extend(upload::entries(file, &remote, &mut warnings)?);
+        entries.add(file, &remote)?;
     }
-    upload::upload(&storage, entries, warnings).await
+    upload::upload(&storage, &decode(&args.to.path), entries, args.ignore_times).await
 }
 
 /// The last component of a local path. For `.` and `..`, that is the name of the directory.
@@ -216,10 +221,7 @@ async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
                     (to, name) = (parent, new.into());
                 }
                 let found = selection.add_path(&storage, path, &name).await?;
-                let copies_directory = selection
-                    .items
-                    .get(&name)
-                    .is_some_and(|it| it.info.is_directory);
+                let copies_directory = selection.has_directory(&name);
                 if is_copy && copies_directory && args.to.symlink_metadata().is_err() {
                     let recorded = origin::create_copy_of(&args.to, &origin);
                     if !recorded.map_err(|error| failed(&args.to, &error))? {
@@ -228,7 +230,7 @@ async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
                              update it, download '{}:{path}/*'",
                             file.storage
                         );
-                        selection.warnings.add(&args.to, &text);
+                        selection.warnings().add(&args.to, &text);
                     }
                 }
                 found
@@ -245,7 +247,7 @@ async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
         if !found {
             return Err(Error::failure(format!("{file}: no such file")));
         }
-        download(&storage, selection, to).await?;
+        download(&storage, selection, to, args.ignore_times).await?;
     }
     Ok(())
 }

@@ -193,7 +193,7 @@ pub(super) fn walk(
             return Ok(None);
         }
         room -= size(&content);
-        warnings.0.extend(found.0);
+        warnings.append(found);
         Ok(Some(content))
     })
 }
@@ -232,7 +232,7 @@ fn not_ignored(root: &Path, warnings: &mut Warnings) -> Result<Vec<Entry>, Error
         let entries = tree::walk(root, &mut like_git, &mut found)?;
         // A pattern such as `scratch/*` excludes the content without matching the directory.
         if entries.iter().any(|entry| entry.kind != Kind::Directory) {
-            warnings.0.extend(found.0);
+            warnings.append(found);
             return Ok(entries);
         }
     }

@@ -1,14 +1,12 @@
 //! Handles files that change while they are copied: tries again for a short time, and reports what
 //! is not whole.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use trainyard_proto::v1::{FileCheck, FileInfo};
+use trainyard_proto::v1::FileCheck;
 use trainyard_runtime::copy::Flaw;
 
-use super::source::{Source, join};
-use super::warnings::Warnings;
+use super::source::Source;
 use crate::api::errors::is_no_file;
 use crate::error::Error;
 
@@ -62,74 +60,4 @@ impl Tries {
         }
         again
     }
-}
-
-/// Fails with these sentences about files that were not copied, if there are any. `total` counts
-/// all files of the copy.
-pub(super) fn refuse(mut flawed: Warnings, total: usize) -> Result<(), Error> {
-    if flawed.0.is_empty() {
-        return Ok(());
-    }
-    flawed.0.sort();
-    Err(Error::failure(format!(
-        "{}\n{} of {total} files copied; run the same command again when the writing has finished",
-        flawed.0.join("\n"),
-        total - flawed.0.len()
-    )))
-}
-
-/// What a download listed before it started.
-#[derive(Debug, Default)]
-pub(super) struct Before {
-    /// The directories that are copied with all their entries, and the names of those entries.
-    pub(super) directories: BTreeMap<String, BTreeSet<String>>,
-    /// The files to compare by path, and whether each is a log.
-    pub(super) files: BTreeMap<String, (FileInfo, bool)>,
-}
-
-impl Before {
-    /// Lists the directories again, and warns about new and changed entries. Each file may be
-    /// whole, and yet the shards of a checkpoint may come from different steps.
-    pub(super) async fn compare(&self, source: &impl Source, warnings: &mut Warnings) {
-        let parents = self
-            .files
-            .keys()
-            .map(|path| path.rsplit_once('/').unwrap_or_default().0);
-        let directories: BTreeSet<&str> = parents
-            .chain(self.directories.keys().map(String::as_str))
-            .collect();
-        for directory in directories {
-            let listing = match source.entries(directory).await {
-                Ok(listing) => listing,
-                Err(error) => {
-                    warnings.add(
-                        join(".", directory),
-                        &format!("may have changed during the copy: {error}"),
-                    );
-                    continue;
-                }
-            };
-            for now in listing.files {
-                let path = join(directory, &now.name);
-                if self
-                    .directories
-                    .get(directory)
-                    .is_some_and(|names| !names.contains(&now.name))
-                {
-                    warnings.add(path, "was created during the copy and is not part of it; copy the changed directory again");
-                } else if self
-                    .files
-                    .get(&path)
-                    .is_some_and(|(before, is_log)| has_changed(before, &now, *is_log))
-                {
-                    warnings.add(path, MIXED);
-                }
-            }
-        }
-    }
-}
-
-fn has_changed(before: &FileInfo, now: &FileInfo, is_log: bool) -> bool {
-    let version = |file: &FileInfo| (file.size_bytes, file.modified_seconds, file.attributes);
-    version(before) != version(now) && !(is_log && now.size_bytes > before.size_bytes)
 }

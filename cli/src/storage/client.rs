@@ -13,16 +13,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 use trainyard_grpc::storage_service_client::StorageServiceClient;
 use trainyard_proto::v1::{
-    FileCheck, StorageDelete, StorageList, StorageRead, StorageRequest, StorageResponse,
+    FileCheck, ReadFiles, StorageDelete, StorageList, StorageRead, StorageRequest, StorageResponse,
     StorageStart, StorageWrite, storage_request, storage_response::Kind, storage_start::Operation,
 };
+use trainyard_runtime::copy::batch::attributes;
 use trainyard_runtime::copy::{CheckedReader, Flaw, has_log_name};
 
 use super::changes::Tries;
 use super::destination::PartialFile;
 use super::progress::Progress;
 use super::source::Listing;
-use super::tree::{attributes, failed};
+use super::tree::failed;
 use crate::api::Api;
 use crate::error::Error;
 
@@ -44,7 +45,7 @@ pub(crate) struct Storage {
 }
 
 /// Why one try of a copy ended.
-enum CopyFailure {
+pub(super) enum CopyFailure {
     /// The connection failed, and the copy can resume.
     Connection(Status),
     /// Another client is writing the file, or this copy's lost connection still holds the lock.
@@ -76,14 +77,14 @@ impl From<io::Error> for CopyFailure {
 }
 
 /// The retry state of one copy.
-struct Retries {
+pub(super) struct Retries {
     last: Instant,
     /// Whether a connection broke.
     broke: bool,
 }
 
 impl Retries {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             last: Instant::now(),
             broke: false,
@@ -91,7 +92,7 @@ impl Retries {
     }
 
     /// Waits before the next attempt, or returns the final error.
-    async fn again(&mut self, broken: CopyFailure, moved: bool) -> Result<(), Error> {
+    pub(super) async fn again(&mut self, broken: CopyFailure, moved: bool) -> Result<(), Error> {
         match broken {
             CopyFailure::Fatal(error) => return Err(error),
             CopyFailure::Changed => {
@@ -139,12 +140,15 @@ impl Storage {
         format!("{}/storages/{}", self.start.workspace, self.start.storage)
     }
 
-    async fn call(
+    pub(super) async fn call(
         &self,
         path: &str,
         operation: Operation,
     ) -> Result<(RequestSender, Streaming<StorageResponse>), Status> {
-        let changes = !matches!(operation, Operation::List(_) | Operation::Read(_));
+        let changes = !matches!(
+            operation,
+            Operation::List(_) | Operation::Read(_) | Operation::ReadFiles(_)
+        );
         let deletes = matches!(operation, Operation::Delete(_));
         let start = StorageStart {
             path: path.to_owned(),
@@ -193,8 +197,18 @@ impl Storage {
 
     /// Whether the path exists.
     pub(crate) async fn has(&self, path: &str) -> Result<bool, Error> {
-        match self.list(path, false).await {
-            Ok(_) => Ok(true),
+        let first = async {
+            let (_, mut answers) = self
+                .call(path, Operation::ReadFiles(ReadFiles::default()))
+                .await?;
+            Ok(answers.message().await.map(drop)?)
+        };
+        let found = match first.await {
+            Err(error) if is_unknown_operation(&error) => self.list(path, false).await.map(drop),
+            found => found,
+        };
+        match found {
+            Ok(()) => Ok(true),
             // FAILED_PRECONDITION means that a parent of the path is a file.
             Err(Error::Remote(status))
                 if matches!(status.code(), Code::NotFound | Code::FailedPrecondition) =>
@@ -207,7 +221,7 @@ impl Storage {
 
     pub(crate) async fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
         // Finds a scheduler and a node that respond, with a request that can be retried.
-        let probe = self.call(path, Operation::List(StorageList::default()));
+        let probe = self.call(path, Operation::ReadFiles(ReadFiles::default()));
         if let Err(status) = probe.await
             && status.code() == Code::Unavailable
         {
@@ -340,7 +354,7 @@ impl Storage {
                         if count == 0 {
                             return Err(CopyFailure::Changed);
                         }
-                        let data = block[..count].to_vec();
+                        let data = block[..count].to_vec().into();
                         let kind = Some(storage_request::Kind::Data(data));
                         // If the receiver is gone, wait: the response stream reports the reason.
                         if to.send(StorageRequest { kind }).await.is_err() {
@@ -436,6 +450,12 @@ impl Storage {
     }
 }
 
+/// Whether a scheduler or an agent refused an operation because its release does not have it. Both
+/// then see a request without one.
+pub(super) fn is_unknown_operation(error: &Error) -> bool {
+    matches!(error, Error::Remote(status) if status.code() == Code::InvalidArgument && status.message().contains("operation"))
+}
+
 fn write_request(status: &Metadata, sha256: Vec<u8>) -> StorageWrite {
     StorageWrite {
         size: status.len(),
@@ -447,7 +467,7 @@ fn write_request(status: &Metadata, sha256: Vec<u8>) -> StorageWrite {
 }
 
 /// Opens a local file, and computes its checksum. Blocks.
-fn examine(path: &Path) -> io::Result<(File, StorageWrite, FileCheck)> {
+pub(super) fn examine(path: &Path) -> io::Result<(File, StorageWrite, FileCheck)> {
     let file = File::open(path)?;
     let mut reader = CheckedReader::new(&file)?;
     let status = reader.status().clone();

@@ -9,14 +9,16 @@ use std::fs::{File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat, renameat};
-use nix::sys::stat::{Mode, UtimensatFlags, fstatat, futimens, mkdirat, utimensat};
+use nix::sys::stat::{Mode, SFlag, UtimensatFlags, fstatat, futimens, mkdirat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 use ring::digest::{SHA256, digest};
-use trainyard_proto::v1::FileAttributes;
+use trainyard_proto::v1::{FileAttributes, FileInfo};
+use trainyard_runtime::copy::batch::changed_nanos;
 use trainyard_shared::text::hex;
 
 use super::tree::failed;
@@ -30,7 +32,19 @@ const COMPARED_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct Destination {
     path: PathBuf,
-    root: File,
+    root: Arc<File>,
+    /// Consecutive files are mostly in one directory.
+    last_parent: Mutex<Option<(PathBuf, Arc<File>)>>,
+}
+
+impl Clone for Destination {
+    fn clone(&self) -> Self {
+        Self {
+            path: self.path.clone(),
+            root: Arc::clone(&self.root),
+            last_parent: Mutex::default(),
+        }
+    }
 }
 
 /// A file that is being downloaded. It holds the data of an earlier, interrupted download.
@@ -39,7 +53,7 @@ pub(crate) struct PartialFile {
     pub(crate) file: File,
     /// The final path, for messages.
     pub(crate) path: PathBuf,
-    directory: File,
+    directory: Arc<File>,
     name: PathBuf,
 }
 
@@ -49,7 +63,8 @@ impl Destination {
         let directory = Path::new(".").join(path);
         let root = std::fs::create_dir_all(&directory).and_then(|()| File::open(&directory));
         Ok(Self {
-            root: root.map_err(|error| failed(path, &error))?,
+            root: root.map_err(|error| failed(path, &error))?.into(),
+            last_parent: Mutex::default(),
             path: path.to_owned(),
         })
     }
@@ -88,12 +103,37 @@ impl Destination {
     }
 
     /// The directory that holds `below`, and the name in it.
-    fn parent<'a>(&self, below: &'a Path) -> Result<(File, &'a OsStr), Error> {
+    fn parent<'a>(&self, below: &'a Path) -> Result<(Arc<File>, &'a OsStr), Error> {
         let (above, name) = below
             .parent()
             .zip(below.file_name())
             .ok_or_else(|| outside(below))?;
-        Ok((self.directory(above)?, name))
+        let mut last = self
+            .last_parent
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let known = match last.take().filter(|(path, _)| path == above) {
+            Some(known) => known,
+            None => (above.to_owned(), self.directory(above)?.into()),
+        };
+        Ok((Arc::clone(&last.insert(known).1), name))
+    }
+
+    /// Describes the regular file that is at this path, if there is one.
+    pub(crate) fn describe(&self, below: &Path) -> Option<FileInfo> {
+        let (directory, name) = self.parent(below).ok()?;
+        let status = fstatat(&directory, name, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
+        let kind = SFlag::from_bits_truncate(status.st_mode) & SFlag::S_IFMT;
+        (kind == SFlag::S_IFREG).then(|| FileInfo {
+            size_bytes: status.st_size.cast_unsigned(),
+            changed_nanos: changed_nanos(status.st_ctime, status.st_ctime_nsec),
+            attributes: Some(FileAttributes {
+                mode: u32::try_from(u64::from(status.st_mode)).unwrap_or(0),
+                modified_seconds: status.st_mtime,
+                modified_nanos: u32::try_from(status.st_mtime_nsec).unwrap_or(0),
+            }),
+            ..FileInfo::default()
+        })
     }
 
     /// Creates a directory, and sets its attributes if they are known. Returns false if the file
@@ -196,6 +236,10 @@ impl PartialFile {
 
     /// Discards the data.
     pub(crate) fn clear(&self) -> Result<(), Error> {
+        // ext4 writes a truncated file to disk when it is closed.
+        if self.file.metadata().is_ok_and(|status| status.len() == 0) {
+            return Ok(());
+        }
         self.file
             .set_len(0)
             .map_err(|error| failed(&self.path, &error))

@@ -3,16 +3,24 @@
 use std::ffi::OsString;
 use std::io::Write;
 
-use trainyard_proto::v1::{FileCheck, FileInfo, ListJobFilesRequest, StreamLogsRequest};
+use tonic::{Status, Streaming};
+use trainyard_grpc::job_service_client::JobServiceClient;
+use trainyard_proto::v1::storage_response::Kind;
+use trainyard_proto::v1::storage_start::Operation;
+use trainyard_proto::v1::{
+    FileBatch, FileCheck, FileInfo, ListJobFilesRequest, ReadFiles, ReadJobFilesRequest,
+    StorageResponse, StreamLogsRequest,
+};
 use trainyard_runtime::copy::Received;
 use trainyard_shared::text::file_name;
 
-use super::client::Storage;
+use super::client::{Storage, is_unknown_operation};
 use super::destination::PartialFile;
 use super::progress::Progress;
 use super::tree::failed;
 use super::warnings::Warnings;
 use crate::api::Api;
+use crate::api::errors::is_too_old;
 use crate::error::Error;
 use crate::output::console::note;
 use crate::output::text::copy_notice;
@@ -26,12 +34,15 @@ pub(crate) struct Listing {
     pub(crate) unreadable: Vec<FileInfo>,
     /// The listed file or directory itself, if the node reports it.
     pub(crate) requested: Option<FileInfo>,
+    /// Why entries may be missing.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Listing {
     /// The readable entries, for a command that prints them. The others are named on stderr.
     pub(crate) fn into_readable(self) -> Vec<FileInfo> {
         let mut warnings = Warnings::default();
+        warnings.0.extend(self.warnings);
         for file in &self.unreadable {
             let name = file_name::decode(&file.name);
             match &file.link {
@@ -48,13 +59,53 @@ impl Listing {
     }
 }
 
+/// The response to `ReadFiles`.
+pub(crate) enum Batches {
+    /// With the first message, which has been read.
+    OfStorage(
+        Box<Option<StorageResponse>>,
+        Box<Streaming<StorageResponse>>,
+    ),
+    OfJob(Box<Streaming<FileBatch>>),
+}
+
+impl Batches {
+    /// `None` after the last one.
+    pub(super) async fn next(&mut self) -> Result<Option<FileBatch>, Status> {
+        let (first, rest) = match self {
+            Self::OfJob(batches) => return batches.message().await,
+            Self::OfStorage(first, rest) => (first, rest),
+        };
+        let response = match first.take() {
+            None => rest.message().await?,
+            first => first,
+        };
+        match response.map(|response| response.kind) {
+            Some(Some(Kind::Batch(batch))) => Ok(Some(batch)),
+            Some(Some(Kind::End(_))) => Ok(None),
+            Some(_) => Ok(Some(FileBatch::default())),
+            None => Err(Status::unavailable("the connection ended early")),
+        }
+    }
+}
+
 /// Remote files. Paths are relative, and encoded by [`file_name::encode`].
 pub(crate) trait Source: Clone + Send + Sync + 'static {
     /// Lists a directory.
     fn entries(&self, directory: &str) -> impl Future<Output = Result<Listing, Error>> + Send;
 
-    /// Describes a file or directory. `None`: it does not exist.
-    async fn describe(&self, path: &str) -> Result<Option<FileInfo>, Error> {
+    /// Lists a tree, or reads many files through `node`. `None`: the release lacks that.
+    fn read_files(
+        &self,
+        _path: &str,
+        _node: &str,
+        _request: ReadFiles,
+    ) -> impl Future<Output = Result<Option<Batches>, Error>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Describes a file or directory without `read_files`. `None`: it does not exist.
+    async fn describe_by_listing(&self, path: &str) -> Result<Option<FileInfo>, Error> {
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
         let listing = self.entries(above).await?;
         let mut entries = listing.files.into_iter();
@@ -75,7 +126,26 @@ impl Source for Storage {
         self.list(directory, false).await
     }
 
-    async fn describe(&self, path: &str) -> Result<Option<FileInfo>, Error> {
+    async fn read_files(
+        &self,
+        path: &str,
+        _: &str,
+        request: ReadFiles,
+    ) -> Result<Option<Batches>, Error> {
+        let start = async {
+            let (_, mut responses) = self.call(path, Operation::ReadFiles(request)).await?;
+            Ok(Batches::OfStorage(
+                responses.message().await?.into(),
+                responses.into(),
+            ))
+        };
+        match start.await {
+            Err(error) if is_unknown_operation(&error) => Ok(None),
+            batches => batches.map(Some),
+        }
+    }
+
+    async fn describe_by_listing(&self, path: &str) -> Result<Option<FileInfo>, Error> {
         let listing = self.list(path, false).await?;
         if listing.requested.is_some() {
             return Ok(listing.requested);
@@ -125,10 +195,36 @@ impl Source for JobDirectory {
             let page = self.api.list_job_files(request.clone()).await?;
             listing.files.extend(page.files);
             listing.unreadable.extend(page.unreadable);
+            listing.warnings.extend(page.warnings);
+            listing.warnings.dedup();
             if page.continue_after <= request.after {
                 return Ok(listing);
             }
             request.after = page.continue_after;
+        }
+    }
+
+    async fn read_files(
+        &self,
+        path: &str,
+        node: &str,
+        read: ReadFiles,
+    ) -> Result<Option<Batches>, Error> {
+        let request = ReadJobFilesRequest {
+            name: self.top.name.clone(),
+            output_directory_id: self.top.output_directory_id.clone(),
+            path: join(&self.top.directory, path),
+            attempt: self.top.attempt,
+            node: node.to_owned(),
+            read: Some(read),
+        };
+        let call = |channel| {
+            let request = request.clone();
+            async move { JobServiceClient::new(channel).read_job_files(request).await }
+        };
+        match self.api.client().unary(call).await {
+            Err(status) if is_too_old(&status) => Ok(None),
+            batches => Ok(Some(Batches::OfJob(batches?.into()))),
         }
     }
 

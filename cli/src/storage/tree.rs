@@ -2,12 +2,13 @@
 //! while the tree is read.
 
 use std::collections::BTreeSet;
-use std::fs::Metadata;
+use std::fs::{DirEntry, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use trainyard_proto::v1::FileAttributes;
+use trainyard_runtime::copy::batch::attributes;
 use trainyard_shared::text::file_name;
 
 use super::warnings::{SPECIAL_BITS, Warnings, has_special_bits};
@@ -60,15 +61,6 @@ impl Entry {
     }
 }
 
-/// The attributes of a local file.
-pub(crate) fn attributes(status: &Metadata) -> FileAttributes {
-    FileAttributes {
-        mode: status.mode() & 0o777,
-        modified_seconds: status.mtime(),
-        modified_nanos: u32::try_from(status.mtime_nsec()).unwrap_or(0),
-    }
-}
-
 /// Decides which entries belong to a copy. All paths are absolute.
 pub(crate) trait Filter {
     /// Called before the entries of a directory.
@@ -93,61 +85,95 @@ pub(crate) fn walk(
     filter: &mut impl Filter,
     warnings: &mut Warnings,
 ) -> Result<Vec<Entry>, Error> {
+    let (mut entries, mut found) = (Vec::new(), Warnings::default());
+    visit(root, filter, &mut found, &mut |entry, _| {
+        entries.push(entry?.0);
+        Ok(())
+    })?;
+    entries.sort_by(|a, b| a.below.cmp(&b.below));
+    found.0.sort();
+    warnings.append(found);
+    Ok(entries)
+}
+
+/// Takes an entry with its status, or the error of one that cannot be read.
+pub(crate) type Visitor<'a> =
+    dyn FnMut(Result<(Entry, &Metadata), Error>, &mut Warnings) -> Result<(), Error> + 'a;
+
+/// Like [`walk`], but keeps nothing, and does not sort the entries of a directory.
+pub(crate) fn visit(
+    root: &Path,
+    filter: &mut impl Filter,
+    warnings: &mut Warnings,
+    visitor: &mut Visitor<'_>,
+) -> Result<(), Error> {
     let mut walk = Walk {
         root,
         filter,
         warnings,
-        entries: Vec::new(),
         owners: BTreeSet::new(),
     };
-    walk.visit(root)?;
+    walk.visit(root, visitor)?;
     if walk.owners.len() > 1 {
         let text =
             "has files of several owners; the copies belong to the account that runs your jobs";
         walk.warnings.add(root, text);
     }
-    Ok(walk.entries)
+    Ok(())
 }
 
 struct Walk<'a, F> {
     root: &'a Path,
     filter: &'a mut F,
     warnings: &'a mut Warnings,
-    entries: Vec<Entry>,
     owners: BTreeSet<u32>,
 }
 
 impl<F: Filter> Walk<'_, F> {
-    fn visit(&mut self, directory: &Path) -> Result<(), Error> {
+    fn visit(&mut self, directory: &Path, visitor: &mut Visitor<'_>) -> Result<(), Error> {
+        let listing = match std::fs::read_dir(directory) {
+            Ok(listing) => listing,
+            Err(error) => return visitor(Err(failed(directory, &error)), self.warnings),
+        };
         self.filter.enter(directory);
-        let paths: io::Result<BTreeSet<PathBuf>> = std::fs::read_dir(directory)
-            .and_then(|listing| listing.map(|entry| Ok(entry?.path())).collect());
-        for path in paths.map_err(|error| failed(directory, &error))? {
-            let unreadable = |error| failed(&path, &error);
-            let status = match path.symlink_metadata() {
-                // Such as the temporary file of an editor.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                status => status.map_err(unreadable)?,
-            };
-            if !self.filter.includes(&path, status.is_dir()) {
-                continue;
-            }
-            let below = path.strip_prefix(self.root).unwrap_or(&path);
-            let Some(entry) = Entry::of(&path, below, &status).map_err(unreadable)? else {
-                self.warnings
-                    .add(&path, "is skipped, because it is a device, socket or pipe");
-                continue;
-            };
-            if status.is_file() && has_special_bits(status.mode()) {
-                self.warnings.add(&path, SPECIAL_BITS);
-            }
-            self.owners.insert(status.uid());
-            self.entries.push(entry);
-            if status.is_dir() {
-                self.visit(&path)?;
+        for found in listing {
+            match found {
+                Ok(found) => self.visit_entry(&found, visitor)?,
+                Err(error) => visitor(Err(failed(directory, &error)), self.warnings)?,
             }
         }
         self.filter.leave();
+        Ok(())
+    }
+
+    fn visit_entry(&mut self, found: &DirEntry, visitor: &mut Visitor<'_>) -> Result<(), Error> {
+        let path = found.path();
+        let below = path.strip_prefix(self.root).unwrap_or(&path);
+        let examined = found
+            .metadata()
+            .and_then(|status| Ok((Entry::of(&path, below, &status)?, status)));
+        let (entry, status) = match examined {
+            Ok(examined) => examined,
+            // Such as the temporary file of an editor.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) => return visitor(Err(failed(&path, &error)), self.warnings),
+        };
+        if !self.filter.includes(&path, status.is_dir()) {
+            return Ok(());
+        }
+        let Some(entry) = entry else {
+            let text = "is skipped, because it is a device, socket or pipe";
+            self.warnings.add(&path, text);
+            return Ok(());
+        };
+        if status.is_file() && has_special_bits(status.mode()) {
+            self.warnings.add(&path, SPECIAL_BITS);
+        }
+        self.owners.insert(status.uid());
+        visitor(Ok((entry, &status)), self.warnings)?;
+        if status.is_dir() {
+            self.visit(&path, visitor)?;
+        }
         Ok(())
     }
 }
@@ -166,35 +192,51 @@ pub(crate) fn adapt_links(
     let paths = entries.iter().map(|entry| entry.below.clone());
     let included: BTreeSet<PathBuf> = paths.chain([PathBuf::new()]).collect();
     let mut adapted = Vec::new();
-    for mut entry in entries {
-        if let Kind::Link(target) = entry.kind.clone() {
-            let stays_inside = resolve(&entry.below, &target).is_some();
-            let real = entry.source.canonicalize().ok();
-            let mut warn = |text| warnings.add_link(&entry.source, &target, text);
-            match real.as_deref().map(|real| (real, real.strip_prefix(root))) {
-                Some((_, Ok(below))) if !included.contains(below) => {
-                    warn("which is excluded from the copy")
-                }
-                _ if stays_inside => {}
-                Some((_, Ok(below))) => {
-                    entry.kind = Kind::Link(file_name::relative_target(&entry.below, below))
-                }
-                Some((real, Err(_))) => {
-                    if let Some(content) = replace(&entry, &target, real, warnings)? {
-                        let text = "which is outside the directory; its content is sent instead";
-                        warnings.add_link(&entry.source, &target, text);
-                        adapted.extend(content);
-                        continue;
-                    }
-                    let text = "which is outside the directory; only the link is sent";
-                    warnings.add_link(&entry.source, &target, text);
-                }
-                None => warn("which does not exist; only the link is sent"),
-            }
-        }
-        adapted.push(entry);
+    for entry in entries {
+        let is_included = |below: &Path| included.contains(below);
+        adapted.extend(adapt_link(
+            root,
+            entry,
+            is_included,
+            warnings,
+            &mut replace,
+        )?);
     }
     Ok(adapted)
+}
+
+/// Like [`adapt_links`], for one entry. Returns what takes its place.
+pub(crate) fn adapt_link(
+    root: &Path,
+    mut entry: Entry,
+    is_included: impl Fn(&Path) -> bool,
+    warnings: &mut Warnings,
+    mut replace: impl FnMut(&Entry, &Path, &Path, &mut Warnings) -> Result<Option<Vec<Entry>>, Error>,
+) -> Result<Vec<Entry>, Error> {
+    let Kind::Link(target) = entry.kind.clone() else {
+        return Ok(vec![entry]);
+    };
+    let stays_inside = resolve(&entry.below, &target).is_some();
+    let real = entry.source.canonicalize().ok();
+    let mut warn = |text| warnings.add_link(&entry.source, &target, text);
+    match real.as_deref().map(|real| (real, real.strip_prefix(root))) {
+        Some((_, Ok(below))) if !is_included(below) => warn("which is excluded from the copy"),
+        _ if stays_inside => {}
+        Some((_, Ok(below))) => {
+            entry.kind = Kind::Link(file_name::relative_target(&entry.below, below))
+        }
+        Some((real, Err(_))) => {
+            if let Some(content) = replace(&entry, &target, real, warnings)? {
+                let text = "which is outside the directory; its content is sent instead";
+                warnings.add_link(&entry.source, &target, text);
+                return Ok(content);
+            }
+            let text = "which is outside the directory; only the link is sent";
+            warnings.add_link(&entry.source, &target, text);
+        }
+        None => warn("which does not exist; only the link is sent"),
+    }
+    Ok(vec![entry])
 }
 
 /// The path that the link at the relative path `link` points to, judged by the text alone. `None`:

@@ -1,213 +1,315 @@
 //! Uploads local files and directories to a storage: directories first, then files and links, and
 //! last the attributes of the directories, which writing into them would change.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use tonic::Code;
 use trainyard_proto::v1::storage_start::Operation;
-use trainyard_proto::v1::{FileAttributes, FileLink, StorageMake};
+use trainyard_proto::v1::{FileAttributes, FileInfo, FileLink, StorageMake, WriteFiles};
+use trainyard_runtime::copy::batch::{attributes, changed_nanos};
 use trainyard_runtime::copy::{Flaw, has_log_name};
 use trainyard_shared::text::file_name;
 
-use super::changes::{self, GROWING, MIXED};
-use super::client::Storage;
+use super::changes::{GROWING, MIXED};
+use super::client::{Storage, is_unknown_operation};
 use super::progress::Progress;
-use super::transfer::all;
+use super::spool::{Item, Spool};
+use super::transfer::{Tally, Transfer};
 use super::tree::{self, Entry, Everything, Kind, failed};
+use super::upload_batch::{Batch, Outcome};
 use super::warnings::Warnings;
 use crate::error::Error;
 
-/// The entries for uploading `local` to the path `remote`. A link that is named here is followed.
-/// So is a link in the directory to a file outside it, such as the files of a Hugging Face
-/// snapshot.
-pub(crate) fn entries(
-    local: &Path,
-    remote: &Path,
-    warnings: &mut Warnings,
-) -> Result<Vec<Entry>, Error> {
-    let Some(top) = Entry::following(local, remote)? else {
-        let text = format!("{} is not a regular file or a directory", local.display());
-        return Err(Error::failure(text));
-    };
-    if top.kind == Kind::File {
-        return Ok(vec![top]);
-    }
-    let root = local
-        .canonicalize()
-        .map_err(|error| failed(local, &error))?;
-    let found = tree::walk(&root, &mut Everything, warnings)?;
-    let found = tree::adapt_links(&root, found, warnings, |link, _, real, _| {
-        let file = Entry::following(real, &link.below)?.filter(|it| it.kind == Kind::File);
-        Ok(file.map(|file| vec![file]))
-    })?;
-    let placed = found.into_iter().map(|entry| Entry {
-        below: remote.join(&entry.below),
-        ..entry
-    });
-    Ok([top].into_iter().chain(placed).collect())
+/// The entries to upload.
+#[derive(Debug, Default)]
+pub(crate) struct Entries {
+    directories: Spool,
+    files: Spool,
+    tally: Tally,
 }
 
-/// What the storage made of one entry.
-#[derive(Debug, PartialEq, Eq)]
-enum Outcome {
-    Complete,
-    WithoutAttributes,
-    /// The node cannot create links, so a link to a file was replaced with the file.
-    LinkReplaced,
-    /// The node cannot create links.
-    LinkSkipped,
-    /// The first part of a log was uploaded.
-    Growing,
-    /// The file was not uploaded.
-    Flawed(Flaw),
-}
-
-/// Uploads the entries, and prints the warnings and a summary.
-pub(crate) async fn upload(
-    storage: &Storage,
-    entries: Vec<Entry>,
-    mut warnings: Warnings,
-) -> Result<(), Error> {
-    let progress = Progress::begin("sent");
-    progress.expect(entries.iter().map(|entry| entry.size).sum());
-    let (mut directories, files): (Vec<_>, Vec<_>) = entries
-        .into_iter()
-        .partition(|entry| entry.kind == Kind::Directory);
-    let depth = |entry: &Entry| entry.below.iter().count();
-    directories.sort_by_key(depth);
-    let levels: Vec<&[Entry]> = directories.chunk_by(|a, b| depth(a) == depth(b)).collect();
-    let step = |entry: &Entry, added_mode: u32| {
-        let (storage, mut entry, progress) = (storage.clone(), entry.clone(), progress.clone());
-        entry.attributes.mode |= added_mode;
-        async move { Ok((send(&storage, &entry, &progress).await?, entry.below)) }
-    };
-    for level in &levels {
-        all(
-            "directories",
-            level.iter().map(|it| step(it, 0o700)),
-            &progress,
-        )
-        .await?;
-    }
-    let mut outcomes = all("files", files.iter().map(|it| step(it, 0)), &progress).await?;
-    for level in levels.iter().rev() {
-        outcomes.extend(all("directories", level.iter().map(|it| step(it, 0)), &progress).await?);
-    }
-    progress.stop();
-    let flawed = review(directories.iter().chain(&files), &outcomes, &mut warnings);
-    report(outcomes, &mut warnings);
-    warnings.print();
-    changes::refuse(flawed, files.len())?;
-    progress.finish(files.len());
-    Ok(())
-}
-
-/// Warns about the entries that changed during the upload, and returns the files that were not
-/// uploaded.
-fn review<'a>(
-    entries: impl Iterator<Item = &'a Entry>,
-    outcomes: &[(Outcome, PathBuf)],
-    warnings: &mut Warnings,
-) -> Warnings {
-    let outcomes: BTreeMap<_, _> = outcomes
-        .iter()
-        .map(|(outcome, path)| (path, outcome))
-        .collect();
-    let (mut flawed, mut changed) = (Warnings::default(), Warnings::default());
-    for entry in entries {
-        let path = &entry.source;
-        let is_intact = |now: Entry| {
-            now == *entry || now.size > entry.size && has_log_name(&path.to_string_lossy())
+impl Entries {
+    /// Adds what uploading `local` to the path `remote` needs. A link that is named here is followed.
+    /// So is a link in the directory to a file outside it, such as the files of a Hugging Face
+    /// snapshot.
+    pub(crate) fn add(&mut self, local: &Path, remote: &Path) -> Result<(), Error> {
+        let unreadable = |error| failed(local, &error);
+        let Some(top) = Entry::following(local, Path::new(""))? else {
+            let text = format!("{} is not a regular file or a directory", local.display());
+            return Err(Error::failure(text));
         };
-        match outcomes.get(&entry.below) {
-            Some(Outcome::Flawed(flaw)) => {
-                flawed.add(path, &format!("{flaw}, so it was not uploaded"))
-            }
-            Some(Outcome::Growing) => warnings.add(path, GROWING),
-            _ if outcomes.len() == 1 || matches!(entry.kind, Kind::Link(_)) => {}
-            _ if Entry::following(path, &entry.below)
-                .ok()
-                .flatten()
-                .is_some_and(is_intact) => {}
-            _ => changed.add(path, MIXED),
+        self.push(&top, remote, &local.metadata().map_err(unreadable)?)?;
+        if top.kind == Kind::File {
+            return Ok(());
+        }
+        let root = local.canonicalize().map_err(unreadable)?;
+        let is_included = |below: &Path| root.join(below).is_file() || root.join(below).is_dir();
+        let content = |link: &Entry, _: &Path, real: &Path, _: &mut Warnings| {
+            let file = Entry::following(real, &link.below)?.filter(|it| it.kind == Kind::File);
+            Ok(file.map(|file| vec![file]))
+        };
+        let mut warnings = Warnings::default();
+        tree::visit(
+            &root,
+            &mut Everything,
+            &mut warnings,
+            &mut |found, warnings| {
+                let (entry, status) = match found {
+                    Ok(found) => found,
+                    Err(error) => {
+                        self.tally.failed.push(error.to_string());
+                        return Ok(());
+                    }
+                };
+                for entry in tree::adapt_link(&root, entry, is_included, warnings, content)? {
+                    let followed = status.is_symlink().then(|| entry.source.metadata().ok());
+                    self.push(
+                        &entry,
+                        remote,
+                        followed.flatten().as_ref().unwrap_or(status),
+                    )?;
+                }
+                Ok(())
+            },
+        )?;
+        self.tally.warnings.append(warnings);
+        Ok(())
+    }
+
+    fn push(&mut self, entry: &Entry, top: &Path, status: &Metadata) -> Result<(), Error> {
+        let link = match &entry.kind {
+            Kind::Link(target) => Some(FileLink {
+                target: file_name::encode(target),
+                attributes: Some(entry.attributes),
+            }),
+            Kind::Directory | Kind::File => None,
+        };
+        let info = FileInfo {
+            is_directory: entry.kind == Kind::Directory,
+            size_bytes: entry.size,
+            attributes: Some(entry.attributes),
+            changed_nanos: changed_nanos(status.ctime(), status.ctime_nsec()),
+            link,
+            ..FileInfo::default()
+        };
+        let remote: PathBuf = top.iter().chain(&entry.below).collect();
+        let item = Item::new(&entry.source, file_name::encode(remote), info);
+        if item.info.is_directory {
+            self.directories.push(item)
+        } else {
+            self.files.push(item)
         }
     }
-    // First, because only some warnings are shown.
-    warnings.0.splice(..0, changed.0);
-    flawed
 }
 
-fn report(mut outcomes: Vec<(Outcome, PathBuf)>, warnings: &mut Warnings) {
-    outcomes.sort_by(|a, b| a.1.cmp(&b.1));
-    let mut plain = outcomes
-        .iter()
-        .filter(|it| it.0 == Outcome::WithoutAttributes);
-    if let Some((_, first)) = plain.next() {
-        let others = match plain.count() {
+#[derive(Debug, Default)]
+struct Files {
+    /// Local files whose change has been reported.
+    changing: BTreeSet<PathBuf>,
+    /// The first remote path that did not keep its attributes, and the number of all.
+    plain: Option<(String, usize)>,
+}
+
+/// One upload. Cheap to clone.
+#[derive(Clone)]
+struct Upload {
+    storage: Storage,
+    /// The remote path that has all entries.
+    top: String,
+    transfer: Transfer<Files>,
+}
+
+/// Uploads the entries, which are at or below `top`, and prints the warnings and a summary.
+pub(crate) async fn upload(
+    storage: &Storage,
+    top: &Path,
+    mut entries: Entries,
+    ignore_times: bool,
+) -> Result<(), Error> {
+    let transfer = Transfer::begin("sent", &entries.files, entries.tally, Files::default());
+    let upload = Upload {
+        storage: storage.clone(),
+        top: file_name::encode(top.iter().collect::<PathBuf>()),
+        transfer: transfer.clone(),
+    };
+    for batch in entries.directories.batches() {
+        let mut batch = batch?;
+        let attributes = batch.iter_mut().flat_map(|it| &mut it.info.attributes);
+        attributes.for_each(|attributes| attributes.mode |= 0o700);
+        upload.directories(batch, false).await?;
+    }
+    let batch = |items| upload.clone().files(items, ignore_times);
+    transfer.each(entries.files.batches(), batch).await?;
+    let mut singles = transfer.take_singles();
+    transfer
+        .each(singles.items(), |item| upload.clone().single(item))
+        .await?;
+    for batch in entries.directories.batches().rev() {
+        upload
+            .directories(batch?.into_iter().rev().collect(), true)
+            .await?;
+    }
+    let mut state = transfer.lock();
+    let (tally, files) = &mut *state;
+    if tally.has_transferred && entries.directories.count + entries.files.count > 1 {
+        let mut changed = Warnings::default();
+        for item in entries.directories.items().chain(entries.files.items()) {
+            let item = item?;
+            if !files.changing.contains(item.local()) && has_changed(&item) {
+                changed.add(item.local(), MIXED);
+            }
+        }
+        tally.warnings.prepend(changed);
+    }
+    if let Some((first, count)) = &files.plain {
+        let others = match count - 1 {
             0 => String::new(),
             count => format!("and {count} more "),
         };
         let text = "did not keep permissions and modification times, because the storage refused them or the node runs an older release";
-        warnings.add(first, &format!("{others}{text}"));
+        (tally.warnings).add(file_name::decode(first), &format!("{others}{text}"));
     }
-    for (outcome, path) in &outcomes {
-        let result = match outcome {
-            Outcome::LinkReplaced => "its content is sent instead",
-            Outcome::LinkSkipped => "it is skipped",
-            Outcome::WithoutAttributes if path.to_str().is_none() => {
-                warnings.add(
-                    path,
-                    "is not valid UTF-8; an older release stores the name as it is shown here",
-                );
-                continue;
-            }
-            _ => continue,
+    drop(state);
+    transfer.finish(0)
+}
+
+/// Whether a local entry is no longer as it was listed. A log may grow.
+fn has_changed(item: &Item) -> bool {
+    let is_intact = |now: Metadata| {
+        let size = if now.is_file() { now.len() } else { 0 };
+        (size, Some(attributes(&now))) == (item.size(), item.info.attributes)
+            || size > item.size() && has_log_name(&item.local().to_string_lossy())
+    };
+    item.info.link.is_none() && !item.local().metadata().is_ok_and(is_intact)
+}
+
+impl Upload {
+    /// Creates directories in this order. `is_last`: with their final attributes.
+    async fn directories(&self, items: Vec<Item>, is_last: bool) -> Result<(), Error> {
+        let request = WriteFiles {
+            remove_leftovers: is_last && self.transfer.lock().0.has_transferred,
+            ..WriteFiles::default()
         };
-        warnings.add(
-            path,
-            &format!(
-                "is a symbolic link, which the installation's older release cannot create; {result}"
-            ),
-        );
+        let (mut batch, progress) = (Batch::new(items), &self.transfer.progress);
+        batch
+            .upload(&self.storage, &self.top, request, progress)
+            .await?;
+        for (item, outcome) in batch.items.iter().zip(batch.outcomes) {
+            let outcome = match outcome {
+                Outcome::Single => send(&self.storage, item, progress).await?,
+                Outcome::Failed(why) => return Err(Error::failure(why)),
+                other => other,
+            };
+            if is_last && outcome == Outcome::WithoutAttributes {
+                self.record(item, outcome)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn files(self, items: Vec<Item>, ignore_times: bool) -> Result<(), Error> {
+        let request = WriteFiles {
+            ignore_times,
+            ..WriteFiles::default()
+        };
+        let (mut batch, progress) = (Batch::new(items), &self.transfer.progress);
+        let uploaded = batch
+            .upload(&self.storage, &self.top, request, progress)
+            .await;
+        for (item, outcome) in batch.items.iter().zip(batch.outcomes) {
+            self.record(item, outcome)?;
+        }
+        uploaded
+    }
+
+    async fn single(self, item: Item) -> Result<(), Error> {
+        match send(&self.storage, &item, &self.transfer.progress).await {
+            Ok(outcome) => self.record(&item, outcome),
+            Err(error) => self.transfer.fail_one(item.local(), error),
+        }
+    }
+
+    fn record(&self, item: &Item, outcome: Outcome) -> Result<(), Error> {
+        let mut state = self.transfer.lock();
+        let (tally, files) = &mut *state;
+        let (local, remote) = (item.local(), || file_name::decode(&item.remote));
+        let old_link = "is a symbolic link, which the installation's older release cannot create";
+        if matches!(outcome, Outcome::Flawed(_) | Outcome::Growing) {
+            files.changing.insert(local.to_owned());
+        }
+        match &outcome {
+            Outcome::Single => return tally.singles.push(item.clone()),
+            Outcome::Failed(why) => tally.failed.add(local, &format!("was not copied: {why}")),
+            Outcome::Flawed(flaw) => {
+                (tally.flawed).add(local, &format!("{flaw}, so it was not uploaded"));
+            }
+            Outcome::Present | Outcome::Sent => {}
+            Outcome::Growing => tally.warnings.add(local, GROWING),
+            Outcome::LinkReplaced => {
+                (tally.warnings).add(
+                    remote(),
+                    &format!("{old_link}; its content is sent instead"),
+                );
+            }
+            Outcome::LinkSkipped => tally
+                .warnings
+                .add(remote(), &format!("{old_link}; it is skipped")),
+            Outcome::WithoutAttributes => {
+                files
+                    .plain
+                    .get_or_insert_with(|| (item.remote.clone(), 0))
+                    .1 += 1;
+                if remote().to_str().is_none() {
+                    let text =
+                        "is not valid UTF-8; an older release stores the name as it is shown here";
+                    tally.warnings.add(remote(), text);
+                }
+            }
+        }
+        if !item.info.is_directory && !matches!(outcome, Outcome::Failed(_) | Outcome::Flawed(_)) {
+            tally.copied += 1;
+            tally.has_transferred |= outcome != Outcome::Present;
+        }
+        Ok(())
     }
 }
 
-async fn send(storage: &Storage, entry: &Entry, progress: &Progress) -> Result<Outcome, Error> {
-    let remote = file_name::encode(&entry.below);
-    progress.name(&remote);
+/// Uploads one entry with a request of its own.
+async fn send(storage: &Storage, item: &Item, progress: &Progress) -> Result<Outcome, Error> {
+    let remote = &item.remote;
+    progress.name(remote);
     let put = async || {
-        let (applied, check) = storage.put_file(&entry.source, &remote, progress).await?;
+        let (applied, check) = storage.put_file(item.local(), remote, progress).await?;
         Ok::<_, Error>(match Flaw::of(&check) {
             Some(flaw) => Outcome::Flawed(flaw),
             None if check.is_being_written => Outcome::Growing,
-            None if applied => Outcome::Complete,
+            None if applied => Outcome::Sent,
             None => Outcome::WithoutAttributes,
         })
     };
-    let applied = match &entry.kind {
-        Kind::File => return put().await,
-        Kind::Directory => directory(storage, &remote, entry.attributes).await?,
-        Kind::Link(target) => {
-            let link = Operation::Link(FileLink {
-                target: file_name::encode(target),
-                attributes: Some(entry.attributes),
-            });
-            match storage.change(&remote, link).await {
-                Err(error) if is_unknown(&error) && entry.source.is_file() => {
-                    return put().await.map(|outcome| match outcome {
-                        Outcome::Flawed(_) => outcome,
-                        _ => Outcome::LinkReplaced,
-                    });
-                }
-                Err(error) if is_unknown(&error) => return Ok(Outcome::LinkSkipped),
-                changed => changed?,
+    let applied = match item.info.link.clone() {
+        Some(link) => match storage.change(remote, Operation::Link(link)).await {
+            Err(error) if is_unknown_operation(&error) && item.local().is_file() => {
+                return put().await.map(|outcome| match outcome {
+                    Outcome::Flawed(_) => outcome,
+                    _ => Outcome::LinkReplaced,
+                });
             }
+            Err(error) if is_unknown_operation(&error) => return Ok(Outcome::LinkSkipped),
+            changed => changed?,
+        },
+        None if item.info.is_directory => {
+            directory(storage, remote, item.info.attributes.unwrap_or_default()).await?
         }
+        None => return put().await,
     };
-    Ok(match applied {
-        true => Outcome::Complete,
-        false => Outcome::WithoutAttributes,
+    Ok(if applied {
+        Outcome::Present
+    } else {
+        Outcome::WithoutAttributes
     })
 }
 
@@ -221,7 +323,7 @@ async fn directory(
         .change(remote, Operation::Directory(attributes))
         .await
     {
-        Err(error) if is_unknown(&error) => {}
+        Err(error) if is_unknown_operation(&error) => {}
         changed => return changed,
     }
     let parents = remote.match_indices('/').map(|(at, _)| &remote[..at]);
@@ -237,10 +339,4 @@ async fn directory(
         }
     }
     Ok(false)
-}
-
-/// Whether a scheduler or an agent refused an operation because its release does not have it. Both
-/// then see a request without one.
-fn is_unknown(error: &Error) -> bool {
-    matches!(error, Error::Remote(status) if status.code() == Code::InvalidArgument && status.message().contains("operation"))
 }

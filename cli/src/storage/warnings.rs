@@ -8,16 +8,49 @@ use crate::output::console::note;
 
 /// The most warnings that are printed. A data set can consist of links.
 const SHOWN: usize = 20;
+const KEPT: usize = 1_000;
 
-/// The warnings of one copy.
+/// The warnings of one copy, and the number of further ones that were not kept.
 #[derive(Debug, Default)]
-pub(crate) struct Warnings(pub(crate) Vec<String>);
+pub(crate) struct Warnings(pub(crate) Vec<String>, usize);
 
 impl Warnings {
     /// Adds a sentence that starts with a path.
     pub(crate) fn add(&mut self, path: impl AsRef<Path>, text: &str) {
+        self.push(format!("{} {text}", file_name::encode(path.as_ref())));
+    }
+
+    pub(crate) fn push(&mut self, sentence: String) {
+        if self.0.len() < KEPT {
+            self.0.push(sentence);
+        } else {
+            self.1 += 1;
+        }
+    }
+
+    pub(crate) fn append(&mut self, other: Self) {
+        self.0.extend(other.0);
+        self.1 += other.1;
+    }
+
+    /// Adds warnings that matter more, because only some are shown.
+    pub(crate) fn prepend(&mut self, other: Self) {
+        let own = std::mem::replace(self, other);
+        self.append(own);
+    }
+
+    /// The first sentences in alphabetical order, for an error.
+    pub(crate) fn lines(mut self) -> String {
+        self.0.sort();
+        let more = self.hidden();
+        self.0.truncate(SHOWN);
         self.0
-            .push(format!("{} {text}", file_name::encode(path.as_ref())));
+            .extend((more > 0).then(|| format!("and {more} more")));
+        self.0.join("\n")
+    }
+
+    fn hidden(&self) -> usize {
+        self.0.len().saturating_sub(SHOWN) + self.1
     }
 
     /// Adds a sentence about a symbolic link. `text` follows its target.
@@ -30,8 +63,8 @@ impl Warnings {
         for warning in self.0.iter().take(SHOWN) {
             note(&format!("warning: {}", escape::line(warning)));
         }
-        if self.0.len() > SHOWN {
-            note(&format!("warning: {} more not shown", self.0.len() - SHOWN));
+        if self.hidden() > 0 {
+            note(&format!("warning: {} more not shown", self.hidden()));
         }
     }
 }

@@ -24,6 +24,9 @@ fn matches(filter: &str, job: &Job) -> Result<bool, Status> {
             ["state", "=", wanted] => state == wanted,
             ["state", "!=", wanted] => state != wanted,
             ["name", "=", wanted] => last_segment(&job.name) == wanted.trim_matches('"'),
+            ["name", ">=", first] => last_segment(&job.name) >= first.trim_matches('"'),
+            ["name", "<=", last] => last_segment(&job.name) <= last.trim_matches('"'),
+            ["name", "<", end] => last_segment(&job.name) < end.trim_matches('"'),
             ["name", ":", part] => last_segment(&job.name).contains(part.trim_matches('"')),
             _ => return Err(Status::invalid_argument(format!("{term:?} is not known"))),
         };
@@ -287,6 +290,15 @@ impl JobService for FakeScheduler {
             files,
             ..Default::default()
         }))
+    }
+
+    type ReadJobFilesStream = Messages<FileBatch>;
+
+    async fn read_job_files(
+        &self,
+        _: Request<ReadJobFilesRequest>,
+    ) -> Result<Response<Self::ReadJobFilesStream>, Status> {
+        Err(Status::unimplemented("only logs are served"))
     }
 
     type StreamLogsStream = Messages<StreamLogsResponse>;

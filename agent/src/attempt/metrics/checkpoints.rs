@@ -122,9 +122,11 @@ impl Checkpoints {
         let explained = (UNEXPLAINED_BYTES + passed.as_secs() * BACKGROUND_RATE)
             .saturating_add(logged.saturating_mul(LOG_COPIES))
             .saturating_add(found.changed_bytes.saturating_mul(FILE_COPIES));
-        // One checkpoint shows where the job saves, so what it writes elsewhere is something else.
+        // One checkpoint shows where the job saves, so what it writes elsewhere is something else,
+        // unless the search no longer covers its directories.
         self.has_saved |= found.saved.is_some();
-        let wrote_elsewhere = !self.has_saved && now.bytes.saturating_sub(before.bytes) > explained;
+        let is_covered = self.has_saved && !found.is_incomplete;
+        let wrote_elsewhere = !is_covered && now.bytes.saturating_sub(before.bytes) > explained;
         let possible = found.possible.max(wrote_elsewhere.then_some(now.time));
         let offset = |time: Option<SystemTime>| {
             let after = time.and_then(|time| time.duration_since(self.since).ok());

@@ -32,6 +32,8 @@ pub(super) struct Curves {
     series: BTreeMap<SeriesId, Series>,
     /// The counters in the last lines of `metrics.jsonl`.
     counters: Counters,
+    /// Whether a series was left out.
+    pub(super) has_too_many: bool,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +66,7 @@ impl Series {
 impl Curves {
     fn series(&mut self, id: SeriesId) -> Option<&mut Series> {
         let has_room = self.series.len() < SERIES_MAX || self.series.contains_key(&id);
+        self.has_too_many |= !has_room;
         let is_wanted = has_room && !COUNTERS.contains(&id.name.as_str());
         is_wanted.then(|| self.series.entry(id).or_default())
     }
@@ -125,9 +128,19 @@ impl Curves {
 pub(super) struct CurveFile {
     /// The job's storage lacks some of it.
     is_ahead: bool,
+    /// Points were left out, because there are too many.
+    pub(super) is_partial: bool,
 }
 
 impl CurveFile {
+    /// Why the dashboard lacks points, if it does.
+    pub(super) fn gap(&self) -> Option<String> {
+        let mib = BYTES_MAX >> 20;
+        self.is_partial.then(|| {
+            format!("the dashboard's curves are incomplete, because a node keeps {SERIES_MAX} curves in {mib} MiB")
+        })
+    }
+
     /// Appends to the file and copies it to the job's storage. A copy that fails is repeated by the
     /// next call.
     pub(super) async fn append(&mut self, host: &Host, layout: &Arc<Layout>, lines: String) {
@@ -136,7 +149,8 @@ impl CurveFile {
         if !lines.is_empty() {
             let path = path.clone();
             let appended = tokio::task::spawn_blocking(move || append(&path, &lines)).await;
-            self.is_ahead |= matches!(appended, Ok(Ok(())));
+            self.is_ahead |= matches!(appended, Ok(Ok(_)));
+            self.is_partial |= matches!(appended, Ok(Ok(false)));
         }
         if self.is_ahead && layout.has_stdouterr {
             let share = JobFiles::new(host.share.clone(), layout.user.credentials.clone());
@@ -146,8 +160,8 @@ impl CurveFile {
     }
 }
 
-/// Appends as many whole lines as the file has room for.
-fn append(path: &Path, lines: &str) -> io::Result<()> {
+/// Appends as many whole lines as the file has room for. Returns whether that is all.
+fn append(path: &Path, lines: &str) -> io::Result<bool> {
     let mut file = append_private(path)?;
     let length = file.metadata()?.len();
     let room = usize::try_from(BYTES_MAX.saturating_sub(length)).unwrap_or(0);
@@ -155,7 +169,8 @@ fn append(path: &Path, lines: &str) -> io::Result<()> {
     let end = fitting.iter().rposition(|byte| *byte == b'\n');
     // Half a line, as on a full disk, would spoil the next one.
     file.write_all(&fitting[..end.map_or(0, |end| end + 1)])
-        .inspect_err(|_| drop(file.set_len(length)))
+        .inspect_err(|_| drop(file.set_len(length)))?;
+    Ok(fitting.len() == lines.len())
 }
 
 #[cfg(test)]

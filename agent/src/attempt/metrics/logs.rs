@@ -24,7 +24,7 @@ const BLOCK: usize = 64 << 10;
 /// Bytes at the end of a file that the last pass reads even if its time has run out.
 const TAIL: u64 = 256 << 10;
 /// Most files of each stream that are read.
-const FILES_MAX: usize = 16;
+pub(crate) const FILES_MAX: usize = 128;
 /// What a script may write in addition to what it prints.
 const FILE: &str = "metrics.jsonl";
 /// Bytes by which a file is recognised.
@@ -38,8 +38,9 @@ pub(super) struct Logs {
     pub(super) printed: Summary,
     /// From the script's file of metrics.
     pub(super) written: Summary,
-    /// Bytes for which the last pass had no time.
-    pub(super) skipped_bytes: u64,
+    /// Bytes for which the last pass had no time, or that had left the node's disk.
+    skipped_bytes: u64,
+    has_unread_logs: bool,
     /// The tasks failed or were stopped, so a last line without a line feed may be cut off.
     pub(super) is_cut_off: bool,
     /// Keeps a printed secret from becoming the name of a metric.
@@ -67,6 +68,8 @@ impl Logs {
     /// last line needs no line feed.
     pub(super) fn read(&mut self, spool: &Path, scratch: &Path, time: Duration, is_last: bool) {
         let files = open_logs(spool, scratch, FILES_MAX);
+        self.has_unread_logs =
+            is_last && logs(spool, FILES_MAX + 1).len() > logs(spool, FILES_MAX).len();
         let end = Instant::now() + time;
         let count = u32::try_from(files.len()).unwrap_or(u32::MAX);
         for (left, (file, path, source)) in (1..=count).rev().zip(files) {
@@ -95,6 +98,18 @@ impl Logs {
         }
     }
 
+    /// Why values may be missing, after the last pass.
+    pub(super) fn gaps(&self) -> impl Iterator<Item = String> {
+        let bytes = self.skipped_bytes;
+        let gaps = [
+            (bytes > 0).then(|| {
+                format!("{bytes} bytes of output were not searched, because the job printed faster than the node could read")
+            }),
+            self.has_unread_logs.then(|| format!("only the logs of {FILES_MAX} tasks were searched")),
+        ];
+        gaps.into_iter().flatten()
+    }
+
     /// The curves of the script's file of metrics, if it has one.
     pub(super) fn curves(&mut self) -> Option<&mut Curves> {
         self.cursors
@@ -118,6 +133,7 @@ impl Cursor {
         // Output that has left the node's disk would be read as zeros.
         let first = first_byte(file, self.offset);
         if first > self.offset {
+            skipped = first - self.offset;
             (self.offset, self.is_inside_line) = (first, true);
         }
         while self.offset < length {
@@ -126,7 +142,7 @@ impl Cursor {
                     break;
                 }
                 if length - self.offset > TAIL {
-                    skipped = length - TAIL - self.offset;
+                    skipped += length - TAIL - self.offset;
                     (self.offset, self.is_inside_line) = (length - TAIL, true);
                 }
             }

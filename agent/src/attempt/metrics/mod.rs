@@ -7,10 +7,10 @@
 
 mod checkpoints;
 mod curves;
+mod event_files;
 pub(super) mod logs;
 mod scalars;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -25,29 +25,28 @@ use trainyard_shared::job::log_metrics::{
 
 use super::runner::Runner;
 use crate::attempt::goal::Goal;
-use crate::attempt::usage::{Metrics, process_ids};
-use crate::files::job::events::{FILES_MAX, Search};
-use crate::isolation::paths::UserPath;
+use crate::attempt::usage::Metrics;
 use crate::layout::{AttemptKey, Layout};
 use crate::node::host::Host;
 use crate::os::clock;
 use checkpoints::Checkpoints;
 use curves::{CurveFile, Curves};
+use event_files::EventFiles;
 use logs::Logs;
 use scalars::Scalars;
 
 /// Time between passes over the logs, and between reports.
 const READ_EVERY: Duration = Duration::from_secs(10);
 const REPORT_EVERY: Duration = Duration::from_secs(60);
-/// Longest pass over the logs while the tasks run, and longest last pass.
+/// Longest pass over the logs while the tasks run, and longest last pass. The last pass delays the
+/// job's end, so it gets a tenth of the run time between these two.
 const READ_TIME: Duration = Duration::from_secs(2);
 const LAST_READ_TIME: Duration = Duration::from_secs(20);
-/// Longest wait for event files, whose storage may hang.
-const EVENTS_TIME: Duration = Duration::from_secs(5);
+/// Longest search for event files in one directory while the tasks run. The last search gets a
+/// quarter of the time of the last pass.
+const SEARCH_TIME: Duration = Duration::from_millis(500);
 /// Time between two listings of a new attempt's processes, so that those of a short job are seen.
 const LIST_EVERY: Duration = Duration::from_millis(500);
-/// Most process ids that are remembered.
-const PIDS_MAX: usize = 8_192;
 /// File times come from a coarser clock than the start of an attempt.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 
@@ -62,8 +61,8 @@ pub(super) struct Collection {
 #[derive(Debug)]
 struct Finish {
     has_succeeded: bool,
-    /// For all that was read, and the bytes of logs that were skipped.
-    respond: oneshot::Sender<(Summary, u64)>,
+    /// For all that was read, and why values may be missing.
+    respond: oneshot::Sender<(Summary, Vec<String>)>,
 }
 
 impl Runner {
@@ -81,7 +80,8 @@ impl Runner {
             goal: self.goal.clone(),
             usage: self.registry.metrics.clone(),
             key: self.key.clone(),
-            search: search(&layout, since),
+            events: EventFiles::new(&layout, since),
+            since,
             checkpoints: Checkpoints::new(since),
             event_curves: Curves::default(),
             curve_file: CurveFile::default(),
@@ -139,13 +139,11 @@ impl Runner {
             has_succeeded,
             respond,
         });
-        let Ok((summary, skipped_bytes)) = response.await else {
+        let Ok((summary, gaps)) = response.await else {
             return;
         };
-        if skipped_bytes > 0 {
-            self.log.line(&format!(
-                "metrics: {skipped_bytes} bytes of output were not searched, because the job printed faster than the node could read"
-            ));
+        for gap in gaps {
+            self.log.line(&format!("metrics: {gap}"));
         }
         let left_out = summary.left_out(true);
         if !left_out.is_empty() {
@@ -156,9 +154,16 @@ impl Runner {
         }
         let mut metrics = summary.metrics(true);
         if self.resumed {
-            // Their files may have been removed before the agent restarted.
+            // Their files, or the start of a log, may have been removed before the agent restarted.
             let mut stored = self.progress.status.metrics();
-            stored.retain(|old| !metrics.iter().any(|new| new.name == old.name));
+            stored.retain(|old| {
+                let Some(new) = metrics.iter_mut().find(|new| new.name == old.name) else {
+                    return true;
+                };
+                (new.lowest, new.highest) =
+                    (new.lowest.min(old.lowest), new.highest.max(old.highest));
+                false
+            });
             metrics.append(&mut stored);
             metrics.truncate(METRICS_MAX);
         }
@@ -178,33 +183,6 @@ impl Runner {
     }
 }
 
-/// Where an attempt's event files may be. Only the first node searches the directories that all
-/// nodes share.
-fn search(layout: &Layout, since: SystemTime) -> Search {
-    let mut roots = vec![UserPath::from(&layout.job_root)];
-    if layout.node_index == 0 {
-        let outputs = layout.outputs.iter().map(|output| &output.path);
-        for root in outputs.chain([&layout.on_host(&layout.work_dir)]) {
-            if !roots.contains(root) {
-                roots.push(root.clone());
-            }
-        }
-    }
-    let is_own = |root: &UserPath| {
-        let is_scratch = root.starts_with(&layout.job_root) && layout.volume_of(root).is_none();
-        // Output directories are below a directory that is named after the job's UUID.
-        is_scratch || root.to_string().contains(&layout.uid)
-    };
-    let (own, shared) = roots.into_iter().partition(is_own);
-    Search {
-        own,
-        shared,
-        since,
-        pids: BTreeSet::new(),
-        offsets: BTreeMap::new(),
-    }
-}
-
 struct Collector {
     host: Arc<Host>,
     goal: watch::Receiver<Goal>,
@@ -215,7 +193,8 @@ struct Collector {
     event_curves: Curves,
     curve_file: CurveFile,
     logs: Logs,
-    search: Search,
+    events: EventFiles,
+    since: SystemTime,
     scalars: Scalars,
 }
 
@@ -231,12 +210,12 @@ impl Collector {
         let mut next_report = next_read;
         self.checkpoints.start(&self.layout, has_written).await;
         let finish = loop {
-            let is_new = started.elapsed() < 2 * READ_EVERY && !self.search.shared.is_empty();
+            let is_new = started.elapsed() < 2 * READ_EVERY && self.events.needs_processes();
             let pause = if is_new { LIST_EVERY } else { READ_EVERY };
             match timeout(pause, &mut finishing).await {
                 Ok(Ok(finish)) => break finish,
                 Ok(Err(_)) => return,
-                Err(_) => self.list_processes().await,
+                Err(_) => self.events.list_processes(&self.layout).await,
             }
             let now = Instant::now();
             if now < next_read {
@@ -247,7 +226,8 @@ impl Collector {
             let is_first = report.borrow().is_empty() && !self.summary().metrics(false).is_empty();
             if is_first || now >= next_report {
                 next_report = now + REPORT_EVERY - READ_EVERY / 2;
-                self.read_events().await;
+                self.events.list_open_files(&self.layout).await;
+                self.read_events(SEARCH_TIME).await;
                 let metrics = self.summary().metrics(false);
                 report.send_replace(metrics.clone());
                 self.host.observed.set_metrics(&self.key, metrics);
@@ -257,14 +237,21 @@ impl Collector {
         };
         self.find_checkpoints().await;
         self.logs.is_cut_off = !finish.has_succeeded;
-        self.read_logs(LAST_READ_TIME, true).await;
+        let run_time = self.since.elapsed().unwrap_or_default();
+        let time = (run_time / 10).clamp(READ_TIME, LAST_READ_TIME);
+        self.read_logs(time, true).await;
         let deadline = Instant::now() + LAST_READ_TIME;
-        while self.read_events().await && Instant::now() < deadline {}
+        self.read_events(time / 4).await;
+        while self.events.has_more && Instant::now() < deadline {
+            // A helper that cannot start fails at once.
+            tokio::time::sleep(CLOCK_TICK).await;
+            self.read_events(Duration::ZERO).await;
+        }
         self.scalars.finish();
         self.record_curves(true).await;
-        let _ = finish
-            .respond
-            .send((self.summary(), self.logs.skipped_bytes));
+        let gaps = self.logs.gaps().chain(self.events.gaps());
+        let gaps = gaps.chain(self.curve_file.gap()).collect();
+        let _ = finish.respond.send((self.summary(), gaps));
     }
 
     /// The script's file of metrics takes precedence over event files, and those over printed
@@ -287,25 +274,11 @@ impl Collector {
     async fn record_curves(&mut self, is_last: bool) {
         let mut lines = self.event_curves.take_lines(is_last);
         lines.extend(self.logs.curves().map(|curves| curves.take_lines(is_last)));
+        self.curve_file.is_partial |= self.event_curves.has_too_many
+            || self.logs.curves().is_some_and(|curves| curves.has_too_many);
         self.curve_file
             .append(&self.host, &self.layout, lines)
             .await;
-    }
-
-    /// Notes the attempt's processes, by which its event files are recognised in a shared
-    /// directory.
-    async fn list_processes(&mut self) {
-        if self.search.shared.is_empty() {
-            return;
-        }
-        let tasks = self.layout.state_dir.join("tasks");
-        let pids = spawn_blocking(move || process_ids(&tasks)).await;
-        if self.search.pids.len() > PIDS_MAX {
-            self.search.pids.clear();
-        }
-        self.search
-            .pids
-            .extend(pids.into_iter().flatten().take(PIDS_MAX));
     }
 
     async fn read_logs(&mut self, time: Duration, is_last: bool) {
@@ -318,23 +291,14 @@ impl Collector {
         self.logs = spawn_blocking(read).await.unwrap_or_default();
     }
 
-    /// Returns whether there is more to read.
-    async fn read_events(&mut self) -> bool {
-        let user = &self.layout.user.credentials;
-        let reading = Box::pin(self.host.share.read_events(user, self.search.clone()));
-        let Ok(Ok(files)) = timeout(EVENTS_TIME, reading).await else {
-            return false;
-        };
-        let mut has_more = false;
-        for new in files {
-            let offsets = &mut self.search.offsets;
-            if offsets.len() < FILES_MAX || offsets.contains_key(&new.file) {
-                self.scalars.add(&new);
-                self.event_curves.add_events(&new);
-                has_more |= new.has_more;
-                offsets.insert(new.file, new.offset);
-            }
+    async fn read_events(&mut self, search_time: Duration) {
+        for new in self
+            .events
+            .read(&self.host, &self.layout, search_time)
+            .await
+        {
+            self.scalars.add(&new);
+            self.event_curves.add_events(&new);
         }
-        has_more
     }
 }

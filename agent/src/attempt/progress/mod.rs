@@ -10,6 +10,9 @@
 //! of the warning time or timeout, and after one minute at the latest. It reads local variables and
 //! the script's global variables, and keeps only hashes. It does not pause a rank, except that a
 //! busy thread is interrupted twelve times to see which library it is in.
+//!
+//! After a sample of the ranks, polls only collect what the logs and counters show, until
+//! [`monitor::rest_ms`] has passed or they show progress.
 
 mod evidence;
 mod files;
@@ -45,7 +48,7 @@ use trainyard_shared::job::log_metrics::Source;
 use trainyard_shared::job::progress_signal;
 
 use crate::attempt::exec::common::key;
-use crate::attempt::metrics::logs::open_logs;
+use crate::attempt::metrics::logs::{FILES_MAX, open_logs};
 use crate::attempt::ranks::{self, job_processes, sampler};
 use crate::attempt::registry::Registry;
 use crate::attempt::usage::sampler::loads_of;
@@ -70,9 +73,6 @@ const POLL_WAIT: Duration = Duration::from_secs(3);
 const WRITE_SAMPLES: u8 = 4;
 /// Most threads of an attempt that are followed.
 const THREADS_MAX: usize = 8_192;
-
-/// Logs of each stream that are searched for progress.
-const LOGS_MAX: usize = 64;
 
 /// The monitors of the attempts that have been polled. Cheap to share.
 #[derive(Debug, Clone, Default)]
@@ -220,6 +220,10 @@ struct Watcher {
     recent_writes: u8,
     /// The progress file at the last sample. `None`: it has not been examined.
     signal_file: Option<Option<Version>>,
+    /// What the polls since the last sample have shown.
+    held: Observation,
+    /// When the ranks may be sampled again.
+    rested_ms: u64,
 }
 
 impl Watcher {
@@ -251,7 +255,7 @@ impl Watcher {
             let spool = host.dirs.spool_dir(&key.uid, key.attempt);
             let scratch = host.dirs.scratch_dir(&key.uid, key.attempt);
             spawn_blocking(move || {
-                let mut found = self.read(&state_dir, open_logs(&spool, &scratch, LOGS_MAX));
+                let mut found = self.read(&state_dir, open_logs(&spool, &scratch, FILES_MAX));
                 let (seen, processes, _) = &mut found;
                 let only_holds = !self.monitor.pace.has_steps && holding::only_holds(processes);
                 seen.is_interactive |= steps.waits_for_user(&key, only_holds);
@@ -259,6 +263,27 @@ impl Watcher {
             })
         };
         let (mut this, (mut seen, processes, now_ms)) = read.await.ok()?;
+        let files = host
+            .observed
+            .files(key)
+            .map(|files| files.borrow().clone())
+            .unwrap_or_default();
+        seen.has_signalled |= this
+            .has_touched(host, key, &files, &watch.progress_file)
+            .await;
+        seen.add(&std::mem::take(&mut this.held));
+        if now_ms < this.rested_ms && !this.monitor.is_urgent(&seen, watch, now_ms) {
+            this.monitor.note_poll(now_ms);
+            this.held = seen;
+            return Some(this);
+        }
+        let advance = move || {
+            let threads = processes.iter().flat_map(|it| threads::read(it.pid));
+            let elapsed_ms = now_ms - this.monitor.sampled_ms;
+            (this.monitor.ranks.threads).advance(threads.take(THREADS_MAX).collect(), elapsed_ms);
+            (this, processes)
+        };
+        let (mut this, processes) = spawn_blocking(advance).await.ok()?;
         let identity = |process: &Process| (process.pid, process.start, process.name);
         let known = this
             .monitor
@@ -269,14 +294,6 @@ impl Watcher {
         if !known.eq(processes.iter().map(identity)) {
             this.monitor.ranks.members = ranks::find(processes).await;
         }
-        let files = host
-            .observed
-            .files(key)
-            .map(|files| files.borrow().clone())
-            .unwrap_or_default();
-        seen.has_signalled |= this
-            .has_touched(host, key, &files, &watch.progress_file)
-            .await;
         if is_first {
             if seen.has_signalled {
                 this.monitor.note_early_signal();
@@ -309,7 +326,9 @@ impl Watcher {
                     .unwrap_or_default();
             }
             if this.monitor.is_quiet(watch, now_ms) && !has_progressed(&this, &seen) {
+                let begun_ms = this.now_ms();
                 let samples = sampler::run(user, this.monitor.ranks.targets()).await;
+                this.rested_ms = now_ms + monitor::rest_ms(this.now_ms() - begun_ms, watch);
                 this.monitor.ranks.add_samples(samples);
             }
         }
@@ -320,6 +339,9 @@ impl Watcher {
             watch,
             now_ms,
         );
+        if !this.monitor.is_quiet(watch, now_ms) {
+            this.rested_ms = 0;
+        }
         if this.monitor.pace != pace {
             let text = serde_json::to_vec(&this.monitor.pace).unwrap_or_default();
             // Without the file, the pace is learned again.
@@ -341,7 +363,7 @@ impl Watcher {
             self.monitor.pace = load_json(&state_dir.join(PACE_FILE)).unwrap_or_default();
         }
         let now_ms = self.now_ms();
-        let elapsed_ms = now_ms - self.monitor.sampled_ms;
+        let elapsed_ms = now_ms - self.monitor.polled_ms;
         // The logs come first, so that the counters include the writes of all that was read.
         let (shown, log_bytes) = self.output.read(logs, now_ms);
         // The job may already hang, and would otherwise be taken for one that is still starting.
@@ -355,15 +377,9 @@ impl Watcher {
         self.recent_writes = if activity.may_have_written {
             WRITE_SAMPLES
         } else {
-            self.recent_writes.saturating_sub(1)
+            // Polls without a sample do not count.
+            (self.recent_writes).saturating_sub(u8::from(now_ms >= self.rested_ms))
         };
-        let threads = processes
-            .iter()
-            .flat_map(|process| threads::read(process.pid));
-        self.monitor
-            .ranks
-            .threads
-            .advance(threads.take(THREADS_MAX).collect(), elapsed_ms);
         let seen = Observation {
             logs: (log_bytes > 0).then_some(shown),
             files: lines::Shown::Nothing,

@@ -42,12 +42,31 @@ pub(super) struct Observation {
     pub(super) is_interactive: bool,
 }
 
+impl Observation {
+    /// Adds what an earlier poll has shown.
+    pub(super) fn add(&mut self, earlier: &Self) {
+        self.logs = self.logs.max(earlier.logs);
+        self.has_worked |= earlier.has_worked;
+        self.is_heavy |= earlier.is_heavy;
+    }
+}
+
+/// The time from one sample of the ranks to the next, if it took `cost_ms`. That keeps samples to a
+/// hundredth of one CPU, unless a stall could then not be proven within the timeout.
+pub(super) fn rest_ms(cost_ms: u64, watch: &ProgressWatch) -> u64 {
+    cost_ms
+        .saturating_mul(100)
+        .min(watch.timeout_ms / (u64::from(STILL_SAMPLES) + 2))
+}
+
 /// One attempt. Times are milliseconds since the first sample.
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
     pub(super) ranks: Ranks,
     pub(super) pace: Pace,
     pub(super) sampled_ms: u64,
+    /// The last sample, or a later poll without one.
+    pub(super) polled_ms: u64,
     progress: Option<(u64, &'static str)>,
     signal_ms: Option<u64>,
     output_ms: Option<u64>,
@@ -121,6 +140,30 @@ impl Monitor {
         }
     }
 
+    /// Whether a poll must take a sample although the last one was recent: the job may have
+    /// continued, reaches its timeout now, or is about to be stopped and has printed something new.
+    pub(super) fn is_urgent(&self, seen: &Observation, watch: &ProgressWatch, now_ms: u64) -> bool {
+        let reaches = |since_ms: u64| {
+            (self.sampled_ms + 1..=now_ms).contains(&since_ms.saturating_add(watch.timeout_ms))
+        };
+        let starts = [self.progress_ms(), self.sampled_ms - self.still_ms()];
+        let has_news = seen.logs >= Some(Shown::News) || seen.has_worked;
+        seen.logs == Some(Shown::Step)
+            || seen.has_worked && seen.is_heavy
+            || seen.has_signalled
+            || seen.is_interactive
+            || starts.into_iter().chain(self.signal_ms).any(reaches)
+            || has_news && self.still_ms() >= watch.timeout_ms
+    }
+
+    /// The leader has polled, so the job is still watched.
+    pub(super) fn note_poll(&mut self, now_ms: u64) {
+        if now_ms - self.polled_ms > UNWATCHED_MS {
+            self.excuse(now_ms);
+        }
+        self.polled_ms = now_ms;
+    }
+
     /// Whether the job has been quiet for long enough to sample its ranks.
     pub(super) fn is_quiet(&self, watch: &ProgressWatch, now_ms: u64) -> bool {
         watch.sample_after_ms > 0 && now_ms - self.progress_ms() >= watch.sample_after_ms
@@ -160,9 +203,8 @@ impl Monitor {
         watch: &ProgressWatch,
         now_ms: u64,
     ) {
-        if now_ms - self.sampled_ms > UNWATCHED_MS {
-            self.excuse(now_ms);
-        }
+        let previous_ms = self.polled_ms;
+        self.note_poll(now_ms);
         let (is_quiet, is_own) = (
             self.is_quiet(watch, now_ms),
             self.ranks.writer() == Writer::Rank,
@@ -195,7 +237,7 @@ impl Monitor {
             self.peers_ms = now_ms;
         }
         match evidence {
-            Evidence::Progress(cause) => self.note_progress(cause, now_ms),
+            Evidence::Progress(cause) => self.note_progress(cause, previous_ms, now_ms),
             Evidence::Still => self.still_samples += u32::from(is_quiet),
             Evidence::Waiting(why) => {
                 self.waiting = Some((now_ms, why)).filter(|_| is_quiet);
@@ -247,11 +289,10 @@ impl Monitor {
         }
     }
 
-    fn note_progress(&mut self, cause: &'static str, now_ms: u64) {
-        // Up to the previous sample: the progress may have come directly after it.
-        let pause_ms = self
-            .sampled_ms
-            .saturating_sub(self.progress_ms().max(self.excused_ms.unwrap_or(0)));
+    fn note_progress(&mut self, cause: &'static str, previous_ms: u64, now_ms: u64) {
+        // Up to the previous poll: the progress may have come directly after it.
+        let pause_ms =
+            previous_ms.saturating_sub(self.progress_ms().max(self.excused_ms.unwrap_or(0)));
         self.pace.longest_pause_ms = self.pace.longest_pause_ms.max(pause_ms);
         (self.progress, self.waiting) = (Some((now_ms, cause)), None);
         (self.repeats, self.work_ms, self.doubt, self.still_samples) = (false, None, None, 0);

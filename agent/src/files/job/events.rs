@@ -1,44 +1,32 @@
-//! Finds the TensorBoard event files of an attempt and reads their new scalars. Runs in the helper
-//! process, as the job's user.
+//! Decides which TensorBoard event files are an attempt's, and reads their new scalars. Runs in the
+//! helper process, as the job's user.
 //!
-//! Files of other runs must not count. A file must have been modified since the attempt started,
-//! and in a directory that other jobs may use too, its name must have this host and one of the
-//! attempt's processes. The search follows no link and enters no mount.
+//! Files of other runs must not count. A file must have been modified since the attempt started. In
+//! a directory that other jobs may use too, one of the attempt's processes must have it open, or its
+//! name must have this host and such a process.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, BufReader, Seek, SeekFrom};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use nix::dir::{Dir, Type};
-use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 
-use super::checkpoints::open;
 use super::event_format::read_record;
+use super::event_search::{NAME_PART, find};
 use super::thinning::Thinning;
 use crate::isolation::paths::{AsUser, UserPath, beneath};
 
 /// Most event files of an attempt, and most tags of a file in one request.
-pub(crate) const FILES_MAX: usize = 64;
-const TAGS_MAX: usize = 256;
-/// Most tags of a file that get points in one request.
-const CURVES_MAX: usize = 128;
+pub(crate) const FILES_MAX: usize = 1_024;
+pub(crate) const TAGS_MAX: usize = 4_096;
+/// Most tags of a file that get points in one request: one more than the agent keeps.
+const CURVES_MAX: usize = 257;
 /// Longest tag.
 const TAG_MAX: usize = 512;
-/// Levels of directories, entries of one directory, and directories of one root that are searched.
-const DEPTH_MAX: usize = 8;
-const ENTRIES_MAX: usize = 2_000;
-const DIRECTORIES_MAX: usize = 1_000;
-/// Time for the search in one root, and for reading all files.
-const SEARCH_TIME: Duration = Duration::from_millis(500);
+/// Time for reading all files.
 const READ_TIME: Duration = Duration::from_secs(2);
-/// Parts of the names of directories that are searched first.
-const LIKELY: [&str; 6] = ["log", "run", "tensorboard", "tb", "out", "version"];
-/// Directories that have many files and no events.
-const SKIPPED: [&str; 3] = ["site-packages", "node_modules", "__pycache__"];
 
 /// Where to search, and what has been read.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -49,10 +37,32 @@ pub struct Search {
     pub shared: Vec<UserPath>,
     /// When the attempt started.
     pub since: SystemTime,
+    /// For the search in each directory.
+    pub time: Duration,
     /// Processes of the attempt.
     pub pids: BTreeSet<i32>,
-    /// Bytes that have been read, by [`NewScalars::file`].
-    pub offsets: BTreeMap<String, u64>,
+    /// The paths and inodes of the event files that they have open.
+    pub open: Vec<(UserPath, u64)>,
+    /// By [`NewScalars::file`].
+    pub known: BTreeMap<String, KnownFile>,
+}
+
+/// A file that an earlier search has found.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct KnownFile {
+    /// Where it was.
+    pub path: UserPath,
+    /// Bytes that have been read.
+    pub offset: u64,
+}
+
+/// The result of a [`Search`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Events {
+    /// The oldest first.
+    pub files: Vec<NewScalars>,
+    /// Whether the time was enough for all directories.
+    pub is_complete: bool,
 }
 
 /// What one file has gained.
@@ -60,12 +70,16 @@ pub struct Search {
 pub struct NewScalars {
     /// Identifies the file.
     pub file: String,
+    /// Where it is.
+    pub path: UserPath,
     /// Name of the file's directory.
     pub directory: String,
     /// Bytes that have been read now.
     pub offset: u64,
     /// Whether the time ran out before the end of the file.
     pub has_more: bool,
+    /// Whether tags were left out.
+    pub has_too_many_tags: bool,
     /// For each tag the lowest, the highest and the last value. They are bits, because JSON has no
     /// NaN.
     pub tags: Vec<(String, [u64; 3])>,
@@ -108,97 +122,78 @@ impl PointCollector {
     }
 }
 
-/// Reads what is new, the oldest file first. Files and directories that cannot be read are left
-/// out.
-pub(super) fn read(user: &AsUser<'_>, search: &Search) -> Vec<NewScalars> {
-    let own = search.own.iter().map(|root| (root, true));
-    let roots = own.chain(search.shared.iter().map(|root| (root, false)));
-    let roots =
-        roots.filter_map(|(root, is_own)| Some((user.open_own_directory(root).ok()?, is_own)));
-    let roots: Vec<(OwnedFd, bool)> = roots.collect();
+/// Reads what is new. Files and directories that cannot be read are left out.
+pub(super) fn read(user: &AsUser<'_>, search: &Search) -> Events {
+    let known = search.known.iter();
+    let mut files: BTreeMap<_, _> = known
+        .map(|(file, it)| (file.clone(), it.path.clone()))
+        .collect();
+    for (path, inode) in &search.open {
+        files.insert(identity(user.path(path), *inode), path.clone());
+    }
     let host = nix::unistd::gethostname().unwrap_or_default();
-    let mut files = BTreeMap::new();
-    for (root, is_own) in &roots {
-        for (directory, name, inode) in find(root) {
-            // One root may be inside another.
-            let file = format!("{name} {inode}");
-            let is_ours = *is_own
-                || search.offsets.contains_key(&file)
-                || writer(&name, &host.to_string_lossy())
-                    .is_some_and(|it| search.pids.contains(&it));
-            if is_ours {
-                files.entry(file).or_insert((root, directory.join(name)));
+    let own = search.own.iter().map(|root| (root, true));
+    let mut is_complete = true;
+    for (root, is_own) in own.chain(search.shared.iter().map(|root| (root, false))) {
+        let Ok(opened) = user.open_own_directory(root) else {
+            continue;
+        };
+        let deadline = Instant::now() + search.time;
+        is_complete &= find(&opened, search.since, deadline, |path, inode| {
+            let file = identity(&path, inode);
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let writer = writer(&name, &host.to_string_lossy());
+            let is_ours = is_own || writer.is_some_and(|it| search.pids.contains(&it));
+            // One more than is kept shows that there are too many.
+            if files.contains_key(&file)
+                || is_ours && files.len() <= FILES_MAX && path.to_str().is_some()
+            {
+                files.insert(file, root.join(&path));
             }
-        }
+        });
     }
     let deadline = Instant::now() + READ_TIME;
-    let read = files
-        .into_iter()
-        .filter_map(|(file, (root, path))| read_file(root, &path, file, search, deadline).ok()?);
-    read.take(FILES_MAX).collect()
+    let read = |(file, path)| read_file(user, path, file, search, deadline).ok()?;
+    Events {
+        files: files.into_iter().filter_map(read).collect(),
+        is_complete,
+    }
+}
+
+/// [`NewScalars::file`]. One root may be inside another, and a directory may be renamed.
+fn identity(path: &Path, inode: u64) -> String {
+    format!("{} {inode}", path.file_name().unwrap_or_default().display())
 }
 
 /// The process in a name of the form `events.out.tfevents.TIME.HOST.PID.NUMBER`, if it ran on this
 /// host.
 fn writer(name: &str, host: &str) -> Option<i32> {
-    let (_, rest) = name.split_once(".tfevents.")?.1.split_once('.')?;
+    let (_, rest) = name.split_once(NAME_PART)?.1.split_once('.')?;
     let rest = rest.strip_prefix(host)?.strip_prefix('.')?;
     rest.split('.').next()?.parse().ok()
 }
 
-/// The directories, names and inodes of event files below a root.
-fn find(root: &OwnedFd) -> Vec<(PathBuf, String, u64)> {
-    let deadline = Instant::now() + SEARCH_TIME;
-    let mut found = Vec::new();
-    let mut queues = [VecDeque::from([PathBuf::from(".")]), VecDeque::new()];
-    for _ in 0..DIRECTORIES_MAX {
-        let next = queues.iter_mut().find_map(VecDeque::pop_front);
-        let Some(path) = next.filter(|_| Instant::now() < deadline) else {
-            break;
-        };
-        let Ok(mut directory) = open(root, &path, OFlag::O_DIRECTORY).and_then(Dir::from_fd) else {
-            continue;
-        };
-        for entry in directory.iter().take(ENTRIES_MAX).flatten() {
-            let name = entry.file_name().to_string_lossy();
-            // Some file systems do not report the type.
-            let may_be = |kind| entry.file_type().is_none_or(|it| it == kind);
-            if name.starts_with('.') || SKIPPED.contains(&&*name) {
-                continue;
-            }
-            if name.contains(".tfevents.") && may_be(Type::File) {
-                let has_room = found.len() < ENTRIES_MAX;
-                found.extend(has_room.then(|| (path.clone(), name.into_owned(), entry.ino())));
-            } else if may_be(Type::Directory) && path.components().count() <= DEPTH_MAX {
-                let below = path.join(&*name);
-                let is_likely = LIKELY.iter().any(|it| below.to_string_lossy().contains(it));
-                let queue = &mut queues[usize::from(!is_likely)];
-                if queue.len() < DIRECTORIES_MAX {
-                    queue.push_back(below);
-                }
-            }
-        }
-    }
-    found
-}
-
 /// `None`: the file is from before the attempt, or has nothing new.
 fn read_file(
-    root: &OwnedFd,
-    path: &Path,
+    user: &AsUser<'_>,
+    path: UserPath,
     file: String,
     search: &Search,
     deadline: Instant,
 ) -> io::Result<Option<NewScalars>> {
-    let mut opened = beneath::open_file(root, path)?;
+    let (directory, name) = path.split().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut opened = beneath::open_file(&user.open_own_directory(&directory)?, name.as_ref())?;
     let metadata = opened.metadata()?;
-    let mut offset = search.offsets.get(&file).copied().unwrap_or(0);
-    if metadata.modified()? < search.since || offset >= metadata.size() {
+    let mut offset = search.known.get(&file).map_or(0, |known| known.offset);
+    // The job may see another file at that path.
+    let is_same = identity(name.as_ref(), metadata.ino()) == file;
+    if !is_same || metadata.modified()? < search.since || offset >= metadata.size() {
         return Ok(None);
     }
     opened.seek(SeekFrom::Start(offset))?;
     let mut reader = BufReader::new(opened);
     let mut tags: Vec<(String, [f64; 3])> = Vec::new();
+    let (mut positions, mut has_too_many_tags) = (HashMap::new(), false);
     let mut bad_ends: BTreeMap<String, (u32, Option<u64>)> = BTreeMap::new();
     let mut curves = PointCollector::default();
     let has_more = loop {
@@ -213,7 +208,7 @@ fn read_file(
             curves.add(&tag, step, value);
             // `min` and `max` ignore NaN.
             let finite = if value.is_finite() { value } else { f64::NAN };
-            let known = tags.iter_mut().find(|(known, _)| *known == tag);
+            let known = positions.get(&tag).and_then(|at: &usize| tags.get_mut(*at));
             if value.is_finite() {
                 bad_ends.remove(&tag);
             } else if known.is_some() || bad_ends.len() < TAGS_MAX && tag.len() <= TAG_MAX {
@@ -223,19 +218,24 @@ fn read_file(
             if let Some((_, values)) = known {
                 *values = [values[0].min(finite), values[1].max(finite), value];
             } else if tags.len() < TAGS_MAX && tag.len() <= TAG_MAX {
+                positions.insert(tag.clone(), tags.len());
                 tags.push((tag, [finite, finite, value]));
+            } else {
+                has_too_many_tags = true;
             }
         }
     };
-    let directory = path.parent().and_then(Path::file_name).unwrap_or_default();
+    let directory = user.path(&directory).file_name().unwrap_or_default();
     let tags = tags
         .into_iter()
         .map(|(tag, it)| (tag, it.map(f64::to_bits)));
     Ok(Some(NewScalars {
         file,
         directory: directory.to_string_lossy().into_owned(),
+        path,
         offset,
         has_more,
+        has_too_many_tags,
         tags: tags.collect(),
         bad_ends,
         points: curves.points,
@@ -258,12 +258,14 @@ mod tests {
             shared: Vec::new(),
             since: SystemTime::now() - Duration::from_secs(60),
             pids: BTreeSet::from([7]),
-            offsets: BTreeMap::new(),
+            time: Duration::from_secs(60),
+            open: Vec::new(),
+            known: BTreeMap::new(),
         }
     }
 
     fn run(search: &Search) -> Vec<NewScalars> {
-        AsUser::during(&Credentials::own(), |user| Ok(read(user, search))).unwrap()
+        AsUser::during(&Credentials::own(), |user| Ok(read(user, search).files)).unwrap()
     }
 
     fn shown(new: &NewScalars) -> String {
@@ -290,7 +292,15 @@ mod tests {
             .map(|(number, step, bits)| (*number, *step, f64::from_bits(*bits)))
             .collect();
         assert_eq!(loss, [(0, 0, 0.9), (1, 0, 0.1)]);
-        search.offsets.insert(new.file, new.offset);
+        let (known, offset) = (new.path, new.offset);
+        search.known.insert(
+            new.file,
+            KnownFile {
+                path: known,
+                offset,
+            },
+        );
+        search.own.clear();
         let mut damaged = EVENTS.to_vec();
         damaged[EVENTS.len() - 5] ^= 1;
         std::fs::write(&path, damaged).unwrap();
@@ -320,5 +330,11 @@ mod tests {
         search.shared.push(root.path().into());
         let found: Vec<String> = run(&search).into_iter().map(|it| it.directory).collect();
         assert_eq!(found, ["ours"]);
+        let open = root.path().join("host/events.out.tfevents.1.elsewhere.7.0");
+        let inode = open.metadata().unwrap().ino();
+        for (inode, count) in [(inode, 2), (inode + 1, 1)] {
+            search.open = vec![(open.clone().into(), inode)];
+            assert_eq!(run(&search).len(), count);
+        }
     }
 }

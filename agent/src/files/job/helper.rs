@@ -17,16 +17,18 @@ use std::process::ExitCode;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 use serde::{Deserialize, Serialize};
-use trainyard_proto::v1::FileChunk;
+use trainyard_proto::v1::{FileChunk, ReadFiles};
 use trainyard_runtime::copy::CheckedReader;
 use trainyard_runtime::rpc::frame;
 use trainyard_shared::text::file_name;
 
-use super::events::{self, NewScalars, Search};
+use super::events::{self, Events, Search};
 use super::follow;
-use super::listing::Page;
 use super::served::Root;
-use super::{checkpoints, tails};
+use super::{checkpoints, profile, tails};
+use crate::files::channel::AgentChannel;
+use crate::files::listing::Page;
+use crate::files::tail::Tail;
 use crate::isolation::paths::job_dirs::{self, JobDirectory};
 use crate::isolation::paths::{AsUser, UserPath};
 use crate::os::user::Credentials;
@@ -34,7 +36,7 @@ use crate::process::log_gaps::{is_set_aside, read_after_gap, set_log_aside};
 use crate::process::program::write_line;
 
 /// Longest request line, in bytes.
-const REQUEST_MAX: u64 = 1 << 20;
+const REQUEST_MAX: u64 = 16 << 20;
 /// Bytes per read.
 const BLOCK: usize = 256 * 1024;
 /// Bytes of a file in one frame.
@@ -110,6 +112,33 @@ pub enum Operation {
         /// The file.
         path: UserPath,
     },
+    /// Summarise the files of the user's login profile.
+    Profile {
+        /// The user's home directory.
+        home: UserPath,
+        /// Further files that the profile reads.
+        sourced: Vec<UserPath>,
+    },
+    /// Continue the search for the last lines of a file.
+    FindTail {
+        /// The output directory.
+        root: Root,
+        /// Below it, encoded by [`file_name::encode`].
+        path: String,
+        /// The search so far.
+        tail: Tail,
+    },
+    /// Respond to `ReadFiles`: after the answer its frames follow on stdout, and the process ends.
+    ReadTree {
+        /// The output directory.
+        root: Root,
+        /// Below it, encoded by [`file_name::encode`].
+        path: String,
+        /// See `ReadFiles`.
+        depth: u32,
+        /// See `ReadFiles`.
+        files: Vec<String>,
+    },
     /// Send a file: after the answer its bytes follow on stdout, and the process ends.
     Read {
         /// The output directory.
@@ -144,13 +173,17 @@ pub enum Answer {
         page: Page,
     },
     /// The response to `Events`.
-    Scalars(Vec<NewScalars>),
+    Scalars(Events),
     /// The response to `Checkpoint`.
     Checkpoint(checkpoints::Found),
     /// The response to `Modified`.
     Modified(Option<tails::Version>),
     /// The response to `Tails`.
     Tails(Vec<tails::Tail>),
+    /// The response to `Profile`.
+    Profile(u64),
+    /// The response to `FindTail`.
+    Tail(Tail),
     /// The file or directory is not there.
     Missing {
         /// For the user.
@@ -235,6 +268,27 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
                 let read = AsUser::during(credentials, |user| Ok(events::read(user, &search)));
                 read.map_or_else(|error| answer(Err(error)), Answer::Scalars)
             }
+            Operation::Profile { home, sourced } => {
+                let examine = |user: &AsUser<'_>| Ok(profile::fingerprint(user, &home, &sourced));
+                let examined = AsUser::during(credentials, examine);
+                examined.map_or_else(|error| answer(Err(error)), Answer::Profile)
+            }
+            Operation::FindTail { root, path, tail } => {
+                let path = file_name::decode(&path);
+                match root.find_tail(credentials, &path, tail) {
+                    Ok(found) => Answer::Tail(found),
+                    Err(error) => answer(Err(root.path.join(&path).error(error))),
+                }
+            }
+            Operation::ReadTree {
+                root,
+                path,
+                depth,
+                files,
+            } => {
+                let (path, request) = (file_name::decode(&path), ReadFiles { depth, files });
+                return send_tree(credentials, &root, &path, &request, output);
+            }
             Operation::Read {
                 root,
                 path,
@@ -316,6 +370,26 @@ fn send(
         }
         follower.wait()?;
     }
+}
+
+fn send_tree(
+    account: &Credentials,
+    root: &Root,
+    path: &Path,
+    request: &ReadFiles,
+    output: &mut impl Write,
+) -> io::Result<()> {
+    let (directory, reader) = match root.open(account) {
+        Ok(opened) => opened,
+        Err(error) => return write_line(output, &answer(Err(root.path.error(error)))),
+    };
+    let user = AsUser::permanently(&reader)?;
+    write_line(output, &answer(Ok(Page::default())))?;
+    let mut channel = AgentChannel::default();
+    let sent = root.send_tree(&user, &directory, path, request, &mut channel);
+    // The agent notices a response without an end.
+    let _ = channel.conclude(sent);
+    Ok(())
 }
 
 fn send_verified(file: &File, path: &Path, offset: u64, output: &mut impl Write) -> io::Result<()> {

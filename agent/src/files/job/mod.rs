@@ -9,10 +9,11 @@
 mod checkpoint_kinds;
 pub mod checkpoints;
 mod event_format;
+pub(crate) mod event_search;
 pub mod events;
 mod follow;
 pub mod helper;
-pub mod listing;
+mod profile;
 mod served;
 pub mod tails;
 pub mod thinning;
@@ -24,9 +25,11 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::sync::Mutex;
-use trainyard_proto::v1::EarlierLogs;
+use trainyard_proto::v1::{EarlierLogs, ReadFiles};
 use trainyard_shared::text::file_name;
 
+use super::listing::Page;
+use super::tail::Tail;
 use crate::isolation::paths::UserPath;
 use crate::isolation::paths::job_dirs::JobDirectory;
 use crate::os::user::Credentials;
@@ -34,7 +37,6 @@ use crate::process::program::{ChildGuard, HelperProcess, Program, Role};
 
 use helper::{Answer, Operation, Request};
 pub use helper::{ReadMode, main};
-use listing::Page;
 pub use served::{Access, Root};
 
 /// Most idle helpers that are kept. Starting one costs more than most requests.
@@ -250,13 +252,13 @@ impl JobFilesHelper {
         &self,
         credentials: &Credentials,
         search: events::Search,
-    ) -> Result<Vec<events::NewScalars>, JobFilesError> {
+    ) -> Result<events::Events, JobFilesError> {
         let (operation, what) = (Operation::Events(search), "reading event files".to_owned());
         let (conversation, answer) = self.ask(credentials, operation, what).await?;
         self.keep(conversation);
         match answer {
-            Answer::Scalars(files) => Ok(files),
-            other => done(other).map(|_| Vec::new()),
+            Answer::Scalars(events) => Ok(events),
+            other => done(other).map(|_| events::Events::default()),
         }
     }
 
@@ -316,6 +318,23 @@ impl JobFilesHelper {
         }
     }
 
+    /// A number that changes with the login profile of the user with this home directory.
+    pub(crate) async fn profile(
+        &self,
+        credentials: &Credentials,
+        home: UserPath,
+        sourced: Vec<UserPath>,
+    ) -> Result<u64, JobFilesError> {
+        let what = format!("examining {home}");
+        let operation = Operation::Profile { home, sourced };
+        let (conversation, answer) = self.ask(credentials, operation, what).await?;
+        self.keep(conversation);
+        match answer {
+            Answer::Profile(fingerprint) => Ok(fingerprint),
+            other => done(other).map(|_| 0),
+        }
+    }
+
     /// Opens a file of a job for reading.
     ///
     /// # Errors
@@ -335,6 +354,56 @@ impl JobFilesHelper {
             mode,
         };
         let what = format!("reading {}", root.path.join(path));
+        self.stream(credentials, operation, what).await
+    }
+
+    /// Continues the search for the last lines of a job's file.
+    pub(crate) async fn find_tail(
+        &self,
+        credentials: &Credentials,
+        root: &Root,
+        path: &Path,
+        tail: Tail,
+    ) -> Result<Tail, JobFilesError> {
+        let operation = Operation::FindTail {
+            root: root.clone(),
+            path: file_name::encode(path),
+            tail,
+        };
+        let what = format!("reading {}", root.path.join(path));
+        let (conversation, answer) = self.ask(credentials, operation, what).await?;
+        self.keep(conversation);
+        match answer {
+            Answer::Tail(found) => Ok(found),
+            other => done(other).map(|_| tail),
+        }
+    }
+
+    /// Lists a tree of a job, or reads many of its files. The stream has frames of
+    /// `StorageResponse`.
+    pub(crate) async fn read_tree(
+        &self,
+        credentials: &Credentials,
+        root: &Root,
+        path: &Path,
+        request: ReadFiles,
+    ) -> Result<FileStream, JobFilesError> {
+        let operation = Operation::ReadTree {
+            root: root.clone(),
+            path: file_name::encode(path),
+            depth: request.depth,
+            files: request.files,
+        };
+        let what = format!("reading {}", root.path.join(path));
+        self.stream(credentials, operation, what).await
+    }
+
+    async fn stream(
+        &self,
+        credentials: &Credentials,
+        operation: Operation,
+        what: String,
+    ) -> Result<FileStream, JobFilesError> {
         let (conversation, answer) = self.ask(credentials, operation, what).await?;
         done(answer)?;
         Ok(FileStream {
@@ -411,9 +480,12 @@ async fn exchange(conversation: &mut HelperProcess, request: &Request) -> std::i
 fn done(answer: Answer) -> Result<Page, JobFilesError> {
     match answer {
         Answer::Done { page } => Ok(page),
-        Answer::Scalars(_) | Answer::Checkpoint(_) | Answer::Tails(_) | Answer::Modified(_) => {
-            Ok(Page::default())
-        }
+        Answer::Scalars(_)
+        | Answer::Checkpoint(_)
+        | Answer::Tails(_)
+        | Answer::Tail(_)
+        | Answer::Profile(_)
+        | Answer::Modified(_) => Ok(Page::default()),
         Answer::Missing { message } => Err(JobFilesError::Missing(message)),
         Answer::Failed { message } => Err(JobFilesError::Failed(message)),
     }

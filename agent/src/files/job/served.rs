@@ -12,10 +12,14 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::AtFlags;
 use nix::sys::stat::fstatat;
 use serde::{Deserialize, Serialize};
+use trainyard_proto::v1::ReadFiles;
 use trainyard_shared::job::files::{is_hidden, is_private};
 use trainyard_shared::text::file_name;
 
-use super::listing::{PAGE_ENTRIES, Page, list_at};
+use crate::files::channel::{Abort, AgentChannel};
+use crate::files::listing::{PAGE_ENTRIES, Page, list_at};
+use crate::files::tail::Tail;
+use crate::files::tree::Tree;
 use crate::isolation::paths::{AsUser, UserPath, beneath};
 use crate::os::user::Credentials;
 
@@ -91,9 +95,14 @@ impl Root {
         path: &Path,
     ) -> io::Result<PathBuf> {
         let inside = beneath::inside(opened, &self.names(user), path);
+        self.check(opened, &inside).map(|()| inside)
+    }
+
+    /// Refuses a path without links that the client may not read.
+    fn check(&self, opened: &OwnedFd, inside: &Path) -> io::Result<()> {
         let is_withheld = match self.access {
-            Access::Results => is_private(&inside) || is_closed(opened, &inside),
-            Access::Visible => is_hidden(&inside) || is_closed(opened, &inside),
+            Access::Results => is_private(inside) || is_closed(opened, inside),
+            Access::Visible => is_hidden(inside) || is_closed(opened, inside),
             Access::Own | Access::Any => false,
         };
         if is_withheld {
@@ -102,7 +111,39 @@ impl Root {
                 "only users who may run commands in the job can read its home, temporary and hidden files, and those whose modes close them to others",
             ));
         }
-        Ok(inside)
+        Ok(())
+    }
+
+    /// Responds to `ReadFiles` for `path` in the open directory.
+    pub(super) fn send_tree(
+        &self,
+        user: &AsUser<'_>,
+        opened: &OwnedFd,
+        path: &Path,
+        request: &ReadFiles,
+        channel: &mut AgentChannel,
+    ) -> Result<(), Abort> {
+        let check = |inside: &Path| self.check(opened, inside);
+        let tree = Tree {
+            root: opened,
+            names: &self.names(user),
+            check: self.access.is_limited().then_some(&check),
+        };
+        tree.send(path, request, channel)
+    }
+
+    /// Continues the search for the last lines of a file.
+    pub(super) fn find_tail(
+        &self,
+        account: &Credentials,
+        path: &Path,
+        tail: Tail,
+    ) -> io::Result<Tail> {
+        let (opened, reader) = self.open(account)?;
+        AsUser::during(&reader, |user| {
+            let inside = self.resolve(user, &opened, path)?;
+            tail.search(&beneath::open_file(&opened, &inside)?)
+        })
     }
 
     /// Lists the page of `directory` that starts after the name `after`.

@@ -8,6 +8,7 @@
 mod relay;
 mod shared_storage;
 mod spool;
+mod trees;
 mod zeros;
 
 use std::path::{Path, PathBuf};
@@ -25,8 +26,9 @@ use trainyard_shared::job::files::{NAMED_WORKDIR, REMOVED, WORKDIR};
 use trainyard_shared::text::file_name::decode;
 
 use self::relay::{ResponseSender, relay, relay_verified};
-use crate::files::job::listing::{Entry, PAGE_ENTRIES, Page, list_at};
 use crate::files::job::{Access, FileStream, JobFilesError, JobFilesHelper, ReadMode, Root};
+use crate::files::listing::{Entry, PAGE_ENTRIES, Page, list_at};
+use crate::files::tail::Tail;
 use crate::isolation::paths::{UserPath, beneath};
 use crate::layout::{AttemptKey, Dirs, NodeFacts};
 use crate::observed::{AttemptFiles, ObservedState};
@@ -37,6 +39,7 @@ use crate::process::log_gaps::kept_name;
 use crate::storage::on_demand::Mounter;
 use crate::storage::volumes;
 pub use relay::CHUNK_MAX;
+pub(crate) use trees::Batches;
 
 /// Most chunks that are queued for one reader.
 const CHUNKS_QUEUED: usize = 4;
@@ -133,8 +136,10 @@ impl Files {
         page.set_mode(0o644);
         // Adds the files that the job wrote there directly. A hung share hides only those.
         let listing = self.list_share(&key, &files, wanted, &directory, &asked.after);
-        if let Ok(Ok(others)) = tokio::time::timeout(OTHER_FILES_MAX, listing).await {
-            page.extend(others);
+        match tokio::time::timeout(OTHER_FILES_MAX, listing).await {
+            Ok(Ok(others)) => page.extend(others),
+            Ok(Err(_)) => {}
+            Err(_) => page.is_partial = true,
         }
         if page.entries.is_empty() && asked.after.is_empty() && files.removed.logs.is_some() {
             return Err(no_directory(&id));
@@ -168,7 +173,7 @@ impl Files {
         let name = file_name(&asked.file)?;
         let reader = self.readers.take(&key.to_string())?;
         let (sender, receiver) = mpsc::channel(CHUNKS_QUEUED);
-        let out = ResponseSender {
+        let mut out = ResponseSender {
             sender,
             offset: asked.offset,
             after_gap: false,
@@ -179,10 +184,16 @@ impl Files {
             (files.spool.clone(), files.alive)
         };
         // Logs of ended attempts may be gone from it.
-        let in_spool = id == STDOUTERR
+        let mut in_spool = id == STDOUTERR
             && directory.as_os_str().is_empty()
-            && (alive && self.writes(&key, &name) || is_spooled(&spool, &name).await)
-            && !spool::has_freed(&spool, &name, asked.offset).await;
+            && (alive && self.writes(&key, &name) || is_spooled(&spool, &name).await);
+        let mut tail = asked.tail_lines.map(Tail::new);
+        if in_spool && let Some(tail) = &mut tail {
+            *tail = spool::find_tail(&spool, &name, *tail).await;
+            // Without enough lines, the search continues where the log's start is.
+            out.offset = if tail.lines == 0 { tail.offset } else { 0 };
+        }
+        in_spool = in_spool && !spool::has_freed(&spool, &name, out.offset).await;
         if in_spool {
             let reading = spool::SpoolReader {
                 files,
@@ -193,6 +204,7 @@ impl Files {
             if !asked.follow && !reading.exists().await {
                 return Err(Status::not_found(format!("{} does not exist", asked.file)));
             }
+            out.announce_tail(tail.is_some());
             spawn::spawn(reading.run(out));
         } else {
             let helper = self.helpers.take(&key.to_string())?;
@@ -206,13 +218,19 @@ impl Files {
                 let attempts = (key.attempt, asked.other_attempt);
                 path = self.path_of_log(&now, wanted, path, attempts).await?;
             }
+            if let Some(tail) = tail {
+                let now = files.borrow().clone();
+                out.offset = match self.find_tail(&now, wanted, &path, tail).await {
+                    Err(error) if error.code() == tonic::Code::NotFound => 0,
+                    found => found?,
+                };
+                out.announce_tail(true);
+            }
             let mut files = files;
             let sending = loop {
                 let now = files.borrow_and_update().clone();
                 // An unknown ID fails at once; a directory that does not exist yet is awaited.
-                let opened = self
-                    .open_share(&now, wanted, &path, mode, asked.offset)
-                    .await;
+                let opened = self.open_share(&now, wanted, &path, mode, out.offset).await;
                 match opened {
                     Ok(sending) => break sending,
                     Err(error) if error.code() == tonic::Code::NotFound => {
@@ -255,6 +273,21 @@ impl Files {
             let text = format!("{} is the log of attempt {other}", path.display());
             Err(Status::not_found(text))
         }
+    }
+
+    /// The offset of the last lines of a file on the share.
+    async fn find_tail(
+        &self,
+        files: &AttemptFiles,
+        wanted: Wanted<'_>,
+        path: &Path,
+        tail: Tail,
+    ) -> Result<u64, Status> {
+        let root = wanted.root(files)?;
+        let credentials = (files.credentials.as_ref()).ok_or_else(|| no_directory(wanted.id))?;
+        let found = self.share.find_tail(credentials, &root, path, tail).await;
+        let found = found.map_err(status)?;
+        Ok(if found.lines == 0 { found.offset } else { 0 })
     }
 
     async fn open_share(
@@ -378,6 +411,7 @@ impl Files {
             files: infos(files),
             unreadable: infos(unreadable),
             continue_after: page.continue_after,
+            is_partial: page.is_partial,
         })
     }
 

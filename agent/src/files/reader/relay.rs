@@ -30,6 +30,17 @@ impl ResponseSender {
         self.offset = offset;
     }
 
+    /// Says that the stream starts at the requested lines, if any were. Must be the first message.
+    pub(super) fn announce_tail(&self, is_tail: bool) {
+        if is_tail {
+            let _ = self.sender.try_send(Ok(FileChunk {
+                offset: self.offset,
+                is_tail,
+                ..FileChunk::default()
+            }));
+        }
+    }
+
     /// Sends bytes, in chunks; waits for a slow reader. `false`: the reader is gone.
     pub(super) async fn send(&mut self, mut bytes: Bytes) -> bool {
         while !bytes.is_empty() {
@@ -38,7 +49,7 @@ impl ResponseSender {
                 offset: self.offset,
                 data,
                 after_gap: std::mem::take(&mut self.after_gap),
-                check: None,
+                ..FileChunk::default()
             };
             self.offset += chunk.data.len() as u64;
             if self.sender.send(Ok(chunk)).await.is_err() {

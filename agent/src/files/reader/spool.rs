@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::relay::ResponseSender;
+use crate::files::tail::Tail;
 use crate::isolation::paths::beneath;
 use crate::observed::AttemptFiles;
 use crate::os::inotify::Watcher;
@@ -119,6 +120,16 @@ pub(super) async fn has_freed(spool: &Path, name: &str, offset: u64) -> bool {
     };
     let found = tokio::task::spawn_blocking(look).await;
     matches!(found, Ok(Ok(true)))
+}
+
+/// Searches the part of a log that the spool has. A file that does not exist yet has no lines.
+pub(super) async fn find_tail(spool: &Path, name: &str, tail: Tail) -> Tail {
+    let (spool, name) = (spool.to_owned(), PathBuf::from(name));
+    let search = move || tail.search(&beneath::open_file(&beneath::open_root(&spool)?, &name)?);
+    match tokio::task::spawn_blocking(search).await {
+        Ok(Ok(found)) => found,
+        _ => Tail::new(tail.lines.max(1)),
+    }
 }
 
 /// A whole block or all that there is, with its offset and whether it is the last. Skips output

@@ -14,13 +14,12 @@ use nix::fcntl::{OFlag, renameat};
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, fchmod, fstat, futimens, mkdirat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
-use trainyard_proto::v1::storage_response::Kind;
-use trainyard_proto::v1::{FileAttributes, FileLink, StorageEnd};
+use trainyard_proto::v1::{FileAttributes, FileLink};
 use trainyard_shared::text::file_name;
 
-use super::channel::{Abort, AgentChannel, Failure};
 use super::common::parent;
 use super::write::part_of;
+use crate::files::channel::{Abort, Failure};
 use crate::isolation::paths::beneath;
 
 /// Sets the attributes of an open file or directory. Returns false if the file system refuses, for
@@ -45,23 +44,15 @@ fn modified(attributes: &FileAttributes) -> TimeSpec {
     TimeSpec::new(attributes.modified_seconds, nanos.into())
 }
 
-fn done(attributes_applied: bool, channel: &mut AgentChannel) -> Result<(), Abort> {
-    channel.send(Kind::End(StorageEnd {
-        attributes_applied,
-        ..StorageEnd::default()
-    }))
-}
-
 /// Creates a directory and its parents if they are missing, and sets its attributes. The storage
-/// root is never changed.
+/// root is never changed. Returns whether it has the attributes.
 pub(super) fn directory(
     storage: &OwnedFd,
     path: &Path,
     attributes: &FileAttributes,
-    channel: &mut AgentChannel,
-) -> Result<(), Abort> {
+) -> Result<bool, Abort> {
     if path.as_os_str().is_empty() {
-        return done(true, channel);
+        return Ok(true);
     }
     let (above, name) = parent(storage, path, true)?;
     let mode = Mode::from_bits_truncate(attributes.mode & 0o777 | 0o700);
@@ -70,21 +61,16 @@ pub(super) fn directory(
         Err(error) => return Err(Failure::at(path, &error.into()).into()),
     }
     match beneath::open(storage, path, OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
-        Ok(directory) => done(apply(&directory, attributes), channel),
+        Ok(directory) => Ok(apply(&directory, attributes)),
         // The user may still be allowed to write into it.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => done(false, channel),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
         Err(error) => Err(Failure::at(path, &error).into()),
     }
 }
 
 /// Creates a symbolic link. It atomically replaces a file or link of that name, but not a
-/// directory.
-pub(super) fn link(
-    storage: &OwnedFd,
-    path: &Path,
-    link: &FileLink,
-    channel: &mut AgentChannel,
-) -> Result<(), Abort> {
+/// directory. Returns whether it has the attributes.
+pub(super) fn link(storage: &OwnedFd, path: &Path, link: &FileLink) -> Result<bool, Abort> {
     let (directory, name) = parent(storage, path, true)?;
     let part = part_of(&name, b"link");
     let discard = || unlinkat(&directory, &part, UnlinkatFlags::NoRemoveDir);
@@ -99,5 +85,5 @@ pub(super) fn link(
         let (time, flags) = (modified(attributes), UtimensatFlags::NoFollowSymlink);
         utimensat(&directory, &name, &TimeSpec::UTIME_OMIT, &time, flags).is_ok()
     });
-    done(applied, channel)
+    Ok(applied)
 }

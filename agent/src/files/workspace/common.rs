@@ -9,7 +9,7 @@ use nix::fcntl::OFlag;
 use ring::digest;
 use tonic::Code;
 
-use super::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
+use crate::files::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
 use crate::isolation::paths::beneath;
 
 /// The SHA-256 state after at most `length` bytes of a file, and the number of bytes read.

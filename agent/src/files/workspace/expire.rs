@@ -17,9 +17,9 @@ use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{StorageEnd, StorageWrite};
 
-use super::channel::{Abort, AgentChannel, Failure};
 use super::common::parent;
 use super::write::part_of;
+use crate::files::channel::{Abort, AgentChannel, Failure};
 use crate::os::clock;
 
 /// Marks the archive of this upload as used now, whatever the client's clock says.

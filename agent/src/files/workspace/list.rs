@@ -11,9 +11,9 @@ use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{StorageEnd, StorageFiles};
 use trainyard_shared::text::file_name;
 
-use super::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
-use super::stale::{self, is_part};
-use crate::files::job::listing::{Entry, list_at};
+use super::stale;
+use crate::files::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
+use crate::files::listing::{Entry, is_part, list_at};
 use crate::isolation::paths::beneath;
 
 /// Most files in one listing.
@@ -52,7 +52,9 @@ pub(super) fn list(
         if page.entries.iter().any(|entry| is_part(&entry.name)) {
             let place = beneath::inside(storage, &[root], &directory);
             let opened = beneath::open(storage, &place, OFlag::O_PATH | OFlag::O_DIRECTORY);
-            let _ = opened.map(|opened| stale::remove(&opened));
+            if let Ok(opened) = opened {
+                stale::remove(&opened, usize::MAX, channel)?;
+            }
         }
         let mut deeper = Vec::new();
         for entry in page.entries.into_iter().filter(|it| !is_part(&it.name)) {

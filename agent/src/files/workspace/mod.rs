@@ -1,5 +1,5 @@
 //! The helper process for workspace storage (hidden subcommand `store`): performs one operation for
-//! one client.
+//! one client, which may concern thousands of files.
 //!
 //! It opens the storage as the client's user, switches to that user permanently, and accesses only
 //! files below the storage, whatever links are there. It exchanges protocol messages with the agent
@@ -7,15 +7,16 @@
 //! process, which the agent then kills.
 
 mod attributes;
-mod channel;
 mod common;
 mod expire;
 mod list;
 mod pieces;
 mod read;
 mod remove;
+mod remove_context;
 mod stale;
 mod write;
+mod write_many;
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -27,14 +28,15 @@ use serde::{Deserialize, Serialize};
 use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::storage_start::Operation;
-use trainyard_proto::v1::{StorageFailure, StorageStart};
+use trainyard_proto::v1::{StorageEnd, StorageStart};
 use trainyard_shared::text::file_name;
 
+use crate::files::tree::Tree;
 use crate::isolation::paths::job_dirs::{self, Sharing};
 use crate::isolation::paths::{AsUser, UserPath, beneath};
 use crate::os::user::Credentials;
 
-use channel::{Abort, AgentChannel, Failure};
+use crate::files::channel::{Abort, AgentChannel, Failure};
 
 /// Where `trainyard run --context` keeps its archives, in a directory for each user.
 const CONTEXTS: &str = ".trainyard/contexts";
@@ -106,15 +108,7 @@ pub fn main() -> ExitCode {
     let done = channel
         .start()
         .and_then(|start| perform(&place, start, &mut channel));
-    let said = match done {
-        Ok(()) => Ok(()),
-        Err(Abort::Failed(Failure { code, message })) => {
-            let code = i32::from(code);
-            channel.send(Kind::Failure(StorageFailure { code, message }))
-        }
-        Err(Abort::Disconnected) => Err(Abort::Disconnected),
-    };
-    match said {
+    match channel.conclude(done) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
@@ -139,6 +133,12 @@ fn perform(
     // Other processes of the user must not get there by way of this one.
     nix::sys::prctl::set_dumpable(false).map_err(|_| Abort::Disconnected)?;
     let root = user.path(&place.root);
+    let end = |attributes_applied| {
+        Kind::End(StorageEnd {
+            attributes_applied,
+            ..StorageEnd::default()
+        })
+    };
     match start.operation {
         Some(Operation::List(list)) => list::list(&storage, root, &path, list.recursive, channel),
         Some(Operation::Read(read)) => read::read(&storage, root, &path, read.offset, channel),
@@ -154,7 +154,8 @@ fn perform(
             expire::expire(&storage, &path, old.before_seconds, channel)
         }
         Some(Operation::Delete(delete)) => {
-            remove::remove(&storage, &path, delete.recursive, channel)
+            remove::remove(&storage, &path, delete.recursive, channel)?;
+            channel.send(Kind::End(StorageEnd::default()))
         }
         Some(Operation::Make(_)) => pieces::make(&storage, &path, channel),
         Some(Operation::Blank(blank)) => pieces::blank(&storage, &path, blank.size, channel),
@@ -162,9 +163,23 @@ fn perform(
         Some(Operation::Block(block)) => pieces::block(&storage, &path, &block, channel),
         Some(Operation::Join(join)) => pieces::join(&storage, &path, &join, channel),
         Some(Operation::Directory(wanted)) => {
-            attributes::directory(&storage, &path, &wanted, channel)
+            channel.send(end(attributes::directory(&storage, &path, &wanted)?))
         }
-        Some(Operation::Link(link)) => attributes::link(&storage, &path, &link, channel),
+        Some(Operation::Link(link)) => channel.send(end(attributes::link(&storage, &path, &link)?)),
+        Some(Operation::ReadFiles(request)) => {
+            let tree = Tree {
+                root: &storage,
+                names: &[root],
+                check: None,
+            };
+            tree.send(&path, &request, channel)
+        }
+        Some(Operation::WriteFiles(request)) => {
+            write_many::write(&storage, &path, &request, place.has_owners, channel)
+        }
+        Some(Operation::RemoveContext(request)) => {
+            remove_context::remove(&storage, &path, Path::new(&request.archive), channel)
+        }
         None => Err(Failure::new(Code::InvalidArgument, "operation: is missing").into()),
     }
 }

@@ -16,10 +16,10 @@ use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{StorageBegin, StorageBlock, StorageEnd, StorageJoin, StoragePatch};
 
-use super::channel::{Abort, AgentChannel, Failure};
 use super::common::parent;
 use super::stale;
 use super::write::{open_part, part_of};
+use crate::files::channel::{Abort, AgentChannel, Failure};
 use crate::isolation::paths::beneath;
 
 /// The piece ID of a file that is being created or joined.
@@ -111,7 +111,7 @@ pub(super) fn block(
 ) -> Result<(), Abort> {
     let (directory, name) = parent(storage, path, true)?;
     let file = open_part(&directory, &piece(&name, &asked.id), MODE, path)?;
-    stale::remove(&directory);
+    stale::remove(&directory, stale::FEW, channel)?;
     file.set_len(0).map_err(|error| Failure::at(path, &error))?;
     receive(&file, 0, asked.length, path, channel)?;
     done(channel)

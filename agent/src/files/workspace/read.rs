@@ -10,7 +10,7 @@ use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{StorageBegin, StorageEnd};
 use trainyard_runtime::copy::{CheckedReader, Flaw};
 
-use super::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
+use crate::files::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
 use crate::isolation::paths::beneath;
 
 pub(super) fn read(
@@ -38,7 +38,7 @@ pub(super) fn read(
     }))?;
     let mut block = vec![0; CHUNK_BYTES];
     while let count @ 1.. = reader.read(&mut block).map_err(failed)? {
-        channel.send(Kind::Data(block[..count].to_vec()))?;
+        channel.send(Kind::Data(block[..count].to_vec().into()))?;
     }
     let name = path.to_string_lossy();
     let check = reader

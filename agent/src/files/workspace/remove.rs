@@ -11,11 +11,9 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, fchmod, fstat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use tonic::Code;
-use trainyard_proto::v1::StorageEnd;
-use trainyard_proto::v1::storage_response::Kind;
 
-use super::channel::{Abort, AgentChannel, Failure};
 use super::common::parent;
+use crate::files::channel::{Abort, AgentChannel, Failure};
 
 pub(super) fn remove(
     storage: &OwnedFd,
@@ -32,8 +30,7 @@ pub(super) fn remove(
         channel,
         done: 0,
     };
-    removal.remove(&directory, &name)?;
-    channel.send(Kind::End(StorageEnd::default()))
+    removal.remove(&directory, &name)
 }
 
 struct Removal<'a> {

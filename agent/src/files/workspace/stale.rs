@@ -14,17 +14,29 @@ use nix::fcntl::{Flock, FlockArg, OFlag, openat};
 use nix::sys::stat::Mode;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
+use crate::files::channel::{Abort, AgentChannel};
+use crate::files::listing::is_part;
+
+/// The entries that the upload of a single file examines, so that its cost does not grow with its
+/// directory. A listing and the upload of the directory examine all.
+pub(super) const FEW: usize = 500;
 /// How long an interrupted upload can be resumed. Azure keeps blocks equally long.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Removes the abandoned uploads in one directory. Failures are harmless and ignored.
-pub(super) fn remove(directory: &OwnedFd) {
+/// Removes the abandoned uploads among the first `most` entries of a directory. Failures are
+/// harmless and ignored.
+pub(super) fn remove(
+    directory: &OwnedFd,
+    most: usize,
+    channel: &mut AgentChannel,
+) -> Result<(), Abort> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     // The one that is given may be good for paths only.
     let Ok(mut entries) = Dir::openat(directory, ".", flags, Mode::empty()) else {
-        return;
+        return Ok(());
     };
-    for entry in entries.iter().filter_map(Result::ok) {
+    for entry in entries.iter().take(most).filter_map(Result::ok) {
+        channel.report_progress(0)?;
         let name = entry.file_name();
         if name.to_str().is_ok_and(is_part)
             && let Some(_locked) = stale(directory, name)
@@ -32,6 +44,7 @@ pub(super) fn remove(directory: &OwnedFd) {
             let _ = unlinkat(directory, name, UnlinkatFlags::NoRemoveDir);
         }
     }
+    Ok(())
 }
 
 /// Opens the file if it is abandoned. An active upload holds a lock.
@@ -42,14 +55,6 @@ fn stale(directory: &OwnedFd, name: &CStr) -> Option<Flock<File>> {
     let rested = SystemTime::now().duration_since(changed).ok()?;
     let is_stale = rested > KEPT;
     is_stale.then(|| Flock::lock(file, FlockArg::LockSharedNonblock).ok())?
-}
-
-/// Prefix and suffix of the names of incomplete files.
-pub(super) const PART: (&str, &str) = (".trainyard-", ".part");
-
-/// Whether this is the name of an incomplete file.
-pub(super) fn is_part(name: &str) -> bool {
-    name.starts_with(PART.0) && name.ends_with(PART.1)
 }
 
 #[cfg(test)]
@@ -74,7 +79,7 @@ mod tests {
         let written = make(".trainyard-1-4.part", old);
         let written = Flock::lock(written, FlockArg::LockExclusive).unwrap();
         let directory = OwnedFd::from(File::open(temporary.path()).unwrap());
-        remove(&directory);
+        remove(&directory, FEW, &mut AgentChannel::default()).unwrap();
         let left = || {
             let entries = fs::read_dir(temporary.path()).unwrap();
             let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -85,7 +90,7 @@ mod tests {
         let kept = [".trainyard", ".trainyard-1-3.part", "model.part"];
         assert_eq!(left(), [kept[0], kept[1], ".trainyard-1-4.part", kept[2]]);
         drop(written);
-        remove(&directory);
+        remove(&directory, FEW, &mut AgentChannel::default()).unwrap();
         assert_eq!(left(), kept);
     }
 }

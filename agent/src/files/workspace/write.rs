@@ -20,9 +20,10 @@ use trainyard_proto::v1::{FileAttributes, StorageBegin, StorageEnd, StorageWrite
 use trainyard_shared::text::hex;
 
 use super::attributes;
-use super::channel::{Abort, AgentChannel, Failure};
 use super::common::{digest_of, parent};
-use super::stale::{self, PART};
+use super::stale;
+use crate::files::channel::{Abort, AgentChannel, Failure};
+use crate::files::listing::PART;
 
 const LOCK_PAUSE: Duration = Duration::from_millis(200);
 
@@ -98,7 +99,7 @@ fn try_write(
             attributes_applied: asked
                 .attributes
                 .is_some_and(|wanted| attributes::apply(file, &wanted)),
-            check: None,
+            ..StorageEnd::default()
         })
     };
     let (directory, name) = parent(storage, path, true)?;
@@ -129,7 +130,7 @@ fn try_write(
     }
     let part = part_of(&name, sha256);
     let file = open_part(&directory, &part, mode, path)?;
-    stale::remove(&directory);
+    stale::remove(&directory, stale::FEW, channel)?;
     let length = file.metadata().map_err(failed)?.len();
     let length = if length > asked.size { 0 } else { length };
     file.set_len(length).map_err(failed)?;

@@ -32,18 +32,32 @@ pub(super) async fn apply(
     target: &Target,
     change: &JobChange,
 ) -> Result<ChangeJobsResponse, Error> {
-    use JobAction::{Requeue, Retry, Signal};
-    let mut request = ChangeJobsRequest {
+    let request = ChangeJobsRequest {
         change: Some(change.clone()),
         ..ChangeJobsRequest::default()
     };
+    send(api, target, request).await
+}
+
+/// As [`apply`], for a request that lacks only its jobs.
+pub(super) async fn send(
+    api: &Api,
+    target: &Target,
+    mut request: ChangeJobsRequest,
+) -> Result<ChangeJobsResponse, Error> {
+    use JobAction::{Requeue, Retry, Signal};
     match target {
         Target::Named(names) => request.names = names.iter().map(ToString::to_string).collect(),
         Target::Matching(parent, filter) => {
             (request.parent, request.filter) = (parent.clone(), filter.clone())
         }
     }
-    let answer = match change.action() {
+    let answer = match request
+        .change
+        .as_ref()
+        .map(JobChange::action)
+        .unwrap_or_default()
+    {
         Retry | Requeue | Signal | JobAction::Delete => api.change_jobs(request).await,
         // A repeat would also select the jobs that were submitted meanwhile.
         _ if request.names.is_empty() => api.change_jobs(request).await,

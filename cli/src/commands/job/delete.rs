@@ -3,7 +3,7 @@
 
 use clap::Args;
 use tonic::Status;
-use trainyard_proto::v1::JobAction;
+use trainyard_proto::v1::{ChangeJobsRequest, ChangeJobsResponse, JobAction};
 use trainyard_shared::names::JobName;
 
 use super::bulk::{self, action};
@@ -13,7 +13,8 @@ use crate::api::Api;
 use crate::args::YesArg;
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::console::{Console, confirm_delete};
+use crate::output::console::{Console, confirm_delete, note, warn};
+use crate::output::text::count;
 use crate::wait::deletion::{self, Deletable};
 
 #[derive(Debug, Args)]
@@ -25,6 +26,9 @@ pub(crate) struct DeleteArgs {
     /// Do not wait until the jobs are deleted
     #[arg(long)]
     no_wait: bool,
+    /// Keep the files of the jobs' contexts on the storage. What a job wrote or changed always stays
+    #[arg(long)]
+    keep_context: bool,
 }
 
 pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Error> {
@@ -44,10 +48,17 @@ pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Erro
     let described = match &target {
         Target::Named(names) => {
             if let [name] = &names[..]
-                && name.get(&api).await.is_ok()
+                && let Ok(job) = api.get_job(name.as_str()).await
             {
                 confirm_delete(args.yes.yes, name.as_str())?;
-                delete(&api, name, !args.no_wait, &mut console).await?;
+                if args.keep_context || job.spec.is_none_or(|spec| spec.context.is_none()) {
+                    api.delete_job(name.as_str()).await?;
+                } else {
+                    delete_all(&api, &target, args).await?;
+                }
+                if !args.no_wait {
+                    deletion::wait(&api, name, &mut console).await?;
+                }
                 context.output().deleted(name.as_str())?;
                 return Ok(0);
             }
@@ -59,7 +70,7 @@ pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Erro
         }
     };
     confirm_delete(args.yes.yes, &described)?;
-    let result = bulk::apply(&api, &target, &action(JobAction::Delete)).await?;
+    let result = delete_all(&api, &target, args).await?;
     if !args.no_wait {
         // A job that is being deleted disappears when it ends.
         wait_for_ends(&api, &result.jobs, &mut console).await?;
@@ -68,12 +79,41 @@ pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Erro
     bulk::conclude(&result, "deleted")
 }
 
-async fn delete(api: &Api, name: &JobName, wait: bool, console: &mut Console) -> Result<(), Error> {
-    api.delete_job(name.as_str()).await?;
-    if wait {
-        deletion::wait(api, name, console).await?;
+/// Deletes the jobs, and says what became of their contexts.
+async fn delete_all(
+    api: &Api,
+    target: &Target,
+    args: &DeleteArgs,
+) -> Result<ChangeJobsResponse, Error> {
+    let request = ChangeJobsRequest {
+        change: Some(action(JobAction::Delete)),
+        remove_contexts: !args.keep_context,
+        ..ChangeJobsRequest::default()
+    };
+    let result = bulk::send(api, target, request).await?;
+    let contexts = result.contexts.clone().unwrap_or_default();
+    let stays = "what a job wrote or changed stays";
+    if contexts.jobs > 0 {
+        let files = count(contexts.removed_files, "unchanged file");
+        let of = count(contexts.jobs, "context");
+        note(&format!(
+            "removed {files} of {of} from the storage; {stays}"
+        ));
     }
-    Ok(())
+    if contexts.pending_jobs > 0 {
+        let of = count(contexts.pending_jobs, "context");
+        note(&format!(
+            "removing the unchanged files of {of} in the background; {stays}"
+        ));
+    }
+    warn(&contexts.reasons);
+    if let more @ 1.. = contexts
+        .kept_jobs
+        .saturating_sub(contexts.reasons.len() as u64)
+    {
+        warn(&[format!("kept {} too", count(more, "other context"))]);
+    }
+    Ok(result)
 }
 
 impl Deletable for JobName {
@@ -95,6 +135,11 @@ mod tests {
     use super::*;
     use crate::testing::{CapturedOutput, name_of, start_scheduler};
 
+    async fn delete(api: &Api, name: &JobName, console: &mut Console) -> Result<(), Error> {
+        api.delete_job(name.as_str()).await?;
+        deletion::wait(api, name, console).await
+    }
+
     #[tokio::test]
     async fn a_running_job_is_gone_when_the_command_returns() {
         let (scheduler, api) = start_scheduler().await;
@@ -103,7 +148,7 @@ mod tests {
         let (output, mut console) = CapturedOutput::console();
         let deletion = tokio::spawn(async move {
             let name = name_of("a").parse().unwrap();
-            delete(&api, &name, true, &mut console).await
+            delete(&api, &name, &mut console).await
         });
         output.shows("is being cancelled and deleted\n").await;
         scheduler.break_watches();
@@ -121,9 +166,9 @@ mod tests {
         scheduler.put("a", ExecutionState::Succeeded);
         let (output, mut console) = CapturedOutput::console();
         let name = name_of("a").parse().unwrap();
-        delete(&api, &name, true, &mut console).await.unwrap();
+        delete(&api, &name, &mut console).await.unwrap();
         assert_eq!((scheduler.names(), output.text()), (vec![], String::new()));
-        let again = delete(&api, &name, true, &mut console).await;
+        let again = delete(&api, &name, &mut console).await;
         assert!(again.is_err(), "there is no such job any more");
     }
 }

@@ -16,6 +16,9 @@ use crate::args::scope::experiment;
 use crate::context::Context;
 use crate::error::Error;
 
+/// The filter for queued and running jobs.
+pub(super) const UNFINISHED: &str = "state != succeeded AND state != failed";
+
 /// Jobs by name, or those of an experiment that match a filter.
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
@@ -116,7 +119,10 @@ pub(crate) async fn unfinished(
 ) -> Result<Vec<String>, Error> {
     let query = Query {
         parent: parent.to_owned(),
-        filter: filter.to_owned(),
+        filter: match filter.trim() {
+            "" => UNFINISHED.to_owned(),
+            _ => format!("{filter} AND {UNFINISHED}"),
+        },
         order_by: String::new(),
     };
     let listing = api.query_jobs_checked(&query).await?;

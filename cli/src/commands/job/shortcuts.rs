@@ -4,7 +4,7 @@
 
 use clap::Args;
 
-use super::selection::Target;
+use super::selection::{Target, UNFINISHED};
 use super::{list, logs, terminate};
 use crate::api::Query;
 use crate::args::ExperimentArg;
@@ -12,9 +12,6 @@ use crate::args::job_name::{Lookup, all_to_change, caller, find_anywhere, with_w
 use crate::args::scope::{any_experiment, every_experiment};
 use crate::context::Context;
 use crate::error::Error;
-
-/// The filter for jobs that have not finished.
-const UNFINISHED: &str = "state != succeeded AND state != failed";
 
 /// The help of `cancel --filter`, which selects other jobs than `job cancel --filter`.
 pub(crate) const CANCEL_FILTER_HELP: &str = "Cancel your jobs that match, such as `state = queued`, in all experiments unless -e or \

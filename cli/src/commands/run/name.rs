@@ -6,6 +6,7 @@ use trainyard_runtime::client::new_request_id;
 use trainyard_shared::job::programs::Program;
 
 use crate::api::Api;
+use crate::args::job_name::starting_with;
 use crate::output::text::last_segment;
 
 /// Longest part before the number.
@@ -71,14 +72,21 @@ pub(super) async fn create<T>(
 
 /// The highest number among the newest jobs of that stem; 0: there is none.
 async fn last_number(api: &Api, stem: &str, parent: &str) -> Result<u32, Status> {
-    let request = ListJobsRequest {
+    let mut request = ListJobsRequest {
         parent: parent.to_owned(),
-        filter: format!("name : \"{stem}-\""),
+        filter: starting_with(stem),
         order_by: "creation_time desc".to_owned(),
         page_size: LOOK,
         ..ListJobsRequest::default()
     };
-    let jobs = api.list_jobs(request).await?.jobs;
+    // A page can be empty without being the last one.
+    let jobs = loop {
+        let page = api.list_jobs(request.clone()).await?;
+        if !page.jobs.is_empty() || page.next_page_token.is_empty() {
+            break page.jobs;
+        }
+        request.page_token = page.next_page_token;
+    };
     let numbers = jobs.iter().filter_map(|job| {
         let number = last_segment(&job.name).strip_prefix(stem)?;
         // The jobs of an array have their index after the number.

@@ -1,8 +1,9 @@
-//! What housekeeping must keep: the images and context archives that jobs need.
+//! What housekeeping must keep: the images, context archives and directories that jobs need.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
 
+use prost::Message;
 use trainyard_proto::v1::{ExecutionState, Job};
 pub use trainyard_shared::job::storage::CONTEXTS;
 
@@ -49,6 +50,28 @@ impl State {
             }
         }
         needed
+    }
+
+    /// For each of these UUIDs of jobs, an unfinished job that names a path in its directory. Works on
+    /// a [`State::capture`].
+    pub fn users_of_directories(&self, uids: &BTreeSet<String>) -> BTreeMap<String, String> {
+        let mut users = BTreeMap::new();
+        for (name, slot) in self.jobs.by_name(Unbounded, Unbounded, Scan::OPEN) {
+            let job = slot.job(name).map(|job| slot.complete(job));
+            let Some((job, spec)) = job.as_ref().and_then(|job| Some((job, job.spec.as_ref()?)))
+            else {
+                continue;
+            };
+            let encoded = spec.encode_to_vec();
+            let parts = encoded.split(|byte| *byte == b'/').skip(1);
+            let parts = parts.filter_map(|part| str::from_utf8(part.get(..job.uid.len())?).ok());
+            for uid in parts.filter(|part| *part != job.uid && uids.contains(*part)) {
+                users
+                    .entry(uid.to_owned())
+                    .or_insert_with(|| name.to_string());
+            }
+        }
+        users
     }
 
     /// The images of all unfinished jobs. Works on a [`State::capture`].

@@ -286,7 +286,7 @@ fn request(file: &File, offset: u64, follow: bool) -> StreamLogsRequest {
         attempt: file.attempt,
         output_directory_id: file.output_directory_id.clone(),
         directory: file.directory.clone(),
-        verify: false,
+        ..StreamLogsRequest::default()
     }
 }
 

@@ -181,7 +181,7 @@ impl Storage {
         let (_, answers) = self.call(path, &operation).await?;
         let pieces = answers.map(|answer| {
             answer.map(|answer| match answer.kind {
-                Some(Kind::Data(data)) => (Bytes::from(data), None),
+                Some(Kind::Data(data)) => (data, None),
                 Some(Kind::End(last)) => (Bytes::new(), last.check),
                 _ => (Bytes::new(), None),
             })
@@ -215,7 +215,7 @@ async fn pour(body: &mut Body, length: u64, to: &To) -> Result<(), ApiError> {
     };
     // If the receiver is gone, the response says why.
     let send = async |piece: Vec<u8>| {
-        let kind = Some(storage_request::Kind::Data(piece));
+        let kind = Some(storage_request::Kind::Data(piece.into()));
         if to.send(StorageRequest { kind }).await.is_err() {
             std::future::pending::<()>().await;
         }

@@ -7,8 +7,8 @@ use trainyard_core::StoragePlace;
 use trainyard_grpc::node_inside_service_client::NodeInsideServiceClient;
 use trainyard_proto::v1::storage_start::Operation;
 use trainyard_proto::v1::{
-    FileInfo, NodeStorageRequest, SharedDirectory, StorageDelete, StorageRequest, StorageStart,
-    StorageWrite, storage_request, storage_response,
+    FileInfo, NodeStorageRequest, SharedDirectory, StorageDelete, StorageEnd, StorageRequest,
+    StorageStart, StorageWrite, storage_request, storage_response,
 };
 use trainyard_shared::job::storage::CONTEXTS;
 
@@ -63,7 +63,7 @@ pub async fn write_problem(
     None
 }
 
-/// Performs one operation as this user. Returns the files that it lists.
+/// Performs one operation as this user. Returns the files that it lists, and its last message.
 pub async fn call(
     context: &Context,
     place: &StoragePlace,
@@ -71,7 +71,7 @@ pub async fn call(
     path: &str,
     operation: Operation,
     wait: Duration,
-) -> Result<Vec<FileInfo>, Status> {
+) -> Result<(Vec<FileInfo>, StorageEnd), Status> {
     let start = StorageStart {
         path: path.to_owned(),
         operation: Some(operation),
@@ -99,7 +99,7 @@ pub async fn call(
         let mut files = Vec::new();
         while let Some(response) = responses.message().await? {
             match response.kind {
-                Some(storage_response::Kind::End(_)) => return Ok(files),
+                Some(storage_response::Kind::End(end)) => return Ok((files, end)),
                 Some(storage_response::Kind::Files(part)) if files.len() < MAX_ENTRIES => {
                     files.extend(part.files);
                 }

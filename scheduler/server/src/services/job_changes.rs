@@ -2,6 +2,7 @@
 //! change in batches.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -21,6 +22,7 @@ use super::fields::{check, jobs_parent, name, required};
 use super::new_job::{check_cluster, check_priority, check_retry};
 use super::reply::unexpected;
 use super::resource::{self, SCAN_BUDGET};
+use crate::agents::context_removal::Contexts;
 use crate::auth::{self, Reader};
 use crate::context::Context;
 use crate::rpc::status;
@@ -36,7 +38,7 @@ const MAX_REASONS: usize = 20;
 
 /// Answers the call.
 pub(super) async fn run(
-    context: &Context,
+    context: &Arc<Context>,
     request: ChangeJobsRequest,
 ) -> Result<ChangeJobsResponse, Status> {
     if let Some(first) = request.names.first() {
@@ -64,6 +66,9 @@ pub(super) async fn run(
         is_single: request.names.len() == 1,
     };
     call.select(&request).await?;
+    let removes = request.remove_contexts && call.change.action() == JobAction::Delete;
+    let deleted = call.jobs.iter().filter(|_| removes);
+    let contexts = Contexts::of(context, deleted.map(|job| job.name.clone()).collect()).await;
     let changed = call.propose().await?;
     let Call {
         skipped, is_single, ..
@@ -77,6 +82,7 @@ pub(super) async fn run(
         return Err(status);
     }
     let warnings = warnings(context, &changed);
+    let contexts = contexts.remove(context, &changed).await;
     let mut bytes = 0;
     let fits = |name: &String| {
         bytes += name.len() + 3;
@@ -87,6 +93,7 @@ pub(super) async fn run(
         jobs: changed.into_iter().take_while(fits).collect(),
         skipped: skipped.groups.into_values().collect(),
         warnings,
+        contexts,
     })
 }
 

@@ -80,6 +80,7 @@ impl Jobs {
 impl JobService for Jobs {
     type WatchJobStream = watch::job::JobStream;
     type StreamLogsStream = logs::LogStream;
+    type ReadJobFilesStream = logs::Batches;
 
     async fn create_job(
         &self,
@@ -429,6 +430,16 @@ impl JobService for Jobs {
         let request = request.into_inner();
         let _: JobName = name("name", &request.name)?;
         logs::list(&self.0, &request).await.map(Response::new)
+    }
+
+    async fn read_job_files(
+        &self,
+        request: Request<trainyard_proto::v1::ReadJobFilesRequest>,
+    ) -> Result<Response<Self::ReadJobFilesStream>, Status> {
+        self.0.catch_up(request.metadata()).await?;
+        let request = request.into_inner();
+        let _: JobName = name("name", &request.name)?;
+        logs::read_tree(&self.0, request).await.map(Response::new)
     }
 
     async fn stream_logs(

@@ -25,6 +25,15 @@ struct Files {
 impl NodeFileService for Files {
     type ReadNodeFileStream = ReceiverStream<Result<FileChunk, Status>>;
 
+    type ReadNodeFilesStream = ReceiverStream<Result<FileBatch, Status>>;
+
+    async fn read_node_files(
+        &self,
+        _: Request<ReadNodeFilesRequest>,
+    ) -> Result<Response<Self::ReadNodeFilesStream>, Status> {
+        Err(Status::unimplemented("an older release"))
+    }
+
     async fn list_node_files(
         &self,
         request: Request<ListNodeFilesRequest>,

@@ -161,6 +161,10 @@ impl Logs {
         &mut self,
         mut chunk: StreamLogsResponse,
     ) -> Result<Option<StreamLogsResponse>, Status> {
+        // A stream that resumes must not count the lines again.
+        if self.request.tail_lines.take().is_some() && chunk.is_tail {
+            self.request.offset = chunk.offset;
+        }
         if chunk.after_gap {
             self.request.offset = self.request.offset.max(chunk.offset);
         }

@@ -34,6 +34,9 @@ pub(crate) struct GetArgs {
         hide_default_value = true
     )]
     to: PathBuf,
+    /// Download files even if their size and modification time are unchanged
+    #[arg(long)]
+    ignore_times: bool,
 }
 
 pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
@@ -49,7 +52,7 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
     let mut job = args.place.select(context).await?;
     let members = members(&job.api, &job.top.name).await?;
     if members.is_empty() {
-        return get(&job, &asked, may_search, &args.to).await;
+        return get(&job, &asked, may_search, &args.to, args.ignore_times).await;
     }
     let mut failed = 0;
     for member in &members {
@@ -59,6 +62,7 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
             &asked,
             may_search,
             &args.to.join(last_segment(member)),
+            args.ignore_times,
         )
         .await
         {
@@ -86,10 +90,11 @@ async fn get(
     asked: &[String],
     may_search: bool,
     to: &Path,
+    ignore_times: bool,
 ) -> Result<(), Error> {
     let (name, own) = (&job.top.name, &job.top.output_directory_id);
     let problem = match select(job, asked).await {
-        Ok(Ok(selection)) => return download(job, selection, to).await,
+        Ok(Ok(selection)) => return download(job, selection, to, ignore_times).await,
         Ok(Err(missing)) => format!(
             "{name} has no {missing} in the directory {}",
             join(own, &job.top.directory)
@@ -118,7 +123,7 @@ async fn get(
             "{}: downloading from the directory {id}",
             last_segment(name)
         ));
-        return download(&other, selection, to).await;
+        return download(&other, selection, to, ignore_times).await;
     }
     let flags: Vec<String> = found.iter().map(|(id, ..)| format!("-d {id}")).collect();
     let remedy = if flags.is_empty() {

@@ -61,7 +61,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 attempt: place.attempt.unwrap_or(0),
                 output_directory_id: place.id(),
                 directory: below(&place.path),
-                verify: false,
+                ..StreamLogsRequest::default()
             };
             stream(&context.api()?, request, &mut Console::standard()).await?;
         }

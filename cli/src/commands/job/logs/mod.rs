@@ -46,7 +46,8 @@ pub(crate) struct LogsArgs {
     /// Keep printing new output until the job finishes, or with --file until the attempt does
     #[arg(short, long)]
     follow: bool,
-    /// Start with this many lines from the end of each existing file
+    /// Start with this many lines from the end of each existing file. Each frame of a progress
+    /// bar counts as a line
     #[arg(long, value_name = "LINES")]
     tail: Option<usize>,
     /// Start with the output written after this time: a duration ago (10m, 2h) or a local time

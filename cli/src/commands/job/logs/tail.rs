@@ -1,12 +1,14 @@
-//! Finds the offset of the last lines of a file. It must never read a long file from the start, or
-//! keep more than the offsets of those lines.
+//! Finds the offset of the last lines of a file. The node does that, unless it or the scheduler is of
+//! an older release.
 
 use std::collections::VecDeque;
 
 use tonic::Status;
 use trainyard_proto::v1::{ListJobFilesRequest, StreamLogsRequest};
+use trainyard_runtime::rpc::overload::is_refused_for;
 
 use crate::api::Api;
+use crate::api::errors::is_no_file;
 
 /// The size of the first read from the end. It is quadrupled until there are enough lines.
 const FIRST_BYTES: u64 = 64 * 1024;
@@ -17,6 +19,25 @@ pub(crate) async fn begin(
     request: &StreamLogsRequest,
     lines: usize,
 ) -> Result<u64, Status> {
+    let mut chunks = api.client().stream_logs(StreamLogsRequest {
+        tail_lines: Some(lines as u64),
+        follow: false,
+        ..request.clone()
+    });
+    match chunks.message().await {
+        Ok(Some(first)) if first.is_tail => Ok(first.offset),
+        Ok(Some(_)) => {
+            drop(chunks);
+            search(api, request, lines).await
+        }
+        Ok(None) => Ok(0),
+        Err(status) if is_no_file(&status) || is_refused_for(&status, "NOT_YET") => Ok(0),
+        Err(status) => Err(status),
+    }
+}
+
+/// Reads ever larger ends of the file, and keeps only the offsets of the lines.
+async fn search(api: &Api, request: &StreamLogsRequest, lines: usize) -> Result<u64, Status> {
     let listed = api
         .list_job_files(ListJobFilesRequest {
             name: request.name.clone(),

@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Status;
-use trainyard_proto::v1::{Job, WatchEvent, WatchEventType, watch_event};
+use trainyard_proto::v1::{Job, ListJobsRequest, WatchEvent, WatchEventType, watch_event};
 use trainyard_shared::job::accessors::has_ended;
 
+use crate::api::Api;
 use crate::api::errors::is_not_found;
-use crate::api::{Api, Query};
 use crate::error::Error;
+use crate::output::text::last_segment;
 use crate::wait::{WaitCondition, until};
 
-/// Up to this many jobs of an experiment are fetched individually. For more, the experiment is
-/// listed.
+/// Up to this many jobs of an experiment are fetched individually. More are listed.
 const FEW: usize = 20;
+/// Most jobs of one page.
+const MAX_PAGE: usize = 1_000;
 /// Prefixes that one watch takes.
 const MAX_PREFIXES: usize = 100;
 
@@ -130,21 +132,7 @@ pub(crate) async fn fetch(
     let mut found = Vec::new();
     for (parent, names) in by_parent {
         if names.len() > FEW {
-            let query = Query {
-                parent: parent_of(parent).to_owned(),
-                ..Query::default()
-            };
-            let listing = api.query_jobs(&query).await?;
-            let mut jobs: BTreeMap<String, Job> = listing
-                .jobs
-                .into_iter()
-                .map(|job| (job.name.clone(), job))
-                .collect();
-            found.extend(
-                names
-                    .into_iter()
-                    .map(|name| (name.clone(), jobs.remove(name))),
-            );
+            list(api, parent_of(parent), &names, &mut found).await?;
             continue;
         }
         for name in names {
@@ -157,6 +145,51 @@ pub(crate) async fn fetch(
         }
     }
     Ok(found)
+}
+
+/// Fetches jobs of one experiment, which are sorted by name. Each request starts at the next missing
+/// name, and its size follows the share of wanted jobs in the last one, so that the experiment's other
+/// jobs cost little.
+async fn list(
+    api: &Api,
+    experiment: &str,
+    mut names: &[&String],
+    found: &mut Vec<(String, Option<Job>)>,
+) -> Result<(), Status> {
+    let mut wanted = FEW;
+    while let Some((first, last)) = names.first().zip(names.last()) {
+        let (first, last) = (last_segment(first), last_segment(last));
+        let mut request = ListJobsRequest {
+            parent: experiment.to_owned(),
+            filter: format!("name >= {first:?} AND name <= {last:?}"),
+            page_size: u32::try_from(wanted.min(MAX_PAGE / 4) * 4).unwrap_or(1),
+            ..ListJobsRequest::default()
+        };
+        let page = loop {
+            let page = api.list_jobs(request.clone()).await?;
+            if !page.jobs.is_empty() || page.next_page_token.is_empty() {
+                break page;
+            }
+            request.page_token = page.next_page_token;
+        };
+        let end = page
+            .jobs
+            .last()
+            .filter(|_| !page.next_page_token.is_empty());
+        wanted = end.map_or(names.len(), |end| {
+            names.partition_point(|it| **it <= end.name).max(1)
+        });
+        let jobs = page.jobs.into_iter().map(|job| (job.name.clone(), job));
+        let mut jobs: BTreeMap<String, Job> = jobs.collect();
+        let covered;
+        (covered, names) = names.split_at(wanted);
+        found.extend(
+            covered
+                .iter()
+                .map(|name| ((*name).clone(), jobs.remove(*name))),
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -113,7 +113,7 @@ impl FileQuery {
             attempt: self.attempt,
             output_directory_id: self.output.clone(),
             directory: self.directory.clone(),
-            verify: false,
+            ..StreamLogsRequest::default()
         }
     }
 }

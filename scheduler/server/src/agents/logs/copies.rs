@@ -12,7 +12,7 @@ use super::request::{RequestedFile, STDOUTERR};
 
 /// The directory as nodes outside the job reach it, and those nodes. `None` if only the job mounted
 /// its volume.
-pub(super) fn shared(
+pub(crate) fn shared(
     job: &Job,
     wanted: &RequestedFile,
     state: &State,

@@ -27,7 +27,27 @@ pub async fn list(
     // A listing names no file, so any valid name will do.
     let mut wanted = RequestedFile::check(&request.output_directory_id, &request.directory, "-")?;
     workdir::resolve(context, &request.name, &mut wanted)?;
-    let mut listing = list_directory(context, request, &wanted).await?;
+    let mut listing = ask_holders(
+        context,
+        (&request.name, request.attempt),
+        &wanted,
+        |nodes, place, attempt| {
+            let place = ListNodeFilesRequest {
+                after: request.after.clone(),
+                ..place
+            };
+            let wanted = &wanted;
+            async move {
+                merge(
+                    &request.name,
+                    &attempt,
+                    wanted,
+                    ask_nodes(context, nodes, place).await,
+                )
+            }
+        },
+    )
+    .await?;
     if let Some(job) = context.state().job(&request.name)
         && let Ok(attempt) = locate::attempt(&job, request.attempt)
     {
@@ -37,23 +57,25 @@ pub async fn list(
     Ok(listing)
 }
 
-async fn list_directory(
+/// Calls `ask` with the nodes that have a directory of the job's attempt `number`, and if that fails,
+/// with other nodes that reach its storage.
+pub(super) async fn ask_holders<T, F: Future<Output = Result<T, Status>>>(
     context: &Context,
-    request: &ListJobFilesRequest,
+    (name, number): (&str, u32),
     wanted: &RequestedFile,
-) -> Result<ListJobFilesResponse, Status> {
-    let missing = || status::not_found(&request.name);
+    ask: impl Fn(Vec<(String, String)>, ListNodeFilesRequest, Attempt) -> F,
+) -> Result<T, Status> {
+    let missing = || status::not_found(name);
     let find_shared = || {
         let state = context.state();
-        let job = state.job(&request.name)?;
+        let job = state.job(name)?;
         let (directory, others) = copies::shared(&job, wanted, &state, &context.clock.now())?;
         Some((context.secrets.unlock(directory, &state), others))
     };
     let (uid, attempt, mut nodes, returned) = {
         let state = context.state();
-        let job = state.job(&request.name).ok_or_else(missing)?;
-        let attempt = locate::attempt(&job, request.attempt)
-            .map_err(|place| refused(&request.name, place))?;
+        let job = state.job(name).ok_or_else(missing)?;
+        let attempt = locate::attempt(&job, number).map_err(|place| refused(name, place))?;
         let mut all: Vec<_> = attempt.nodes.iter().collect();
         for former in former_nodes(attempt) {
             if wanted.is_reported() && all.iter().all(|part| part.node != former.node) {
@@ -70,7 +92,7 @@ async fn list_directory(
     if shared.is_none() {
         nodes.extend(returned);
     }
-    let ask = async |nodes: Vec<(String, String)>, shared: Option<SharedDirectory>| {
+    let ask = |nodes: Vec<(String, String)>, shared: Option<SharedDirectory>| {
         let asked = ListNodeFilesRequest {
             uid: uid.clone(),
             attempt: attempt.number,
@@ -78,21 +100,16 @@ async fn list_directory(
             directory: wanted.directory.clone(),
             shared,
             include_private: wanted.include_private,
-            after: request.after.clone(),
+            after: String::new(),
         };
-        merge(
-            &request.name,
-            &attempt,
-            wanted,
-            ask_nodes(context, nodes, asked).await,
-        )
+        ask(nodes, asked, attempt.clone())
     };
     let error = if nodes.is_empty() {
         let number = attempt.number;
         status::precondition_with(
             "NODE_LOST",
-            &request.name,
-            format!("every node of attempt {number} of {} is lost", request.name),
+            name,
+            format!("every node of attempt {number} of {name} is lost"),
             [("attempt", number.to_string())],
         )
     } else {
@@ -151,13 +168,16 @@ fn merge(
     let mut files: BTreeMap<String, FileInfo> = BTreeMap::new();
     let mut unreadable: BTreeMap<String, FileInfo> = BTreeMap::new();
     let mut page_ends: Vec<String> = Vec::new();
-    let mut silent: Vec<String> = Vec::new();
-    let mut refusals: Vec<String> = Vec::new();
-    let (mut found, mut removed) = (false, None);
+    let (mut found, mut failures, mut warnings) = (false, Failures::default(), Vec::new());
     for (node, answer) in answers {
         match answer {
             Ok(listed) => {
                 found = true;
+                warnings.extend(listed.is_partial.then(|| {
+                    format!(
+                        "{node}: the job's storage does not respond, so only the logs are listed"
+                    )
+                }));
                 page_ends.extend(Some(listed.continue_after).filter(|name| !name.is_empty()));
                 let others = listed.unreadable.into_iter();
                 unreadable.extend(others.map(|file| (file.name.clone(), file)));
@@ -172,41 +192,69 @@ fn merge(
                     }
                 }
             }
-            Err(status) if status.code() == Code::NotFound => {
-                removed = removed.or_else(|| removal(&node, &status));
-            }
-            Err(status) if status.code() == Code::FailedPrecondition => {
-                refusals.push(format!("{node}: {}", status.message()));
-            }
-            Err(status) => silent.push(format!("{node} does not respond: {}", status.message())),
+            Err(status) => failures.add(&node, &status),
         }
     }
+    if !found {
+        return Err(failures.error(name, attempt.number, wanted));
+    }
+    warnings.extend(failures.warnings());
     // The merged page ends where the shortest page of a node does.
     let end = page_ends.into_iter().min();
     let is_on_page = |name: &String| end.as_ref().is_none_or(|end| name <= end);
     files.retain(|name, _| is_on_page(name));
     unreadable.retain(|name, _| is_on_page(name) && !files.contains_key(name));
-    match (found, silent.is_empty()) {
-        (true, _) => Ok(ListJobFilesResponse {
-            files: files.into_values().collect(),
-            unreadable: unreadable.into_values().collect(),
-            continue_after: end.unwrap_or_default(),
-        }),
-        (false, false) => {
-            silent.push("the files can be listed when the node is back".to_owned());
-            Err(status::unavailable(NODE_UNREACHABLE, silent.join("; ")))
+    Ok(ListJobFilesResponse {
+        files: files.into_values().collect(),
+        unreadable: unreadable.into_values().collect(),
+        continue_after: end.unwrap_or_default(),
+        warnings,
+    })
+}
+
+/// Why nodes did not list a directory.
+#[derive(Default)]
+pub(super) struct Failures {
+    silent: Vec<String>,
+    refusals: Vec<String>,
+    removed: Option<String>,
+}
+
+impl Failures {
+    pub(super) fn add(&mut self, node: &str, status: &Status) {
+        let message = status.message();
+        match status.code() {
+            Code::NotFound => self.removed = self.removed.take().or_else(|| removal(node, status)),
+            Code::FailedPrecondition => self.refusals.push(format!("{node}: {message}")),
+            _ => self
+                .silent
+                .push(format!("{node} does not respond: {message}")),
+        }
+    }
+
+    /// For a listing that other nodes have given.
+    pub(super) fn warnings(self) -> impl Iterator<Item = String> {
+        let silent = self.silent.into_iter();
+        silent.map(|why| format!("{why}; any files on its own disk are missing"))
+    }
+
+    /// For a directory that no node has listed.
+    pub(super) fn error(mut self, name: &str, attempt: u32, wanted: &RequestedFile) -> Status {
+        if !self.silent.is_empty() {
+            (self.silent).push("the files can be listed when the node is back".to_owned());
+            return status::unavailable(NODE_UNREACHABLE, self.silent.join("; "));
         }
         // The node has answered, so asking again would not help.
-        (false, true) if !refusals.is_empty() => {
-            Err(Status::failed_precondition(refusals.join("; ")))
+        if !self.refusals.is_empty() {
+            return Status::failed_precondition(self.refusals.join("; "));
         }
-        (false, true) => Err(Status::not_found(match removed {
+        Status::not_found(match self.removed {
             Some(removed) => {
-                let (id, number) = (&wanted.output_directory_id, attempt.number);
-                format!("{id} of attempt {number} of {name} is not available: {removed}")
+                let id = &wanted.output_directory_id;
+                format!("{id} of attempt {attempt} of {name} is not available: {removed}")
             }
-            None => missing(name, attempt.number, wanted),
-        })),
+            None => missing(name, attempt, wanted),
+        })
     }
 }
 

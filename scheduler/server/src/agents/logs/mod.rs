@@ -1,4 +1,4 @@
-//! Job files: `StreamLogs` and `ListJobFiles`, relayed from the nodes that have the files.
+//! Job files: `StreamLogs`, `ListJobFiles` and `ReadJobFiles`, relayed from the nodes that have the files.
 //!
 //! Nothing is buffered: a chunk is read from the agent only when the client can accept it.
 //! [`locate`] selects the node using only the state; [`relay`] and [`list`] send the requests. A
@@ -11,9 +11,12 @@ mod locate;
 mod relay;
 mod request;
 mod tail;
+mod trees;
 mod workdir;
 
+pub(crate) use copies::shared;
 pub use list::list;
 pub use relay::{LogStream, stream};
 pub use request::RequestedFile;
 pub use tail::{newest, tail};
+pub use trees::{Batches, read_tree};

@@ -58,6 +58,7 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
         wanted,
         attempt: request.attempt,
         offset: request.offset,
+        tail_lines: request.tail_lines,
         follow: request.follow,
         verify: request.verify,
         failing: None,
@@ -88,6 +89,8 @@ struct Relay {
     attempt: u32,
     /// Next byte to send.
     offset: u64,
+    /// Until a node has responded.
+    tail_lines: Option<u64>,
     follow: bool,
     verify: bool,
     /// Since when no agent has answered, and the next pause.
@@ -324,6 +327,7 @@ impl Relay {
             include_private: self.wanted.include_private,
             file: found.file.clone(),
             offset: self.offset,
+            tail_lines: self.tail_lines,
             follow: self.follow && found.alive,
             verify: self.verify && !self.follow,
             other_attempt: reader.other_attempt,
@@ -349,6 +353,9 @@ impl Relay {
                 Err(status) => return sort(node, status),
             };
             self.failing = None;
+            if self.tail_lines.take().is_some() && chunk.is_tail {
+                self.offset = chunk.offset;
+            }
             if chunk.after_gap {
                 self.offset = self.offset.max(chunk.offset);
             }
@@ -365,6 +372,7 @@ impl Relay {
                 data: chunk.data,
                 after_gap: chunk.after_gap,
                 check: chunk.check,
+                is_tail: chunk.is_tail,
                 may_be_incomplete: reader.may_be_incomplete,
                 attempt: found.attempt,
                 file: found.file.clone(),

@@ -36,8 +36,6 @@ impl StorageService for Storages {
         &self,
         request: Request<Streaming<StorageRequest>>,
     ) -> Result<Response<Self::ReadStorageStream>, Status> {
-        let reads =
-            |operation: &Operation| matches!(operation, Operation::List(_) | Operation::Read(_));
         self.relay(request, reads, Role::Reader).await
     }
 
@@ -45,9 +43,8 @@ impl StorageService for Storages {
         &self,
         request: Request<Streaming<StorageRequest>>,
     ) -> Result<Response<Self::ChangeStorageStream>, Status> {
-        let changes =
-            |operation: &Operation| !matches!(operation, Operation::List(_) | Operation::Read(_));
-        self.relay(request, changes, Role::Contributor).await
+        self.relay(request, |operation| !reads(operation), Role::Contributor)
+            .await
     }
 }
 
@@ -144,6 +141,13 @@ impl Storages {
     }
 }
 
+fn reads(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::List(_) | Operation::Read(_) | Operation::ReadFiles(_)
+    )
+}
+
 /// If the request uploads a context, gives it its path. Housekeeping counts from its time.
 fn place_context(start: &mut StorageStart, user: &str, now_s: i64) -> bool {
     let Some(Operation::Write(write @ StorageWrite { context: true, .. })) = &mut start.operation
@@ -166,8 +170,10 @@ fn place_context(start: &mut StorageStart, user: &str, now_s: i64) -> bool {
 fn name_of(operation: &Operation) -> &'static str {
     match operation {
         Operation::List(_) => "list",
-        Operation::Read(_) => "read",
-        Operation::Write(_) | Operation::Join(_) => "write",
+        Operation::ReadFiles(read) if read.files.is_empty() => "list",
+        Operation::Read(_) | Operation::ReadFiles(_) => "read",
+        Operation::Write(_) | Operation::Join(_) | Operation::WriteFiles(_) => "write",
+        Operation::RemoveContext(_) => "remove context",
         Operation::Delete(_) => "delete",
         Operation::Expire(_) => "delete if old",
         Operation::Make(_) | Operation::Directory(_) => "create directory",

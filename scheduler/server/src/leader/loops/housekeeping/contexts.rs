@@ -179,7 +179,8 @@ impl Pass<'_> {
         path: &str,
         operation: Operation,
     ) -> Result<Vec<FileInfo>, Status> {
-        storage::call(self.context, place, user, path, operation, AGENT_WAIT).await
+        let called = storage::call(self.context, place, user, path, operation, AGENT_WAIT);
+        called.await.map(|(files, _)| files)
     }
 }
 

@@ -5,12 +5,15 @@
 //! unless an earlier attempt did. The others wait until its whole preparation is done. If it fails,
 //! the attempt ends on all nodes, and the next attempt has a new lock.
 
+mod extract;
+pub(crate) mod manifest;
+
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{OpenOptionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Parser;
 use ring::digest::{Context, SHA256};
@@ -55,7 +58,7 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
 impl Unpack {
     fn run(&self) -> io::Result<()> {
         let Some(shared) = &self.shared else {
-            return self.unpack(&self.place);
+            return self.unpack(&self.place, &mut io::sink());
         };
         is_new(symlink(shared, &self.place))?;
         let Some(claim) = &self.claim else {
@@ -76,15 +79,16 @@ impl Unpack {
                 std::thread::sleep(POLL);
             }
         } else if !unpacked.exists() {
-            self.unpack(shared)?;
+            let mut records = Vec::new();
+            self.unpack(shared, &mut records)?;
+            fs::write(lock.with_file_name(manifest::MANIFEST), records)?;
             File::create(unpacked)?;
         }
         Ok(())
     }
 
-    fn unpack(&self, directory: &Path) -> io::Result<()> {
+    fn unpack(&self, directory: &Path, manifest: &mut impl Write) -> io::Result<()> {
         let mut copy = self.verified_copy()?;
-        let mut directories = Vec::new();
         // The crate refuses to write through links that lead outside, but only skips these.
         for entry in tar::Archive::new(&copy).entries_with_seek()? {
             let mut entry = entry.map_err(|_| io::Error::other(WRONG_FORMAT))?;
@@ -94,10 +98,6 @@ impl Unpack {
                 return Err(io::Error::other(WRONG_FORMAT));
             }
             let path = entry.path()?.into_owned();
-            if entry.header().entry_type().is_dir() {
-                let time = UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime()?));
-                directories.extend(time.map(|time| (directory.join(&path), time)));
-            }
             if path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
                 return Err(io::Error::other(format!(
                     "{path:?} is outside its directory; pack relative paths"
@@ -105,11 +105,7 @@ impl Unpack {
             }
         }
         copy.rewind()?;
-        tar::Archive::new(io::BufReader::new(copy)).unpack(directory)?;
-        for (path, time) in directories {
-            // Not every storage keeps the times of directories.
-            let _ = File::open(path).and_then(|opened| opened.set_modified(time));
-        }
+        extract::extract(copy, directory, manifest)?;
         if self.import_hook {
             let beside = directory.with_file_name(IMPORT_HOOK);
             // An interrupted attempt may have left it.

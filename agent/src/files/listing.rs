@@ -12,6 +12,7 @@ use nix::fcntl::{AtFlags, OFlag, readlinkat};
 use nix::sys::stat::{FileStat, SFlag, fstat, fstatat};
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{FileAttributes, FileInfo, FileLink};
+use trainyard_runtime::copy::batch::changed_nanos;
 use trainyard_shared::text::file_name;
 
 use crate::isolation::paths::beneath;
@@ -22,6 +23,14 @@ pub const PAGE_ENTRIES: usize = 10_000;
 /// gRPC's 4 MiB.
 const BYTES_PER_ENTRY: usize = 256;
 
+/// Prefix and suffix of the names of incomplete uploads.
+pub(super) const PART: (&str, &str) = (".trainyard-", ".part");
+
+/// Whether this is the name of an incomplete upload.
+pub(super) fn is_part(name: &str) -> bool {
+    name.starts_with(PART.0) && name.ends_with(PART.1)
+}
+
 /// Part of a directory.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Page {
@@ -29,6 +38,8 @@ pub struct Page {
     pub entries: Vec<Entry>,
     /// The name after which the next page starts; empty on the last page.
     pub continue_after: String,
+    /// Whether entries may be missing.
+    pub is_partial: bool,
 }
 
 impl Page {
@@ -75,6 +86,7 @@ struct Status {
     mode: u32,
     seconds: i64,
     nanos: u32,
+    changed_nanos: i64,
 }
 
 impl Status {
@@ -89,6 +101,7 @@ impl Status {
             mode: status.st_mode & 0o7777,
             seconds: status.st_mtime,
             nanos: u32::try_from(status.st_mtime_nsec).unwrap_or(0),
+            changed_nanos: changed_nanos(status.st_ctime, status.st_ctime_nsec),
         }
     }
 
@@ -126,6 +139,7 @@ impl Entry {
             is_directory: content.is_directory,
             size_bytes: content.size,
             modified_seconds: content.seconds,
+            changed_nanos: content.changed_nanos,
             node: node.to_owned(),
             attributes: self.content.map(Status::attributes),
             link: self.link.map(|(target, status)| FileLink {
@@ -178,7 +192,7 @@ pub fn list_at(
 }
 
 /// The entry `text` of the open `directory`, which is at `path` below `root`.
-fn look_up(
+pub(super) fn look_up(
     root: &OwnedFd,
     names: &[&Path],
     directory: &OwnedFd,

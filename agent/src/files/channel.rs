@@ -1,49 +1,69 @@
-//! The helper's connection to the agent over stdin and stdout, and the errors that end an
+//! A helper's connection to the agent over stdin and stdout, and the errors that end an
 //! operation.
 
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use prost::bytes::Bytes;
 use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{
-    StorageRequest, StorageResponse, StorageStart, StorageWork, storage_request,
+    FileFailure, StorageFailure, StorageRequest, StorageResponse, StorageStart, StorageWork,
+    storage_request,
 };
 
 use crate::os::user::Credentials;
 use trainyard_runtime::rpc::frame;
 
 /// Maximum size of a message.
-pub(super) const CHUNK_BYTES: usize = 64 * 1024;
+pub(crate) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Interval between two progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why something cannot be done.
 #[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) code: Code,
-    pub(super) message: String,
+pub(crate) struct Failure {
+    pub(crate) code: Code,
+    pub(crate) message: String,
+    /// Whether the storage is full, so that further writes would fail too.
+    pub(crate) is_full: bool,
 }
 
 impl Failure {
-    pub(super) fn new(code: Code, message: impl Into<String>) -> Failure {
-        let message = message.into();
-        Failure { code, message }
+    pub(crate) fn new(code: Code, message: impl Into<String>) -> Failure {
+        Failure {
+            code,
+            message: message.into(),
+            is_full: false,
+        }
+    }
+
+    /// The failure of one entry of a copy.
+    pub(crate) fn of_entry(self, name: String) -> FileFailure {
+        FileFailure {
+            name,
+            code: self.code.into(),
+            message: self.message,
+        }
     }
 
     /// Describes the error of a path, with the remedy if there is one.
-    pub(super) fn at(path: &Path, error: &io::Error) -> Failure {
+    pub(crate) fn at(path: &Path, error: &io::Error) -> Failure {
         Failure::of_user(Credentials::own().uid, path, error)
     }
 
     /// As [`Self::at`], for the uid `own`.
-    pub(super) fn of_user(own: u32, path: &Path, error: &io::Error) -> Failure {
+    pub(crate) fn of_user(own: u32, path: &Path, error: &io::Error) -> Failure {
         let path = match path.as_os_str().is_empty() {
             true => "the storage root".to_owned(),
             false => path.display().to_string(),
         };
+        let is_full = matches!(
+            error.kind(),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+        );
         let (code, message) = match error.kind() {
             io::ErrorKind::NotFound => (Code::NotFound, format!("{path} does not exist")),
             io::ErrorKind::PermissionDenied => (
@@ -52,7 +72,7 @@ impl Failure {
                     "{path}: permission denied for user {own}, which acts for your credential on that node"
                 ),
             ),
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => (
+            _ if is_full => (
                 Code::FailedPrecondition,
                 format!(
                     "{path}: the storage is full; free some space and send the file again to resume the upload"
@@ -64,13 +84,17 @@ impl Failure {
             ),
             _ => (Code::FailedPrecondition, format!("{path}: {error}")),
         };
-        Failure::new(code, message)
+        Failure {
+            code,
+            message,
+            is_full,
+        }
     }
 }
 
 /// Why this process ends early.
 #[derive(Debug)]
-pub(super) enum Abort {
+pub(crate) enum Abort {
     /// Reported to the agent.
     Failed(Failure),
     /// The agent has disconnected.
@@ -85,19 +109,19 @@ impl From<Failure> for Abort {
 
 /// The conversation with the agent.
 #[derive(Debug, Default)]
-pub(super) struct AgentChannel {
+pub(crate) struct AgentChannel {
     reported: Option<Instant>,
 }
 
 impl AgentChannel {
-    pub(super) fn start(&mut self) -> Result<StorageStart, Abort> {
+    pub(crate) fn start(&mut self) -> Result<StorageStart, Abort> {
         match self.next()? {
             storage_request::Kind::Start(start) => Ok(start),
-            storage_request::Kind::Data(_) => Err(Abort::Disconnected),
+            _ => Err(Abort::Disconnected),
         }
     }
 
-    pub(super) fn next(&mut self) -> Result<storage_request::Kind, Abort> {
+    pub(crate) fn next(&mut self) -> Result<storage_request::Kind, Abort> {
         let request: io::Result<StorageRequest> = frame::receive_blocking(&mut io::stdin().lock());
         request
             .ok()
@@ -106,14 +130,14 @@ impl AgentChannel {
     }
 
     /// The next bytes of a file that is written.
-    pub(super) fn data(&mut self) -> Result<Vec<u8>, Abort> {
+    pub(crate) fn data(&mut self) -> Result<Bytes, Abort> {
         match self.next()? {
             storage_request::Kind::Data(data) => Ok(data),
-            storage_request::Kind::Start(_) => Err(Abort::Disconnected),
+            _ => Err(Abort::Disconnected),
         }
     }
 
-    pub(super) fn send(&mut self, kind: Kind) -> Result<(), Abort> {
+    pub(crate) fn send(&mut self, kind: Kind) -> Result<(), Abort> {
         let response = StorageResponse { kind: Some(kind) };
         let mut stdout = io::stdout().lock();
         let said = stdout.write_all(&frame::encode(&response));
@@ -121,13 +145,29 @@ impl AgentChannel {
             .map_err(|_| Abort::Disconnected)
     }
 
-    /// Reports progress periodically.
-    pub(super) fn report_progress(&mut self, done: u64) -> Result<(), Abort> {
-        let since = self.reported.get_or_insert_with(Instant::now);
-        if since.elapsed() < PROGRESS_INTERVAL {
-            return Ok(());
+    /// Tells the agent why the operation failed, if it did.
+    pub(crate) fn conclude(&mut self, result: Result<(), Abort>) -> Result<(), Abort> {
+        match result {
+            Err(Abort::Failed(Failure { code, message, .. })) => {
+                let code = i32::from(code);
+                self.send(Kind::Failure(StorageFailure { code, message }))
+            }
+            result => result,
         }
-        self.reported = None;
-        self.send(Kind::Work(StorageWork { done }))
+    }
+
+    /// True periodically. The caller must then send a message, or the agent takes it for hung.
+    pub(crate) fn is_report_due(&mut self) -> bool {
+        let since = self.reported.get_or_insert_with(Instant::now);
+        let is_due = since.elapsed() >= PROGRESS_INTERVAL;
+        self.reported.take_if(|_| is_due).is_some()
+    }
+
+    /// Reports progress periodically.
+    pub(crate) fn report_progress(&mut self, done: u64) -> Result<(), Abort> {
+        if self.is_report_due() {
+            self.send(Kind::Work(StorageWork { done }))?;
+        }
+        Ok(())
     }
 }

@@ -1,0 +1,228 @@
+//! Removes the files of a deleted job's context that are still as they were unpacked. Whatever the
+//! job wrote or changed stays, with the directories above it. No link is followed.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat, readlinkat};
+use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
+use tonic::Code;
+use trainyard_proto::v1::StorageEnd;
+use trainyard_proto::v1::storage_response::Kind as Response;
+use trainyard_shared::job::storage::IMPORT_HOOK;
+
+use super::remove;
+use crate::files::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
+use crate::files::context::manifest::{self, Kind, MANIFEST, Record, STATE};
+use crate::isolation::paths::beneath;
+
+/// The name of the context in the directory `outputs`.
+const CONTEXT: &str = "context";
+
+pub(super) fn remove(
+    storage: &OwnedFd,
+    outputs: &Path,
+    archive: &Path,
+    channel: &mut AgentChannel,
+) -> Result<(), Abort> {
+    let state = outputs.join(STATE);
+    let failed = |error: io::Error| Failure::at(&state, &error);
+    beneath::open_without_links(storage, &state).map_err(failed)?;
+    let mut removal = Removal::new(storage, outputs);
+    let mut take = |record: Record| {
+        removal.take(&record)?;
+        channel.report_progress(removal.removed_files)
+    };
+    match beneath::open_file(storage, &state.join(MANIFEST)) {
+        Ok(file) => {
+            let mut file = BufReader::new(file);
+            while let Some(record) = manifest::next_record(&mut file).map_err(failed)? {
+                take(record)?;
+            }
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let file = beneath::open_file(storage, archive).map_err(|_| {
+                let text = "an older release unpacked it, and its archive is gone";
+                Failure::new(Code::FailedPrecondition, text)
+            })?;
+            let failed = |error: io::Error| Failure::at(archive, &error);
+            for entry in tar::Archive::new(BufReader::new(file))
+                .entries()
+                .map_err(failed)?
+            {
+                let record = entry.and_then(manifest::record_of).map_err(failed)?;
+                record.map_or(Ok(()), &mut take)?;
+            }
+        }
+        Err(error) => return Err(failed(error).into()),
+    }
+    let removed_files = removal.finish(channel)?;
+    remove::remove(storage, &state, true, channel)?;
+    channel.send(Response::End(StorageEnd {
+        removed_files,
+        ..StorageEnd::default()
+    }))
+}
+
+struct Removal<'a> {
+    storage: &'a OwnedFd,
+    outputs: &'a Path,
+    /// The context's own directories, below `outputs`.
+    directories: BTreeSet<PathBuf>,
+    removed_files: u64,
+    block: Vec<u8>,
+}
+
+impl<'a> Removal<'a> {
+    fn new(storage: &'a OwnedFd, outputs: &'a Path) -> Self {
+        Self {
+            storage,
+            outputs,
+            directories: BTreeSet::from([CONTEXT.into()]),
+            removed_files: 0,
+            block: vec![0; CHUNK_BYTES],
+        }
+    }
+
+    fn take(&mut self, record: &Record) -> Result<(), Failure> {
+        if !beneath::is_below(&record.path) {
+            return Ok(());
+        }
+        let mut below = record.path.clone();
+        if !below.starts_with(IMPORT_HOOK) {
+            below = Path::new(CONTEXT).join(below);
+        }
+        let directories = below
+            .ancestors()
+            .skip(usize::from(record.kind != Kind::Directory));
+        let directories = directories.filter(|path| path.file_name().is_some());
+        self.directories.extend(directories.map(Path::to_owned));
+        let Some((directory, name)) = self.parent(&below) else {
+            return Ok(());
+        };
+        if self.is_unchanged(&directory, name, record).unwrap_or(false) {
+            match unlink(&directory, name, UnlinkatFlags::NoRemoveDir) {
+                Ok(()) => self.removed_files += 1,
+                // Another node that shares the storage was faster.
+                Err(Errno::ENOENT) => {}
+                Err(error) => return Err(Failure::at(&self.outputs.join(below), &error.into())),
+            }
+        }
+        Ok(())
+    }
+
+    fn parent<'p>(&self, below: &'p Path) -> Option<(OwnedFd, &'p Path)> {
+        let above = self.outputs.join(below.parent()?);
+        let directory = beneath::open_without_links(self.storage, &above).ok()?;
+        Some((directory, below.file_name()?.as_ref()))
+    }
+
+    fn is_unchanged(
+        &mut self,
+        directory: &OwnedFd,
+        name: &Path,
+        record: &Record,
+    ) -> io::Result<bool> {
+        let crc32 = match record.kind {
+            Kind::Directory => return Ok(false),
+            Kind::Link => crc32fast::hash(readlinkat(directory, name)?.as_encoded_bytes()),
+            Kind::File => {
+                let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+                let mut file = File::from(openat(directory, name, flags, Mode::empty())?);
+                let status = file.metadata()?;
+                let found = (
+                    status.len(),
+                    status.mode() & 0o777,
+                    status.mtime().cast_unsigned(),
+                );
+                if !status.is_file() || found != (record.size, record.mode, record.modified) {
+                    return Ok(false);
+                }
+                manifest::copy(&mut file, &mut io::sink(), &mut self.block)?
+            }
+        };
+        Ok(crc32 == record.crc32)
+    }
+
+    /// Removes the directories that are empty now, and returns the number of removed files.
+    fn finish(self, channel: &mut AgentChannel) -> Result<u64, Abort> {
+        for below in self.directories.iter().rev() {
+            if let Some((directory, name)) = self.parent(below) {
+                let _ = unlink(&directory, name, UnlinkatFlags::RemoveDir);
+            }
+            channel.report_progress(self.removed_files)?;
+        }
+        Ok(self.removed_files)
+    }
+}
+
+/// Also in a read-only directory, if the user owns it.
+fn unlink(directory: &OwnedFd, name: &Path, flags: UnlinkatFlags) -> nix::Result<()> {
+    match unlinkat(directory, name, flags) {
+        Err(Errno::EACCES) => {
+            let mode = Mode::from_bits_truncate(fstat(directory)?.st_mode | 0o200);
+            fchmodat(directory, ".", mode, FchmodatFlags::FollowSymlink)?;
+            unlinkat(directory, name, flags)
+        }
+        result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn only_what_is_as_it_was_packed_is_removed() {
+        let storage = tempfile::tempdir().unwrap();
+        let context = storage.path().join("outputs/context");
+        for directory in ["src/deep", "empty", "moved"] {
+            fs::create_dir_all(context.join(directory)).unwrap();
+        }
+        for name in ["src/deep/same", "src/edited", "src/disguised", "moved/file"] {
+            fs::write(context.join(name), "packed").unwrap();
+        }
+        symlink("src/edited", context.join("link")).unwrap();
+        symlink("src/edited", context.join("latest")).unwrap();
+        let mut tar = Command::new("tar");
+        let archive = tar
+            .args(["-c", "."])
+            .current_dir(&context)
+            .output()
+            .unwrap();
+        fs::write(context.join("src/edited"), "by the job").unwrap();
+        fs::write(context.join("model.pt"), "packed").unwrap();
+        let disguised = context.join("src/disguised");
+        let time = disguised.metadata().unwrap().modified().unwrap();
+        fs::write(&disguised, "edited").unwrap();
+        File::open(&disguised).unwrap().set_modified(time).unwrap();
+        fs::remove_file(context.join("latest")).unwrap();
+        symlink("model.pt", context.join("latest")).unwrap();
+        fs::rename(context.join("moved"), context.join("kept")).unwrap();
+        symlink("kept", context.join("moved")).unwrap();
+
+        let root = beneath::open_root(storage.path()).unwrap();
+        let mut removal = Removal::new(&root, Path::new("outputs"));
+        for entry in tar::Archive::new(&archive.stdout[..]).entries().unwrap() {
+            let record = manifest::record_of(entry.unwrap()).unwrap().unwrap();
+            removal.take(&record).unwrap();
+        }
+        assert_eq!(removal.finish(&mut AgentChannel::default()).unwrap(), 2);
+        let mut find = Command::new("find");
+        let found = find.args([".", "-printf", "%P\n"]).current_dir(&context);
+        let found = String::from_utf8(found.output().unwrap().stdout).unwrap();
+        let found: BTreeSet<&str> = found.split_whitespace().collect();
+        let kept = "kept kept/file latest model.pt moved src src/disguised src/edited";
+        assert_eq!(found, kept.split(' ').collect());
+    }
+}

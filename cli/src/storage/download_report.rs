@@ -1,0 +1,132 @@
+//! Records what became of each file of a download, and warns about what changed meanwhile.
+
+use std::path::Path;
+
+use trainyard_proto::v1::{FileCheck, FileInfo};
+use trainyard_shared::text::file_name::decode;
+
+use super::changes::{DELETED, GROWING, MIXED};
+use super::destination::{Destination, incomplete_name};
+use super::index::{Index, Kind, version};
+use super::listing::list;
+use super::selection::Listed;
+use super::source::{Source, join};
+use super::spool::Item;
+use super::transfer::Transfer;
+use super::warnings::Warnings;
+
+pub(super) const NO_ATTRIBUTES: &str =
+    "did not keep its permissions or modification time, because the local file system refused them";
+
+pub(super) type Download = Transfer<Files>;
+
+#[derive(Debug, Default)]
+pub(super) struct Files {
+    pub(super) index: Index,
+    /// What was deleted or changed during the download.
+    pub(super) changed: Warnings,
+    pub(super) deleted: usize,
+    /// Whether an older node has sent a file without checking it.
+    pub(super) has_unchecked: bool,
+}
+
+/// What became of a file or link.
+pub(super) enum Outcome {
+    /// The file was written under its final name.
+    Copied {
+        has_attributes: bool,
+        check: FileCheck,
+    },
+    Linked {
+        has_attributes: bool,
+    },
+    /// The destination has it already.
+    Unchanged {
+        is_log: bool,
+    },
+    /// The file changed, and was not copied.
+    Flawed(String),
+    /// The node cannot read it.
+    Failed(String),
+    /// The file no longer exists.
+    Deleted,
+}
+
+impl Download {
+    pub(super) fn record(&self, destination: &Destination, item: &Item, outcome: Outcome) {
+        let path = item.local();
+        let mut state = self.lock();
+        let (tally, files) = &mut *state;
+        let (has_attributes, is_log) = match &outcome {
+            Outcome::Deleted => {
+                files.deleted += 1;
+                return files.changed.add(path, DELETED);
+            }
+            Outcome::Flawed(text) => return tally.flawed.add(path, text),
+            Outcome::Failed(why) => {
+                return tally.failed.add(path, &format!("was not copied: {why}"));
+            }
+            Outcome::Unchanged { is_log } => (true, Some(*is_log)),
+            Outcome::Linked { has_attributes } => (*has_attributes, None),
+            Outcome::Copied {
+                has_attributes,
+                check,
+            } => {
+                tally.has_transferred = true;
+                files.has_unchecked |= check.sha256.is_empty();
+                if check.is_being_written {
+                    tally.warnings.add(path, GROWING);
+                }
+                (*has_attributes, Some(check.is_log))
+            }
+        };
+        tally.copied += 1;
+        files.index.entry(path).is_log = is_log;
+        if !has_attributes {
+            tally.warnings.add(path, NO_ATTRIBUTES);
+        }
+        let is_copied = matches!(outcome, Outcome::Copied { .. });
+        if is_copied && files.index.get(&incomplete_name(path)).kind.is_none() {
+            drop(state);
+            destination.remove_incomplete(path);
+        }
+    }
+}
+
+impl Files {
+    /// Repeats a listing, and warns about new and changed entries. Each file may be whole, and yet
+    /// the shards of a checkpoint may come from different steps.
+    pub(super) async fn compare(&mut self, source: &impl Source, listed: &Listed) {
+        let listing = list(source, &listed.remote, listed.depth, |batch| {
+            if let Some(now) = batch.requested.filter(|_| listed.depth == 0) {
+                self.compare_one(&listed.local, &listed.remote, &now);
+            }
+            for now in batch.files {
+                let local = listed.local.join(decode(&now.name));
+                self.compare_one(&local, &join(&listed.remote, &now.name), &now);
+            }
+            Ok(())
+        });
+        if let Err(error) = listing.await {
+            let text = format!("may have changed during the copy: {error}");
+            self.changed.add(join(".", &listed.remote), &text);
+        }
+    }
+
+    fn compare_one(&mut self, local: &Path, remote: &str, now: &FileInfo) {
+        let before = self.index.get(local);
+        let parent = self.index.get(local.parent().unwrap_or(local));
+        if before.kind.is_none() && parent.kind == Some(Kind::Directory) {
+            let text = "was created during the copy and is not part of it; copy the changed directory again";
+            self.changed.add(remote, text);
+            // Another node may list it too.
+            self.index.entry(local).kind = Some(Kind::File);
+        } else if let Some(is_log) = before.is_log {
+            // The first node's file was copied.
+            self.index.entry(local).is_log = None;
+            if version(now) != before.version && !(is_log && now.size_bytes > before.size) {
+                self.changed.add(remote, MIXED);
+            }
+        }
+    }
+}

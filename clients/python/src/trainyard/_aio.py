@@ -62,10 +62,16 @@ class AsyncJob(JobStatus):
         return await self._schedulers.resolve(_logs.files(self, directory, below, attempt))
 
     async def download(
-        self, path: str | os.PathLike[str] = "", to: str | os.PathLike[str] = ".", *, directory: str | None = None, attempt: int = 0
+        self,
+        path: str | os.PathLike[str] = "",
+        to: str | os.PathLike[str] = ".",
+        *,
+        directory: str | None = None,
+        attempt: int = 0,
+        ignore_times: bool = False,
     ) -> list[Path]:
         """See `Job.download`."""
-        return await self._schedulers.resolve(_download.download(self, path, to, directory, attempt))
+        return await self._schedulers.resolve(_download.download(self, path, to, directory, attempt, ignore_times))
 
     async def usage(self) -> usage_pb2.JobUsage:
         """See `Job.usage`."""
@@ -82,9 +88,9 @@ class AsyncJob(JobStatus):
 
     terminate = cancel
 
-    async def delete(self) -> None:
+    async def delete(self, *, keep_context: bool = False) -> None:
         """See `Job.delete`."""
-        await self._schedulers.resolve(_operations.delete(self))
+        await self._schedulers.resolve(_operations.delete(self, keep_context))
 
     async def hold(self) -> AsyncJob:
         """See `Job.hold`."""
@@ -149,9 +155,9 @@ class AsyncJobArray(ArrayStatus[AsyncJob]):
 
     terminate = cancel
 
-    async def delete(self) -> None:
+    async def delete(self, *, keep_context: bool = False) -> None:
         """See `JobArray.delete`."""
-        await self._schedulers.resolve(self._change("delete"))
+        await self._schedulers.resolve(self._change("delete", keep_context=keep_context))
 
 
 def job_or_array(schedulers: AsyncSchedulers, created: Created) -> AsyncJob | Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from signal import Signals
@@ -45,6 +46,7 @@ def change_request(
     cluster: str | None = None,
     stall_timeout: Duration | None = None,
     signal: str | Signals | None = None,
+    keep_context: bool = False,
 ) -> services_pb2.ChangeJobsRequest:
     """Builds a request that changes the named jobs and arrays, or the jobs of `parent` that match the filter."""
     if bool(names) == (filter is not None):
@@ -56,9 +58,25 @@ def change_request(
     if signal is not None:
         change.signal = signal.name if isinstance(signal, Signals) else "SIG" + signal.upper().removeprefix("SIG")
     filter = filter and filter_in_utc(filter)
-    return services_pb2.ChangeJobsRequest(names=full_names, parent="" if names else parent, filter=filter, change=change)
+    request = services_pb2.ChangeJobsRequest(names=full_names, parent="" if names else parent, filter=filter, change=change)
+    request.remove_contexts = change.action == services_pb2.JOB_ACTION_DELETE and not keep_context
+    return request
 
 
 def changes_of(answer: services_pb2.ChangeJobsResponse) -> Changes:
-    """Converts a response to its result."""
+    """Converts a response to its result, and logs what became of the contexts of deleted jobs."""
+    contexts, log = answer.contexts, logging.getLogger("trainyard")
+    if contexts.jobs:
+        log.info("context: removed %s of %s", counted(contexts.removed_files, "unchanged file"), counted(contexts.jobs, "job"))
+    if contexts.pending_jobs:
+        log.info("context: the unchanged files of %s are still being removed", counted(contexts.pending_jobs, "job"))
+    for reason in contexts.reasons:
+        log.warning("context: %s", reason)
+    if contexts.kept_jobs > len(contexts.reasons):
+        log.warning("context: the files of %s stay too", counted(contexts.kept_jobs - len(contexts.reasons), "more job"))
     return Changes(answer.changed, list(answer.jobs), [Skipped(it.count, it.reason, it.refused) for it in answer.skipped])
+
+
+def counted(count: int, noun: str) -> str:
+    """Returns text such as `1 job` or `2 jobs`."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"

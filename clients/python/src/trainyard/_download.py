@@ -1,130 +1,260 @@
-"""Downloads files of a job, following symbolic links. A file gets its final name only when it is complete."""
+"""Downloads files of a job. A file gets its final name only when it is complete.
+
+Small files travel in batches. A file that a batch does not deliver whole is copied alone, which can resume, wait and try again.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import os
 import re
 import time
 import uuid
-from fnmatch import fnmatchcase
+from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
+from stat import S_ISREG
+from typing import NamedTuple
 
 from ._archive import LOG_NAME
-from ._errors import NotFoundError, TrainyardError
-from ._logs import listing, stream_checked
+from ._errors import NotFoundError, TrainyardError, error_of
+from ._logs import stream_checked
 from ._messages import warn
+from ._selection import DELETED, Entry, Selection, Version, failure_of, is_fatal, select
 from ._status import JobStatus
 from ._steps import Pause, Steps
 from .v1 import services_pb2
 
-MAX_DEPTH = 32
 PATIENCE_S, PAUSE_S = 5.0, 0.5
 """How long a changing file is tried. It is tried at least twice."""
-DELETED = "is skipped, because it was deleted or renamed during the copy"
-Found = list[tuple[list[str], services_pb2.FileInfo]]
+BATCH_FILES, BATCH_NAME_BYTES = 10_000, 512 << 10
+MAX_BATCHED_BYTES = 16 << 20
+"""Larger files travel alone, so that their copies can resume in the middle."""
+COMPARED_BYTES = 4096
+"""Files up to this size are never skipped. Variants of a configuration file often have one size, and get one time from a checkout."""
+MAX_NAMED = 20
 
 
-def fits(pattern: list[str], path: list[str], *, is_directory: bool) -> bool:
-    """Whether the pattern matches the path or a directory above it. For a directory, also whether it may match something below."""
-    if not pattern or not path:
-        return not pattern or is_directory
-    if pattern[0] == "**":
-        return fits(pattern[1:], path, is_directory=is_directory) or fits(pattern, path[1:], is_directory=is_directory)
-    is_match = path[0] == pattern[0] or any(sign in pattern[0] for sign in "*?") and fnmatchcase(path[0], pattern[0])
-    return is_match and fits(pattern[1:], path[1:], is_directory=is_directory)
+class Check(NamedTuple):
+    """What is kept of a `FileCheck`."""
 
-
-def find(job: JobStatus, directory: str, pattern: list[str], attempt: int, *, is_quiet: bool = False) -> Steps[Found]:
-    """Returns the files and directories that match, with their paths."""
-    found: Found = []
-    waiting: list[list[str]] = [[]]
-    while waiting:
-        above = waiting.pop()
-        try:
-            answer = yield from listing(job, directory, "/".join(above), attempt)
-        except NotFoundError:
-            if not above:
-                raise
-            if not is_quiet:
-                warn(f"{job.name}: {'/'.join(above)} {DELETED}")
-            found = [entry for entry in found if entry[0] != above]
-            continue
-        for file in [] if is_quiet else answer.unreadable:
-            if fits(pattern, path := [*above, file.name], is_directory=False):
-                warn(f"{job.name}: {'/'.join(path)} is skipped, because it is a special file or a link that cannot be followed")
-        for file in answer.files:
-            path = [*above, file.name]
-            if not fits(pattern, path, is_directory=file.is_directory):
-                continue
-            if file.name in ("", ".", "..") or "/" in file.name or os.sep in file.name:
-                raise TrainyardError(f"{job.name} lists the file {file.name!r}, which would be written outside the target directory")
-            if len(path) > MAX_DEPTH:
-                raise TrainyardError(f"{'/'.join(path)} is nested too deeply, possibly because of a symbolic link; name the files you want")
-            if file.is_directory and file.HasField("link") and set(file.link.target.split("/")) <= {".", "..", ""}:
-                if not is_quiet:
-                    warn(f"{job.name}: {'/'.join(path)} is skipped, because it links to a directory that contains it")
-                continue
-            if file.is_directory:
-                waiting.append(path)
-            if fits(pattern, path, is_directory=False):
-                found.append((path, file))
-    return sorted(found, key=lambda entry: entry[0])
+    is_being_written: bool = False
+    is_log: bool = False
+    is_verified: bool = False
 
 
 def download(
-    job: JobStatus, path: str | os.PathLike[str], to: str | os.PathLike[str], directory: str | None, attempt: int
+    job: JobStatus, path: str | os.PathLike[str], to: str | os.PathLike[str], directory: str | None, attempt: int, ignore_times: bool
 ) -> Steps[list[Path]]:
     """See `Job.download`."""
     pattern = [part for part in os.fspath(path).split("/") if part not in ("", ".")]
-    problems, copies, flaws, checks = [], [], [], {}
+    problems = []
     for candidate in [directory] if directory else result_directories(job):
         try:
-            found = yield from find(job, candidate, pattern, attempt)
+            found = yield from select(job, candidate, pattern, attempt)
         except NotFoundError as error:
             problems.append(str(error))
             continue
-        for parts, file in found:
-            target = Path(to).expanduser().joinpath(*map(local_name, parts))
-            (target if file.is_directory else target.parent).mkdir(parents=True, exist_ok=True)
-            if not file.is_directory:
-                request = services_pb2.StreamLogsRequest(
-                    name=job.name, output_directory_id=candidate, directory="/".join(parts[:-1]), file=file.name, attempt=attempt
-                )
-                try:
-                    checks["/".join(parts)], flaw = yield from copy(request, file, target)
-                except TrainyardError as error:
-                    if error.code != "NOT_FOUND" and error.reason != "NO_FILE":
-                        raise
-                    # If the whole job is gone, the second listing fails.
-                    warn(f"{job.name}: {'/'.join(parts)} {DELETED}")
-                    continue
-                copies.append(target)
-                flaws += [f"{'/'.join(parts)} {flaw}"] if flaw else []
-        if flaws:
-            raise TrainyardError(f"{job.name}: {'; '.join(flaws)}; download again when the writing has finished", code="DATA_LOSS")
-        if not copies and any(not file.is_directory for _, file in found):
-            raise NotFoundError(f"{job.name}: all selected files were deleted or renamed during the copy", code="NOT_FOUND")
-        if found:
-            compare(job, found, (yield from find(job, candidate, pattern, attempt, is_quiet=True)), checks)
-            return copies
+        for text in found.warnings:
+            warn(text)
+        if found.entries or found.failures:
+            return (yield from Download(found, Path(to).expanduser()).run(ignore_times))
         problems.append(f"{job.name} has no {'file ' + '/'.join(pattern) if pattern else 'files'} in the directory {candidate}")
     raise NotFoundError("; ".join(dict.fromkeys(problems)), code="NOT_FOUND")
 
 
-def compare(job: JobStatus, before: Found, after: Found, checks: dict[str, services_pb2.FileCheck]) -> None:
-    """Warns about what changed during a download. Each file may be whole, and yet the shards of a checkpoint may be of different steps."""
-    known = {"/".join(parts): file for parts, file in before}
-    for path, now in (("/".join(parts), file) for parts, file in after if not file.is_directory):
-        if path not in checks:
-            warn(f"{job.name}: {path} was created during the copy and is not part of it; copy the changed directory again")
-            continue
-        old, check = known[path], checks[path]
-        is_same = (old.size_bytes, old.modified_seconds, old.attributes) == (now.size_bytes, now.modified_seconds, now.attributes)
-        if check.is_being_written:
-            warn(f"{job.name}: {path} is still being written; the copy has what was written so far")
-        elif not (is_same or check.is_log and now.size_bytes > old.size_bytes or len(checks) == 1 and check.sha256):
-            warn(f"{job.name}: {path} changed during the copy, so the copied files may not belong together; copy them again")
+class Download:
+    """The copy of a selection. Files are identified by their relative paths."""
+
+    def __init__(self, found: Selection, to: Path) -> None:
+        self._found, self._to, self._job = found, to, found.job.name
+        self._files = sorted((path for path, entry in found.entries.items() if not entry.is_directory), key=lambda path: path.split("/"))
+        self._pending = dict.fromkeys(self._files)
+        """An ordered set of the files that have no result yet."""
+        self._checks: dict[str, Check] = {}
+        """The files that the destination has."""
+        self._failures = dict(found.failures)
+        self._flaws: list[str] = []
+
+    def run(self, ignore_times: bool) -> Steps[list[Path]]:
+        """Copies all files that can be read, and returns the copies."""
+        found = self._found
+        try:
+            self._prepare(ignore_times)
+            has_transfers = bool(self._pending)
+            for node, paths in list(self._batches()) if found.is_batched else []:
+                while paths and len(rest := (yield from self._copy_batch(node, paths))) < len(paths):
+                    paths = rest
+            for path in list(self._pending):
+                yield from self._copy_alone(path)
+        except OSError as error:
+            cause = f"{error.filename2 or error.filename or self._to}: {error.strerror or error}"
+            raise OSError(error.errno, f"{self._job}: {cause}; {self._missing()}") from error
+        except TrainyardError as error:
+            error.args = (f"{error}; {self._missing()}",)
+            raise
+        flaws = [*self._flaws, "download again when the writing has finished"] if self._flaws else []
+        if self._failures:
+            code = next(iter(self._failures.values())).code
+            raise error_of(code, f"{self._job}: {'; '.join([self._missing(), *flaws])}")
+        if flaws:
+            raise TrainyardError(f"{self._job}: {'; '.join(flaws)}", code="DATA_LOSS")
+        if self._files and not self._checks:
+            raise NotFoundError(f"{self._job}: all selected files were deleted or renamed during the copy", code="NOT_FOUND")
+        if has_transfers:
+            self._compare((yield from select(found.job, found.directory, found.pattern, found.attempt, is_batched=found.is_batched)))
+        return [self._to / local_name(path) for path in self._files if path in self._checks]
+
+    def _target(self, path: str) -> str:
+        return os.path.join(self._to, local_name(path))
+
+    def _prepare(self, ignore_times: bool) -> None:
+        """Creates the directories, and skips the files that the destination already has."""
+        entries = self._found.entries
+        for directory in {path if entry.is_directory else path.rpartition("/")[0] for path, entry in entries.items()}:
+            os.makedirs(self._target(directory), exist_ok=True)
+        for path in [] if ignore_times else self._files:
+            if is_unchanged(entries[path], self._target(path)):
+                del self._pending[path]
+                self._checks[path] = Check()
+
+    def _batches(self) -> Iterator[tuple[str, list[str]]]:
+        """Yields the node and the files of each request."""
+        by_node: dict[str, list[str]] = {}
+        for path in self._pending:
+            if (entry := self._found.entries[path]).version.size <= MAX_BATCHED_BYTES:
+                by_node.setdefault(entry.node, []).append(path)
+        for node, paths in by_node.items():
+            start = size = 0
+            for index, length in enumerate(len(path.encode()) for path in paths):
+                if index - start == BATCH_FILES or size + length > BATCH_NAME_BYTES:
+                    yield node, paths[start:index]
+                    start, size = index, 0
+                size += length
+            yield node, paths[start:]
+
+    def _copy_batch(self, node: str, paths: list[str]) -> Steps[list[str]]:
+        """Returns the files that the stream did not reach. Those with a flaw stay pending too."""
+        stream = self._found.request(services_pb2.ReadFiles(files=paths), node=node)
+        rest = dict.fromkeys(paths)
+        partial, current = None, -1
+        try:
+            while (batch := (yield stream)) is not None:
+                for piece in batch.pieces:
+                    path = paths[piece.index]
+                    if not partial or piece.index != current:
+                        if partial:
+                            partial.discard()
+                        partial, current, digest = Partial(self._target(path)), piece.index, hashlib.sha256()
+                    partial.file.write(data := piece.data)
+                    digest.update(data)
+                    if piece.HasField("check"):
+                        rest.pop(path, None)
+                        if is_whole(piece.check) and digest.digest() == piece.check.sha256:
+                            partial.publish(Version.of(partial.file.tell(), piece.attributes))
+                            self._record(path, piece.check)
+                for failure in batch.failures:
+                    rest.pop(failure.name, None)
+                    self._fail(failure.name, failure_of(failure))
+                for text in batch.warnings:
+                    warn(f"{self._job}: {text}")
+        except TrainyardError:
+            # If the cause lasts, the copy of a single file reports it.
+            pass
+        finally:
+            if partial:
+                partial.discard()
+        return list(rest)
+
+    def _copy_alone(self, path: str) -> Steps[None]:
+        found, (below, _, name) = self._found, path.rpartition("/")
+        request = services_pb2.StreamLogsRequest(
+            name=self._job, output_directory_id=found.directory, directory=below, file=name, attempt=found.attempt
+        )
+        try:
+            check, flaw = yield from copy(request, found.entries[path].version, self._target(path))
+        except TrainyardError as error:
+            if is_fatal(error):
+                raise
+            self._fail(path, error)
+            return
+        self._record(path, check)
+        self._flaws += [f"{path} {flaw}"] if flaw else []
+
+    def _record(self, path: str, check: services_pb2.FileCheck) -> None:
+        self._pending.pop(path, None)
+        self._checks[path] = Check(check.is_being_written, check.is_log, bool(check.sha256))
+
+    def _fail(self, path: str, error: TrainyardError) -> None:
+        self._pending.pop(path, None)
+        if error.code == "NOT_FOUND" or error.reason == "NO_FILE":
+            # If the whole job is gone, the second listing fails.
+            warn(f"{self._job}: {path} {DELETED}")
+        else:
+            self._failures[path] = error
+
+    def _missing(self) -> str:
+        """Says what the destination lacks."""
+        names = [f"{path} ({error})" for path, error in islice(self._failures.items(), MAX_NAMED)]
+        names += islice(self._pending, MAX_NAMED - len(names))
+        more = len(self._failures) + len(self._pending) - len(names)
+        return f"not copied: {', '.join(names)}{f', and {more} more' if more else ''}; fix the cause and download again to get the rest"
+
+    def _compare(self, after: Selection) -> None:
+        """Warns about what changed meanwhile. Each file may be whole, and yet the shards of a checkpoint may be of different steps."""
+        for path, now in ((path, entry.version) for path, entry in after.entries.items() if not entry.is_directory):
+            if path not in self._checks:
+                warn(f"{self._job}: {path} was created during the copy and is not part of it; copy the changed directory again")
+                continue
+            old, check = self._found.entries[path].version, self._checks[path]
+            if check.is_being_written:
+                warn(f"{self._job}: {path} is still being written; the copy has what was written so far")
+            elif not (old == now or check.is_log and now.size > old.size or len(self._checks) == 1 and check.is_verified):
+                warn(f"{self._job}: {path} changed during the copy, so the copied files may not belong together; copy them again")
+
+
+class Partial:
+    """A local file that is being written, under a temporary name beside its target."""
+
+    def __init__(self, target: str) -> None:
+        self.target = target
+        self.file = open(os.path.join(os.path.dirname(target), f".{uuid.uuid4().hex}.trainyard-part"), "wb")
+        self._is_published = False
+
+    def publish(self, version: Version) -> None:
+        """Gives the file its final name, with its permissions and modification time if the node reports them."""
+        self.file.close()
+        if version.mode is not None:
+            # Some file systems store neither.
+            with contextlib.suppress(PermissionError):
+                os.chmod(self.file.name, version.mode)
+                os.utime(self.file.name, ns=(version.modified_ns, version.modified_ns))
+        os.replace(self.file.name, self.target)
+        self._is_published = True
+
+    def discard(self) -> None:
+        """Removes the file unless it has been published."""
+        if not self._is_published:
+            # On a full disk, closing fails too.
+            with contextlib.suppress(OSError):
+                self.file.close()
+            Path(self.file.name).unlink(missing_ok=True)
+
+
+def is_unchanged(source: Entry, target: str) -> bool:
+    """Whether the local file has the source's content. The status change times reveal a program that restores the modification time."""
+    try:
+        status = os.lstat(target)
+    except OSError:
+        return False
+    is_same = S_ISREG(status.st_mode) and source.version == (status.st_size, status.st_mode & 0o777, status.st_mtime_ns)
+    return is_same and source.version.size > COMPARED_BYTES and 0 < source.changed_ns < status.st_ctime_ns
+
+
+def is_whole(check: services_pb2.FileCheck) -> bool:
+    """Whether the bytes that were read are a useful version of the file."""
+    return not check.is_changed and (check.is_log or not check.is_being_written)
 
 
 def result_directories(job: JobStatus) -> list[str]:
@@ -140,36 +270,32 @@ def local_name(name: str) -> str:
     return os.fsdecode(re.sub(b"\xef\xbf\xbd([89A-F][0-9A-F])", lambda it: bytes([int(it[1], 16)]), name.encode()))
 
 
-def fetch(request: services_pb2.StreamLogsRequest, partial: Path) -> Steps[services_pb2.FileCheck]:
+def fetch(request: services_pb2.StreamLogsRequest, partial: Partial) -> Steps[services_pb2.FileCheck]:
     """Downloads a file once, and returns what happened to it meanwhile."""
-    with partial.open("wb") as content:
-        check = yield from stream_checked(request, content.write)
+    if partial.file.tell():
+        partial.file.seek(0)
+        partial.file.truncate()
+    check = yield from stream_checked(request, partial.file.write)
     return check or services_pb2.FileCheck(is_log=bool(LOG_NAME.search(request.file)))
 
 
-def copy(request: services_pb2.StreamLogsRequest, file: services_pb2.FileInfo, target: Path) -> Steps[tuple[services_pb2.FileCheck, str]]:
-    """Copies one file, with its permissions and modification time if the node reports them. Also returns why it is not whole."""
-    partial = target.with_name(f".{uuid.uuid4().hex}.trainyard-part")
+def copy(request: services_pb2.StreamLogsRequest, version: Version, target: str) -> Steps[tuple[services_pb2.FileCheck, str]]:
+    """Copies one file. Also returns why it is not whole."""
+    partial = Partial(target)
     try:
         deadline, has_time = time.monotonic() + PATIENCE_S, True
         check = yield from fetch(request, partial)
-        while has_time and (check.is_changed or check.is_being_written and not check.is_log):
+        while has_time and not is_whole(check):
             yield Pause(PAUSE_S)
             check = yield from fetch(request, partial)
             has_time = time.monotonic() < deadline
         if check.is_changed:
             return check, "changed while it was copied, so the copy was discarded"
         flaw = ""
-        if check.is_being_written and not check.is_log:
-            target = target.with_name(f"{target.name}.incomplete")
-            flaw = f"is still being written and may change; what it has so far is in {target}"
-        if file.HasField("attributes"):
-            modified = file.attributes.modified_seconds * 10**9 + file.attributes.modified_nanos
-            # Some file systems store neither.
-            with contextlib.suppress(PermissionError):
-                partial.chmod(file.attributes.mode & 0o777)
-                os.utime(partial, ns=(modified, modified))
-        partial.replace(target)
+        if not is_whole(check):
+            partial.target += ".incomplete"
+            flaw = f"is still being written and may change; what it has so far is in {Path(partial.target)}"
+        partial.publish(version)
         return check, flaw
     finally:
-        partial.unlink(missing_ok=True)
+        partial.discard()

@@ -98,6 +98,11 @@ KINDS: Mapping[str, type[TrainyardError]] = {
 }
 
 
+def error_of(code: str, message: str) -> TrainyardError:
+    """Returns the exception for the name of a gRPC status."""
+    return KINDS.get(code, TrainyardError)(message, code=code)
+
+
 class Refusal:
     """The decoded status and details of a failed request."""
 

@@ -70,14 +70,24 @@ class Job(JobStatus):
         return self._schedulers.resolve(_logs.files(self, directory, below, attempt))
 
     def download(
-        self, path: str | os.PathLike[str] = "", to: str | os.PathLike[str] = ".", *, directory: str | None = None, attempt: int = 0
+        self,
+        path: str | os.PathLike[str] = "",
+        to: str | os.PathLike[str] = ".",
+        *,
+        directory: str | None = None,
+        attempt: int = 0,
+        ignore_times: bool = False,
     ) -> list[Path]:
         """Copies a file, a directory or the matches of a pattern, by default everything, into the directory `to`. Returns the copies.
 
         `directory` is the ID of an output directory, `workdir` or `stdouterr`. By default, the job's output directories and then its
         working directory are searched, and the first with a match is used.
+
+        A file of more than 4 KiB is not transferred again if its copy has the same size, permissions and modification time and was made
+        after the file last changed, unless `ignore_times` is true. If some files cannot be read, the others are copied before the error
+        is raised.
         """
-        return self._schedulers.resolve(_download.download(self, path, to, directory, attempt))
+        return self._schedulers.resolve(_download.download(self, path, to, directory, attempt, ignore_times))
 
     def usage(self) -> usage_pb2.JobUsage:
         """Returns how the job's GPU-hours were spent, and the curve of GPU, CPU and memory use of each attempt."""
@@ -94,9 +104,9 @@ class Job(JobStatus):
 
     terminate = cancel
 
-    def delete(self) -> None:
-        """Deletes the job, cancelling it first if necessary."""
-        self._schedulers.resolve(_operations.delete(self))
+    def delete(self, *, keep_context: bool = False) -> None:
+        """Deletes the job, cancelling it first if necessary. Removes the unchanged files of its context, unless `keep_context` is true."""
+        self._schedulers.resolve(_operations.delete(self, keep_context))
 
     def hold(self) -> Job:
         """Prevents the queued job from starting."""
@@ -161,9 +171,9 @@ class JobArray(ArrayStatus[Job]):
 
     terminate = cancel
 
-    def delete(self) -> None:
-        """Deletes all jobs."""
-        self._schedulers.resolve(self._change("delete"))
+    def delete(self, *, keep_context: bool = False) -> None:
+        """Deletes all jobs. Removes the unchanged files of their contexts, unless `keep_context` is true."""
+        self._schedulers.resolve(self._change("delete", keep_context=keep_context))
 
 
 def job_or_array(schedulers: Schedulers, created: Created) -> Job | Any:

@@ -56,6 +56,8 @@ def files(job: JobStatus, directory: str, below: str, attempt: int) -> Steps[lis
         answer = yield from listing(job, directory, below, attempt)
     except NotFoundError:
         return []
+    for text in dict.fromkeys(answer.warnings):
+        warn(f"{job.name}: {text}")
     return [File(f.name, f.size_bytes, f.is_directory, f.node) for f in answer.files]
 
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Sequence
 from typing import Any, Callable, Generic, TypeVar, overload
 
 from ._changes import Changes, change_request, changes_of
-from ._errors import JobFailedError, NotFoundError, PermissionDeniedError
+from ._errors import InvalidArgumentError, JobFailedError, NotFoundError, PermissionDeniedError, TrainyardError, UnavailableError
 from ._ranking import best
 from ._status import JobStatus
 from ._steps import Emit, Next, Once, Pause, Steps
@@ -16,6 +17,7 @@ from .v1 import job_pb2, services_pb2
 
 J = TypeVar("J", bound=JobStatus)
 POLL_S = 0.5
+DELETE_TRIES = 3
 NOT_REPEATABLE = (
     services_pb2.JOB_ACTION_RETRY,
     services_pb2.JOB_ACTION_REQUEUE,
@@ -54,13 +56,31 @@ def wait(jobs: Sequence[JobStatus], timeout: float | None, check: bool) -> Steps
             raise JobFailedError(job)
 
 
-def delete(job: JobStatus) -> Steps[None]:
+def delete(job: JobStatus, keep_context: bool) -> Steps[None]:
     """See `Job.delete`."""
     try:
-        yield services_pb2.DeleteJobRequest(name=job.name)
+        if job.message.spec.HasField("context") and not keep_context:
+            yield from delete_with_context(job.name)
+        else:
+            yield services_pb2.DeleteJobRequest(name=job.name)
     except NotFoundError:
         # A retry of a successful request also gets this error.
         return
+
+
+def delete_with_context(name: str) -> Steps[None]:
+    """Fetches the job before each try: once the job is gone, its name could select an array or a new job."""
+    fetch = services_pb2.GetJobRequest(name=name)
+    uid = (yield fetch).uid
+    for tries_left in reversed(range(DELETE_TRIES)):
+        try:
+            yield from send_once(change_request("delete", [name]))
+            return
+        except TrainyardError as error:
+            if not tries_left or not (isinstance(error, UnavailableError) or error.reason == "LEADERSHIP_LOST"):
+                raise
+        if (yield fetch).uid != uid:
+            return
 
 
 def send_change(request: services_pb2.ChangeJobsRequest) -> Steps[Changes]:
@@ -69,12 +89,25 @@ def send_change(request: services_pb2.ChangeJobsRequest) -> Steps[Changes]:
         # Finds a working scheduler with a request that can be retried.
         page = yield services_pb2.ListJobsRequest(parent=request.parent or request.names[0].rpartition("/jobs/")[0], page_size=1)
     except (NotFoundError, PermissionDeniedError, ValueError):
-        return changes_of((yield Once(request)))
+        return (yield from send_once(request))
     if request.names and request.change.action not in NOT_REPEATABLE:
         # A retry must not change a new job with one of the names.
         request.revision = page.revision
         return changes_of((yield request))
-    return changes_of((yield Once(request)))
+    return (yield from send_once(request))
+
+
+def send_once(request: services_pb2.ChangeJobsRequest) -> Steps[Changes]:
+    """Sends a change without retries. Older schedulers refuse `remove_contexts`, and then get the request without it."""
+    try:
+        return changes_of((yield Once(request)))
+    except InvalidArgumentError as error:
+        if not request.remove_contexts or "is from a newer release" not in str(error):
+            raise
+    request.remove_contexts = False
+    changes = changes_of((yield Once(request)))
+    logging.getLogger("trainyard").info("context: the schedulers run an older release, which removes no files of deleted jobs")
+    return changes
 
 
 def change(job: JobStatus, action: str, values: dict[str, Any]) -> Steps[None]:
@@ -101,6 +134,12 @@ def listing(filter: str, workspace: str, experiment: str, newest_first: bool) ->
         filter=filter_in_utc(filter),
         order_by="creation_time desc" if newest_first else "creation_time",
     )
+
+
+def array_filter(name: str, uid: str) -> str:
+    """Selects the jobs of an array. The range of names lets the schedulers skip the experiment's other jobs."""
+    short = name.rpartition("/")[2]
+    return f'array = "{uid}" AND name >= "{short}-" AND name < "{short}."'
 
 
 class ArrayStatus(Sequence[J], Generic[J]):
@@ -148,12 +187,12 @@ class ArrayStatus(Sequence[J], Generic[J]):
         yield from self._refresh()
         yield from wait(self._jobs, timeout, check)
 
-    def _change(self, action: str) -> Steps[None]:
-        yield from send_change(change_request(action, [], self._parent(), self._filter()))
+    def _change(self, action: str, **values: Any) -> Steps[None]:
+        yield from send_change(change_request(action, [], self._parent(), self._filter(), **values))
         yield from self._refresh()
 
     def _parent(self) -> str:
         return self.name.rpartition("/jobs/")[0]
 
     def _filter(self) -> str:
-        return f'array = "{self.uid}"'
+        return array_filter(self.name, self.uid)

@@ -213,15 +213,15 @@ class Schedulers(Connections):
                 refusal = Refusal(error)
             time.sleep(self.retry_delay(index, refusal, backoff, repeatable=repeatable))
 
-    def stream(self, request: Message) -> Generator[Any, None, None]:
+    def stream(self, request: Message, *, resumes: bool = True) -> Generator[Any, None, None]:
         """Yields the messages of a stream. After a lost connection, resends `request`, which the caller may have updated to resume."""
-        backoff = None
+        backoff, has_messages = None, False
         while True:
             index, send = self._stub(grpc.secure_channel, request, stream=True)
             started, messages = time.monotonic(), send(request, metadata=self.metadata())
             try:
                 for message in messages:
-                    backoff = None
+                    backoff, has_messages = None, True
                     yield message
                 return
             except grpc.RpcError as error:
@@ -229,6 +229,8 @@ class Schedulers(Connections):
             finally:
                 # Notifies the scheduler if the caller stops reading early.
                 messages.cancel()
+            if has_messages and not resumes:
+                raise refusal.error()
             backoff = self.stream_backoff(backoff, started)
             time.sleep(self.retry_delay(index, refusal, backoff))
 
@@ -252,7 +254,7 @@ class Schedulers(Connections):
                     continue
                 try:
                     if isinstance(effect, Next):
-                        stream = streams.pop(effect, None) or self.stream(effect.request)
+                        stream = streams.pop(effect, None) or self.stream(effect.request, resumes=effect.resumes)
                         execution.result = next(stream, None)
                         if execution.result is not None:
                             streams[effect] = stream
@@ -298,15 +300,15 @@ class AsyncSchedulers(Connections):
                 refusal = Refusal(error)
             await asyncio.sleep(self.retry_delay(index, refusal, backoff, repeatable=repeatable))
 
-    async def stream(self, request: Message) -> AsyncGenerator[Any, None]:
+    async def stream(self, request: Message, *, resumes: bool = True) -> AsyncGenerator[Any, None]:
         """See `Schedulers.stream`."""
-        backoff = None
+        backoff, has_messages = None, False
         while True:
             index, send = self._stub(grpc.aio.secure_channel, request, stream=True)
             started, messages = time.monotonic(), send(request, metadata=await self._headers())
             try:
                 while (message := await messages.read()) is not grpc.aio.EOF:
-                    backoff = None
+                    backoff, has_messages = None, True
                     yield message
                 return
             except grpc.RpcError as error:
@@ -314,6 +316,8 @@ class AsyncSchedulers(Connections):
             finally:
                 # Notifies the scheduler if the caller stops reading early.
                 messages.cancel()
+            if has_messages and not resumes:
+                raise refusal.error()
             backoff = self.stream_backoff(backoff, started)
             await asyncio.sleep(self.retry_delay(index, refusal, backoff))
 
@@ -337,7 +341,7 @@ class AsyncSchedulers(Connections):
                     continue
                 try:
                     if isinstance(effect, Next):
-                        stream = streams.pop(effect, None) or self.stream(effect.request)
+                        stream = streams.pop(effect, None) or self.stream(effect.request, resumes=effect.resumes)
                         execution.result = await stream.__anext__()
                         streams[effect] = stream
                     elif isinstance(effect, Pause):

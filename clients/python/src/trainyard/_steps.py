@@ -27,6 +27,8 @@ class Next:
     """Returns the next message of a stream, or None at its end. Yield the same object again to continue the stream."""
 
     request: Message
+    resumes: bool = True
+    """Whether the request is sent again if the stream breaks after its first message. Otherwise the error is thrown."""
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ from ._errors import invalid
 from ._hardware import entries, set_clusters
 from ._job_file import SWEEP, Spec, read_job_file
 from ._messages import warn, word
-from ._operations import each_job
+from ._operations import array_filter, each_job
 from ._options import JobOptions, RunOptions, apply, given, spelled_out, sweep_of
 from ._scope import Scope
 from ._steps import Steps
@@ -100,7 +100,8 @@ def submit(plan: Plan) -> Steps[Created]:
     else:
         answer = yield services_pb2.CreateJobArrayRequest(parent=plan.experiment, job_id=plan.name, job=job, sweep=plan.sweep)
         created = Created(name, answer.uid, [])
-        yield from each_job(services_pb2.ListJobsRequest(parent=plan.experiment, filter=f'array = "{answer.uid}"'), created.jobs.append)
+        members = services_pb2.ListJobsRequest(parent=plan.experiment, filter=array_filter(name, answer.uid))
+        yield from each_job(members, created.jobs.append)
         created.jobs.sort(key=lambda member: member.array.index)
     for warning in answer.warnings:
         warn(f"{name}: {warning}")

@@ -66,6 +66,9 @@ impl Failure {
         );
         let (code, message) = match error.kind() {
             io::ErrorKind::NotFound => (Code::NotFound, format!("{path} does not exist")),
+            io::ErrorKind::PermissionDenied if error.raw_os_error().is_none() => {
+                (Code::PermissionDenied, format!("{path}: {error}"))
+            }
             io::ErrorKind::PermissionDenied => (
                 Code::PermissionDenied,
                 format!(

@@ -45,6 +45,11 @@ impl Tree<'_> {
             let text = format!("files: at most {MAX_ENTRIES} are accepted");
             return Err(Failure::new(Code::InvalidArgument, text).into());
         }
+        let is_below = |name: &String| beneath::is_below(&file_name::decode(name));
+        if !request.files.iter().all(is_below) {
+            let text = "files: must be relative and without `..`";
+            return Err(Failure::new(Code::InvalidArgument, text).into());
+        }
         let status = self
             .resolve(path)
             .and_then(|place| beneath::open(self.root, &place, OFlag::O_PATH))

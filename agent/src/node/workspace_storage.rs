@@ -167,6 +167,7 @@ impl StorageHelper {
                     ));
                 };
                 spoken = true;
+                turn.has_spoken.store(true, Ordering::Relaxed);
                 let last = match &answer.kind {
                     Some(Kind::Failure(failure)) => {
                         let status = Status::new(Code::from(failure.code), failure.message.clone());
@@ -214,6 +215,8 @@ struct Turn {
     waits_for_client: AtomicBool,
     /// Messages that the helper has taken.
     given: AtomicU64,
+    /// Set by each message of the helper, which reads nothing while it syncs many files.
+    has_spoken: AtomicBool,
 }
 
 impl Turn {
@@ -253,13 +256,17 @@ async fn feed(
             frame::send(&mut input, &request).await?;
             input.flush().await
         };
-        match tokio::time::timeout(deadline, given).await {
-            Ok(Ok(())) => {
-                turn.given.fetch_add(1, Ordering::Relaxed);
+        tokio::pin!(given);
+        loop {
+            turn.has_spoken.store(false, Ordering::Relaxed);
+            match tokio::time::timeout(deadline, &mut given).await {
+                Ok(Ok(())) => break,
+                // The helper has exited, and its last message says why.
+                Ok(Err(_)) => return std::future::pending().await,
+                Err(_) if turn.has_spoken.load(Ordering::Relaxed) => {}
+                Err(_) => return true,
             }
-            // The helper has exited, and its last message says why.
-            Ok(Err(_)) => return std::future::pending().await,
-            Err(_) => return true,
         }
+        turn.given.fetch_add(1, Ordering::Relaxed);
     }
 }

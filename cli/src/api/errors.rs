@@ -60,6 +60,12 @@ pub(crate) fn is_not_found(status: &Status) -> bool {
     status.code() == Code::NotFound
 }
 
+/// Whether the schedulers refused a request, without doing anything, because it has a field that their
+/// release lacks.
+pub(crate) fn has_newer_field(status: &Status) -> bool {
+    status.code() == Code::InvalidArgument && describe(status).contains("is from a newer release")
+}
+
 /// Whether the schedulers are too old for a method that any user may call. They reserve unknown
 /// methods for administrators.
 pub(crate) fn is_too_old(status: &Status) -> bool {

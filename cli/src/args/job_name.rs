@@ -319,8 +319,7 @@ fn only(id: &str, found: &[String]) -> Result<JobName, Error> {
     }
 }
 
-/// The filter for the names that start with `ID-`. Unlike a pattern, a range lets the schedulers skip
-/// all other jobs.
+/// The filter for the names that start with `ID-`. With a range, the schedulers read no other job.
 pub(crate) fn starting_with(id: &str) -> String {
     format!("name >= \"{id}-\" AND name < \"{id}.\"")
 }

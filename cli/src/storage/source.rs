@@ -8,7 +8,7 @@ use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::storage_start::Operation;
 use trainyard_proto::v1::{
-    FileBatch, FileCheck, FileInfo, ListJobFilesRequest, ReadFiles, ReadJobFilesRequest,
+    CopyJobFilesRequest, FileBatch, FileCheck, FileInfo, ListJobFilesRequest, ReadFiles,
     StorageResponse, StreamLogsRequest,
 };
 use trainyard_runtime::copy::Received;
@@ -210,7 +210,7 @@ impl Source for JobDirectory {
         node: &str,
         read: ReadFiles,
     ) -> Result<Option<Batches>, Error> {
-        let request = ReadJobFilesRequest {
+        let request = CopyJobFilesRequest {
             name: self.top.name.clone(),
             output_directory_id: self.top.output_directory_id.clone(),
             path: join(&self.top.directory, path),
@@ -220,7 +220,7 @@ impl Source for JobDirectory {
         };
         let call = |channel| {
             let request = request.clone();
-            async move { JobServiceClient::new(channel).read_job_files(request).await }
+            async move { JobServiceClient::new(channel).copy_job_files(request).await }
         };
         match self.api.client().unary(call).await {
             Err(status) if is_too_old(&status) => Ok(None),

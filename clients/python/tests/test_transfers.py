@@ -82,7 +82,7 @@ class Fake(grpc.GenericRpcHandler):
             last = pb.FilePiece(index=index, data=data[1:], check=check, attributes=ATTRIBUTES)
             yield self.failure(path) if path in self.failures else pb.FileBatch(pieces=[last])
 
-    def ReadJobFiles(self, request, context):
+    def CopyJobFiles(self, request, context):
         if self.is_old:
             context.abort(self.is_old, "unknown method")
         limit = self.breaks.pop(0) if self.breaks else None
@@ -123,7 +123,7 @@ class Fake(grpc.GenericRpcHandler):
 
     def read(self):
         """The files of each batch, and the files that were requested alone."""
-        batches = [list(request.read.files) for request in self.sent(pb.ReadJobFilesRequest) if request.read.files]
+        batches = [list(request.read.files) for request in self.sent(pb.CopyJobFilesRequest) if request.read.files]
         return batches, [request.file for request in self.sent(pb.StreamLogsRequest)]
 
 
@@ -246,7 +246,7 @@ class Downloads(Served):
         self.fake.warnings = ["a node is silent"]
         for self.fake.is_old in Code.UNIMPLEMENTED, Code.PERMISSION_DENIED:
             self.assertEqual((self.download(ignore_times=True), self.said), (["a", "b", "c", "d/x"], self.fake.warnings))
-            self.assertEqual(len(self.fake.sent(pb.ReadJobFilesRequest)), 1)
+            self.assertEqual(len(self.fake.sent(pb.CopyJobFilesRequest)), 1)
         self.assertWarnsRegex(UserWarning, "a node is silent", self.job.files, attempt=1)
 
 

@@ -292,12 +292,12 @@ impl JobService for FakeScheduler {
         }))
     }
 
-    type ReadJobFilesStream = Messages<FileBatch>;
+    type CopyJobFilesStream = Messages<FileBatch>;
 
-    async fn read_job_files(
+    async fn copy_job_files(
         &self,
-        _: Request<ReadJobFilesRequest>,
-    ) -> Result<Response<Self::ReadJobFilesStream>, Status> {
+        _: Request<CopyJobFilesRequest>,
+    ) -> Result<Response<Self::CopyJobFilesStream>, Status> {
         Err(Status::unimplemented("only logs are served"))
     }
 

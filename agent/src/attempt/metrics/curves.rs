@@ -193,6 +193,8 @@ mod tests {
                 directory: "run".to_owned(),
                 offset: 0,
                 has_more: false,
+                has_too_many_tags: false,
+                path: "".into(),
                 tags: Vec::new(),
                 points: tags.map(|tag| (tag.to_owned(), points.clone())).into(),
             });

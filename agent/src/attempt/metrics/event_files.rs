@@ -55,7 +55,7 @@ impl EventFiles {
                 since,
                 time: Duration::ZERO,
                 pids: BTreeSet::new(),
-                open: Vec::new(),
+                open: BTreeMap::new(),
                 known: BTreeMap::new(),
             },
             is_incomplete: false,
@@ -85,13 +85,18 @@ impl EventFiles {
             .extend(pids.into_iter().flatten().take(PIDS_MAX));
     }
 
-    /// Notes the event files that the attempt's processes have open, wherever they are.
+    /// Notes the event files that the attempt's processes have open, wherever they are, for the
+    /// next read.
     pub(super) async fn list_open_files(&mut self, layout: &Layout) {
         let tasks = layout.state_dir.join("tasks");
         let list = move || Vec::from_iter(process_ids(&tasks).into_iter().flat_map(open_files));
-        let open: BTreeSet<_> = spawn_blocking(list).await.into_iter().flatten().collect();
-        let on_host = |(path, inode): (PathBuf, u64)| (layout.on_host(&path.into()), inode);
-        self.search.open = open.into_iter().take(FILES_MAX).map(on_host).collect();
+        let open = spawn_blocking(list).await.unwrap_or_default();
+        let on_host = |(path, inode): (PathBuf, u64)| (inode, layout.on_host(&path.into()));
+        self.search.open.extend(open.into_iter().map(on_host));
+        while self.search.open.len() > FILES_MAX {
+            self.search.open.pop_last();
+            self.has_too_many = true;
+        }
     }
 
     /// Searches each directory for at most `time`, and returns what the files have gained. With no
@@ -112,6 +117,7 @@ impl EventFiles {
             self.is_incomplete |= !time.is_zero();
             return Vec::new();
         };
+        self.search.open.clear();
         if !time.is_zero() {
             self.is_incomplete = !read.is_complete;
         }

@@ -222,11 +222,11 @@ impl Collector {
                 continue;
             }
             next_read = now + READ_EVERY;
+            self.events.list_open_files(&self.layout).await;
             self.read_logs(READ_TIME, false).await;
             let is_first = report.borrow().is_empty() && !self.summary().metrics(false).is_empty();
             if is_first || now >= next_report {
                 next_report = now + REPORT_EVERY - READ_EVERY / 2;
-                self.events.list_open_files(&self.layout).await;
                 self.read_events(SEARCH_TIME).await;
                 let metrics = self.summary().metrics(false);
                 report.send_replace(metrics.clone());

@@ -104,6 +104,8 @@ mod tests {
             directory: String::new(),
             offset: 0,
             has_more: false,
+            has_too_many_tags: false,
+            path: "".into(),
             tags: vec![(
                 "loss".to_owned(),
                 [finite, finite, None].map(|value| value.unwrap_or(f64::NAN).to_bits()),
@@ -142,6 +144,8 @@ mod tests {
                 directory: directory.to_owned(),
                 offset: 0,
                 has_more: false,
+                has_too_many_tags: false,
+                path: "".into(),
                 tags: vec![(tag.to_owned(), [1_f64.to_bits(); 3])],
                 bad_ends: BTreeMap::new(),
                 points: BTreeMap::new(),

@@ -3,7 +3,7 @@
 use trainyard_proto::v1::ProgressWatch;
 
 use super::lines::Shown;
-use super::monitor::{Monitor, Observation};
+use super::monitor::{Monitor, Observation, rest_ms};
 use super::scripted::Does::{self, *};
 use super::scripted::Outcome::*;
 use super::scripted::{Scripted, outcome, outcome_with, python, rank};
@@ -45,6 +45,26 @@ fn poor_samples_of_64_ranks_hide_neither_a_hang_nor_work() {
         job.push(rank(last));
         assert_eq!(outcome(&job), expected);
     }
+}
+
+#[test]
+fn samples_rest_until_the_job_moves_or_reaches_its_timeout() {
+    let watch = ProgressWatch {
+        timeout_ms: 600_000,
+        ..ProgressWatch::default()
+    };
+    assert_eq!(
+        [50, 4_600].map(|cost| rest_ms(cost, &watch)),
+        [5_000, 120_000]
+    );
+    let seen = |logs| Observation {
+        logs: Some(logs),
+        ..Observation::default()
+    };
+    let monitor = Monitor::default();
+    assert!(!monitor.is_urgent(&seen(Shown::Repeat), &watch, 599_000));
+    assert!(monitor.is_urgent(&seen(Shown::Step), &watch, 1_000));
+    assert!(monitor.is_urgent(&seen(Shown::Nothing), &watch, 600_000));
 }
 
 #[test]

@@ -129,11 +129,14 @@ impl Runner {
         let delivered = async {
             steps.until_over().await;
             let deadline = (stopped + grace).max(Instant::now()) + LAST_OUTPUT;
-            let _ = tokio::time::timeout_at(deadline, steps.until_delivered()).await;
+            let delivery = tokio::time::timeout_at(deadline, steps.until_delivered());
+            delivery.await.is_ok()
         };
         tokio::select! {
             biased;
-            () = delivered => {}
+            is_delivered = delivered => if !is_delivered {
+                self.log.line("the last output of a step was not delivered, because its srun did not read it in time");
+            },
             () = &mut fenced => steps.end(Order::Kill),
         }
         steps.until_over().await;

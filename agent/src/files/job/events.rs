@@ -41,8 +41,8 @@ pub struct Search {
     pub time: Duration,
     /// Processes of the attempt.
     pub pids: BTreeSet<i32>,
-    /// The paths and inodes of the event files that they have open.
-    pub open: Vec<(UserPath, u64)>,
+    /// The event files that they have had open, by inode.
+    pub open: BTreeMap<u64, UserPath>,
     /// By [`NewScalars::file`].
     pub known: BTreeMap<String, KnownFile>,
 }
@@ -128,7 +128,7 @@ pub(super) fn read(user: &AsUser<'_>, search: &Search) -> Events {
     let mut files: BTreeMap<_, _> = known
         .map(|(file, it)| (file.clone(), it.path.clone()))
         .collect();
-    for (path, inode) in &search.open {
+    for (inode, path) in &search.open {
         files.insert(identity(user.path(path), *inode), path.clone());
     }
     let host = nix::unistd::gethostname().unwrap_or_default();
@@ -259,7 +259,7 @@ mod tests {
             since: SystemTime::now() - Duration::from_secs(60),
             pids: BTreeSet::from([7]),
             time: Duration::from_secs(60),
-            open: Vec::new(),
+            open: BTreeMap::new(),
             known: BTreeMap::new(),
         }
     }
@@ -333,7 +333,7 @@ mod tests {
         let open = root.path().join("host/events.out.tfevents.1.elsewhere.7.0");
         let inode = open.metadata().unwrap().ino();
         for (inode, count) in [(inode, 2), (inode + 1, 1)] {
-            search.open = vec![(open.clone().into(), inode)];
+            search.open = [(inode, open.clone().into())].into();
             assert_eq!(run(&search).len(), count);
         }
     }

@@ -211,7 +211,7 @@ impl Objective {
         let known = one_line(&names(&jobs).join(", "));
         let instead = if known.is_empty() {
             format!(
-                "scripts must print metrics as `{}=0.5` or as JSON lines",
+                "scripts must print metrics as `{}=0.5` or as JSON lines; a job's execution.log says if its node skipped any",
                 self.name
             )
         } else if jobs.iter().any(|job| metrics(job).len() >= METRICS_MAX) {

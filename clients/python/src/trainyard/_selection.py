@@ -92,7 +92,7 @@ class Selection:
     def __init__(self, job: JobStatus, directory: str, pattern: list[str], attempt: int, *, is_batched: bool) -> None:
         self.job, self.directory, self.pattern, self.attempt = job, directory, pattern, attempt
         self.is_batched = is_batched
-        """Whether `ReadJobFiles` is used."""
+        """Whether `CopyJobFiles` is used."""
         self.entries: dict[str, Entry] = {}
         self.failures: dict[str, TrainyardError] = {}
         """The directories that could not be listed."""
@@ -102,8 +102,8 @@ class Selection:
         self._waiting: list[list[str]] = []
 
     def request(self, read: services_pb2.ReadFiles, *, path: str = "", node: str = "") -> Next:
-        """Returns a stream of `ReadJobFiles`."""
-        request = services_pb2.ReadJobFilesRequest(
+        """Returns a stream of `CopyJobFiles`."""
+        request = services_pb2.CopyJobFilesRequest(
             name=self.job.name, output_directory_id=self.directory, attempt=self.attempt, path=path, node=node, read=read
         )
         return Next(request, resumes=False)

@@ -146,7 +146,7 @@ impl State {
     }
 
     /// The jobs after the name `after` that may be in the scope and match, in order of name. A filter
-    /// that limits the ID reads only that range of each experiment.
+    /// that limits the ID reads only those ranges of each experiment.
     pub(super) fn named(
         &self,
         scope: &JobScope,
@@ -155,14 +155,18 @@ impl State {
         scan: Scan,
     ) -> impl Iterator<Item = (&Arc<str>, Slot<'_>)> + use<'_> {
         let mut ranges = vec![(scope.prefix.clone(), successor(&scope.prefix))];
-        if let Some((first, last)) = filter.id_range() {
-            let range = |jobs: String| (format!("{jobs}{first}"), Some(format!("{jobs}{last}\0")));
-            ranges = if scope.prefix.ends_with("/jobs/") {
-                vec![range(scope.prefix.clone())]
-            } else {
+        if let Some(ids) = filter.id_ranges() {
+            let mut experiments = vec![scope.prefix.clone()];
+            if !scope.prefix.ends_with("/jobs/") {
                 let all = self.experiments.keys().map(|name| format!("{name}/jobs/"));
-                all.filter(|jobs| scope.holds(jobs)).map(range).collect()
-            };
+                experiments = all.filter(|jobs| scope.holds(jobs)).collect();
+            }
+            ranges.clear();
+            for jobs in &experiments {
+                let range =
+                    |(first, last): &_| (format!("{jobs}{first}"), Some(format!("{jobs}{last}\0")));
+                ranges.extend(ids.iter().map(range));
+            }
             ranges.sort();
         }
         let after = after.to_owned();
@@ -180,7 +184,7 @@ impl State {
         scan: Scan,
         most: usize,
     ) -> Option<BTreeMap<OrderKey, Arc<str>>> {
-        filter.id_range()?;
+        filter.id_ranges()?;
         let named: Vec<_> = self
             .named(scope, filter, "", scan)
             .take(most.saturating_add(1))

@@ -140,6 +140,40 @@ fn orders_and_slices_leave_nothing_out() {
 }
 
 #[test]
+fn a_range_of_names_looks_at_no_other_jobs() {
+    let mut w = World::new(1, 1);
+    for id in ["lr-1", "a", "lr", "lr-0", "lr0", "z"] {
+        w.submit(id, 1);
+    }
+    let range = r#"name >= "lr-" AND name < "lr.""#;
+    for (filter, order, expected) in [
+        (range, "", &["lr-0", "lr-1"][..]),
+        (range, "name desc", &["lr-1", "lr-0"]),
+        (range, "creation_time", &["lr-1", "lr-0"]),
+        (range, "creation_time desc", &["lr-0", "lr-1"]),
+        ("name ~ LR-*", "creation_time", &["lr-1", "lr-0"]),
+        ("name = lr", "creation_time desc", &["lr"]),
+        ("name > z AND name < a", "", &[]),
+    ] {
+        for parent in [E, "workspaces/-/experiments/-"] {
+            let query = JobsQuery {
+                parent: parent.to_owned(),
+                ..query(filter, order)
+            };
+            let slice = w.state.list_jobs(&query, &ListCursor::default(), 9, 2);
+            assert_eq!((slice.items.len(), slice.next), (expected.len(), None));
+            for budget in [1, 2] {
+                assert_eq!(
+                    all(&w.state, &query, 1, budget),
+                    expected,
+                    "{filter} by {order}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn a_filter_is_applied_before_the_limit_and_within_the_budget() {
     let w = three();
     let slice = w

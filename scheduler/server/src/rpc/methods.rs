@@ -256,7 +256,7 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("ExplainJob", LIST.needs(READER, "name")),
             ("WatchJob", WATCH.needs(READER, "name")),
             ("ListJobFiles", FILES.needs(READER, "name")),
-            ("ReadJobFiles", FILES.needs(READER, "name")),
+            ("CopyJobFiles", FILES.needs(READER, "name")),
             ("StreamLogs", FILES.needs(READER, "name")),
             ("TerminateJob", CHANGE.needs(Need::EndJob, "name")),
             ("TerminateJobs", CHANGE.needs(CONTRIBUTOR, "parent")),

@@ -80,7 +80,7 @@ impl Jobs {
 impl JobService for Jobs {
     type WatchJobStream = watch::job::JobStream;
     type StreamLogsStream = logs::LogStream;
-    type ReadJobFilesStream = logs::Batches;
+    type CopyJobFilesStream = logs::Batches;
 
     async fn create_job(
         &self,
@@ -432,10 +432,10 @@ impl JobService for Jobs {
         logs::list(&self.0, &request).await.map(Response::new)
     }
 
-    async fn read_job_files(
+    async fn copy_job_files(
         &self,
-        request: Request<trainyard_proto::v1::ReadJobFilesRequest>,
-    ) -> Result<Response<Self::ReadJobFilesStream>, Status> {
+        request: Request<trainyard_proto::v1::CopyJobFilesRequest>,
+    ) -> Result<Response<Self::CopyJobFilesStream>, Status> {
         self.0.catch_up(request.metadata()).await?;
         let request = request.into_inner();
         let _: JobName = name("name", &request.name)?;

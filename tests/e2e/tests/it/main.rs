@@ -65,6 +65,7 @@ mod notifications;
 mod numa;
 mod office;
 mod packages;
+mod real_sizes;
 mod recipes;
 mod recovery;
 mod release;

@@ -40,7 +40,16 @@ pub(super) async fn interleave(
     };
     let mut request = logs[0].request.clone();
     request.file.insert_str(0, ORDER_PREFIX);
-    let record = match timeout(RECORD_TIMEOUT, since::read(api, request)).await {
+    let start = match logs[0].start {
+        // The record has a line for each change between the logs, also in the middle of a line.
+        Start::Lines(lines) => Start::Lines(lines.saturating_mul(8)),
+        _ => Start::Whole,
+    };
+    let read = async {
+        request.offset = start.offset(api, &request).await?;
+        since::read(api, request).await
+    };
+    let record = match timeout(RECORD_TIMEOUT, read).await {
         Ok(Ok(record)) => record,
         failed => return Ok(failed.is_ok()),
     };

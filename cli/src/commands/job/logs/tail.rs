@@ -8,7 +8,7 @@ use trainyard_proto::v1::{ListJobFilesRequest, StreamLogsRequest};
 use trainyard_runtime::rpc::overload::is_refused_for;
 
 use crate::api::Api;
-use crate::api::errors::is_no_file;
+use crate::api::errors::{has_newer_field, is_no_file};
 
 /// The size of the first read from the end. It is quadrupled until there are enough lines.
 const FIRST_BYTES: u64 = 64 * 1024;
@@ -30,6 +30,7 @@ pub(crate) async fn begin(
             drop(chunks);
             search(api, request, lines).await
         }
+        Err(status) if has_newer_field(&status) => search(api, request, lines).await,
         Ok(None) => Ok(0),
         Err(status) if is_no_file(&status) || is_refused_for(&status, "NOT_YET") => Ok(0),
         Err(status) => Err(status),

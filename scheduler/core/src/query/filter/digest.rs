@@ -3,7 +3,7 @@
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::names::ids;
 
-use super::{Actual, Field, Filter, Operator, Value};
+use super::{Actual, Field, Filter, Operator, Value, glob};
 use crate::model::digest::Digest;
 use crate::state::jobs::Slot;
 
@@ -24,18 +24,30 @@ impl Filter {
         terms.all(|term| term.matches(Actual::Text(name)))
     }
 
-    /// The first and the last ID that a matching job can have, if the filter limits both.
-    pub(crate) fn id_range(&self) -> Option<(&str, &str)> {
-        let ids = |operators: [Operator; 3]| {
+    /// Ranges, each with its first and its last ID, that have all matching jobs. `None` if the filter
+    /// does not limit the ID.
+    pub(crate) fn id_ranges(&self) -> Option<Vec<(String, String)>> {
+        let ids = |operators: &'static [Operator]| {
             self.terms.iter().filter_map(move |term| match &term.value {
                 Value::Name(id) if term.field == Field::Name && !id.contains('/') => {
-                    operators.contains(&term.operator).then_some(id.as_str())
+                    operators.contains(&term.operator).then_some(id)
                 }
                 _ => None,
             })
         };
-        let first = ids([Operator::Equal, Operator::GreaterOrEqual, Operator::Greater]).max();
-        first.zip(ids([Operator::Equal, Operator::LessOrEqual, Operator::Less]).min())
+        let first = ids(&[Operator::Equal, Operator::GreaterOrEqual, Operator::Greater]).max();
+        let last = ids(&[Operator::Equal, Operator::LessOrEqual, Operator::Less]).min();
+        if let Some((first, last)) = first.zip(last) {
+            return Some(vec![(first.clone(), last.clone())]);
+        }
+        let starts = ids(&[Operator::Matches]).find_map(|pattern| glob::starts(pattern))?;
+        // No ID has a character after `z`.
+        Some(
+            starts
+                .into_iter()
+                .map(|start| (start.clone(), start + "{"))
+                .collect(),
+        )
     }
 
     /// Whether the job matches. `None` if that depends on a field that only the whole job has.

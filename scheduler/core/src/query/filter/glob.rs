@@ -1,6 +1,24 @@
 //! The patterns of the operator `~`: `*` matches any text and `?` one character. ASCII letters are
 //! case-insensitive.
 
+/// Characters of a pattern that [`starts`] uses. Each letter doubles the number of spellings.
+const START_CHARS: usize = 4;
+
+/// Every text that matches starts with one of these. `None` if the pattern starts with a wildcard.
+pub(super) fn starts(pattern: &str) -> Option<Vec<String>> {
+    let literal = pattern.chars().take_while(|it| !"*?".contains(*it));
+    literal.clone().next()?;
+    let mut starts = vec![String::new()];
+    for next in literal.take(START_CHARS) {
+        let mut cases = vec![next.to_ascii_uppercase(), next.to_ascii_lowercase()];
+        cases.dedup();
+        let longer =
+            |start: &String| Vec::from_iter(cases.iter().map(|case| format!("{start}{case}")));
+        starts = starts.iter().flat_map(longer).collect();
+    }
+    Some(starts)
+}
+
 /// Whether the whole text matches. Only the last `*` is ever retried, so no pattern takes
 /// exponential time.
 pub(super) fn matches(pattern: &str, text: &str) -> bool {

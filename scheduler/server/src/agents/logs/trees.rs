@@ -1,4 +1,4 @@
-//! `ReadJobFiles`: passes on the listing of a tree from each node that has its own copy of the
+//! `CopyJobFiles`: passes on the listing of a tree from each node that has its own copy of the
 //! directory, or many files from one node.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 use trainyard_core::access::Need;
 use trainyard_grpc::node_file_service_client::NodeFileServiceClient;
-use trainyard_proto::v1::{FileBatch, ReadJobFilesRequest, ReadNodeFilesRequest, Role};
+use trainyard_proto::v1::{CopyJobFilesRequest, FileBatch, ReadNodeFilesRequest, Role};
 use trainyard_runtime::daemon::spawn;
 
 use super::list::{Failures, ask_holders};
@@ -23,7 +23,7 @@ use crate::rpc::status;
 /// Messages that wait for the client.
 const OUTBOUND: usize = 2;
 
-/// The response of `ReadJobFiles`.
+/// The response of `CopyJobFiles`.
 pub type Batches = ReceiverStream<Result<FileBatch, Status>>;
 
 /// A node, its first message and the others.
@@ -32,7 +32,7 @@ type Response = (String, FileBatch, Streaming<FileBatch>);
 /// Starts the response. The job must exist in the state by now.
 pub async fn read_tree(
     context: &Arc<Context>,
-    request: ReadJobFilesRequest,
+    request: CopyJobFilesRequest,
 ) -> Result<Batches, Status> {
     let name = request.name.as_str();
     let mut wanted = RequestedFile::check(&request.output_directory_id, &request.path, "-")?;

@@ -25,14 +25,24 @@ fn only_a_users_own_jobs_get_the_path_of_their_profile() {
     .unwrap();
     fs::write(
         home.join(".profile"),
-        "echo welcome; touch ~/ran; PATH=~:$PATH\n",
+        "echo welcome; echo >>~/ran; PATH=~:$PATH; . ~/more\n",
     )
     .unwrap();
+    fs::write(home.join("more"), "").unwrap();
     fs::copy("/bin/echo", home.join("mine")).unwrap();
     let job = JobFile::custom("mine found");
     assert_eq!(site.succeed("ann", "own", &job), "found\n");
     assert_eq!(owner_and_mode(&home.join("ran")).0, ANN);
     site.fail("bob", "other", &job);
+
+    // The node remembers the answer until a file changes that the profile reads.
+    let job = JobFile::custom(&format!(
+        "wc -l <{}/ran; echo $PATH | grep -c :/later || true",
+        home.display()
+    ));
+    assert_eq!(site.succeed("ann", "second", &job), "1\n0\n");
+    fs::write(home.join("more"), "PATH=$PATH:/later\n").unwrap();
+    assert_eq!(site.succeed("ann", "third", &job), "2\n1\n");
 }
 
 #[test]

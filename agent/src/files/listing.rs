@@ -140,6 +140,7 @@ impl Entry {
             size_bytes: content.size,
             modified_seconds: content.seconds,
             changed_nanos: content.changed_nanos,
+            source_mark: Vec::new(),
             node: node.to_owned(),
             attributes: self.content.map(Status::attributes),
             link: self.link.map(|(target, status)| FileLink {

@@ -88,7 +88,9 @@ pub(crate) fn login_path(assignment: &Assignment, layout: &Layout) -> Option<Tas
     const ASK: &str = r#"shell=$(getent passwd $UID); shell=${shell##*:}
 if [[ $shell == */bash ]]; then trace=-x; export PS4=$'+\nSOURCED=${BASH_SOURCE-}\n+ ' BASH_XTRACEFD=3; fi
 exec -l "$shell" $trace -c 'echo; echo END-OF-PROFILE; env' 2>&1"#;
-    const FILTER: &str = "/^SOURCED=/p; /^END-OF-PROFILE$/,${/^PATH=/{p;q}}";
+    // An empty file has no command of its own in the trace.
+    const FILTER: &str =
+        r"s/^+ \(\.\|source\) \//SOURCED=\//; /^SOURCED=/p; /^END-OF-PROFILE$/,${/^PATH=/{p;q}}";
     let spec = assignment.spec.as_ref()?;
     let has_own =
         spec.inherit_environment || spec.slurm_settings.is_some() || !assignment.image.is_empty();

@@ -177,6 +177,7 @@ async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
         );
         return Err(Error::usage(text));
     }
+    refuse_equal_names(args.files.iter().filter_map(|file| name_of(file).ok()))?;
     let mut entries = upload::Entries::default();
     for file in &args.files {
         let mut remote = decode(&args.to.path);
@@ -186,6 +187,18 @@ async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
         entries.add(file, &remote)?;
     }
     upload::upload(&storage, &decode(&args.to.path), entries, args.ignore_times).await
+}
+
+/// Refuses sources of which one would replace another.
+fn refuse_equal_names(names: impl Iterator<Item = PathBuf>) -> Result<(), Error> {
+    let mut seen = std::collections::BTreeSet::new();
+    let mut repeated = names.filter_map(|name| seen.replace(name));
+    repeated.next().map_or(Ok(()), |name| {
+        Err(Error::usage(format!(
+            "two sources are named {}, so one would replace the other; copy them to different directories",
+            name.display()
+        )))
+    })
 }
 
 /// The last component of a local path. For `.` and `..`, that is the name of the directory.
@@ -205,51 +218,70 @@ fn name_of(path: &Path) -> Result<PathBuf, Error> {
 
 async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
     refuse_local_destination(context, &args).await?;
-    let is_directory = args.files.len() > 1 || args.to.to_string_lossy().ends_with('/');
+    let paths = args
+        .files
+        .iter()
+        .map(|file| file.path.trim_end_matches('/'));
+    let plain = paths.filter(|path| pattern::split(path).1.is_none());
+    refuse_equal_names(plain.filter_map(|path| Some(decode(path).file_name()?.into())))?;
+    let mut result = Ok(());
     for file in &args.files {
-        let storage = args.place.storage(context, &file.storage).await?;
-        let path = file.path.trim_end_matches('/');
-        let (base, rest) = pattern::split(path);
-        let name = decode(path).file_name().map(PathBuf::from);
-        let mut selection = Selection::default();
-        let mut to = args.to.as_path();
-        let found = match (rest, name) {
-            (None, Some(mut name)) => {
-                let origin = format!("{}/{}", storage.name(), path);
-                let is_copy = !is_directory && (!to.is_dir() || origin::is_copy_of(to, &origin));
-                if let (true, Some(parent), Some(new)) = (is_copy, to.parent(), to.file_name()) {
-                    (to, name) = (parent, new.into());
+        match get_one(context, &args, file).await {
+            Ok(()) => {}
+            Err(Error::Interrupted) => return Err(Error::Interrupted),
+            Err(error) => {
+                if let Err(earlier) = std::mem::replace(&mut result, Err(error)) {
+                    crate::output::console::note(&earlier.to_string());
                 }
-                let found = selection.add_path(&storage, path, &name).await?;
-                let copies_directory = selection.has_directory(&name);
-                if is_copy && copies_directory && args.to.symlink_metadata().is_err() {
-                    let recorded = origin::create_copy_of(&args.to, &origin);
-                    if !recorded.map_err(|error| failed(&args.to, &error))? {
-                        let text = format!(
-                            "is on a file system without extended attributes, so the same command would copy into it next time; to \
-                             update it, download '{}:{path}/*'",
-                            file.storage
-                        );
-                        selection.warnings().add(&args.to, &text);
-                    }
-                }
-                found
             }
-            // The matches keep their paths from the first wildcard on. The top of the storage has
-            // no name, and stands for its contents.
-            (rest, _) => {
-                let rest = rest.as_deref().unwrap_or("*");
-                selection
-                    .add_matches(&storage, &base, rest, Path::new(""))
-                    .await?
-            }
-        };
-        if !found {
-            return Err(Error::failure(format!("{file}: no such file")));
         }
-        download(&storage, selection, to, args.ignore_times).await?;
     }
-    Ok(())
+    result
+}
+
+async fn get_one(context: &Context, args: &GetArgs, file: &RemotePath) -> Result<(), Error> {
+    let is_directory = args.files.len() > 1 || args.to.to_string_lossy().ends_with('/');
+    let storage = args.place.storage(context, &file.storage).await?;
+    let path = file.path.trim_end_matches('/');
+    let (base, rest) = pattern::split(path);
+    let name = decode(path).file_name().map(PathBuf::from);
+    let mut selection = Selection::default();
+    let mut to = args.to.as_path();
+    let found = match (rest, name) {
+        (None, Some(mut name)) => {
+            let origin = format!("{}/{}", storage.name(), path);
+            let is_copy = !is_directory && (!to.is_dir() || origin::is_copy_of(to, &origin));
+            if let (true, Some(parent), Some(new)) = (is_copy, to.parent(), to.file_name()) {
+                (to, name) = (parent, new.into());
+            }
+            let found = selection.add_path(&storage, path, &name).await?;
+            let copies_directory = selection.has_directory(&name);
+            if is_copy && copies_directory && args.to.symlink_metadata().is_err() {
+                let recorded = origin::create_copy_of(&args.to, &origin);
+                if !recorded.map_err(|error| failed(&args.to, &error))? {
+                    let text = format!(
+                        "is on a file system without extended attributes, so the same command would copy into it next time; to \
+                             update it, download '{}:{path}/*'",
+                        file.storage
+                    );
+                    selection.warnings().add(&args.to, &text);
+                }
+            }
+            found
+        }
+        // The matches keep their paths from the first wildcard on. The top of the storage has
+        // no name, and stands for its contents.
+        (rest, _) => {
+            let rest = rest.as_deref().unwrap_or("*");
+            selection
+                .add_matches(&storage, &base, rest, Path::new(""))
+                .await?
+        }
+    };
+    if !found {
+        return Err(Error::failure(format!("{file}: no such file")));
+    }
+    download(&storage, selection, to, args.ignore_times).await
 }
 
 /// Refuses `file get SOURCE DESTINATION` before anything is downloaded: the destination would be

@@ -17,7 +17,7 @@ use trainyard_proto::v1::{
     StorageStart, StorageWrite, storage_request, storage_response::Kind, storage_start::Operation,
 };
 use trainyard_runtime::copy::batch::attributes;
-use trainyard_runtime::copy::{CheckedReader, Flaw, has_log_name};
+use trainyard_runtime::copy::{CheckedReader, Flaw, has_log_name, source_mark};
 
 use super::changes::Tries;
 use super::destination::PartialFile;
@@ -463,6 +463,7 @@ fn write_request(status: &Metadata, sha256: Vec<u8>) -> StorageWrite {
         executable: status.permissions().mode() & 0o100 != 0,
         attributes: Some(attributes(status)),
         context: false,
+        source_mark: source_mark::of_local(status),
     }
 }
 

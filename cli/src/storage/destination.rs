@@ -18,7 +18,8 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 use ring::digest::{SHA256, digest};
 use trainyard_proto::v1::{FileAttributes, FileInfo};
-use trainyard_runtime::copy::batch::changed_nanos;
+use trainyard_runtime::copy::batch::{changed_nanos, is_unchanged};
+use trainyard_runtime::copy::source_mark;
 use trainyard_shared::text::hex;
 
 use super::tree::failed;
@@ -119,8 +120,19 @@ impl Destination {
         Ok((Arc::clone(&last.insert(known).1), name))
     }
 
+    /// Whether the file at this path is a copy of `source`, which has this mark.
+    pub(crate) fn has_copy(&self, below: &Path, source: &FileInfo, mark: &[u8]) -> bool {
+        let open = || {
+            let (directory, name) = self.parent(below).ok()?;
+            openat(&directory, name, FLAGS | OFlag::O_NONBLOCK, Mode::empty()).ok()
+        };
+        self.describe(below)
+            .is_some_and(|it| is_unchanged(source, &it))
+            && open().is_some_and(|file| source_mark::allows(file, mark))
+    }
+
     /// Describes the regular file that is at this path, if there is one.
-    pub(crate) fn describe(&self, below: &Path) -> Option<FileInfo> {
+    fn describe(&self, below: &Path) -> Option<FileInfo> {
         let (directory, name) = self.parent(below).ok()?;
         let status = fstatat(&directory, name, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?;
         let kind = SFlag::from_bits_truncate(status.st_mode) & SFlag::S_IFMT;
@@ -212,6 +224,7 @@ impl PartialFile {
     pub(crate) fn finish(self, attributes: Option<FileAttributes>) -> Result<bool, Error> {
         let part = part_name(self.name.as_os_str());
         if let Err(error) = renameat(&self.directory, &part, &self.directory, &self.name) {
+            let _ = unlinkat(&self.directory, &part, UnlinkatFlags::NoRemoveDir);
             return Err(failed(&self.path, &error.into()));
         }
         Ok(attributes.is_none_or(|attributes| apply(&self.file, &attributes).is_ok()))

@@ -10,7 +10,7 @@ use trainyard_shared::text::file_name;
 use super::changes::{self, Tries};
 use super::destination::Destination;
 use super::download_batch;
-use super::download_report::{Download, Files, NO_ATTRIBUTES, Outcome};
+use super::download_report::{Download, Files, NO_ATTRIBUTES, Outcome, mark_of};
 use super::index::Kind;
 use super::progress::Progress;
 use super::selection::Selection;
@@ -32,19 +32,24 @@ pub(crate) async fn download(
         mut files,
         index,
         listings,
-        tally,
+        mut tally,
         has_deleted,
+        of_older_release,
         ..
     } = selection;
+    if let Some(first) = of_older_release {
+        tally.warnings.add(
+            first,
+            "comes from an older release, which does not report permissions, exact times, symbolic links, names that are not UTF-8, \
+             or more than 10,000 entries of a directory; upgrade the schedulers and the node for an exact copy",
+        );
+    }
     let destination = Destination::open(to)?;
     for item in directories.items() {
         let item = item?;
-        let writable = |it: FileAttributes| FileAttributes {
-            mode: it.mode | 0o700,
-            ..it
-        };
         if index.get(item.local()).kind == Some(Kind::Directory) {
-            destination.put_directory(item.local(), item.info.attributes.map(writable))?;
+            // The last step reports a failure.
+            let _ = destination.put_directory(item.local(), with_mode(&item, 0o700));
         }
     }
     let own = Files {
@@ -86,9 +91,14 @@ pub(crate) async fn download(
     let tally = &mut state.0;
     for item in directories.items().rev() {
         let item = item?;
-        let is_there = own.index.get(item.local()).kind == Some(Kind::Directory);
-        if is_there && !destination.put_directory(item.local(), item.info.attributes)? {
-            tally.warnings.add(item.local(), NO_ATTRIBUTES);
+        if own.index.get(item.local()).kind != Some(Kind::Directory) {
+            continue;
+        }
+        // A repeat must be able to enter a directory that could not be read this time.
+        match destination.put_directory(item.local(), with_mode(&item, 0o500)) {
+            Ok(true) => {}
+            Ok(false) => tally.warnings.add(item.local(), NO_ATTRIBUTES),
+            Err(error) => (tally.failed).add(item.local(), &format!("was not copied: {error}")),
         }
     }
     tally.warnings.prepend(own.changed);
@@ -102,6 +112,14 @@ pub(crate) async fn download(
     download.finish(own.deleted)
 }
 
+/// The attributes of an entry, with at least these permissions.
+fn with_mode(item: &Item, needed: u32) -> Option<FileAttributes> {
+    item.info.attributes.map(|it| FileAttributes {
+        mode: it.mode | needed,
+        ..it
+    })
+}
+
 /// Copies a file with a request of its own.
 async fn copy(
     source: &impl Source,
@@ -110,7 +128,10 @@ async fn copy(
     progress: &Progress,
 ) -> Result<Outcome, Error> {
     progress.name(&item.remote);
-    let part = destination.begin_file(item.local(), item.info.attributes.is_some())?;
+    let part = match destination.begin_file(item.local(), item.info.attributes.is_some()) {
+        Ok(part) => part,
+        Err(error) => return Ok(error.into()),
+    };
     let mut tries = Tries::new();
     let check = loop {
         let check = match source.fetch(&item.remote, &part, progress).await {
@@ -133,10 +154,12 @@ async fn copy(
         }
     };
     Ok(match Flaw::of(&check) {
-        None => Outcome::Copied {
-            has_attributes: part.finish(item.info.attributes)?,
+        None => Outcome::finish(
+            part,
+            &mark_of(&source.origin(), item),
+            item.info.attributes,
             check,
-        },
+        ),
         Some(flaw @ Flaw::Changed) => {
             part.abandon();
             Outcome::Flawed(format!("{flaw}, so the copy was discarded"))

@@ -8,13 +8,13 @@ use ring::digest::{Context as Digest, SHA256};
 use tokio::task::spawn_blocking;
 use tonic::Code;
 use trainyard_proto::v1::{FileBatch, FilePiece, ReadFiles};
-use trainyard_runtime::copy::batch::{MAX_FILE_BYTES, is_unchanged};
+use trainyard_runtime::copy::batch::MAX_FILE_BYTES;
 use trainyard_runtime::copy::{Flaw, has_log_name};
 use trainyard_shared::text::file_name;
 
 use super::client::{CopyFailure, Retries};
 use super::destination::{Destination, PartialFile};
-use super::download_report::{Download, Outcome};
+use super::download_report::{Download, Outcome, mark_of};
 use super::source::Source;
 use super::spool::Item;
 use super::transfer::unexpected;
@@ -29,6 +29,7 @@ pub(super) async fn copy(
     ignore_times: bool,
 ) -> Result<(), Error> {
     let mut receiver = Receiver {
+        origin: source.origin(),
         destination,
         download,
         items: Vec::new(),
@@ -96,6 +97,7 @@ fn relative_paths(items: &[Item]) -> (String, Vec<String>) {
 
 /// Writes the files of one request. Blocks.
 struct Receiver {
+    origin: String,
     destination: Destination,
     download: Download,
     /// `None` once a file is settled.
@@ -112,19 +114,16 @@ impl Receiver {
     ) -> Result<BTreeMap<String, Vec<Item>>, Error> {
         let mut by_node: BTreeMap<String, Vec<Item>> = BTreeMap::new();
         for item in items {
-            let there = self
-                .destination
-                .describe(item.local())
-                .filter(|_| !ignore_times);
+            let mark = mark_of(&self.origin, &item);
             if let Some(link) = &item.info.link {
-                let (target, attributes) = (file_name::decode(&link.target), link.attributes);
-                let has_attributes = (self.destination).put_link(
-                    item.local(),
-                    &target,
-                    &attributes.unwrap_or_default(),
-                )?;
-                self.record(&item, Outcome::Linked { has_attributes });
-            } else if there.is_some_and(|there| is_unchanged(&item.info, &there)) {
+                let target = file_name::decode(&link.target);
+                let attributes = link.attributes.unwrap_or_default();
+                let put = self
+                    .destination
+                    .put_link(item.local(), &target, &attributes);
+                let linked = |has_attributes| Outcome::Linked { has_attributes };
+                self.record(&item, put.map_or_else(Outcome::from, linked));
+            } else if !ignore_times && self.destination.has_copy(item.local(), &item.info, &mark) {
                 self.download.progress.skip(item.size());
                 let is_log = has_log_name(&item.remote);
                 self.record(&item, Outcome::Unchanged { is_log });
@@ -176,7 +175,14 @@ impl Receiver {
         let (_, part, digest) = match &mut self.current {
             Some(current) => current,
             None => {
-                let part = self.destination.begin_file(item.local(), true)?;
+                let part = match self.destination.begin_file(item.local(), true) {
+                    Ok(part) => part,
+                    Err(error) => {
+                        self.download.record(&self.destination, item, error.into());
+                        self.items[position] = None;
+                        return Ok(());
+                    }
+                };
                 part.clear()?;
                 self.download.progress.name(&item.remote);
                 self.current
@@ -201,14 +207,8 @@ impl Receiver {
             self.discard()?;
             return self.download.lock().0.singles.push(item);
         };
-        let has_attributes = part.finish(piece.attributes)?;
-        self.record(
-            &item,
-            Outcome::Copied {
-                has_attributes,
-                check,
-            },
-        );
+        let mark = mark_of(&self.origin, &item);
+        self.record(&item, Outcome::finish(part, &mark, piece.attributes, check));
         Ok(())
     }
 

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use trainyard_proto::v1::{FileCheck, FileInfo};
+use trainyard_proto::v1::{FileAttributes, FileCheck, FileInfo};
+use trainyard_runtime::copy::source_mark;
 use trainyard_shared::text::file_name::decode;
 
 use super::changes::{DELETED, GROWING, MIXED};
-use super::destination::{Destination, incomplete_name};
+use super::destination::{Destination, PartialFile, incomplete_name};
 use super::index::{Index, Kind, version};
 use super::listing::list;
 use super::selection::Listed;
@@ -14,6 +15,7 @@ use super::source::{Source, join};
 use super::spool::Item;
 use super::transfer::Transfer;
 use super::warnings::Warnings;
+use crate::error::Error;
 
 pub(super) const NO_ATTRIBUTES: &str =
     "did not keep its permissions or modification time, because the local file system refused them";
@@ -46,10 +48,38 @@ pub(super) enum Outcome {
     },
     /// The file changed, and was not copied.
     Flawed(String),
-    /// The node cannot read it.
+    /// The node cannot read it, or it cannot get its local name.
     Failed(String),
     /// The file no longer exists.
     Deleted,
+}
+
+impl From<Error> for Outcome {
+    fn from(error: Error) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+impl Outcome {
+    /// Gives a whole file its mark, name and attributes.
+    pub(super) fn finish(
+        part: PartialFile,
+        mark: &[u8],
+        attributes: Option<FileAttributes>,
+        check: FileCheck,
+    ) -> Self {
+        source_mark::set(&part.file, mark);
+        part.finish(attributes)
+            .map_or_else(Self::from, |has_attributes| Self::Copied {
+                has_attributes,
+                check,
+            })
+    }
+}
+
+/// The mark of the listed version of a file in the source `origin`.
+pub(super) fn mark_of(origin: &str, item: &Item) -> Vec<u8> {
+    source_mark::of(&join(origin, &item.remote), item.info.changed_nanos)
 }
 
 impl Download {

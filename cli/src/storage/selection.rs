@@ -36,7 +36,8 @@ pub(crate) struct Selection {
     pub(super) tally: Tally,
     /// Whether a directory was gone when its turn came.
     pub(super) has_deleted: bool,
-    is_of_older_release: bool,
+    /// The first entry without attributes.
+    pub(super) of_older_release: Option<PathBuf>,
 }
 
 /// One listing, and the local path of what it lists.
@@ -243,15 +244,9 @@ impl Selection {
         if kind == Kind::File && info.attributes.is_some_and(|it| has_special_bits(it.mode)) {
             self.tally.warnings.add(local, SPECIAL_BITS);
         }
-        if kind != Kind::Link
-            && info.attributes.is_none()
-            && !std::mem::replace(&mut self.is_of_older_release, true)
-        {
-            self.tally.warnings.add(
-                local,
-                "comes from an older release, which does not report permissions, exact times, symbolic links, names that are not UTF-8, \
-                 or more than 10,000 entries of a directory; upgrade the schedulers and the node for an exact copy",
-            );
+        if kind != Kind::Link && info.attributes.is_none() {
+            self.of_older_release
+                .get_or_insert_with(|| local.to_owned());
         }
         spool.push(item).map(|()| Some(kind))
     }

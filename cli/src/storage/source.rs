@@ -91,6 +91,11 @@ impl Batches {
 
 /// Remote files. Paths are relative, and encoded by [`file_name::encode`].
 pub(crate) trait Source: Clone + Send + Sync + 'static {
+    /// Tells the paths of this source from those of others.
+    fn origin(&self) -> String {
+        String::new()
+    }
+
     /// Lists a directory.
     fn entries(&self, directory: &str) -> impl Future<Output = Result<Listing, Error>> + Send;
 
@@ -122,6 +127,10 @@ pub(crate) trait Source: Clone + Send + Sync + 'static {
 }
 
 impl Source for Storage {
+    fn origin(&self) -> String {
+        self.name().to_string()
+    }
+
     async fn entries(&self, directory: &str) -> Result<Listing, Error> {
         self.list(directory, false).await
     }
@@ -185,6 +194,14 @@ pub(crate) struct JobDirectory {
 }
 
 impl Source for JobDirectory {
+    fn origin(&self) -> String {
+        let top = &self.top;
+        join(
+            &format!("{}/{}", top.name, top.output_directory_id),
+            &top.directory,
+        )
+    }
+
     async fn entries(&self, directory: &str) -> Result<Listing, Error> {
         let mut request = ListJobFilesRequest {
             directory: join(&self.top.directory, directory),

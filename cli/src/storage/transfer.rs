@@ -125,7 +125,11 @@ impl<T> Transfer<T> {
     }
 
     fn count(&self, tally: &Tally, skipped: usize) -> String {
-        format!("{} of {} files copied", tally.copied, self.total - skipped)
+        match self.total - skipped {
+            // A directory is missing, whose files are not known.
+            total if total == tally.copied => format!("{total} other files copied"),
+            total => format!("{} of {total} files copied", tally.copied),
+        }
     }
 
     /// Prints the warnings, and the summary or what is missing. `skipped` files do not count.

@@ -10,7 +10,7 @@ use tonic::Code;
 use trainyard_proto::v1::storage_start::Operation;
 use trainyard_proto::v1::{FileAttributes, FileInfo, FileLink, StorageMake, WriteFiles};
 use trainyard_runtime::copy::batch::{attributes, changed_nanos};
-use trainyard_runtime::copy::{Flaw, has_log_name};
+use trainyard_runtime::copy::{Flaw, has_log_name, source_mark};
 use trainyard_shared::text::file_name;
 
 use super::changes::{GROWING, MIXED};
@@ -92,6 +92,7 @@ impl Entries {
             size_bytes: entry.size,
             attributes: Some(entry.attributes),
             changed_nanos: changed_nanos(status.ctime(), status.ctime_nsec()),
+            source_mark: source_mark::of_local(status),
             link,
             ..FileInfo::default()
         };
@@ -136,10 +137,7 @@ pub(crate) async fn upload(
         transfer: transfer.clone(),
     };
     for batch in entries.directories.batches() {
-        let mut batch = batch?;
-        let attributes = batch.iter_mut().flat_map(|it| &mut it.info.attributes);
-        attributes.for_each(|attributes| attributes.mode |= 0o700);
-        upload.directories(batch, false).await?;
+        upload.directories(batch?, false).await?;
     }
     let batch = |items| upload.clone().files(items, ignore_times);
     transfer.each(entries.files.batches(), batch).await?;
@@ -188,7 +186,11 @@ fn has_changed(item: &Item) -> bool {
 
 impl Upload {
     /// Creates directories in this order. `is_last`: with their final attributes.
-    async fn directories(&self, items: Vec<Item>, is_last: bool) -> Result<(), Error> {
+    async fn directories(&self, mut items: Vec<Item>, is_last: bool) -> Result<(), Error> {
+        // A repeat must be able to enter a directory that could not be read this time.
+        let needed = if is_last { 0o500 } else { 0o700 };
+        let attributes = items.iter_mut().flat_map(|it| &mut it.info.attributes);
+        attributes.for_each(|attributes| attributes.mode |= needed);
         let request = WriteFiles {
             remove_leftovers: is_last && self.transfer.lock().0.has_transferred,
             ..WriteFiles::default()
@@ -200,10 +202,10 @@ impl Upload {
         for (item, outcome) in batch.items.iter().zip(batch.outcomes) {
             let outcome = match outcome {
                 Outcome::Single => send(&self.storage, item, progress).await?,
-                Outcome::Failed(why) => return Err(Error::failure(why)),
+                Outcome::Failed(why) if item.remote == self.top => return Err(Error::failure(why)),
                 other => other,
             };
-            if is_last && outcome == Outcome::WithoutAttributes {
+            if is_last && matches!(outcome, Outcome::WithoutAttributes | Outcome::Failed(_)) {
                 self.record(item, outcome)?;
             }
         }

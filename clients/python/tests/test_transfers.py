@@ -195,7 +195,7 @@ class Downloads(Served):
         for change in lambda: (self.to / "b").chmod(0o600), lambda: os.utime(self.to / "b"):
             change()
             self.assertEqual((self.download("b"), self.fake.read()[0]), (["b"], [["b"]]))
-        for self.fake.changed_nanos in 0, 1 << 62:
+        for self.fake.changed_nanos in 2, 0, 1 << 62:
             self.assertEqual((self.download("b"), self.fake.read()[0]), (["b"], [["b"]]))
 
     def test_a_file_with_a_flaw_is_copied_alone(self):

@@ -28,6 +28,8 @@ pub(super) struct EventFiles {
     /// The last read did not reach the end of a file, or failed although there are files.
     pub(super) has_more: bool,
     has_too_many: bool,
+    /// See [`crate::files::job::events::Events::has_unknown_writer`].
+    has_unknown_writer: bool,
 }
 
 impl EventFiles {
@@ -61,6 +63,7 @@ impl EventFiles {
             is_incomplete: false,
             has_more: false,
             has_too_many: false,
+            has_unknown_writer: false,
         }
     }
 
@@ -118,6 +121,7 @@ impl EventFiles {
             return Vec::new();
         };
         self.search.open.clear();
+        self.has_unknown_writer |= read.has_unknown_writer;
         if !time.is_zero() {
             self.is_incomplete = !read.is_complete;
         }
@@ -143,6 +147,9 @@ impl EventFiles {
             }),
             self.is_incomplete.then(|| {
                 "not all directories were searched for TensorBoard's event files, because there are too many or the storage is slow; below $TRAINYARD_OUTPUT they are found first".to_owned()
+            }),
+            (self.has_unknown_writer && self.search.known.is_empty()).then(|| {
+                "new event files of TensorBoard were not read, because another job or a very short process wrote them; below $TRAINYARD_OUTPUT all are read".to_owned()
             }),
             self.has_too_many.then(|| {
                 format!("a node reads {FILES_MAX} event files with {TAGS_MAX} tags each; the others were left out")

@@ -45,7 +45,7 @@ const LAST_READ_TIME: Duration = Duration::from_secs(20);
 /// Longest search for event files in one directory while the tasks run. The last search gets a
 /// quarter of the time of the last pass.
 const SEARCH_TIME: Duration = Duration::from_millis(500);
-/// Time between two listings of a new attempt's processes, so that those of a short job are seen.
+/// Time between two listings of an attempt's processes, so that short ones are seen.
 const LIST_EVERY: Duration = Duration::from_millis(500);
 /// File times come from a coarser clock than the start of an attempt.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
@@ -210,8 +210,8 @@ impl Collector {
         let mut next_report = next_read;
         self.checkpoints.start(&self.layout, has_written).await;
         let finish = loop {
-            let is_new = started.elapsed() < 2 * READ_EVERY && self.events.needs_processes();
-            let pause = if is_new { LIST_EVERY } else { READ_EVERY };
+            let lists = self.events.needs_processes();
+            let pause = if lists { LIST_EVERY } else { READ_EVERY };
             match timeout(pause, &mut finishing).await {
                 Ok(Ok(finish)) => break finish,
                 Ok(Err(_)) => return,

@@ -55,7 +55,7 @@ impl Runner {
                 None => "may not find the programs on it",
             };
             self.log.line(&format!(
-                "the account's login shell did not report its PATH within {PROFILE_SECONDS} s, so the job {instead}"
+                "the account's login shell exited early or did not report its PATH within {PROFILE_SECONDS} s, so the job {instead}"
             ));
         }
         self.progress.login_path = Some(path.unwrap_or_default());

@@ -47,7 +47,11 @@ pub(super) fn tasks(attempts: &[&Path]) -> Vec<Usage> {
 pub(crate) fn process_ids(tasks: &Path) -> Vec<i32> {
     let tasks = shim::supervised(tasks);
     let host = host_processes(tasks.iter());
-    processes_of(&tasks, &host).into_keys().collect()
+    let of_task = |task: &Supervised| match &task.group {
+        Some(group) => member_ids(group),
+        None => Vec::from_iter(processes_of(std::slice::from_ref(task), &host).into_keys()),
+    };
+    tasks.iter().flat_map(of_task).collect()
 }
 
 /// All processes of the host, which are needed only for tasks without a group.
@@ -68,9 +72,12 @@ fn processes_of(tasks: &[Supervised], host: &[Process]) -> BTreeMap<i32, Process
 
 /// The processes of a group.
 fn members(group: &Path) -> Vec<Process> {
+    Vec::from_iter(member_ids(group).into_iter().filter_map(processes::get))
+}
+
+fn member_ids(group: &Path) -> Vec<i32> {
     let pids = std::fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
-    let pids = pids.lines().filter_map(|pid| pid.parse().ok());
-    pids.filter_map(processes::get).collect()
+    pids.lines().filter_map(|pid| pid.parse().ok()).collect()
 }
 
 /// The sum of these fields in a file with a name and a number on each line. `None`: the first field

@@ -63,6 +63,8 @@ pub struct Events {
     pub files: Vec<NewScalars>,
     /// Whether the time was enough for all directories.
     pub is_complete: bool,
+    /// Whether a process on this host that is not known as the attempt's has written a file.
+    pub has_unknown_writer: bool,
 }
 
 /// What one file has gained.
@@ -133,7 +135,7 @@ pub(super) fn read(user: &AsUser<'_>, search: &Search) -> Events {
     }
     let host = nix::unistd::gethostname().unwrap_or_default();
     let own = search.own.iter().map(|root| (root, true));
-    let mut is_complete = true;
+    let (mut is_complete, mut has_unknown_writer) = (true, false);
     for (root, is_own) in own.chain(search.shared.iter().map(|root| (root, false))) {
         let Ok(opened) = user.open_own_directory(root) else {
             continue;
@@ -144,6 +146,7 @@ pub(super) fn read(user: &AsUser<'_>, search: &Search) -> Events {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let writer = writer(&name, &host.to_string_lossy());
             let is_ours = is_own || writer.is_some_and(|it| search.pids.contains(&it));
+            has_unknown_writer |= writer.is_some() && !is_ours;
             // One more than is kept shows that there are too many.
             if files.contains_key(&file)
                 || is_ours && files.len() <= FILES_MAX && path.to_str().is_some()
@@ -157,6 +160,7 @@ pub(super) fn read(user: &AsUser<'_>, search: &Search) -> Events {
     Events {
         files: files.into_iter().filter_map(read).collect(),
         is_complete,
+        has_unknown_writer,
     }
 }
 

@@ -11,8 +11,8 @@ use crate::isolation::paths::{AsUser, UserPath};
 /// What the login shells of all accounts read, and where their shells are set.
 const OF_HOST: [&str; 3] = ["/etc/profile", "/etc/profile.d", "/etc/passwd"];
 
-/// Changes with the hidden files in `home` and the names of its directories, with the host's
-/// profile, and with the files `sourced`.
+/// Changes with the hidden files in `home`, the names of its directories and the names in the hidden
+/// ones, with the host's profile, and with the files `sourced`.
 pub(super) fn fingerprint(user: &AsUser<'_>, home: &UserPath, sourced: &[UserPath]) -> u64 {
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> = OF_HOST.map(PathBuf::from).into();
@@ -20,9 +20,13 @@ pub(super) fn fingerprint(user: &AsUser<'_>, home: &UserPath, sourced: &[UserPat
     files.extend(sourced.iter().map(|path| user.path(path).to_owned()));
     let mut directories = Vec::new();
     for entry in entries(user.path(home)) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_hidden = name.starts_with('.');
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            directories.push(entry.file_name());
-        } else if entry.file_name().as_encoded_bytes().starts_with(b".") {
+            let modified = is_hidden.then(|| entry.metadata().ok()?.modified().ok());
+            directories.push((name, modified));
+        } else if is_hidden && !name.contains("history") {
+            // Shells and interpreters write their history all the time.
             files.push(entry.path());
         }
     }
@@ -68,6 +72,7 @@ mod tests {
         for (name, counts) in [
             ("result.txt", false),
             ("tools/other", false),
+            (".bash_history", false),
             (".zprofile", true),
             ("tools/env.sh", true),
         ] {

@@ -15,6 +15,7 @@ use nix::sys::stat::{Mode, SFlag, UtimensatFlags, fchmod, fstat, futimens, mkdir
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 use trainyard_proto::v1::{FileAttributes, FileLink};
+use trainyard_runtime::copy::source_mark;
 use trainyard_shared::text::file_name;
 
 use super::common::parent;
@@ -37,6 +38,17 @@ pub(super) fn apply(file: impl AsFd, attributes: &FileAttributes) -> bool {
     );
     let time = futimens(&file, &TimeSpec::UTIME_OMIT, &modified(attributes));
     mode.and(time).is_ok()
+}
+
+/// Like [`apply`], for a file with the content of the source that has this mark.
+pub(super) fn apply_marked(file: impl AsFd, attributes: &FileAttributes, mark: &[u8]) -> bool {
+    // Only a writable file takes an extended attribute.
+    if !mark.is_empty() && fstat(&file).is_ok_and(|status| status.st_mode & 0o200 == 0) {
+        let mode = attributes.mode & 0o777 | 0o200;
+        let _ = fchmod(&file, Mode::from_bits_truncate(mode));
+    }
+    source_mark::set(&file, mark);
+    apply(file, attributes)
 }
 
 fn modified(attributes: &FileAttributes) -> TimeSpec {

@@ -9,6 +9,7 @@
 mod attributes;
 mod common;
 mod expire;
+mod linked;
 mod list;
 mod pieces;
 mod read;

@@ -1,5 +1,5 @@
 //! Removes the files of a deleted job's context that are still as they were unpacked. Whatever the
-//! job wrote or changed stays, with the directories above it. No link is followed.
+//! job wrote, changed or linked to stays, with the directories above it. No link is followed.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -17,6 +17,7 @@ use trainyard_proto::v1::StorageEnd;
 use trainyard_proto::v1::storage_response::Kind as Response;
 use trainyard_shared::job::storage::IMPORT_HOOK;
 
+use super::linked::{self, Links};
 use super::remove;
 use crate::files::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
 use crate::files::context::manifest::{self, Kind, MANIFEST, Record, STATE};
@@ -35,10 +36,35 @@ pub(super) fn remove(
     let failed = |error: io::Error| Failure::at(&state, &error);
     beneath::open_without_links(storage, &state).map_err(failed)?;
     let mut removal = Removal::new(storage, outputs);
-    let mut take = |record: Record| {
+    let mut own = linked::find(storage, outputs, CONTEXT, channel)?;
+    if !own.is_empty() {
+        let mut packed = Links::new();
+        each_record(storage, &state, archive, |record| {
+            removal.sort_link(&record, &mut own, &mut packed);
+            channel.report_progress(0)
+        })?;
+        removal.linked = linked::needed(own, packed);
+    }
+    each_record(storage, &state, archive, |record| {
         removal.take(&record)?;
         channel.report_progress(removal.removed_files)
-    };
+    })?;
+    let removed_files = removal.finish(channel)?;
+    remove::remove(storage, &state, true, channel)?;
+    channel.send(Response::End(StorageEnd {
+        removed_files,
+        ..StorageEnd::default()
+    }))
+}
+
+/// Reads the manifest in the directory `state`, or else the archive.
+fn each_record(
+    storage: &OwnedFd,
+    state: &Path,
+    archive: &Path,
+    mut take: impl FnMut(Record) -> Result<(), Abort>,
+) -> Result<(), Abort> {
+    let failed = |error: io::Error| Failure::at(state, &error);
     match beneath::open_file(storage, &state.join(MANIFEST)) {
         Ok(file) => {
             let mut file = BufReader::new(file);
@@ -62,12 +88,7 @@ pub(super) fn remove(
         }
         Err(error) => return Err(failed(error).into()),
     }
-    let removed_files = removal.finish(channel)?;
-    remove::remove(storage, &state, true, channel)?;
-    channel.send(Response::End(StorageEnd {
-        removed_files,
-        ..StorageEnd::default()
-    }))
+    Ok(())
 }
 
 struct Removal<'a> {
@@ -75,6 +96,8 @@ struct Removal<'a> {
     outputs: &'a Path,
     /// The context's own directories, below `outputs`.
     directories: BTreeSet<PathBuf>,
+    /// What the job's own links lead to.
+    linked: BTreeSet<PathBuf>,
     removed_files: u64,
     block: Vec<u8>,
 }
@@ -85,8 +108,20 @@ impl<'a> Removal<'a> {
             storage,
             outputs,
             directories: BTreeSet::from([CONTEXT.into()]),
+            linked: BTreeSet::new(),
             removed_files: 0,
             block: vec![0; CHUNK_BYTES],
+        }
+    }
+
+    /// Moves a link that is as it was unpacked from `own` to `packed`.
+    fn sort_link(&mut self, record: &Record, own: &mut Links, packed: &mut Links) {
+        let below = Path::new(CONTEXT).join(&record.path);
+        if own.contains_key(&below)
+            && let Some((directory, name)) = self.parent(&below)
+            && self.is_unchanged(&directory, name, record).unwrap_or(false)
+        {
+            packed.extend(own.remove_entry(&below));
         }
     }
 
@@ -97,6 +132,9 @@ impl<'a> Removal<'a> {
         let mut below = record.path.clone();
         if !below.starts_with(IMPORT_HOOK) {
             below = Path::new(CONTEXT).join(below);
+        }
+        if below.ancestors().any(|path| self.linked.contains(path)) {
+            return Ok(());
         }
         let directories = below
             .ancestors()
@@ -185,15 +223,23 @@ mod tests {
     #[test]
     fn only_what_is_as_it_was_packed_is_removed() {
         let storage = tempfile::tempdir().unwrap();
-        let context = storage.path().join("outputs/context");
+        let context = storage.path().join("uid/outputs/context");
         for directory in ["src/deep", "empty", "moved"] {
             fs::create_dir_all(context.join(directory)).unwrap();
         }
-        for name in ["src/deep/same", "src/edited", "src/disguised", "moved/file"] {
+        for name in [
+            "src/best",
+            "src/chained",
+            "src/deep/same",
+            "src/edited",
+            "src/disguised",
+            "moved/file",
+        ] {
             fs::write(context.join(name), "packed").unwrap();
         }
         symlink("src/edited", context.join("link")).unwrap();
         symlink("src/edited", context.join("latest")).unwrap();
+        symlink("src/chained", context.join("chain")).unwrap();
         let mut tar = Command::new("tar");
         let archive = tar
             .args(["-c", "."])
@@ -211,18 +257,30 @@ mod tests {
         fs::rename(context.join("moved"), context.join("kept")).unwrap();
         symlink("kept", context.join("moved")).unwrap();
 
+        symlink("/mnt/uid/outputs/context/src/best", context.join("../best")).unwrap();
+        symlink("../chain", context.join("src/next")).unwrap();
+
         let root = beneath::open_root(storage.path()).unwrap();
-        let mut removal = Removal::new(&root, Path::new("outputs"));
-        for entry in tar::Archive::new(&archive.stdout[..]).entries().unwrap() {
-            let record = manifest::record_of(entry.unwrap()).unwrap().unwrap();
-            removal.take(&record).unwrap();
+        let outputs = Path::new("uid/outputs");
+        let mut removal = Removal::new(&root, outputs);
+        let mut archive = tar::Archive::new(&archive.stdout[..]);
+        let record = |entry: io::Result<_>| manifest::record_of(entry.unwrap()).unwrap().unwrap();
+        let records: Vec<Record> = archive.entries().unwrap().map(record).collect();
+        let mut own = linked::find(&root, outputs, CONTEXT, &mut AgentChannel::default()).unwrap();
+        let mut packed = Links::new();
+        for record in &records {
+            removal.sort_link(record, &mut own, &mut packed);
+        }
+        removal.linked = linked::needed(own, packed);
+        for record in &records {
+            removal.take(record).unwrap();
         }
         assert_eq!(removal.finish(&mut AgentChannel::default()).unwrap(), 2);
         let mut find = Command::new("find");
         let found = find.args([".", "-printf", "%P\n"]).current_dir(&context);
         let found = String::from_utf8(found.output().unwrap().stdout).unwrap();
         let found: BTreeSet<&str> = found.split_whitespace().collect();
-        let kept = "kept kept/file latest model.pt moved src src/disguised src/edited";
+        let kept = "chain kept kept/file latest model.pt moved src src/best src/chained src/disguised src/edited src/next";
         assert_eq!(found, kept.split(' ').collect());
     }
 }

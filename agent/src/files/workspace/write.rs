@@ -98,7 +98,7 @@ fn try_write(
             sha256: sha256.clone(),
             attributes_applied: asked
                 .attributes
-                .is_some_and(|wanted| attributes::apply(file, &wanted)),
+                .is_some_and(|wanted| attributes::apply_marked(file, &wanted, &asked.source_mark)),
             ..StorageEnd::default()
         })
     };

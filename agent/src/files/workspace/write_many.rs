@@ -2,7 +2,7 @@
 //!
 //! As in [`super::write`], a file gets its name once it is complete, verified and on disk. Files are
 //! synced in groups, so that they share the file system's commits. A failed entry does not stop the
-//! others, unless the storage is full.
+//! others, unless the storage is full. No link below the request's path is followed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,8 +21,8 @@ use trainyard_proto::v1::{
     FileAttributes, FileInfo, FilePiece, FileResult, FileResults, StorageEnd, WriteFiles,
     storage_request,
 };
-use trainyard_runtime::copy::Flaw;
 use trainyard_runtime::copy::batch::{MAX_ENTRIES, MAX_FILE_BYTES, is_unchanged};
+use trainyard_runtime::copy::{Flaw, source_mark};
 use trainyard_shared::text::file_name;
 
 use super::common::{digest_of, parent};
@@ -158,20 +158,52 @@ impl Upload<'_> {
         {
             return Ok((Rc::clone(directory), name.into()));
         }
+        self.require_directories(path.parent().unwrap_or(path))?;
         let (directory, name) = parent(self.storage, path, true)?;
         let directory = Rc::new(directory);
         self.last_parent = path.parent().map(|it| (it.into(), Rc::clone(&directory)));
         Ok((directory, name))
     }
 
+    /// Refuses a path with a file or link where the upload has a directory. Writing through a link
+    /// would replace files that are not part of the upload.
+    fn require_directories(&self, path: &Path) -> Result<(), Failure> {
+        let mut place: PathBuf = self.top.iter().filter(|part| *part != ".").collect();
+        let Ok(below) = path.strip_prefix(&place) else {
+            return Ok(());
+        };
+        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
+        let Ok(mut directory) = beneath::open(self.storage, &place, flags) else {
+            return Ok(());
+        };
+        for name in below {
+            place.push(name);
+            let flags = flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+            directory = match openat(&directory, name, flags, Mode::empty()) {
+                Ok(opened) => opened,
+                Err(nix::Error::ENOTDIR | nix::Error::ELOOP) => {
+                    let text = format!(
+                        "{} is a file or symbolic link on the storage; remove it, or choose another destination",
+                        place.display()
+                    );
+                    return Err(Failure::new(Code::FailedPrecondition, text));
+                }
+                Err(_) => break,
+            };
+        }
+        Ok(())
+    }
+
     /// Creates a directory or link, or compares a file with the one that is there.
     fn offer(&mut self, index: u32, entry: &FileInfo) -> Result<FileResult, Abort> {
         let path = self.path_of(index)?;
         if let Some(link) = &entry.link {
+            self.parent(&path)?;
             self.last_parent = None;
             return attributes::link(self.storage, &path, link).map(stored);
         }
         if entry.is_directory {
+            self.require_directories(&path)?;
             if self.request.remove_leftovers
                 && let Ok(directory) = beneath::open(self.storage, &path, OFlag::O_PATH)
             {
@@ -188,17 +220,22 @@ impl Upload<'_> {
                 let text = format!("{} is a directory", path.display());
                 return Err(Failure::new(Code::FailedPrecondition, text).into());
             }
-            if !self.request.ignore_times && is_unchanged(entry, &there) {
-                return Ok(stored(true));
-            }
             // An unreadable file may still be replaced.
             if beneath::kind(&status) == SFlag::S_IFREG
                 && there.size_bytes == entry.size_bytes
-                && there.size_bytes <= MAX_FILE_BYTES
                 && let Ok(file) = openat(&*directory, &name, READ, Mode::empty())
             {
-                let (digest, _) = digest_of(&file.into(), there.size_bytes, &path, self.channel)?;
-                sha256 = digest.finish().as_ref().to_vec();
+                if !self.request.ignore_times
+                    && is_unchanged(entry, &there)
+                    && source_mark::allows(&file, &entry.source_mark)
+                {
+                    return Ok(stored(true));
+                }
+                if there.size_bytes <= MAX_FILE_BYTES {
+                    let (digest, _) =
+                        digest_of(&file.into(), there.size_bytes, &path, self.channel)?;
+                    sha256 = digest.finish().as_ref().to_vec();
+                }
             }
         }
         self.wanted.insert(index, sha256.clone());
@@ -247,13 +284,15 @@ impl Upload<'_> {
         }
         let path = self.path_of(index)?;
         let failed = |error: io::Error| Failure::at(&path, &error);
-        let offered = self.request.entries[index as usize].attributes;
-        let wanted = piece.attributes.or(offered).unwrap_or_default();
+        let request = self.request;
+        let offered = &request.entries[index as usize];
+        let wanted = piece.attributes.or(offered.attributes).unwrap_or_default();
         if is_there {
             let (directory, name) = self.parent(&path)?;
             let file = openat(&*directory, &name, READ, Mode::empty());
             let file = file.map_err(|error| failed(error.into()))?;
-            return self.report(index, Ok(stored(attributes::apply(file, &wanted))));
+            let has_attributes = attributes::apply_marked(file, &wanted, &offered.source_mark);
+            return self.report(index, Ok(stored(has_attributes)));
         }
         let (part, mut digest) = match begun {
             Some(begun) => begun,
@@ -275,6 +314,7 @@ impl Upload<'_> {
         }
         // An object store would need a second upload for a later change of the time.
         let mode = wanted.mode | 0o600;
+        source_mark::set(&*part.file, &offered.source_mark);
         attributes::apply(&*part.file, &FileAttributes { mode, ..wanted });
         sys::start_writeback(&part.file);
         self.group.push((part, wanted));

@@ -6,6 +6,7 @@ Small files travel in batches. A file that a batch does not deliver whole is cop
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import os
 import re
@@ -33,6 +34,8 @@ MAX_BATCHED_BYTES = 16 << 20
 """Larger files travel alone, so that their copies can resume in the middle."""
 COMPARED_BYTES = 4096
 """Files up to this size are never skipped. Variants of a configuration file often have one size, and get one time from a checkout."""
+MARK = "user.trainyard.source"
+"""The extended attribute that records which version of which file a copy is."""
 MAX_NAMED = 20
 
 
@@ -109,13 +112,17 @@ class Download:
     def _target(self, path: str) -> str:
         return os.path.join(self._to, local_name(path))
 
+    def _mark(self, path: str) -> bytes:
+        source = f"{self._job}/{self._found.directory}/{path} {self._found.entries[path].changed_ns}"
+        return hashlib.sha256(source.encode()).digest()[:16]
+
     def _prepare(self, ignore_times: bool) -> None:
         """Creates the directories, and skips the files that the destination already has."""
         entries = self._found.entries
         for directory in {path if entry.is_directory else path.rpartition("/")[0] for path, entry in entries.items()}:
             os.makedirs(self._target(directory), exist_ok=True)
         for path in [] if ignore_times else self._files:
-            if is_unchanged(entries[path], self._target(path)):
+            if is_unchanged(entries[path], self._target(path)) and allows_mark(self._target(path), self._mark(path)):
                 del self._pending[path]
                 self._checks[path] = Check()
 
@@ -152,7 +159,7 @@ class Download:
                     if piece.HasField("check"):
                         rest.pop(path, None)
                         if is_whole(piece.check) and digest.digest() == piece.check.sha256:
-                            partial.publish(Version.of(partial.file.tell(), piece.attributes))
+                            partial.publish(Version.of(partial.file.tell(), piece.attributes), self._mark(path))
                             self._record(path, piece.check)
                 for failure in batch.failures:
                     rest.pop(failure.name, None)
@@ -173,7 +180,7 @@ class Download:
             name=self._job, output_directory_id=found.directory, directory=below, file=name, attempt=found.attempt
         )
         try:
-            check, flaw = yield from copy(request, found.entries[path].version, self._target(path))
+            check, flaw = yield from copy(request, found.entries[path].version, self._mark(path), self._target(path))
         except TrainyardError as error:
             if is_fatal(error):
                 raise
@@ -222,9 +229,12 @@ class Partial:
         self.file = open(os.path.join(os.path.dirname(target), f".{uuid.uuid4().hex}.trainyard-part"), "wb")
         self._is_published = False
 
-    def publish(self, version: Version) -> None:
+    def publish(self, version: Version, mark: bytes) -> None:
         """Gives the file its final name, with its permissions and modification time if the node reports them."""
         self.file.close()
+        if hasattr(os, "setxattr"):
+            with contextlib.suppress(OSError):
+                os.setxattr(self.file.name, MARK, mark)
         if version.mode is not None:
             # Some file systems store neither.
             with contextlib.suppress(PermissionError):
@@ -250,6 +260,14 @@ def is_unchanged(source: Entry, target: str) -> bool:
         return False
     is_same = S_ISREG(status.st_mode) and source.version == (status.st_size, status.st_mode & 0o777, status.st_mtime_ns)
     return is_same and source.version.size > COMPARED_BYTES and 0 < source.changed_ns < status.st_ctime_ns
+
+
+def allows_mark(target: str, mark: bytes) -> bool:
+    """Whether the local file has this mark, or cannot have any."""
+    try:
+        return not hasattr(os, "getxattr") or os.getxattr(target, MARK) == mark
+    except OSError as error:
+        return error.errno == errno.ENOTSUP
 
 
 def is_whole(check: services_pb2.FileCheck) -> bool:
@@ -279,7 +297,7 @@ def fetch(request: services_pb2.StreamLogsRequest, partial: Partial) -> Steps[se
     return check or services_pb2.FileCheck(is_log=bool(LOG_NAME.search(request.file)))
 
 
-def copy(request: services_pb2.StreamLogsRequest, version: Version, target: str) -> Steps[tuple[services_pb2.FileCheck, str]]:
+def copy(request: services_pb2.StreamLogsRequest, version: Version, mark: bytes, target: str) -> Steps[tuple[services_pb2.FileCheck, str]]:
     """Copies one file. Also returns why it is not whole."""
     partial = Partial(target)
     try:
@@ -295,7 +313,7 @@ def copy(request: services_pb2.StreamLogsRequest, version: Version, target: str)
         if not is_whole(check):
             partial.target += ".incomplete"
             flaw = f"is still being written and may change; what it has so far is in {Path(partial.target)}"
-        partial.publish(version)
+        partial.publish(version, mark)
         return check, flaw
     finally:
         partial.discard()

@@ -53,8 +53,12 @@ impl State {
     }
 
     /// For each of these UUIDs of jobs, an unfinished job that names a path in its directory. Works on
-    /// a [`State::capture`].
-    pub fn users_of_directories(&self, uids: &BTreeSet<String>) -> BTreeMap<String, String> {
+    /// a [`State::capture`]. `open` decrypts a job's sealed values, which hold its script.
+    pub fn users_of_directories(
+        &self,
+        uids: &BTreeSet<String>,
+        open: impl Fn(&[u8]) -> Option<Vec<u8>>,
+    ) -> BTreeMap<String, String> {
         let mut users = BTreeMap::new();
         for (name, slot) in self.jobs.by_name(Unbounded, Unbounded, Scan::OPEN) {
             let job = slot.job(name).map(|job| slot.complete(job));
@@ -62,7 +66,12 @@ impl State {
             else {
                 continue;
             };
-            let encoded = spec.encode_to_vec();
+            let mut encoded = spec.encode_to_vec();
+            encoded.extend(
+                self.sealed_secrets(&job.name)
+                    .and_then(&open)
+                    .unwrap_or_default(),
+            );
             let parts = encoded.split(|byte| *byte == b'/').skip(1);
             let parts = parts.filter_map(|part| str::from_utf8(part.get(..job.uid.len())?).ok());
             for uid in parts.filter(|part| *part != job.uid && uids.contains(*part)) {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -175,13 +176,14 @@ impl Contexts {
 
     async fn run(mut self, context: &Arc<Context>, progress: watch::Sender<ContextRemoval>) {
         while !self.0.is_empty() {
-            let state = context.state().capture();
+            let (state, owned) = (context.state().capture(), Arc::clone(context));
             let split = move || {
                 let is_gone =
                     |copy: &JobCopy| state.job(&copy.job).is_none_or(|job| job.uid != copy.uid);
                 let (gone, stopping): (Vec<_>, Vec<_>) = self.0.into_iter().partition(is_gone);
                 let uids: BTreeSet<String> = gone.iter().map(|copy| copy.uid.clone()).collect();
-                let users = (!uids.is_empty()).then(|| state.users_of_directories(&uids));
+                let open = |sealed: &[u8]| Some(owned.secrets.open(sealed).ok()?.encode_to_vec());
+                let users = (!uids.is_empty()).then(|| state.users_of_directories(&uids, open));
                 (gone, stopping, users.unwrap_or_default())
             };
             let Ok((gone, stopping, users)) = tokio::task::spawn_blocking(split).await else {

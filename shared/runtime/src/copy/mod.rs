@@ -7,6 +7,7 @@
 pub mod batch;
 mod logs;
 mod reader;
+pub mod source_mark;
 mod writers;
 
 use ring::digest::{Context as Digest, SHA256};

@@ -39,7 +39,7 @@ fn a_repeated_copy_sends_what_changed_and_says_what_is_missing() {
         let run = copy(words);
         assert!(run.status == 0 && run.stderr.contains(summary), "{run:?}");
     };
-    says(&put, "2601 files, 13.0 MB sent");
+    says(&put, "2601 files, 13 MB sent");
     says(&put, "2601 files, 0 B sent");
 
     // A change that keeps the size and the time is noticed, and a new time alone sends nothing.
@@ -61,11 +61,50 @@ fn a_repeated_copy_sends_what_changed_and_says_what_is_missing() {
     copy(&get).refused(1, &missing).unwrap();
     shell(&stored, "chmod 644 9; chmod 755 locked");
     says(&get, "2601 files, 5.0 kB received");
-    says(
-        &[&get[..], &["--ignore-times"]].concat(),
-        "13.0 MB received",
-    );
+    says(&[&get[..], &["--ignore-times"]].concat(), "13 MB received");
     shell(&here, "diff -r set back/set");
+}
+
+#[test]
+fn a_copy_over_an_earlier_one_replaces_only_what_it_names() {
+    let cluster = Cluster::builder().nodes(1).start().unwrap();
+    cluster.open_workspace(1).unwrap();
+    let here = cluster.open_folder("here").unwrap();
+    shell(
+        &here,
+        "mkdir -p a/v1 b/latest; printf %5000s a >a/model; printf %5000s b >b/model
+         touch -d @1 a/model b/model; chmod 444 a/model b/model
+         echo 1 >a/v1/file; ln -s v1 a/latest; echo 2 >b/latest/file",
+    );
+    let at = |path: &str| here.join(path).display().to_string();
+    let copy = |words: &[&str]| {
+        let words = [&["file", words[0], "-w", WORKSPACE], &words[1..]].concat();
+        cluster.attempt(words).unwrap()
+    };
+    let succeeds = |words: &[&str]| {
+        let run = copy(words);
+        assert_eq!(run.status, 0, "{run:?}");
+    };
+    for (from, to) in [("a", "logs:a"), ("b", "logs:b"), ("a", "logs:both")] {
+        succeeds(&["put", &at(from), to]);
+    }
+    let put = copy(&["put", &at("b"), "logs:both"]);
+    put.refused(1, &["both/latest is a file or symbolic link"])
+        .unwrap();
+    let stored = shell(&cluster.logs(), "cat both/model both/v1/file | xargs");
+    assert_eq!(stored.trim(), "b 1");
+
+    succeeds(&["get", "logs:a/*", "--to", &at("back")]);
+    let get = copy(&["get", "logs:b/*", "--to", &at("back")]);
+    get.refused(1, &["latest was not copied"]).unwrap();
+    let received = shell(&here, "cat back/model back/v1/file | xargs");
+    assert_eq!(received.trim(), "b 1");
+
+    let twice = copy(&["put", &at("a/model"), &at("b/model"), "logs:new/"]);
+    twice.refused(2, &["two sources are named model"]).unwrap();
+    let get = copy(&["get", "logs:none", "logs:a/v1", "--to", &at("rest")]);
+    get.refused(1, &["logs:none: no such file"]).unwrap();
+    assert!(here.join("rest/v1/file").exists());
 }
 
 #[test]
@@ -105,7 +144,8 @@ fn the_files_of_two_nodes_and_the_end_of_a_progress_bar_are_read() {
         .command(in_experiment(&["job", "logs"], &rest))
         .unwrap();
     let frames = ["49998%", "49999%", "50000%"].map(|frame| tail.matches(frame).count());
-    assert_eq!(frames, [0, 2, 2], "{tail:?}");
+    // With the prefix of a rank, a line shows only its last frame.
+    assert_eq!(frames, [0, 0, 2], "{tail:?}");
 }
 
 #[test]

@@ -68,7 +68,10 @@ impl Storages {
             path,
             ..
         } = &*start;
-        let resource = format!("{workspace}/storages/{storage}/{path}");
+        let mut resource = format!("{workspace}/storages/{storage}/{path}");
+        if let Some(name) = start.operation.as_ref().and_then(only_entry) {
+            resource = format!("{}/{name}", resource.trim_end_matches('/'));
+        }
         auth::audit::set_resource(&resource, start.operation.as_ref().map_or("", name_of));
         if !start.operation.as_ref().is_some_and(may) {
             let text = "does not match the method: ReadStorage lists and reads, ChangeStorage writes and deletes";
@@ -139,6 +142,18 @@ impl Storages {
         let directory = self.0.secrets.unlock(chosen.directory, &self.0.state());
         Ok((place, directory))
     }
+}
+
+/// The relative path of the entry, if a request for many has only one.
+fn only_entry(operation: &Operation) -> Option<&String> {
+    let name = match operation {
+        Operation::ReadFiles(read) if read.files.len() == 1 => read.files.first(),
+        Operation::WriteFiles(write) if write.entries.len() == 1 => {
+            write.entries.first().map(|entry| &entry.name)
+        }
+        _ => None,
+    };
+    name.filter(|name| !name.is_empty())
 }
 
 fn reads(operation: &Operation) -> bool {

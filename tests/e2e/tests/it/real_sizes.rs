@@ -92,13 +92,13 @@ fn a_copy_over_an_earlier_one_replaces_only_what_it_names() {
     put.refused(1, &["both/latest is a file or symbolic link"])
         .unwrap();
     let stored = shell(&cluster.logs(), "cat both/model both/v1/file | xargs");
-    assert_eq!(stored.trim(), "b 1");
+    assert_eq!(stored.trim(), "b1");
 
     succeeds(&["get", "logs:a/*", "--to", &at("back")]);
     let get = copy(&["get", "logs:b/*", "--to", &at("back")]);
     get.refused(1, &["latest was not copied"]).unwrap();
     let received = shell(&here, "cat back/model back/v1/file | xargs");
-    assert_eq!(received.trim(), "b 1");
+    assert_eq!(received.trim(), "b1");
 
     let twice = copy(&["put", &at("a/model"), &at("b/model"), "logs:new/"]);
     twice.refused(2, &["two sources are named model"]).unwrap();

@@ -82,8 +82,8 @@ fn with_context(context: &JobContext, user: &str, layout: &Layout, own: Option<&
 /// How long a login profile may take.
 pub(crate) const PROFILE_SECONDS: u32 = 30;
 
-/// Asks the account's login shell for its `PATH`, unless the job brings its own. Prints `PATH=VALUE`
-/// and, for bash, `SOURCED=FILE` for each file that the profile reads.
+/// Asks the account's login shell for its `PATH`, unless the job brings its own. Prints
+/// `PATH=VALUE` and, for bash, `SOURCED=FILE` for each file that the profile reads.
 pub(crate) fn login_path(assignment: &Assignment, layout: &Layout) -> Option<TaskPlan> {
     const ASK: &str = r#"shell=$(getent passwd $UID); shell=${shell##*:}
 if [[ $shell == */bash ]]; then trace=-x; export PS4=$'+\nSOURCED=${BASH_SOURCE-}\n+ ' BASH_XTRACEFD=3; fi

@@ -60,8 +60,8 @@ pub(crate) fn is_not_found(status: &Status) -> bool {
     status.code() == Code::NotFound
 }
 
-/// Whether the schedulers refused a request, without doing anything, because it has a field that their
-/// release lacks.
+/// Whether the schedulers refused a request, without doing anything, because it has a field that
+/// their release lacks.
 pub(crate) fn has_newer_field(status: &Status) -> bool {
     status.code() == Code::InvalidArgument && describe(status).contains("is from a newer release")
 }

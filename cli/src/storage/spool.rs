@@ -1,5 +1,5 @@
-//! The list of a copy's entries, in batches that each fit into one request. A long list is kept in a
-//! temporary file, so that it does not take memory.
+//! The list of a copy's entries, in batches that each fit into one request. A long list is kept in
+//! a temporary file, so that it does not take memory.
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Seek, SeekFrom, Write};

@@ -32,9 +32,9 @@ pub(crate) struct Entries {
 }
 
 impl Entries {
-    /// Adds what uploading `local` to the path `remote` needs. A link that is named here is followed.
-    /// So is a link in the directory to a file outside it, such as the files of a Hugging Face
-    /// snapshot.
+    /// Adds what uploading `local` to the path `remote` needs. A link that is named here is
+    /// followed. So is a link in the directory to a file outside it, such as the files of a Hugging
+    /// Face snapshot.
     pub(crate) fn add(&mut self, local: &Path, remote: &Path) -> Result<(), Error> {
         let unreadable = |error| failed(local, &error);
         let Some(top) = Entry::following(local, Path::new(""))? else {

@@ -2,8 +2,8 @@
 //! in the helper process, as the job's user.
 //!
 //! A new file changes its directory, so changed directories are searched first, however many
-//! earlier runs lie beside them. The others follow from the top down, because any of them may have a
-//! changed directory below it. The search follows no link and enters no mount.
+//! earlier runs lie beside them. The others follow from the top down, because any of them may have
+//! a changed directory below it. The search follows no link and enters no mount.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;

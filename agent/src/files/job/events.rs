@@ -2,8 +2,8 @@
 //! helper process, as the job's user.
 //!
 //! Files of other runs must not count. A file must have been modified since the attempt started. In
-//! a directory that other jobs may use too, one of the attempt's processes must have it open, or its
-//! name must have this host and such a process.
+//! a directory that other jobs may use too, one of the attempt's processes must have it open, or
+//! its name must have this host and such a process.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, BufReader, Seek, SeekFrom};

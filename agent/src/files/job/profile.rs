@@ -11,8 +11,8 @@ use crate::isolation::paths::{AsUser, UserPath};
 /// What the login shells of all accounts read, and where their shells are set.
 const OF_HOST: [&str; 3] = ["/etc/profile", "/etc/profile.d", "/etc/passwd"];
 
-/// Changes with the hidden files in `home`, the names of its directories and the names in the hidden
-/// ones, with the host's profile, and with the files `sourced`.
+/// Changes with the hidden files in `home`, the names of its directories and the names in the
+/// hidden ones, with the host's profile, and with the files `sourced`.
 pub(super) fn fingerprint(user: &AsUser<'_>, home: &UserPath, sourced: &[UserPath]) -> u64 {
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> = OF_HOST.map(PathBuf::from).into();

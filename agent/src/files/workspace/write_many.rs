@@ -1,8 +1,8 @@
 //! Writes many files, directories and links: the helper's side of `WriteFiles`.
 //!
-//! As in [`super::write`], a file gets its name once it is complete, verified and on disk. Files are
-//! synced in groups, so that they share the file system's commits. A failed entry does not stop the
-//! others, unless the storage is full. No link below the request's path is followed.
+//! As in [`super::write`], a file gets its name once it is complete, verified and on disk. Files
+//! are synced in groups, so that they share the file system's commits. A failed entry does not stop
+//! the others, unless the storage is full. No link below the request's path is followed.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -27,7 +27,8 @@ pub(crate) struct DeleteArgs {
     /// Do not wait until the jobs are deleted
     #[arg(long)]
     no_wait: bool,
-    /// Keep the files of the jobs' contexts on the storage. What a job wrote or changed always stays
+    /// Keep the files of the jobs' contexts on the storage. What a job wrote or changed always
+    /// stays
     #[arg(long)]
     keep_context: bool,
 }

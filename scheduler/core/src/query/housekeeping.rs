@@ -52,8 +52,8 @@ impl State {
         needed
     }
 
-    /// For each of these UUIDs of jobs, an unfinished job that names a path in its directory. Works on
-    /// a [`State::capture`]. `open` decrypts a job's sealed values, which hold its script.
+    /// For each of these UUIDs of jobs, an unfinished job that names a path in its directory. Works
+    /// on a [`State::capture`]. `open` decrypts a job's sealed values, which hold its script.
     pub fn users_of_directories(
         &self,
         uids: &BTreeSet<String>,

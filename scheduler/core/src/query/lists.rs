@@ -145,8 +145,8 @@ impl State {
         }
     }
 
-    /// The jobs after the name `after` that may be in the scope and match, in order of name. A filter
-    /// that limits the ID reads only those ranges of each experiment.
+    /// The jobs after the name `after` that may be in the scope and match, in order of name. A
+    /// filter that limits the ID reads only those ranges of each experiment.
     pub(super) fn named(
         &self,
         scope: &JobScope,

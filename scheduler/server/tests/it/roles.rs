@@ -82,6 +82,7 @@ InsideService/ExecNode A
 InsideService/ForwardJob rcoROA
 InsideService/GetJobStacks OA
 JobService/ChangeJobs rcoROA
+JobService/CopyJobFiles rcoROA
 JobService/CreateJob coOA
 JobService/CreateJobArray coOA
 JobService/DeleteJob oOA

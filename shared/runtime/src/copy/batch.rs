@@ -36,8 +36,8 @@ pub fn changed_nanos(seconds: i64, nanos: i64) -> i64 {
 }
 
 /// Whether the regular file `copy` has the content of `source`, judged without reading either. The
-/// status change times reveal a program that restores the modification time. The copy must also have
-/// the source's [mark](super::source_mark).
+/// status change times reveal a program that restores the modification time. The copy must also
+/// have the source's [mark](super::source_mark).
 #[must_use]
 pub fn is_unchanged(source: &FileInfo, copy: &FileInfo) -> bool {
     let preserved = |file: &FileInfo| {

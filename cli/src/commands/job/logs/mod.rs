@@ -54,7 +54,8 @@ pub(crate) struct LogsArgs {
     /// (08:30, 2026-11-01T12:00). Accurate to ten seconds, or earlier if an agent was down
     #[arg(long, value_name = "TIME", value_parser = since::parse, conflicts_with = "tail")]
     since: Option<since::Since>,
-    /// Print only lines that contain this text, case-insensitive. With --tail, only those lines are searched
+    /// Print only lines that contain this text, case-insensitive. With --tail, only those lines are
+    /// searched
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,
     /// Attempt number, starting at 1 [default: the latest]

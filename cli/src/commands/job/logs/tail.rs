@@ -1,5 +1,5 @@
-//! Finds the offset of the last lines of a file. The node does that, unless it or the scheduler is of
-//! an older release.
+//! Finds the offset of the last lines of a file. The node does that, unless it or the scheduler is
+//! of an older release.
 
 use std::collections::VecDeque;
 

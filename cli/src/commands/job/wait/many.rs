@@ -147,9 +147,9 @@ pub(crate) async fn fetch(
     Ok(found)
 }
 
-/// Fetches jobs of one experiment, which are sorted by name. Each request starts at the next missing
-/// name, and its size follows the share of wanted jobs in the last one, so that the experiment's other
-/// jobs cost little.
+/// Fetches jobs of one experiment, which are sorted by name. Each request starts at the next
+/// missing name, and its size follows the share of wanted jobs in the last one, so that the
+/// experiment's other jobs cost little.
 async fn list(
     api: &Api,
     experiment: &str,

@@ -24,8 +24,8 @@ impl Filter {
         terms.all(|term| term.matches(Actual::Text(name)))
     }
 
-    /// Ranges, each with its first and its last ID, that have all matching jobs. `None` if the filter
-    /// does not limit the ID.
+    /// Ranges, each with its first and its last ID, that have all matching jobs. `None` if the
+    /// filter does not limit the ID.
     pub(crate) fn id_ranges(&self) -> Option<Vec<(String, String)>> {
         let ids = |operators: &'static [Operator]| {
             self.terms.iter().filter_map(move |term| match &term.value {

@@ -57,8 +57,8 @@ pub async fn list(
     Ok(listing)
 }
 
-/// Calls `ask` with the nodes that have a directory of the job's attempt `number`, and if that fails,
-/// with other nodes that reach its storage.
+/// Calls `ask` with the nodes that have a directory of the job's attempt `number`, and if that
+/// fails, with other nodes that reach its storage.
 pub(super) async fn ask_holders<T, F: Future<Output = Result<T, Status>>>(
     context: &Context,
     (name, number): (&str, u32),

@@ -1,4 +1,5 @@
-//! Job files: `StreamLogs`, `ListJobFiles` and `CopyJobFiles`, relayed from the nodes that have the files.
+//! Job files: `StreamLogs`, `ListJobFiles` and `CopyJobFiles`, relayed from the nodes that have the
+//! files.
 //!
 //! Nothing is buffered: a chunk is read from the agent only when the client can accept it.
 //! [`locate`] selects the node using only the state; [`relay`] and [`list`] send the requests. A

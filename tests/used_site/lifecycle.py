@@ -14,13 +14,20 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 from typing import Any, Optional
 
-from . import cgroups, files, jobs, settings
+from . import cgroups, files, images, jobs, runtimes, settings
 from .site import ADMIN, USERS, Failure, Site, start_time, until
 from .sizes import Sizes
 
 PROGRAMS = ("trainyard", "trainyard-scheduler", "trainyard-agent", "trainyard-sampler", "trainyard-slurm")
 # These run at the same time. To add something to the site, give it a field in `Sizes` and a function here.
-CONTENTS: tuple[Callable[[Site, Sizes], None], ...] = (jobs.history, jobs.long_log, jobs.busy_gpus, files.project, files.data_set)
+CONTENTS: tuple[Callable[[Site, Sizes], None], ...] = (
+    jobs.history,
+    jobs.long_log,
+    jobs.busy_gpus,
+    files.project,
+    files.data_set,
+    images.container_image,
+)
 STOP_SIGNALS = {signal.SIGHUP, signal.SIGINT, signal.SIGTERM}
 
 
@@ -77,22 +84,37 @@ def cancel_jobs(site: Site) -> None:
     subprocess.run(site.command(ADMIN, ["timeout", "15", "bash", "-c", script]), input=b"", capture_output=True, check=False)
 
 
+def end_processes(host: subprocess.Popen[bytes], groups: list[str]) -> None:
+    """Closes the stdin of the site's first process. The site's containers and mounts disappear with its namespaces."""
+    while True:
+        try:
+            host.communicate(timeout=1)
+            return
+        except subprocess.TimeoutExpired:
+            for group in groups:
+                cgroups.thaw(Path(group))
+
+
 def remove(directory: Path) -> None:
     groups = [Path(group) for group in read_record(directory)["cgroups"]]
+    for store in (directory / runtimes.STORES).glob("*"):
+        groups += [group for container in runtimes.containers(store) for group in cgroups.of_container(container)]
     try:
-        until(lambda: all(cgroups.remove(group) for group in groups), "the site's cgroups are empty", 60)
+        # A list, because one group may only become empty after a later one is thawed.
+        until(lambda: all([cgroups.remove(group) for group in groups]), "the site's cgroups are empty", 60)
     finally:
         subprocess.run(["rm", "-rf", "--one-file-system", directory], check=True)
 
 
 @contextlib.contextmanager
 def running(
-    programs: Path, sizes: Sizes, directory: Optional[Path] = None, profile_seconds: float = 2, schedulers: int = 1
+    programs: Path, sizes: Sizes, directory: Optional[Path] = None, profile_seconds: float = 2, schedulers: int = 1, runtime: str = "podman"
 ) -> Iterator[Site]:
     if os.geteuid() != 0:
         raise Failure("a site needs root, for its namespaces and accounts")
     if missing := [name for name in PROGRAMS if not (programs / name).is_file()]:
         raise Failure(f"{programs} lacks {', '.join(missing)}; build the workspace")
+    runtimes.check_installed(runtime)
     started = time.monotonic()
     try:
         if directory:
@@ -108,7 +130,7 @@ def running(
         directory.chmod(0o755)
         install(programs, directory / "bin")
         unshare = ["unshare", "--mount", "--net", "--uts", "--ipc", "--pid", "--kill-child", "--mount-proc"]
-        words = [*unshare, sys.executable, "-B", "-m", "used_site.host", str(directory), str(schedulers), *groups]
+        words = [*unshare, sys.executable, "-B", "-m", "used_site.host", str(directory), str(schedulers), runtime, *groups]
         host = subprocess.Popen(words, cwd=Path(__file__).parents[1], stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
         if not host.stdout or not host.stdout.readline():
             raise Failure("the daemons did not start")
@@ -130,7 +152,7 @@ def running(
         if site:
             cancel_jobs(site)
         if host:
-            host.communicate()
+            end_processes(host, groups)
         pool.shutdown()
         remove(directory)
         for number, handler in handlers.items():

@@ -45,7 +45,7 @@ class Site:
         """The command line that runs `words` in the user's home directory, without the caller's environment."""
         uid, home = (0, INSIDE / ADMIN) if user == ADMIN else (USERS[user], Path("/home", user))
         account = "root" if user == ADMIN else user
-        enter = ["nsenter", f"--target={self.init}", "--mount", "--net", "--uts", "--ipc", "--pid"]
+        enter = ["nsenter", f"--target={self.init}", "--mount", "--net", "--uts", "--ipc", "--pid", "--cgroup"]
         become = ["/usr/bin/setpriv", f"--reuid={uid}", f"--regid={uid}", "--init-groups"]
         variables = [f"HOME={home}", f"USER={account}", f"LOGNAME={account}", f"PATH={PATH}"]
         variables += ["SHELL=/bin/bash", "LANG=C.UTF-8", "TERM=xterm"]

@@ -11,6 +11,7 @@ class Sizes:
     runs: int = field(default=600, metadata={"help": "earlier runs in that project"})
     directory_files: int = field(default=100_000, metadata={"help": "files in files:datasets/images"})
     log_mb: int = field(default=1_000, metadata={"help": "megabytes in the log of the job pretrain"})
+    image_files: int = field(default=120_000, metadata={"help": "files of the packages in the container image, 8 in each directory"})
 
     def scaled(self, factor: float) -> "Sizes":
         """Whatever exists keeps at least the size 1, unless the factor is 0."""

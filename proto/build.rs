@@ -40,6 +40,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.boxed(".trainyard.v1.AttemptNodeStatus.usage");
     config.boxed(".trainyard.v1.AttemptNodeStatus.subtasks");
     config.boxed(".trainyard.v1.AttemptNodeStatus.task_totals");
+    config.boxed(".trainyard.v1.AttemptNodeStatus.image");
+    config.boxed(".trainyard.v1.Assignment.image_order");
     config.bytes([
         ".trainyard.v1.RaftMessages",
         ".trainyard.v1.SnapshotChunk",

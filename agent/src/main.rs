@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use trainyard_agent::config::Config;
 use trainyard_agent::config::options::Options;
+use trainyard_agent::container::cuda;
 use trainyard_agent::daemon::{self, join};
 use trainyard_agent::process::program::{Role, fork_server};
 use trainyard_agent::storage::volumes::remote::bucket;
@@ -64,6 +65,7 @@ fn main() -> ExitCode {
         Some(bucket::SUBCOMMAND) => return bucket::main(),
         Some("mpi") => return trainyard_agent::process::mpi::main(),
         Some("unpack") => return trainyard_agent::files::context::main(std::env::args().skip(2)),
+        Some(cuda::SUBCOMMAND) => return cuda::main(),
         Some("hold") => return trainyard_agent::container::hold(),
         Some("call") => {
             return trainyard_agent::attempt::remote_run::call::main(std::env::args_os().skip(2));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Assignment, BatchAiError, NameValuePair, SubtaskFailureKind};
 use trainyard_shared::job::error_code::ErrorCode;
+use trainyard_shared::job::image::NEEDS_NEWER_DRIVER;
 use trainyard_shared::job::memory;
 use trainyard_shared::text::duration;
 
@@ -29,6 +30,10 @@ const STORAGE_TIMEOUT: &str = "StorageTimeout";
 /// Value of the detail `cause` when the job would fail in the same way on every node: schedulers
 /// try no other.
 const JOB_DEFINITION: &str = "JobDefinition";
+
+/// Value of the detail `cause` when the job's container explains the failure: schedulers do not
+/// count it against the node.
+const CONTAINER: &str = "Container";
 
 /// A task that was killed at the end of its grace period.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -304,11 +309,45 @@ impl Problem {
     /// The job's container cannot be had on this node.
     pub(super) fn container(assignment: &Assignment, error: &ContainerError) -> Problem {
         let (node, image) = (node_name(assignment), &assignment.image);
-        Problem::new(
+        let mut problem = Problem::new(
             ErrorCode::FailedStartingContainer,
             format!("{node}: cannot run a container of {image}: {error}"),
             vec![detail("node", node), detail("imageName", image.as_str())],
-        )
+        );
+        problem.note_old_driver();
+        problem
+    }
+
+    /// A container has exited under its tasks. `failure`: why its runtime does not work.
+    pub(super) fn container_lost(
+        assignment: &Assignment,
+        failure: Option<&ContainerError>,
+    ) -> Problem {
+        let why = match failure {
+            Some(error) => format!("its runtime has failed ({error})"),
+            None => {
+                "its runtime was restarted, or its first process was killed, for example by the job"
+                    .to_owned()
+            }
+        };
+        let message = format!("a container exited while the job was running: {why}.");
+        let mut problem = Problem::on_node(assignment, ErrorCode::TaskLost, message);
+        if failure.is_none() {
+            problem.blame_container();
+        }
+        problem
+    }
+
+    /// Adds that the node is not at fault.
+    pub(super) fn blame_container(&mut self) {
+        self.error.details.push(detail("cause", CONTAINER));
+    }
+
+    /// Does so if a container did not start because its image is too new for the driver.
+    pub(super) fn note_old_driver(&mut self) {
+        if self.error.message.contains(NEEDS_NEWER_DRIVER) {
+            self.blame_container();
+        }
     }
 
     /// Something that must be there before a task can start is not.

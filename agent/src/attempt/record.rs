@@ -14,7 +14,8 @@ use prost::Message;
 use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{
-    Assignment, AttemptNodePhase, AttemptNodeStatus, PrintedMetric, Subtasks, TaskTotals,
+    Assignment, AttemptNodePhase, AttemptNodeStatus, ImageVersion, PrintedMetric, Subtasks,
+    TaskTotals,
 };
 use trainyard_runtime::private_dir;
 use trainyard_shared::job::log_metrics::last_value;
@@ -173,6 +174,12 @@ pub struct Status {
     /// See the protocol.
     #[serde(default)]
     pub has_write_cache: bool,
+    /// See the protocol. Encoded in hexadecimal digits.
+    #[serde(default, with = "encoded")]
+    pub image: ImageVersion,
+    /// See the protocol. Each is encoded in hexadecimal digits.
+    #[serde(default, with = "each_encoded", skip_serializing_if = "Vec::is_empty")]
+    pub step_images: Vec<ImageVersion>,
 }
 
 /// Stores a message as a text.
@@ -190,6 +197,27 @@ mod encoded {
     ) -> Result<M, D::Error> {
         let bytes = hex::decode(&String::deserialize(from)?).unwrap_or_default();
         Ok(M::decode(bytes.as_slice()).unwrap_or_default())
+    }
+}
+
+/// Stores messages as a list of texts.
+mod each_encoded {
+    use prost::Message;
+    use serde::{Deserialize, Deserializer, Serializer};
+    use trainyard_shared::text::hex;
+
+    pub(super) fn serialize<S: Serializer>(
+        values: &[impl Message],
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        to.collect_seq(values.iter().map(|it| hex::encode(&it.encode_to_vec())))
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>, M: Message + Default>(
+        from: D,
+    ) -> Result<Vec<M>, D::Error> {
+        let decode = |text: &String| M::decode(hex::decode(text)?.as_slice()).ok();
+        Ok(Vec::deserialize(from)?.iter().filter_map(decode).collect())
     }
 }
 
@@ -253,6 +281,8 @@ impl Status {
             task_totals: (self.task_totals != TaskTotals::default())
                 .then(|| Box::new(self.task_totals)),
             account: self.account.clone(),
+            step_images: self.step_images.clone(),
+            image: (!self.image.name.is_empty()).then(|| Box::new(self.image.clone())),
             standby: false,
             // Not stored: the runner measures it again after a restart.
             time_limit_reached: None,

@@ -322,8 +322,8 @@ pub struct Settings {
     /// can exceed it until the next job starts. If less than 5% of the disk is free then, nothing
     /// is kept. Default: 10,240.
     pub work_keep_mib: Option<u64>,
-    /// Days after which [unused images that the agent pulled](docs/admin/disks.md#housekeeping) are
-    /// removed. 0 keeps them. New nodes have 30. Default: 0.
+    /// Days after which [unused images and caches of containers](docs/admin/disks.md#housekeeping)
+    /// are removed. 0 keeps them until space is short. New nodes have 30. Default: 0.
     pub image_keep_days: Option<u32>,
     /// Program that [resets GPUs](docs/admin/faults.md#the-reset-command) for an automatic repair,
     /// in the same form as `reboot_command`. A reload applies changes. Default: `nvidia-smi

@@ -6,8 +6,8 @@ use std::{fs, io};
 use tokio::process::Command;
 
 use super::ATTENDED;
-use super::command::{ROOT, as_user, give, text};
-use super::login::LoginFile;
+use super::command::{CACHE, FILES, ROOT, as_user, give, text, with_files};
+use super::login::{LoginFile, ROOT_LOGINS};
 use super::runtime::{ContainerSpec, Runtime, first_process, is_source};
 use crate::isolation::container::{PREFIXES_OF_THE_RUNTIME, preload};
 use crate::os::user::TaskUser;
@@ -19,11 +19,6 @@ const HIDDEN: &str = "home,tmp,cwd,hostfs";
 /// unpacks, so this must not be root. The job's user could read the registry password. Every host
 /// has this account, and it owns no files.
 const DOWNLOAD_USER: &str = "bin";
-/// Where root's logins at registries are.
-const LOGINS: [&str; 2] = [
-    "/root/.apptainer/docker-config.json",
-    "/root/.docker/config.json",
-];
 /// Its settings, among the container's files.
 const CONFIG: &str = "config";
 /// Where programs are in it.
@@ -58,7 +53,7 @@ impl Runtime {
                 command.env(format!("{name}DOCKER_USERNAME"), &login.username);
                 command.env(format!("{name}DOCKER_PASSWORD"), &login.password);
             }
-        } else if let Some(text) = LOGINS.iter().find_map(|path| fs::read(path).ok()) {
+        } else if let Some(text) = ROOT_LOGINS.iter().find_map(|path| fs::read(path).ok()) {
             LoginFile::new(&text)?.link(&mut command, &config, "docker-config.json")?;
         }
         give(&config, &getter)?;
@@ -66,45 +61,24 @@ impl Runtime {
         Ok(command)
     }
 
-    /// The commands that copy the files of an image, and make the places where the container shows
-    /// those of the host.
+    /// The command that unpacks an image into `files`.
     pub(super) fn apptainer_build(
         &self,
         files: &Path,
         wanted: &ContainerSpec,
         image: &Path,
-    ) -> Vec<Command> {
-        let root = files.join(ROOT);
-        let words = ["build", "--sandbox", &text(&root), &text(image)];
-        let build = self.apptainer(files, wanted, &words.map(str::to_owned));
-        let inside = |path: &str| root.join(path.trim_start_matches('/'));
-        let mut places = as_user(&wanted.user, "");
-        places.args(["mkdir", "-p"]).arg(root.join(PROGRAMS));
-        places.args(seen(wanted).map(|(_, target, _)| inside(&target)));
-        let mut commands = vec![build, places];
-        for mount in &wanted.extras.mounts {
-            let mut place = as_user(&wanted.user, "");
-            place.args(["sh", "-c", MOUNT_POINT, &mount.source]);
-            place.arg(inside(&mount.target));
-            commands.push(place);
-        }
-        if wanted.gpus {
-            let mut program = as_user(&wanted.user, "");
-            program
-                .arg("touch")
-                .arg(root.join(PROGRAMS).join(OF_DRIVER));
-            commands.push(program);
-        }
-        commands
+    ) -> Command {
+        let words = ["build", "--sandbox", &text(&files.join(ROOT)), &text(image)];
+        self.apptainer(as_user(&wanted.user, ""), files, &words.map(str::to_owned))
     }
 
-    /// The command that becomes the parent of the first process.
-    pub(super) fn apptainer_exec(&self, files: &Path, wanted: &ContainerSpec) -> Command {
-        self.apptainer(files, wanted, &exec_arguments(wanted, &files.join(ROOT)))
+    /// The command that becomes the parent of the first process. `here`: the container's directory.
+    pub(super) fn apptainer_exec(&self, here: &Path, wanted: &ContainerSpec) -> Command {
+        let command = with_files(here, &wanted.user, &wanted.shm_size);
+        self.apptainer(command, &here.join(FILES), &exec_arguments(wanted, here))
     }
 
-    fn apptainer(&self, files: &Path, wanted: &ContainerSpec, words: &[String]) -> Command {
-        let mut command = as_user(&wanted.user, &wanted.shm_size);
+    fn apptainer(&self, mut command: Command, files: &Path, words: &[String]) -> Command {
         command
             .arg(&self.program)
             .args(&self.options)
@@ -114,6 +88,32 @@ impl Runtime {
             .envs(settings(files));
         command
     }
+}
+
+/// The commands that create the places where the container shows files of the host.
+pub(super) fn mount_points(here: &Path, wanted: &ContainerSpec) -> Vec<Command> {
+    let (root, command) = (here.join(ROOT), || with_files(here, &wanted.user, ""));
+    let inside = |path: &str| root.join(path.trim_start_matches('/'));
+    let mut places = command();
+    places.args(["mkdir", "-p"]).arg(root.join(PROGRAMS));
+    places.args(seen(wanted, here).map(|(_, target, _)| inside(&target)));
+    // That one is below a directory of the host.
+    places.args(wanted.cache.iter().map(|cache| cache.target.to_string()));
+    let mut commands = vec![places];
+    for mount in &wanted.extras.mounts {
+        let mut place = command();
+        place.args(["sh", "-c", MOUNT_POINT, &mount.source]);
+        place.arg(inside(&mount.target));
+        commands.push(place);
+    }
+    if wanted.gpus {
+        let mut program = command();
+        program
+            .arg("touch")
+            .arg(root.join(PROGRAMS).join(OF_DRIVER));
+        commands.push(program);
+    }
+    commands
 }
 
 /// Where it may write, and finds its settings.
@@ -144,7 +144,10 @@ fn uri(image: &str) -> String {
 
 /// The source and the target of each of the job's mounts, and whether it is read-only. apptainer
 /// and enroot resolve them as the job's user.
-pub(super) fn seen(wanted: &ContainerSpec) -> impl Iterator<Item = (String, String, bool)> {
+pub(super) fn seen(
+    wanted: &ContainerSpec,
+    here: &Path,
+) -> impl Iterator<Item = (String, String, bool)> {
     let directories = wanted.directories.iter();
     let directories = directories.map(|path| (path.to_string(), path.to_string(), false));
     let views = wanted
@@ -152,13 +155,16 @@ pub(super) fn seen(wanted: &ContainerSpec) -> impl Iterator<Item = (String, Stri
         .iter()
         .map(|view| (text(&view.source), text(&view.target), false));
     let tools = text(&wanted.tools.dir);
+    let cache =
+        (wanted.cache.as_ref()).map(|it| (text(&here.join(CACHE)), it.target.to_string(), false));
     directories
         .chain(views)
+        .chain(cache)
         .chain([(tools.clone(), tools, true)])
 }
 
 /// The arguments that start a container.
-fn exec_arguments(wanted: &ContainerSpec, root: &Path) -> Vec<String> {
+fn exec_arguments(wanted: &ContainerSpec, here: &Path) -> Vec<String> {
     let mut words: Vec<String> = [
         "exec",
         "--writable",
@@ -176,7 +182,7 @@ fn exec_arguments(wanted: &ContainerSpec, root: &Path) -> Vec<String> {
         .mounts
         .iter()
         .map(|mount| (mount.source.clone(), mount.target.clone(), mount.read_only));
-    for (source, target, read_only) in of_site.chain(seen(wanted)) {
+    for (source, target, read_only) in of_site.chain(seen(wanted, here)) {
         let how = if read_only { ",ro" } else { "" };
         // As a line of CSV, in which quotes keep a comma.
         let [source, target] = [source, target].map(|path| path.replace('"', "\"\""));
@@ -186,7 +192,7 @@ fn exec_arguments(wanted: &ContainerSpec, root: &Path) -> Vec<String> {
     if wanted.gpus {
         words.push("--nv".to_owned());
     }
-    words.push(text(root));
+    words.push(text(&here.join(ROOT)));
     // With `-p`, bash does not read the image's `BASH_ENV`.
     words.extend(["/bin/bash", "-pc", preload::SCRIPT, "bash"].map(str::to_owned));
     words.extend(first_process(&wanted.tools));
@@ -211,6 +217,8 @@ pub(super) mod tests {
                 gid: 991,
                 groups: Vec::new(),
             },
+            account: None,
+            cache: None,
             shm_size: "16gb".into(),
             directories: vec!["/d/a, b".into()],
             replaceable: None,
@@ -238,7 +246,7 @@ pub(super) mod tests {
     fn a_container_sees_the_directories_of_its_job() {
         let wanted = wanted("docker.io/library/ubuntu");
         assert_eq!(
-            exec_arguments(&wanted, Path::new("/d/c/root")).join(" "),
+            exec_arguments(&wanted, Path::new("/d/c")).join(" "),
             "exec --writable --no-privs --cleanenv --no-mount home,tmp,cwd,hostfs --pwd / \
              --mount type=bind,\"source=/d/a, b\",\"destination=/d/a, b\" \
              --mount type=bind,\"source=/d/tools\",\"destination=/d/tools\",ro --nv /d/c/root \

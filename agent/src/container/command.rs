@@ -15,9 +15,23 @@ pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin
 /// The directory of the unpacked image among the files of an apptainer or enroot container. enroot
 /// calls it the container's name.
 pub(super) const ROOT: &str = "root";
+/// The directory of such a container that belongs to the job's user.
+pub(super) const FILES: &str = "files";
+/// Where the cache is mounted in the directory of such a container.
+pub(super) const CACHE: &str = "cache";
 /// Gives the container shared memory of its own; the host's `/dev` is seen in there, with what is
 /// mounted on it.
 const SHARED_MEMORY: &str = r#"mount -t tmpfs -o "$0" shm /dev/shm && exec "$@""#;
+
+/// Mounts what the container's directory, the working directory, has links for: a layer above the
+/// unpacked image, and the cache. Only root can write to that directory. The layer is `volatile`,
+/// because its unmount would otherwise sync the whole disk.
+const CONTAINER_FILES: &str = r#"if [ -L lower ]; then
+    rm -rf work/work
+    mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work,index=off,redirect_dir=on,volatile overlay root || exit
+fi
+if [ -L kept-cache ]; then mount --bind kept-cache cache || exit; fi
+cd / && "#;
 
 /// A program of the host, as runtimes need it.
 pub(super) fn plain(program: &Path) -> Command {
@@ -36,6 +50,18 @@ pub(super) fn plain(program: &Path) -> Command {
 /// The beginning of a command that runs a program of the host as this user. `shm_size`: as jobs
 /// give it.
 pub(super) fn as_user(user: &Credentials, shm_size: &str) -> Command {
+    after_script(SHARED_MEMORY, user, shm_size)
+}
+
+/// As [`as_user`], for a program that sees the files of the container with this directory. Only one
+/// such program may run at a time.
+pub(super) fn with_files(directory: &Path, user: &Credentials, shm_size: &str) -> Command {
+    let mut command = after_script(&[CONTAINER_FILES, SHARED_MEMORY].concat(), user, shm_size);
+    command.current_dir(directory);
+    command
+}
+
+fn after_script(script: &str, user: &Credentials, shm_size: &str) -> Command {
     let groups: Vec<String> = user.groups.iter().map(ToString::to_string).collect();
     let groups = match groups.join(",") {
         none if none.is_empty() => "--clear-groups".to_owned(),
@@ -44,7 +70,7 @@ pub(super) fn as_user(user: &Credentials, shm_size: &str) -> Command {
     let mut command = plain(Path::new("unshare"));
     command
         .args(["--mount", "--ipc", "--propagation", "slave"])
-        .args(["sh", "-c", SHARED_MEMORY, &shared_memory(shm_size)])
+        .args(["sh", "-c", script, &shared_memory(shm_size)])
         .args(["setpriv", &groups])
         .arg(format!("--regid={}", user.gid))
         .arg(format!("--reuid={}", user.uid))
@@ -72,7 +98,13 @@ pub(super) fn give(directory: &Path, user: &Credentials) -> io::Result<()> {
     chown(directory, Some(user.uid), Some(user.gid))
 }
 
-pub(super) fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
+/// Creates a directory that only root can enter.
+pub(super) fn make_private(directory: &Path) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    set_mode(directory, 0o700)
+}
+
+fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 

@@ -21,7 +21,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 
-use super::runtime::{ContainerError, ContainerSpec, Runtime, keep_reason};
+use super::image::Image;
+use super::runtime::{ContainerError, ContainerSpec, Runtime, Started, keep_reason};
 use crate::isolation::container::Container;
 use crate::os::removal::remove_tree;
 use crate::os::{processes, sys};
@@ -40,7 +41,7 @@ impl ContainerDir {
 
     /// What of the container is the job's user's.
     pub(super) fn files(&self) -> PathBuf {
-        self.0.join("files")
+        self.0.join(super::command::FILES)
     }
 
     fn make(&self) -> io::Result<()> {
@@ -104,7 +105,10 @@ impl RuntimeProcess {
             return false;
         };
         said(&line);
-        keep_reason(&mut self.last, &line);
+        // The programs that a runtime calls report a full disk before it does.
+        if !ContainerError(self.last.clone()).lacks_space() {
+            keep_reason(&mut self.last, &line);
+        }
         true
     }
 }
@@ -114,22 +118,66 @@ impl Runtime {
         ContainerDir(self.state.join(name))
     }
 
-    /// See [`Runtime::start`]. The image is got on the way.
-    pub(super) async fn start_attended(
+    /// The directory for a new container. A leftover container of this name is removed.
+    pub(super) async fn new_dir(&self, name: &str) -> Result<ContainerDir, ContainerError> {
+        self.remove(name).await?;
+        self.note()?;
+        let dir = self.dir(name);
+        dir.make().map_err(|error| dir.refuses(&error))?;
+        Ok(dir)
+    }
+
+    /// Passes on the output of a pull or of unpacking. Other lines of enroot are statistics of the
+    /// programs that it calls.
+    pub(super) fn progress(&self, mut said: impl FnMut(&str)) -> impl FnMut(&str) {
+        let is_enroot = self.is_enroot();
+        move |line| {
+            if !is_enroot || line.starts_with('[') {
+                said(line);
+            }
+        }
+    }
+
+    /// Starts a container of apptainer or enroot. The runtime's output goes to `said`, line by
+    /// line.
+    ///
+    /// # Errors
+    /// The runtime's own words.
+    pub async fn start_attended(
         &self,
         wanted: &ContainerSpec,
+        image: &Image,
+        said: &mut impl FnMut(&str),
+    ) -> Result<Started, ContainerError> {
+        let dir = self.new_dir(&wanted.name).await?;
+        let unpacked = self.unpack(&dir, wanted, image, said).await?;
+        let wanted = &self.without_replaced(&dir, wanted).await;
+        let (command, directory) = if self.is_enroot() {
+            let settings = self.enroot_image_settings(&dir.0, wanted).await;
+            let command = self.enroot_start(&dir.0, wanted, &settings.capabilities);
+            (command, settings.directory)
+        } else {
+            (self.apptainer_exec(&dir.0, wanted), String::new())
+        };
+        let container = self.attend(&dir, wanted, command, said).await?;
+        if let Some((record, _claim)) = unpacked {
+            self.note_use(&record, Some(container));
+        }
+        Ok(Started {
+            container,
+            directory,
+        })
+    }
+
+    /// Runs the command that becomes the first process, or its parent.
+    async fn attend(
+        &self,
+        dir: &ContainerDir,
+        wanted: &ContainerSpec,
+        mut command: Command,
         mut said: impl FnMut(&str),
     ) -> Result<Container, ContainerError> {
-        let dir = self.dir(&wanted.name);
         let cannot = |error: io::Error| dir.refuses(&error);
-        dir.make().map_err(cannot)?;
-        self.unpack(&dir, wanted, &mut said).await?;
-        let wanted = &self.without_replaced(&dir, wanted).await;
-        let mut command = if self.is_enroot() {
-            self.enroot_start(&dir.files(), wanted)
-        } else {
-            self.apptainer_exec(&dir.files(), wanted)
-        };
         if let Some(own) = &wanted.own_gpus {
             // The first process runs code of the image, and sees all of the host's `/dev`.
             own.bound
@@ -137,7 +185,7 @@ impl Runtime {
                 .map_err(cannot)?;
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut work = self.begin(&dir, command)?;
+        let mut work = self.begin(dir, command)?;
         let no_answer = || self.no_answer("start");
         let (stdin, stdout) = (work.child.stdin.take(), work.child.stdout.take());
         let mut first = BufReader::new(stdout.ok_or_else(no_answer)?).lines();

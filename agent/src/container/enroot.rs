@@ -9,14 +9,43 @@ use std::process::Stdio;
 use tokio::process::Command;
 
 use super::ATTENDED;
-use super::command::{ROOT, as_user, plain, text};
+use super::command::{FILES, ROOT, as_user, plain, text, with_files};
+use super::digest::DOCKER_HUB;
+use super::extras::{CAPABILITIES, checked};
 use super::runtime::{ContainerSpec, Runtime, first_process, is_source};
 use crate::os::user::Credentials;
 
-/// Where Docker Hub answers.
-const DOCKER_HUB: &str = "registry-1.docker.io";
 /// Replaces the image's own start script, whose command may take no other.
 const SCRIPT: &str = "start";
+/// Prints two lines about the image in the directory `$0`, from the files that enroot's import has
+/// written: its working directory, and the driver capabilities that it asks for.
+const READ_SETTINGS: &str = r#"printf '%s\n' "$(timeout 10 sed -n '/^cd "/{s/^cd "\([^"]*\)".*/\1/p;q}' "$0/etc/rc")"
+timeout 10 sed -n 's/^NVIDIA_DRIVER_CAPABILITIES=//p' "$0/etc/environment" || true"#;
+/// The capabilities for an image that names none, as with docker. `all` would need a display
+/// device.
+const DEFAULT_CAPABILITIES: &str = "compute,utility";
+
+/// What an image says about its containers.
+#[derive(Debug)]
+pub(super) struct ImageSettings {
+    /// Empty if it has none.
+    pub(super) directory: String,
+    pub(super) capabilities: String,
+}
+
+impl ImageSettings {
+    fn parse(text: &str) -> Self {
+        let mut lines = text.lines();
+        let directory = lines.next().unwrap_or_default().to_owned();
+        let capabilities = lines
+            .next_back()
+            .and_then(|it| checked(CAPABILITIES, it).ok());
+        Self {
+            directory,
+            capabilities: capabilities.unwrap_or_else(|| DEFAULT_CAPABILITIES.to_owned()),
+        }
+    }
+}
 
 impl Runtime {
     /// The command that downloads an image. It merges the layers, and runs nothing from them.
@@ -55,16 +84,46 @@ impl Runtime {
         image: &Path,
     ) -> Command {
         let words = ["create", "--name", ROOT, &text(image)].map(str::to_owned);
-        self.enroot(files, wanted, &words)
+        self.enroot(as_user(&wanted.user, ""), files, wanted, &words)
     }
 
-    /// The command that becomes the first process.
-    pub(super) fn enroot_start(&self, files: &Path, wanted: &ContainerSpec) -> Command {
-        self.enroot(files, wanted, &start_arguments(wanted, &files.join(SCRIPT)))
+    /// Reads the settings of the image in the container's directory `here`.
+    pub(super) async fn enroot_image_settings(
+        &self,
+        here: &Path,
+        wanted: &ContainerSpec,
+    ) -> ImageSettings {
+        let mut command = with_files(here, &wanted.user, "");
+        command
+            .args(["sh", "-c", READ_SETTINGS])
+            .arg(here.join(ROOT));
+        let text = self.run(command, |_| ()).await.unwrap_or_default();
+        ImageSettings::parse(&text)
     }
 
-    fn enroot(&self, files: &Path, wanted: &ContainerSpec, words: &[String]) -> Command {
-        let mut command = as_user(&wanted.user, &wanted.shm_size);
+    /// The command that becomes the first process. The job's own `NVIDIA_DRIVER_CAPABILITIES`
+    /// takes precedence over `capabilities`.
+    pub(super) fn enroot_start(
+        &self,
+        here: &Path,
+        wanted: &ContainerSpec,
+        capabilities: &str,
+    ) -> Command {
+        let mut command = with_files(here, &wanted.user, &wanted.shm_size);
+        command.env(CAPABILITIES, capabilities);
+        let words = start_arguments(wanted, here);
+        let mut command = self.enroot(command, &here.join(FILES), wanted, &words);
+        command.env("ENROOT_DATA_PATH", here);
+        command
+    }
+
+    fn enroot(
+        &self,
+        mut command: Command,
+        files: &Path,
+        wanted: &ContainerSpec,
+        words: &[String],
+    ) -> Command {
         command
             .arg(&self.program)
             .args(&self.options)
@@ -103,7 +162,6 @@ fn settings(dir: &Path, wanted: &ContainerSpec) -> Vec<(&'static str, String)> {
         // For jobs that run as root: tasks enter from the host, and are that root too.
         ("ENROOT_ALLOW_SUPERUSER", "yes".to_owned()),
         ("NVIDIA_VISIBLE_DEVICES", gpus),
-        ("NVIDIA_DRIVER_CAPABILITIES", "all".to_owned()),
         // The RDMA devices come with the host's /dev.
         ("MELLANOX_VISIBLE_DEVICES", "void".to_owned()),
     ];
@@ -144,11 +202,11 @@ fn uri(image: &str) -> String {
 }
 
 /// The arguments that start a container.
-fn start_arguments(wanted: &ContainerSpec, script: &Path) -> Vec<String> {
+fn start_arguments(wanted: &ContainerSpec, here: &Path) -> Vec<String> {
     let mut words = ["start", "--root", "--rw", "--rc"]
         .map(str::to_owned)
         .to_vec();
-    words.push(text(script));
+    words.push(text(&here.join(FILES).join(SCRIPT)));
     let mut mount = |line: String| words.extend(["--mount".to_owned(), line]);
     // As in fstab.
     let escaped = |path: &str| path.replace('\\', "\\134").replace(' ', "\\040");
@@ -157,7 +215,7 @@ fn start_arguments(wanted: &ContainerSpec, script: &Path) -> Vec<String> {
         let how = if site.read_only { "ro" } else { "rw" };
         mount(format!("{source}:{target}:none:x-create=auto,rbind,{how}"));
     }
-    for (source, target, read_only) in super::apptainer::seen(wanted) {
+    for (source, target, read_only) in super::apptainer::seen(wanted, here) {
         let (source, target) = (escaped(&source), escaped(&target));
         let how = if read_only { "ro" } else { "rw" };
         mount(format!("{source}:{target}:none:x-create=dir,rbind,{how}"));
@@ -199,10 +257,40 @@ mod tests {
     fn a_container_sees_the_directories_of_its_job() {
         let wanted = wanted("docker.io/library/ubuntu");
         assert_eq!(
-            start_arguments(&wanted, Path::new("/d/c/start")).join(" "),
-            "start --root --rw --rc /d/c/start --mount /d/a,\\040b:/d/a,\\040b:none:x-create=dir,rbind,rw \
+            start_arguments(&wanted, Path::new("/d/c")).join(" "),
+            "start --root --rw --rc /d/c/files/start --mount /d/a,\\040b:/d/a,\\040b:none:x-create=dir,rbind,rw \
              --mount /d/tools:/d/tools:none:x-create=dir,rbind,ro root /d/tools/trainyard-agent hold attended"
         );
+    }
+
+    #[test]
+    fn the_working_directory_and_the_capabilities_are_the_images() {
+        let root = tempfile::tempdir().unwrap();
+        let read = || {
+            let mut command = std::process::Command::new("sh");
+            let output = command
+                .args(["-c", READ_SETTINGS])
+                .arg(root.path())
+                .output();
+            let found = ImageSettings::parse(&String::from_utf8(output.unwrap().stdout).unwrap());
+            [found.directory, found.capabilities]
+        };
+        assert_eq!(read(), ["", "compute,utility"]);
+        let etc = root.path().join("etc");
+        fs::create_dir(&etc).unwrap();
+        let script = "mkdir -p \"/a b\"\ncd \"/a b\" && true\ncd \"/c\"\n";
+        fs::write(etc.join("rc"), script).unwrap();
+        for (value, expected) in [
+            ("compute,video", "compute,video"),
+            ("--x", "compute,utility"),
+        ] {
+            fs::write(
+                etc.join("environment"),
+                format!("A=1\n{CAPABILITIES}={value}\n"),
+            )
+            .unwrap();
+            assert_eq!(read(), ["/a b", expected]);
+        }
     }
 
     #[test]

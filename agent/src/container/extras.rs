@@ -11,11 +11,15 @@ use crate::layout::environment::Environment;
 const NCCL_CONF: &str = "/etc/nccl.conf";
 /// Devices without which NCCL cannot use NVLink between hosts.
 const IMEX_CHANNELS: &str = "/dev/nvidia-caps-imex-channels";
+/// The variable that selects GPUs.
+pub(super) const VISIBLE_DEVICES: &str = "NVIDIA_VISIBLE_DEVICES";
+/// The variable that selects the parts of the driver.
+pub(super) const CAPABILITIES: &str = "NVIDIA_DRIVER_CAPABILITIES";
 /// The environment variables that NVIDIA's toolkit gets from a job, with the words that each may
 /// list. None of them selects a device.
 const PASSED: [(&str, &[&str]); 2] = [
     (
-        "NVIDIA_DRIVER_CAPABILITIES",
+        CAPABILITIES,
         &[
             "all", "compat32", "compute", "display", "graphics", "ngx", "utility", "video",
         ],
@@ -27,7 +31,7 @@ const PASSED: [(&str, &[&str]); 2] = [
 ];
 /// The variables with which NVIDIA's toolkit selects devices. A job cannot set them.
 const WITHHELD: [&str; 4] = [
-    "NVIDIA_VISIBLE_DEVICES",
+    VISIBLE_DEVICES,
     "NVIDIA_IMEX_CHANNELS",
     "NVIDIA_MIG_CONFIG_DEVICES",
     "NVIDIA_MIG_MONITOR_DEVICES",
@@ -71,19 +75,26 @@ impl Extras {
         if has_channels && !self.devices.iter().any(|it| it.starts_with(IMEX_CHANNELS)) {
             extras.devices.push(IMEX_CHANNELS.to_owned());
         }
-        for (name, words) in PASSED {
-            let Some(value) = environment.get(name).filter(|value| !value.is_empty()) else {
-                continue;
-            };
-            let value = value.replace(' ', "");
-            if !value.split(',').all(|word| words.contains(&word)) {
-                let words = words.join(", ");
-                return Err(format!("{name} has an unknown value; choose from {words}"));
+        for (name, _) in PASSED {
+            if let Some(value) = environment.get(name).filter(|value| !value.is_empty()) {
+                extras
+                    .variables
+                    .insert(name.to_owned(), checked(name, value)?);
             }
-            extras.variables.insert(name.to_owned(), value);
         }
         Ok(extras)
     }
+}
+
+/// The value of one of the variables [`PASSED`], as the toolkit takes it.
+pub(super) fn checked(name: &str, value: &str) -> Result<String, String> {
+    let known = PASSED.iter().find(|(other, _)| *other == name);
+    let (words, value) = (known.map_or(&[][..], |it| it.1), value.replace(' ', ""));
+    if !value.split(',').all(|word| words.contains(&word)) {
+        let words = words.join(", ");
+        return Err(format!("{name} has an unknown value; choose from {words}"));
+    }
+    Ok(value)
 }
 
 /// The variables of a job that have no effect on its container, although NVIDIA's documentation

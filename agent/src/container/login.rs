@@ -14,11 +14,15 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use tokio::process::Command;
 use trainyard_proto::v1::ImageSourceRegistry;
-
-use super::runtime::qualified;
+use trainyard_shared::job::image::qualified;
 
 /// What docker calls Docker Hub in its file.
-const HUB_OF_DOCKER: &str = "https://index.docker.io/v1/";
+pub(super) const HUB_OF_DOCKER: &str = "https://index.docker.io/v1/";
+/// Where root's logins at registries are, for apptainer.
+pub(super) const ROOT_LOGINS: [&str; 2] = [
+    "/root/.apptainer/docker-config.json",
+    "/root/.docker/config.json",
+];
 
 /// Whom the registry knows.
 #[derive(Clone, PartialEq, Eq)]

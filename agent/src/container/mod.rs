@@ -11,6 +11,9 @@
 //! to the tasks. The network and process IDs are the host's. The job's directories have the same
 //! paths inside the container.
 //!
+//! `versions` chooses the image's version, `prepared` and `unpack` give its files to the user once,
+//! and `housekeeping` removes what is no longer used.
+//!
 //! A task must never gain privileges from the contents of an image: a task that is not root cannot
 //! become root in the container.
 //!
@@ -21,26 +24,41 @@
 
 mod access;
 mod apptainer;
+mod cache;
+pub(crate) mod cdi;
+mod claims;
 mod command;
+pub mod cuda;
 mod daemonless;
+mod digest;
 mod enroot;
 pub(crate) mod extras;
+mod housekeeping;
+mod image;
 mod login;
+mod prepared;
 mod proxy;
-mod pulled;
+mod pull;
+mod records;
 mod registries;
 mod runtime;
 mod selection;
 mod start;
 pub(crate) mod steps;
+#[cfg(test)]
+mod test_node;
 mod unpack;
+mod versions;
 pub(crate) mod working_directory;
 
+pub use cache::CacheSpec;
 pub use extras::Extras;
+pub use image::Image;
 pub use login::Login;
 pub use registries::ImageAccess;
-pub use runtime::{AllowedGpus, ContainerError, ContainerSpec, Runtime, qualified};
-pub(crate) use start::{Started, Starter};
+pub use runtime::{AllowedGpus, ContainerError, ContainerSpec, Runtime, Started};
+pub(crate) use start::Starter;
+pub(crate) use versions::Unavailable;
 
 /// Argument of a first process that the agent itself keeps.
 const ATTENDED: &str = "attended";

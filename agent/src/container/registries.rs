@@ -8,6 +8,8 @@ use trainyard_shared::job::image::Reference;
 pub struct ImageAccess {
     /// Resource name of the job's workspace.
     pub workspace: String,
+    /// UUID of the job's array, or of the job. The node asks a registry only once for each.
+    pub sweep: String,
     /// The setting `allowed_registries`.
     pub registries: Option<Vec<String>>,
 }

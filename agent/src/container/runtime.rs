@@ -6,21 +6,23 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit};
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
-use trainyard_shared::job::image::Reference;
 
+use super::cache::CacheSpec;
 use super::command::{PATH, plain};
-use super::extras::Extras;
+use super::extras::{Extras, VISIBLE_DEVICES};
+use super::image::Image;
 use super::login::Login;
 use super::registries::ImageAccess;
+use crate::isolation::container::account::Account;
 use crate::isolation::container::{Container, preload};
 use crate::isolation::paths::UserPath;
 use crate::isolation::sandbox::View;
 use crate::os::controllers::LimitGroup;
 use crate::os::device_filter;
 use crate::os::machine::memory_bytes;
-use crate::os::removal::remove_tree;
 use crate::os::user::Credentials;
 use crate::process::tools::Tools;
 
@@ -36,6 +38,8 @@ const LOOK_MAX: Duration = Duration::from_secs(10);
 pub(super) const IMAGES: &str = "images";
 /// Most bytes of what it says that are kept.
 const SAID_MAX: usize = 4_096;
+/// Most bytes of a response, such as a list of images.
+const OUTPUT_MAX: usize = 4 << 20;
 
 /// The program and how it is called.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +66,10 @@ pub struct ContainerSpec {
     pub access: ImageAccess,
     /// The job's user.
     pub user: Credentials,
+    /// That user's name and home directory in the container.
+    pub account: Option<Account>,
+    /// The `~/.cache` that lasts from job to job.
+    pub cache: Option<CacheSpec>,
     /// Size of `/dev/shm`; empty: half of the memory.
     pub shm_size: String,
     /// Directories that it sees at the same paths. A runtime that is root never gets them: see
@@ -93,13 +101,6 @@ pub struct AllowedGpus {
     pub uuids: Vec<String>,
 }
 
-/// An image's whole name: as for docker, what names no registry is Docker Hub's. podman would ask
-/// which one is meant. Files and other sources, which only a binding may name, stay as they are.
-#[must_use]
-pub fn qualified(image: &str) -> String {
-    Reference::parse(image).map_or_else(|_| image.to_owned(), |reference| reference.to_string())
-}
-
 /// Whether it says itself where the image comes from: a file, or such as `oras://HOST/IMAGE`.
 pub(super) fn is_source(image: &str) -> bool {
     image.starts_with('/') || image.contains("://")
@@ -109,6 +110,22 @@ pub(super) fn is_source(image: &str) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ContainerError(pub String);
+
+impl ContainerError {
+    /// Runtimes report a full disk only in words.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.0.to_lowercase().contains("no space left on device")
+    }
+}
+
+/// A running container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Started {
+    /// Its first process.
+    pub container: Container,
+    /// The image's working directory. Empty if it has none.
+    pub directory: String,
+}
 
 impl Runtime {
     /// The runtime of a host without GPUs. `chosen`: name or path of the program; `None`: the first
@@ -172,52 +189,38 @@ impl Runtime {
         name.to_string_lossy().into_owned()
     }
 
-    /// Starts a container, after pulling its image if necessary. The runtime's output goes to
-    /// `said`, line by line. A leftover container of this name is replaced.
-    ///
-    /// # Errors
-    /// The runtime's own words.
-    pub async fn start(
+    /// Starts a container of podman or docker from `source`, which is the image or a layer above
+    /// it. The runtime's output goes to `said`, line by line. A leftover container of this name is
+    /// replaced.
+    pub(super) async fn run_container(
         &self,
         wanted: &ContainerSpec,
+        (image, source): (&Image, &str),
         mut said: impl FnMut(&str),
     ) -> Result<Container, ContainerError> {
-        let _in_use = super::pulled::IMAGE_USE.read().await;
-        self.note_use(&wanted.image);
-        self.remove(&wanted.name).await?;
-        let noted = self.note();
-        noted.map_err(|error| ContainerError(format!("{}: {error}", self.state.display())))?;
-        if self.keeps_none() {
-            return self.start_attended(wanted, said).await;
-        }
-        let known = [
-            "image",
-            "inspect",
-            "--format",
-            preload::TEMPLATE,
-            &wanted.image,
-        ];
-        let found = self.ask(&known, |_| ()).await;
-        let inspected = match (
-            self.begin_pull(wanted, found.is_ok(), &mut said).await?,
-            found,
-        ) {
-            (None, Ok(inspected)) => inspected,
-            (pull, _) => {
-                if let Some(pull) = pull {
-                    said(&format!("pulling {}", wanted.image));
-                    let pulled = self.pull(wanted, &mut said).await;
-                    self.finish_pull(pull, wanted, pulled).await?;
-                }
-                self.ask(&known, |_| ()).await?
-            }
-        };
+        self.note()?;
         let mut wanted = wanted.clone();
-        wanted.extras.variables.extend(preload::renamed(&inspected));
+        source.clone_into(&mut wanted.image);
+        let preloaded = image.details.variable(preload::NAME);
+        let renamed = preloaded.into_iter().flat_map(preload::renamed);
+        let variables = &mut wanted.extras.variables;
+        variables.extend(renamed);
+        // A layer has another value than its image.
+        if let Some(value) = image.details.variable(VISIBLE_DEVICES) {
+            variables
+                .entry(VISIBLE_DEVICES.to_owned())
+                .or_insert(value.to_owned());
+        }
         let wanted = &wanted;
         let arguments = run_arguments(wanted, &self.name(), &self.label(), &limits());
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        let id = self.ask(&arguments, &mut said).await?;
+        let id = match self.ask(&arguments, &mut said).await {
+            Err(error) if error.0.contains("already in use") => {
+                self.remove(&wanted.name).await?;
+                self.ask(&arguments, &mut said).await?
+            }
+            created => created?,
+        };
         if let Some(own) = filtered_before_start(wanted, &self.name()) {
             self.ask(&["init", &wanted.name], &mut said).await?;
             let waiting = self.inspect(wanted).await?;
@@ -245,41 +248,11 @@ impl Runtime {
         let mut last = String::new();
         let logs = ["logs", "--tail", "5", &wanted.name];
         let read = self.ask(&logs, |line| keep_reason(&mut last, line)).await;
-        let exited = format!("the container of {} exited immediately", wanted.image);
+        let exited = "the container exited immediately".to_owned();
         ContainerError(match read.is_ok() && !last.is_empty() {
             true => format!("{exited}: {}", last.replace(char::is_control, " ")),
             false => exited,
         })
-    }
-
-    /// An image may take as long as the job may.
-    async fn pull(
-        &self,
-        wanted: &ContainerSpec,
-        said: impl FnMut(&str),
-    ) -> Result<(), ContainerError> {
-        // With the transport named, podman cannot take any part of a reference for one.
-        let is_reference = self.name() == "podman" && Reference::parse(&wanted.image).is_ok();
-        let transport = if is_reference { "docker://" } else { "" };
-        let mut command = self.command(&["pull", &format!("{transport}{}", wanted.image)]);
-        command.envs(super::proxy::variables());
-        // There for docker only, and without a secret.
-        let directory = self.state.join(format!("{}.login", wanted.name));
-        if let Some(login) = &wanted.login {
-            let no_login = |error| ContainerError(format!("cannot log in: {error}"));
-            let file = login.file().map_err(no_login)?;
-            if self.name() == "docker" {
-                file.link(&mut command, &directory, "config.json")
-                    .map_err(no_login)?;
-                command.env("DOCKER_CONFIG", &directory);
-            } else {
-                let path = file.pass_to(&mut command);
-                command.env("REGISTRY_AUTH_FILE", path);
-            }
-        }
-        let pulled = self.run(command, said).await.map(drop);
-        let _ = remove_tree(&directory);
-        pulled
     }
 
     /// Removes a container with everything that was written in it. One that is not there is no
@@ -329,6 +302,40 @@ impl Runtime {
         let words = ["ps", "--all", "--filter", &filter, "--format", "{{.Names}}"];
         let names = self.list(&words, LOOK_MAX).await?;
         Ok(names.lines().map(str::to_owned).collect())
+    }
+
+    /// Fails if the runtime cannot list its containers.
+    pub(crate) async fn check(&self) -> Result<(), ContainerError> {
+        if self.keeps_none() {
+            return Ok(());
+        }
+        let words = [
+            "ps",
+            "--quiet",
+            "--filter",
+            &format!("label={}", self.label()),
+        ];
+        self.list(&words, LIST_MAX).await.map(drop)
+    }
+
+    /// Waits for docker's daemon, which is away for some seconds during an upgrade. Returns whether
+    /// it was away.
+    pub(super) async fn wait_until_it_works(
+        &self,
+        said: &mut impl FnMut(&str),
+    ) -> Result<bool, ContainerError> {
+        if self.name() != "docker" || self.check().await.is_ok() {
+            return Ok(false);
+        }
+        said("waiting for the daemon");
+        let deadline = tokio::time::Instant::now() + ANSWER_MAX;
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            match self.check().await {
+                Err(_) if tokio::time::Instant::now() < deadline => {}
+                result => return result.map(|()| true),
+            }
+        }
     }
 
     /// Runs `ps` with these arguments.
@@ -421,7 +428,7 @@ async fn read(pipe: Option<impl AsyncRead + Unpin>) -> String {
     if let Some(mut pipe) = pipe {
         let mut block = [0; 4_096];
         while let Ok(count @ 1..) = pipe.read(&mut block).await {
-            let room = SAID_MAX.saturating_sub(text.len());
+            let room = OUTPUT_MAX.saturating_sub(text.len());
             text.extend_from_slice(&block[..count.min(room)]);
         }
     }
@@ -477,6 +484,7 @@ fn run_arguments(
         &wanted.name,
         "--label",
         label,
+        "--pull=never",
         "--network",
         "host",
         "--pid",

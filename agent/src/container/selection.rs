@@ -15,16 +15,13 @@ use std::time::Duration;
 use tracing::warn;
 use trainyard_runtime::daemon::program::{self, Keep};
 
+use super::cdi::{DESCRIPTIONS, KIND};
 use super::command::{PATH, plain};
-use super::runtime::Runtime;
+use super::runtime::{ContainerError, Runtime};
 
 /// Names the program by which containers are made, in the directory of their state.
 const NOTE: &str = "runtime";
-/// Where podman looks for descriptions of devices.
-const DESCRIPTIONS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
-/// The devices that a description of GPUs has.
-const KIND: &str = "nvidia.com/gpu";
-const NO_CDI: &str = "podman has no CDI specification of the GPUs: create it with `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`";
+const NO_CDI: &str = "podman has no CDI specification of the GPUs: enable nvidia-cdi-refresh.service, or run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`";
 /// Longest that a program may take to say its version.
 const VERSION_MAX: Duration = Duration::from_secs(5);
 
@@ -94,13 +91,14 @@ impl Runtime {
     }
 
     /// Remembers who makes the containers.
-    pub(super) fn note(&self) -> std::io::Result<()> {
-        fs::create_dir_all(&self.state)?;
+    pub(super) fn note(&self) -> Result<(), ContainerError> {
         let (file, program) = (self.state.join(NOTE), self.program.to_string_lossy());
         if fs::read_to_string(&file).is_ok_and(|known| known == program) {
             return Ok(());
         }
-        fs::write(file, program.as_bytes())
+        fs::create_dir_all(&self.state)
+            .and_then(|()| fs::write(file, program.as_bytes()))
+            .map_err(|error| ContainerError(format!("{}: {error}", self.state.display())))
     }
 
     /// Why the runtime cannot pass GPUs to containers, as far as is known without trying.

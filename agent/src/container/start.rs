@@ -3,20 +3,22 @@
 
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
+use trainyard_shared::job::image::NEEDS_NEWER_DRIVER;
 
-use super::command::{ROOT, as_user};
-use super::runtime::{ContainerError, ContainerSpec, Runtime};
+use super::claims::Claim;
+use super::housekeeping::Room;
+use super::image::Image;
+use super::prepared::change_owners;
+use super::records::Record;
+use super::runtime::{ContainerError, ContainerSpec, Runtime, Started};
+use super::{cache, cdi};
 use crate::isolation::container::Container;
 use crate::isolation::container::attach::AttachRequest;
-use crate::isolation::container::ownership::OwnershipRequest;
 use crate::isolation::paths::UserPath;
 use crate::process::helper::Helper;
 
-/// Prints the working directory that enroot's import has written into the image's start script
-/// `$0`.
-const ENROOT_DIRECTORY: &str =
-    r#"timeout 10 sed -n '/^cd "/{s/^cd "\([^"]*\)".*/\1/p;q}' "$0" >&2"#;
+/// What NVIDIA's hook prints if the driver does not meet the image's `NVIDIA_REQUIRE_CUDA`.
+const UNSATISFIED: &str = "unsatisfied condition: ";
 
 /// What starts containers on this node.
 #[derive(Debug, Clone)]
@@ -29,20 +31,12 @@ pub(crate) struct Starter {
     pub(crate) has_client: bool,
 }
 
-/// A running container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Started {
-    pub(crate) container: Container,
-    /// The image's working directory. Empty if it has none, or if it was not requested.
-    pub(crate) directory: String,
-}
-
 impl Starter {
     /// Progress goes to `log`, line by line.
     pub(crate) async fn start(
         &self,
         wanted: &ContainerSpec,
-        finds_directory: bool,
+        image: &Image,
         mut log: impl FnMut(&str),
     ) -> Result<Started, ContainerError> {
         if self.has_client {
@@ -52,57 +46,162 @@ impl Starter {
                 tracing::warn!(%error, "cannot provide the trainyard command to containers");
             }
         }
-        let runtime = &self.runtime;
-        let said = |line: &str| log(&format!("{}: {line}", runtime.name()));
-        let container = match self.start_and_attach(wanted, said).await {
-            Ok(container) => container,
-            Err(error) => {
-                return Err(match runtime.shortcoming().await.filter(|_| wanted.gpus) {
-                    Some(lacks) => ContainerError(format!("{error} ({lacks})")),
-                    None => error,
-                });
+        let (runtime, mut room, mut condition) = (&self.runtime, Room::default(), None);
+        let mut said = |line: &str| {
+            if let Some((_, rest)) = line.split_once(UNSATISFIED) {
+                condition = rest.split(',').next().map(|it| format!("{it:.100}"));
+            }
+            log(&format!("{}: {line}", runtime.name()));
+        };
+        let error = loop {
+            let error = match self.try_start(wanted, image, &mut said).await {
+                Ok(started) => return Ok(started),
+                Err(error) => error,
+            };
+            if error.lacks_space() {
+                let _ = runtime.remove(&wanted.name).await;
+            }
+            if !room.make(runtime, &error, &mut said).await
+                && runtime.wait_until_it_works(&mut said).await != Ok(true)
+            {
+                break error;
             }
         };
-        let directory = match finds_directory {
-            true => runtime.image_directory(wanted).await?,
-            false => String::new(),
-        };
-        Ok(Started {
-            container,
-            directory,
+        if let Some(condition) = condition {
+            return Err(ContainerError(format!(
+                "{NEEDS_NEWER_DRIVER} ({condition}); use an image with an older CUDA, or ask an administrator to upgrade the driver"
+            )));
+        }
+        let lacks = runtime.shortcoming().await.map(str::to_owned);
+        let lacks = lacks.or_else(|| runtime.runs_as_root().then(cdi::outdated).flatten());
+        Err(match lacks.filter(|_| wanted.gpus) {
+            Some(lacks) => ContainerError(format!("{error} ({lacks})")),
+            None => error,
         })
     }
 
-    async fn start_and_attach(
+    async fn try_start(
         &self,
         wanted: &ContainerSpec,
-        mut said: impl FnMut(&str),
-    ) -> Result<Container, ContainerError> {
+        image: &Image,
+        said: &mut impl FnMut(&str),
+    ) -> Result<Started, ContainerError> {
+        let runtime = &self.runtime;
         if let Some(own) = &wanted.own_gpus {
             let made = own.bound.make();
             made.map_err(|error| {
                 ContainerError(format!("cannot create the job's cgroup: {error}"))
             })?;
         }
-        let container = self.runtime.start(wanted, &mut said).await?;
-        if self.runtime.runs_as_root() {
-            let uid = wanted.user.uid;
-            // Most images work without it.
-            if uid != 0
-                && let Err(error) = self.helper.ask(OwnershipRequest { container, uid }).await
-            {
-                said(&format!(
-                    "some files of the image still belong to root: {error}"
-                ));
+        let cache = runtime.open_cache(wanted).await;
+        let _cache =
+            cache.map_err(|error| ContainerError(format!("cannot create ~/.cache: {error}")))?;
+        let started = if runtime.runs_as_root() {
+            Started {
+                container: self.run_and_attach(wanted, image, said).await?,
+                directory: image.details.working_directory(),
             }
-            let request = attach_request(container, wanted, self.hides_processes);
-            let attached = self.helper.ask(request).await;
-            if !container.is_running() {
-                return Err(self.runtime.exited(wanted).await);
-            }
-            attached.map_err(|error| ContainerError(error.to_string()))?;
+        } else {
+            runtime.start_attended(wanted, image, said).await?
+        };
+        let pulled = Record::pulled(&wanted.image, &image.version.id);
+        for record in cache::record_of(wanted).iter().chain([&pulled]) {
+            runtime.note_use(record, Some(started.container));
         }
-        Ok(container)
+        Ok(started)
+    }
+
+    /// For podman and docker.
+    async fn run_and_attach(
+        &self,
+        wanted: &ContainerSpec,
+        image: &Image,
+        said: &mut impl FnMut(&str),
+    ) -> Result<Container, ContainerError> {
+        let runtime = &self.runtime;
+        let layer = (!wanted.user.is_root()).then(|| runtime.layer_of(wanted, image));
+        let _claim = Claim::take(runtime, layer.as_ref().map_or("", Record::key)).await;
+        let from_layer = match &layer {
+            Some(layer) => self.run_from_layer(wanted, image, layer, said).await?,
+            None => None,
+        };
+        let source = (image, image.version.id.as_str());
+        let container = match from_layer {
+            Some(container) => container,
+            None => runtime.run_container(wanted, source, &mut *said).await?,
+        };
+        let mut ready = Ok(());
+        if layer.is_some() && from_layer.is_none() {
+            ready = change_owners(&self.helper, container, wanted.user.uid).await;
+        }
+        if ready.is_ok() {
+            let attached = self
+                .helper
+                .ask(self.attach_request(container, wanted))
+                .await;
+            ready = attached.map_err(|error| ContainerError(error.to_string()));
+        }
+        if !container.is_running() {
+            return Err(runtime.exited(wanted).await);
+        }
+        ready.map(|()| container)
+    }
+
+    /// `None` if the layer cannot be kept.
+    async fn run_from_layer(
+        &self,
+        wanted: &ContainerSpec,
+        image: &Image,
+        layer: &Record,
+        said: &mut impl FnMut(&str),
+    ) -> Result<Option<Container>, ContainerError> {
+        let (runtime, source) = (&self.runtime, (image, layer.name.as_str()));
+        // A layer that has served before is nearly always still there, and asking takes time.
+        let has_served = runtime.reload(layer).is_some_and(|it| it.has_served);
+        let mut started = None;
+        if has_served {
+            match runtime.run_container(wanted, source, &mut *said).await {
+                Ok(container) => started = Some(container),
+                Err(error) if runtime.inspect_image(&layer.name).await.is_ok() => {
+                    return Err(error);
+                }
+                Err(_) => {}
+            }
+        }
+        if started.is_none() {
+            match runtime
+                .prepare(&self.helper, (wanted, image), layer, said)
+                .await
+            {
+                Ok(()) => started = Some(runtime.run_container(wanted, source, said).await?),
+                Err(error) if error.lacks_space() => return Err(error),
+                // For example, the image already has as many layers as docker allows.
+                Err(error) => said(&format!(
+                    "warning: cannot keep the prepared image, so each start prepares it again: {error}"
+                )),
+            }
+        }
+        runtime.note_use(layer, started);
+        Ok(started)
+    }
+
+    fn attach_request(&self, container: Container, wanted: &ContainerSpec) -> AttachRequest {
+        let mounts = wanted.extras.mounts.iter();
+        let writable = mounts.clone().filter(|it| !it.read_only);
+        let writable = writable.map(|it| (PathBuf::from(&it.source), UserPath::from(&it.target)));
+        let cache = cache::record_of(wanted).map(|record| self.runtime.directory_of(&record));
+        AttachRequest {
+            writable: writable.collect(),
+            site_sources: mounts.map(|it| PathBuf::from(&it.source)).collect(),
+            container,
+            user: wanted.user.clone(),
+            account: wanted.account.clone(),
+            cache: cache.zip(wanted.cache.as_ref().map(|it| it.target.clone())),
+            directories: wanted.directories.clone(),
+            views: wanted.views.clone(),
+            replaceable: wanted.replaceable.clone(),
+            hides_processes: self.hides_processes,
+        }
     }
 }
 
@@ -122,59 +221,6 @@ impl Runtime {
              `runtime = \"{needed}\"` under [container] in agent.toml",
             self.name()
         ))
-    }
-
-    /// The working directory of a running container's image. apptainer's images have none.
-    async fn image_directory(&self, wanted: &ContainerSpec) -> Result<String, ContainerError> {
-        let mut found = String::new();
-        if self.runs_as_root() {
-            let words = [
-                "image",
-                "inspect",
-                "--format",
-                "{{.Config.WorkingDir}}",
-                &wanted.image,
-            ];
-            found = self.ask(&words, |_| ()).await?.trim_end().to_owned();
-        } else if self.is_enroot() {
-            // Not in the container's directory, whose pipe and process record now belong to its
-            // first process.
-            let script = self.dir(&wanted.name).files().join(ROOT).join("etc/rc");
-            let mut command = as_user(&wanted.user, "");
-            command.args(["sh", "-c", ENROOT_DIRECTORY]).arg(script);
-            if self
-                .run(command, |line| line.clone_into(&mut found))
-                .await
-                .is_err()
-            {
-                found.clear();
-            }
-        }
-        Ok(found)
-    }
-}
-
-fn attach_request(
-    container: Container,
-    wanted: &ContainerSpec,
-    hides_processes: bool,
-) -> AttachRequest {
-    let writable = wanted.extras.mounts.iter().filter(|it| !it.read_only);
-    let writable = writable.map(|it| (PathBuf::from(&it.source), UserPath::from(&it.target)));
-    AttachRequest {
-        writable: writable.collect(),
-        site_sources: wanted
-            .extras
-            .mounts
-            .iter()
-            .map(|it| PathBuf::from(&it.source))
-            .collect(),
-        container,
-        user: wanted.user.clone(),
-        directories: wanted.directories.clone(),
-        views: wanted.views.clone(),
-        replaceable: wanted.replaceable.clone(),
-        hides_processes,
     }
 }
 
@@ -200,21 +246,5 @@ mod tests {
             let images: Vec<_> = images.filter(|it| runtime.check_file(it).is_ok()).collect();
             assert_eq!(images.join(" "), accepted, "{program}");
         }
-    }
-
-    #[test]
-    fn the_working_directory_is_read_from_the_start_script_of_enroot() {
-        let script = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(
-            &script,
-            "mkdir -p \"/a b\"\ncd \"/a b\" && true\ncd \"/c\"\n",
-        )
-        .unwrap();
-        let mut command = std::process::Command::new("sh");
-        let output = command
-            .args(["-c", ENROOT_DIRECTORY])
-            .arg(script.path())
-            .output();
-        assert_eq!(output.unwrap().stderr, b"/a b\n");
     }
 }

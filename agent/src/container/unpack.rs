@@ -1,7 +1,7 @@
 //! Unpacks images for apptainer and enroot, which do not manage the files of containers themselves.
 //!
-//! An image is pulled once and cached as a file that appears atomically. Each container gets a copy
-//! of its contents.
+//! An image is unpacked once for each user, and moved to its place when it is complete. Only root
+//! can reach that copy. Each container gets an overlay of it, so no job sees another's changes.
 //!
 //! apptainer and enroot run programs from the image when they start a container, so they must not
 //! run as root unless the job does. They run as the job's user, who then owns the container's
@@ -14,65 +14,165 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::PathBuf;
 
-use super::command::{ROOT, give, set_mode};
+use super::cache;
+use super::claims::{self, Claim};
+use super::command::{CACHE, ROOT, as_user, give, make_private, with_files};
 use super::daemonless::{ContainerDir, discard};
 use super::enroot::write_script;
-use super::runtime::{ContainerError, ContainerSpec, IMAGES, Runtime};
+use super::image::Image;
+use super::records::{Kind, Record, hash};
+use super::runtime::{ContainerError, ContainerSpec, Runtime};
 use super::working_directory::image_test;
 
-/// An image's name for who gets it, and for the job's user.
+/// The name under which the job's user can read a pulled image.
 const IMAGE: &str = "image";
+/// The names in a container's directory that [`with_files`] looks for.
+const LOWER: &str = "lower";
+const UPPER: &str = "upper";
+const WORK: &str = "work";
+const KEPT_CACHE: &str = "kept-cache";
+/// Prints what changes when the file `$0` is replaced, if the user can read it. Opening it makes
+/// NFS ask its server.
+const IDENTIFY: &str = r#"[ -f "$0" ] && stat -c '%i %s %y %z' - <"$0""#;
+
 impl Runtime {
-    /// Gets the image, if there is none yet, and copies its files for the container.
+    /// Fills the container's directory. Returns the record of the unpacked image, if that is kept.
     pub(super) async fn unpack(
         &self,
         directory: &ContainerDir,
         wanted: &ContainerSpec,
+        image: &Image,
         said: &mut impl FnMut(&str),
-    ) -> Result<(), ContainerError> {
+    ) -> Result<Option<(Record, Claim)>, ContainerError> {
         let cannot = |error: io::Error| directory.refuses(&error);
-        let pull = if wanted.image.starts_with('/') {
-            None
-        } else {
-            let is_present = self.image_file(&wanted.image).exists();
-            self.begin_pull(wanted, is_present, said).await?
-        };
-        // Other lines of enroot are statistics of the programs that it calls.
-        let mut said = |line: &str| {
-            if !self.is_enroot() || line.starts_with('[') {
-                said(line);
+        let (here, mut kept) = (&directory.0, None);
+        match self.record_for(wanted, image).await {
+            Some(record) if self.has_overlays(directory, wanted, said).await? => {
+                let claim = Claim::take(self, record.key()).await;
+                self.record(&record, None).map_err(cannot)?;
+                let waits = || said("waiting for another job that is unpacking the image");
+                let _turn = claims::turn(self, record.key(), waits).await;
+                let place = self.directory_of(&record);
+                if !place.exists() {
+                    said("unpacking the image for this user; later jobs start without this step");
+                    let tree = self.extract(directory, wanted, image, said).await?;
+                    keep(tree, place.clone()).await.map_err(cannot)?;
+                }
+                symlink(place, here.join(LOWER)).map_err(cannot)?;
+                kept = Some((record, claim));
             }
-        };
-        let files = directory.files();
-        let image = if wanted.image.starts_with('/') {
-            PathBuf::from(&wanted.image)
-        } else {
-            if let Some(pull) = pull {
-                let pulled = self.get(directory, wanted, &mut said).await;
-                self.finish_pull(pull, wanted, pulled).await?;
+            _ => {
+                let tree = self.extract(directory, wanted, image, said).await?;
+                fs::rename(tree, here.join(ROOT)).map_err(cannot)?;
             }
-            files.join(IMAGE)
-        };
-        self.hand_over(&files, wanted).map_err(cannot)?;
-        let commands = if self.is_enroot() {
-            vec![self.enroot_create(&files, wanted, &image)]
-        } else {
-            self.apptainer_build(&files, wanted, &image)
-        };
-        for mut command in commands {
-            if let Some(own) = &wanted.own_gpus {
-                // apptainer runs the scripts of a definition file, which a user may name as an
-                // image.
-                own.bound
-                    .enter_before_exec(command.as_std_mut())
-                    .map_err(cannot)?;
-            }
-            self.perform(directory, command, &mut said).await?;
         }
-        Ok(())
+        if let Some(cache) = cache::record_of(wanted) {
+            fs::create_dir(here.join(CACHE)).map_err(cannot)?;
+            symlink(self.directory_of(&cache), here.join(KEPT_CACHE)).map_err(cannot)?;
+        }
+        let files = directory.files();
+        fs::create_dir(&files).map_err(cannot)?;
+        if self.is_enroot() {
+            write_script(&files, &wanted.user).map_err(cannot)?;
+        }
+        give(&files, &wanted.user).map_err(cannot)?;
+        if !self.is_enroot() {
+            for command in super::apptainer::mount_points(here, wanted) {
+                self.perform(directory, command, &mut *said).await?;
+            }
+        }
+        Ok(kept)
+    }
+
+    /// `None` for a directory, whose changes cannot be noticed, and for a file that the user cannot
+    /// read.
+    async fn record_for(&self, wanted: &ContainerSpec, image: &Image) -> Option<Record> {
+        let id = &image.version.id;
+        let identity = if id.starts_with('/') {
+            let mut command = as_user(&wanted.user, "");
+            command.args(["sh", "-c", IDENTIFY, id]);
+            self.run(command, |_| ()).await.ok()?
+        } else {
+            let file = fs::metadata(self.image_file(id)).ok()?;
+            format!("{} {} {}", file.ino(), file.mtime(), file.mtime_nsec())
+        };
+        let (runtime, user) = (self.name(), &wanted.user);
+        let name = hash(&format!(
+            "{runtime} {} {} {identity} {id}",
+            user.uid, user.gid
+        ));
+        Some(Record::of(Kind::Unpacked, &wanted.image, id, &name))
+    }
+
+    /// Creates the directories of the container's overlay, and tries to mount one.
+    async fn has_overlays(
+        &self,
+        directory: &ContainerDir,
+        wanted: &ContainerSpec,
+        said: &mut impl FnMut(&str),
+    ) -> Result<bool, ContainerError> {
+        let cannot = |error: io::Error| directory.refuses(&error);
+        let [root, lower, upper, work] = [ROOT, LOWER, UPPER, WORK].map(|it| directory.0.join(it));
+        for path in [&root, &upper, &work] {
+            fs::create_dir(path).map_err(cannot)?;
+        }
+        // The container's root directory has this owner.
+        give(&upper, &wanted.user).map_err(cannot)?;
+        symlink(ROOT, &lower).map_err(cannot)?;
+        let mut trial = with_files(&directory.0, &wanted.user, "");
+        trial.arg("true");
+        let mounted = self.perform(directory, trial, |_| ()).await;
+        fs::remove_file(lower).map_err(cannot)?;
+        if mounted.is_err() {
+            said(
+                "warning: the agent's data directory does not support overlayfs, so each container unpacks the image again",
+            );
+        }
+        Ok(mounted.is_ok())
+    }
+
+    /// Unpacks the image as the user. Returns the directory, which the user can no longer replace.
+    async fn extract(
+        &self,
+        directory: &ContainerDir,
+        wanted: &ContainerSpec,
+        image: &Image,
+        said: &mut impl FnMut(&str),
+    ) -> Result<PathBuf, ContainerError> {
+        let cannot = |error: io::Error| directory.refuses(&error);
+        let (files, id) = (directory.files(), &image.version.id);
+        fs::create_dir(&files).map_err(cannot)?;
+        let mut file = PathBuf::from(id);
+        if !id.starts_with('/') {
+            // The user may read this image, and no other.
+            file = files.join(IMAGE);
+            fs::hard_link(self.image_file(id), &file).map_err(cannot)?;
+        }
+        give(&files, &wanted.user).map_err(cannot)?;
+        let mut command = if self.is_enroot() {
+            self.enroot_create(&files, wanted, &file)
+        } else {
+            self.apptainer_build(&files, wanted, &file)
+        };
+        if let Some(own) = &wanted.own_gpus {
+            // apptainer runs the scripts of a definition file, which a user may name as an image.
+            let entered = own.bound.enter_before_exec(command.as_std_mut());
+            entered.map_err(cannot)?;
+        }
+        self.perform(directory, command, self.progress(said))
+            .await?;
+        let tree = directory.0.join("unpacked");
+        fs::rename(files.join(ROOT), &tree).map_err(cannot)?;
+        if !fs::symlink_metadata(&tree).map_err(cannot)?.is_dir() {
+            return Err(cannot(io::Error::other(
+                "the unpacked image is not a directory",
+            )));
+        }
+        discard(files).await.map_err(cannot)?;
+        Ok(tree)
     }
 
     /// The container without the host's working directory, if the unpacked image supplies that.
@@ -83,76 +183,28 @@ impl Runtime {
     ) -> ContainerSpec {
         let mut wanted = wanted.clone();
         if let Some(path) = wanted.replaceable.take() {
-            let test = image_test(&wanted, &directory.files().join(ROOT), &path);
+            let test = image_test(&wanted, &directory.0, &path);
             if self.perform(directory, test, |_| ()).await.is_ok() {
                 wanted.directories.retain(|other| *other != path);
             }
         }
         wanted
     }
-
-    /// Makes the directory that is the user's.
-    fn hand_over(&self, files: &Path, wanted: &ContainerSpec) -> io::Result<()> {
-        fs::create_dir(files)?;
-        if !wanted.image.starts_with('/') {
-            // The user may read this image, and no other.
-            fs::hard_link(self.image_file(&wanted.image), files.join(IMAGE))?;
-        }
-        if self.is_enroot() {
-            write_script(files, &wanted.user)?;
-        }
-        give(files, &wanted.user)
-    }
-
-    /// The file of an image that was got.
-    pub(super) fn image_file(&self, image: &str) -> PathBuf {
-        let form = if self.is_enroot() { "sqsh" } else { "sif" };
-        let name = format!("{}.{form}", image.replace('/', "+"));
-        self.state.join(IMAGES).join(name)
-    }
-
-    /// Pulls the image into its file.
-    async fn get(
-        &self,
-        directory: &ContainerDir,
-        wanted: &ContainerSpec,
-        said: &mut impl FnMut(&str),
-    ) -> Result<(), ContainerError> {
-        let cannot = |error: io::Error| directory.refuses(&error);
-        let image = self.image_file(&wanted.image);
-        let scratch = directory.0.join("scratch");
-        fs::create_dir(&scratch).map_err(cannot)?;
-        let beside = scratch.join(IMAGE);
-        let command = if self.is_enroot() {
-            self.enroot_import(&scratch, wanted, &beside)
-        } else {
-            self.apptainer_pull(&scratch, wanted, &beside)
-        };
-        let mut command = command.map_err(cannot)?;
-        command.envs(super::proxy::variables());
-        self.perform(directory, command, said).await?;
-        take(&beside).map_err(cannot)?;
-        let images = self.state.join(IMAGES);
-        fs::create_dir_all(&images).map_err(cannot)?;
-        set_mode(&images, 0o700).map_err(cannot)?;
-        fs::rename(beside, &image).map_err(cannot)?;
-        // The container's directory is removed later in any case.
-        let _ = discard(scratch).await;
-        Ok(())
-    }
 }
 
-/// Makes root the owner of a file, and makes the file readable for all users.
-fn take(path: &Path) -> io::Result<()> {
-    let mut options = File::options();
-    let file = options.read(true).custom_flags(libc::O_NOFOLLOW);
-    let file = file.open(path)?;
-    fchown(&file, Some(0), Some(0))?;
-    file.set_permissions(fs::Permissions::from_mode(0o644))
+/// Moves an unpacked image to its place, once a power cut can no longer leave half of it.
+async fn keep(tree: PathBuf, place: PathBuf) -> io::Result<()> {
+    let opened = File::open(&tree)?;
+    let syncing = tokio::task::spawn_blocking(move || nix::unistd::syncfs(&opened));
+    syncing.await.map_err(io::Error::other)??;
+    make_private(place.parent().unwrap_or(&place))?;
+    fs::rename(tree, place)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
     use crate::container::apptainer::tests::wanted;
     use crate::container::command::tests::line;
@@ -170,11 +222,12 @@ mod tests {
             lacks: None,
         };
         let (apptainer, enroot) = (runtime("apptainer"), runtime("enroot"));
-        let mut commands = apptainer.apptainer_build(files, &wanted, image);
+        let mut commands = crate::container::apptainer::mount_points(files, &wanted);
         commands.extend([
+            apptainer.apptainer_build(files, &wanted, image),
             apptainer.apptainer_exec(files, &wanted),
             enroot.enroot_create(files, &wanted, image),
-            enroot.enroot_start(files, &wanted),
+            enroot.enroot_start(files, &wanted, ""),
         ]);
         for command in commands {
             let line = line(&command);

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tokio::process::Command;
 
-use super::command::as_user;
+use super::command::{ROOT, with_files};
 use super::runtime::ContainerSpec;
 use crate::isolation::paths::UserPath;
 
@@ -24,9 +24,9 @@ pub(crate) fn replaceable(work_dir: &UserPath, others: &[UserPath]) -> Option<Us
 }
 
 /// For apptainer and enroot: a command that succeeds if `directory` must not be mounted into the
-/// image that is unpacked at `root`.
-pub(super) fn image_test(wanted: &ContainerSpec, root: &Path, directory: &UserPath) -> Command {
-    let mut command = as_user(&wanted.user, "");
+/// container whose directory is `here`.
+pub(super) fn image_test(wanted: &ContainerSpec, here: &Path, directory: &UserPath) -> Command {
+    let (mut command, root) = (with_files(here, &wanted.user, ""), here.join(ROOT));
     command.args(["sh", "-c", USES_IMAGE]);
     command.args([
         format!("{}{directory}", root.display()),

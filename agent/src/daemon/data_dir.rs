@@ -243,7 +243,10 @@ fn known(name: &str) -> Option<EntryKind> {
         "mounts" => EntryKind::Entries(|name| !name.starts_with('.')),
         "file-servers" => EntryKind::Entries(is_uuid),
         "containers" => EntryKind::Entries(|name| {
-            matches!(name, "images" | "pulled") || name.starts_with("trainyard-")
+            let kept = [
+                "caches", "images", "private", "pulled", "runtime", "trash", "unpacked",
+            ];
+            kept.contains(&name) || name.starts_with("trainyard-")
         }),
         "setup" => EntryKind::Entries(|name| {
             let name = name.strip_suffix(".new").unwrap_or(name);

@@ -77,6 +77,8 @@ pub struct SpecOptions {
     pub stop_grace_ms: u64,
     /// See [`TaskSpec::container`].
     pub container: Option<Container>,
+    /// See [`TaskSpec::default_interface`].
+    pub default_interface: Option<String>,
     /// See [`TaskSpec::bounds`].
     pub bounds: Vec<LimitGroup>,
     /// See [`TaskSpec::sandbox`].
@@ -137,6 +139,7 @@ impl TaskPlan {
             has_logs: !self.stdout.is_empty(),
             detaches: self.purpose == Purpose::Remote,
             has_ranks: false,
+            default_interface: options.default_interface.clone(),
             terminal: None,
             slurm: None,
             attendant: None,

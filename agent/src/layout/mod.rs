@@ -14,7 +14,7 @@
 //! DATA/mounts/W/C/...                  volumes of a cluster            $AZ_BATCHAI_MOUNT_ROOT
 //! DATA/tools/                          this program for processes of jobs
 //! DATA/sign-in.sock, tools/job.sock    credentials of users and jobs   $TRAINYARD_JOB_SOCKET
-//! DATA/containers/                     containers of apptainer and enroot, and their images
+//! DATA/containers/                     images, caches and containers, see crate::container
 //! DATA/setup/                          setup for a cluster, see crate::node::setup
 //! DATA/visits/                         commands that administrators run on the node itself
 //! DATA/caches/UID/                     caches of a user without a home  $XDG_CACHE_HOME

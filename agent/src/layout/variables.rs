@@ -21,8 +21,8 @@ fn network(assignment: &Assignment, facts: &NodeFacts) -> Vec<(&'static str, Str
     let mut found = Vec::new();
     let chosen = wanted.map(|wanted| wanted.interface.clone());
     let chosen = chosen.filter(|name| !name.is_empty());
-    // NCCL ignores its file for a variable that is set. A container does not see the file.
-    let uses_nccl_file = chosen.is_none() && facts.image.is_none() && facts.site.has_nccl_interface;
+    // NCCL ignores its file for a variable that is set. Containers get the host's file too.
+    let uses_nccl_file = chosen.is_none() && facts.site.has_nccl_interface;
     let interface = chosen.or_else(|| facts.interface.clone());
     let rdma = wanted.and_then(|wanted| wanted.infiniband);
     if let Some(interface) = interface {
@@ -176,6 +176,9 @@ impl Layout {
             && of_image("OMP_NUM_THREADS").is_none()
         {
             variables.push(("OMP_NUM_THREADS", threads.to_string()));
+        }
+        if let (Some(_), Some(tools)) = (&facts.image, &facts.tools) {
+            variables.push(("TRAINYARD_CUDA_CHECK", text(&tools.cuda_check())));
         }
         if let Some(ratio) = facts.traces {
             variables.push(("TRACEPARENT", spans::parent_of_tasks(ratio, assignment)));

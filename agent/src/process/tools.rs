@@ -102,7 +102,18 @@ impl Tools {
             replace(&script, BASH_ENV.as_bytes())?;
         }
         fs::set_permissions(&script, fs::Permissions::from_mode(0o644))?;
+        install_script(&tools.cuda_check(), &format!("{} cuda", tools.command()))?;
         Ok(tools)
+    }
+
+    /// The copy of this program.
+    pub(crate) fn program(&self) -> PathBuf {
+        self.dir.join(PROGRAM)
+    }
+
+    /// The script that tries CUDA in a container.
+    pub(crate) fn cuda_check(&self) -> PathBuf {
+        self.dir.join("trainyard-cuda-check")
     }
 
     /// The script that reads an image's `BASH_ENV`, and then the job's `.bashrc`.

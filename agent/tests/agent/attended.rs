@@ -7,7 +7,8 @@ use std::path::Path;
 
 use tempfile::TempDir;
 use tokio::sync::oneshot;
-use trainyard_agent::container::{AllowedGpus, ContainerSpec, Runtime};
+use trainyard_agent::container::{AllowedGpus, ContainerError, ContainerSpec, Runtime};
+use trainyard_agent::isolation::container::Container;
 use trainyard_agent::os::user::Credentials;
 use trainyard_agent::process::tools::Tools;
 
@@ -35,11 +36,11 @@ case "$1 $4" in
   import*#good) echo "[INFO] it pulls" >&2; echo layers >"$3" ;;
   import*#slow) echo "[INFO] it pulls" >&2; sleep 1000 ;;
   import*#bad) echo "[INFO] it looks" >&2; echo "[FATAL] no such image" >&2; exit 1 ;;
-  create*) echo "of no interest" >&2; cp "$4" "$ENROOT_DATA_PATH/$3" ;;
+  create*) echo "of no interest" >&2; mkdir "$ENROOT_DATA_PATH/$3"; cp "$4" "$ENROOT_DATA_PATH/$3" ;;
   start*)
     echo "[INFO] it starts" >&2
     while [ "$1" != root ]; do shift; done
-    grep -q layers "$ENROOT_DATA_PATH/$1" || exit 1
+    grep -q layers "$ENROOT_DATA_PATH/$1/image" || exit 1
     shift
     exec "$@" ;;
 esac
@@ -76,6 +77,8 @@ impl Host {
 
     fn wanted(&self, image: &str) -> ContainerSpec {
         ContainerSpec {
+            account: None,
+            cache: None,
             replaceable: None,
             views: Vec::new(),
             name: "c-1".into(),
@@ -101,6 +104,16 @@ impl Host {
         }
     }
 
+    async fn start(
+        &self,
+        wanted: &ContainerSpec,
+        mut said: impl FnMut(&str),
+    ) -> Result<Container, ContainerError> {
+        let image = self.runtime.resolve(wanted, true, &mut said).await?;
+        let started = self.runtime.start_attended(wanted, &image, &mut said);
+        Ok(started.await?.container)
+    }
+
     fn kept(&self) -> bool {
         Path::new(&self.folder.path().join("containers/c-1")).exists()
     }
@@ -119,7 +132,7 @@ async fn the_first_process_is_in_the_cgroup_with_the_gpu_filter() {
                 bound,
                 uuids: Vec::new(),
             });
-            let first = host.runtime.start(&wanted, |_| ()).await.unwrap();
+            let first = host.start(&wanted, |_| ()).await.unwrap();
             let members = fs::read_to_string(group.join("cgroup.procs")).unwrap();
             host.runtime.remove(&wanted.name).await.unwrap();
             // A process leaves its cgroup a moment after it has closed its files.
@@ -139,12 +152,12 @@ async fn the_first_process_is_in_the_cgroup_with_the_gpu_filter() {
 #[ignore = "needs root"]
 async fn a_container_runs_until_it_is_removed() {
     for host in hosts() {
-        let first = host.runtime.start(&host.wanted("good"), |_| ()).await;
+        let first = host.start(&host.wanted("good"), |_| ()).await;
         let first = first.unwrap();
         assert!(first.is_running());
 
         // One that an earlier attempt left is replaced.
-        let second = host.runtime.start(&host.wanted("good"), |_| ()).await;
+        let second = host.start(&host.wanted("good"), |_| ()).await;
         let second = second.unwrap();
         assert!(second.is_running() && !first.is_running());
 
@@ -159,14 +172,16 @@ async fn a_container_runs_until_it_is_removed() {
 async fn an_image_is_got_once() {
     for host in hosts() {
         for expected in [
-            &["[INFO] it pulls", "[INFO] it starts"][..],
+            &[
+                "[INFO] it pulls",
+                "unpacking the image for this user; later jobs start without this step",
+                "[INFO] it starts",
+            ][..],
             &["[INFO] it starts"],
         ] {
             let mut said = Vec::new();
             let wanted = host.wanted("good");
-            let started = host
-                .runtime
-                .start(&wanted, |line| said.push(line.to_owned()));
+            let started = host.start(&wanted, |line| said.push(line.to_owned()));
             started.await.unwrap();
             assert_eq!(said, expected);
             host.runtime.remove("c-1").await.unwrap();
@@ -193,7 +208,7 @@ esac
             let mut wanted = host.wanted("/image");
             wanted.directories = vec![directory.into()];
             wanted.replaceable = Some(directory.into());
-            let arguments = host.runtime.start(&wanted, |_| ()).await.unwrap_err().0;
+            let arguments = host.start(&wanted, |_| ()).await.unwrap_err().0;
             host.runtime.remove("c-1").await.unwrap();
             assert!(arguments.contains("--mount"), "{arguments}");
             assert_eq!(arguments.contains(directory), is_mounted, "{arguments}");
@@ -206,7 +221,7 @@ esac
 #[ignore = "needs root"]
 async fn an_image_cannot_pass_another_process_off_as_its_container() {
     if let Some(host) = hosts().first() {
-        let started = host.runtime.start(&host.wanted("liar"), |_| ()).await;
+        let started = host.start(&host.wanted("liar"), |_| ()).await;
         started.unwrap_err();
         host.runtime.remove("c-1").await.unwrap();
         assert!(!host.kept());
@@ -219,9 +234,7 @@ async fn a_start_that_fails_gives_the_runtimes_words() {
     for host in hosts() {
         let mut said = Vec::new();
         let wanted = host.wanted("bad");
-        let started = host
-            .runtime
-            .start(&wanted, |line| said.push(line.to_owned()));
+        let started = host.start(&wanted, |line| said.push(line.to_owned()));
         let error = started.await.unwrap_err();
         let expected = format!("{}: [FATAL] no such image", host.runtime.name());
         assert_eq!(error.to_string(), expected);
@@ -238,7 +251,7 @@ async fn a_start_can_be_given_up() {
         let (pulls, pulling) = oneshot::channel();
         let mut pulls = Some(pulls);
         let wanted = host.wanted("slow");
-        let starting = host.runtime.start(&wanted, |_| {
+        let starting = host.start(&wanted, |_| {
             pulls.take().unwrap().send(()).unwrap();
         });
         tokio::select! {

@@ -63,6 +63,7 @@ impl Scene {
             has_logs: true,
             detaches: false,
             has_ranks: false,
+            default_interface: None,
             terminal: None,
             slurm: None,
             attendant: None,

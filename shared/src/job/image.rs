@@ -7,6 +7,9 @@
 use std::fmt;
 use std::net::Ipv6Addr;
 
+/// The words by which agents say that an image's CUDA is too new for a node.
+pub const NEEDS_NEWER_DRIVER: &str = "the image needs a newer GPU driver";
+
 /// Registry of images that name none.
 const DOCKER_HUB: &str = "docker.io";
 /// Longest registry and path together, in bytes.
@@ -106,6 +109,24 @@ impl Reference {
         &self.registry
     }
 
+    /// The repository's name within its registry.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// The digest, if it names one.
+    #[must_use]
+    pub fn digest(&self) -> Option<&str> {
+        self.digest.as_deref()
+    }
+
+    /// What the registry is asked for: the digest, or else the tag.
+    #[must_use]
+    pub fn version(&self) -> &str {
+        self.digest().or(self.tag.as_deref()).unwrap_or("latest")
+    }
+
     /// Registry and path, without the tag and the digest.
     #[must_use]
     pub fn repository(&self) -> String {
@@ -124,6 +145,13 @@ impl fmt::Display for Reference {
         }
         Ok(())
     }
+}
+
+/// An image's whole name: as for docker, what names no registry is Docker Hub's. podman would ask
+/// which one is meant. Files and other sources, which only a binding may name, stay as they are.
+#[must_use]
+pub fn qualified(image: &str) -> String {
+    Reference::parse(image).map_or_else(|_| image.to_owned(), |reference| reference.to_string())
 }
 
 fn is_source(text: &str) -> bool {

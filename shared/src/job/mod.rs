@@ -16,6 +16,7 @@ pub mod gpu_sharing;
 pub mod hardware;
 pub mod idle_gpus;
 pub mod image;
+pub mod image_version;
 pub mod inherited;
 pub mod log_metrics;
 pub mod mask;

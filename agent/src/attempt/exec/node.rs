@@ -31,6 +31,7 @@ pub(crate) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         has_logs: false,
         detaches: false,
         has_ranks: false,
+        default_interface: None,
         terminal: None,
         slurm: None,
         attendant: None,

@@ -34,6 +34,8 @@ fn stored(status: &AttemptNodeStatus) -> Status {
         peak_memory_bytes: status.peak_memory_bytes,
         oom_kills: status.oom_kills,
         preparation_seconds: status.preparation_seconds,
+        step_images: status.step_images.clone(),
+        image: status.image.as_deref().cloned().unwrap_or_default(),
         metrics: as_texts(&status.metrics),
         run_time: status.run_time.and_then(|time| time.try_into().ok()),
         usage: status
@@ -101,6 +103,11 @@ fn an_attempt_is_found_again_without_its_secrets() {
         time_limit_reached: None,
         time_limit_seconds: None,
         preparation_seconds: 3,
+        step_images: vec![ImageVersion::default()],
+        image: Some(Box::new(ImageVersion {
+            name: "r.example/x".to_owned(),
+            ..ImageVersion::default()
+        })),
         metrics: vec![PrintedMetric {
             name: "loss".to_owned(),
             last: f64::INFINITY,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | the kernel's reports on the job's GPUs during the run | a GPU is at fault rather than the job, or a hint about an error in the program |
 //! | the job's volumes | a failed volume is at fault rather than the job |
+//! | CUDA in the job's container | see [`super::container_faults`] |
 //! | the end of the task's stderr | the exception and a hint, but no blame, because a program can print anything |
 //! | the files that a shell error in stderr names, read as the job's user | a hint |
 
@@ -125,6 +126,7 @@ impl Runner {
             problem.error.message.push_str(&script);
         }
         self.add_refusal(problem);
+        Box::pin(self.explain_cuda(problem)).await;
     }
 
     /// Adds sentences with the task's exception and with a hint, as far as its output has them.

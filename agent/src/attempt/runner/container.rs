@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use trainyard_proto::v1::StepContainer;
-use trainyard_shared::job::image::Reference;
+use trainyard_shared::job::image::{Reference, qualified};
 use trainyard_shared::names::JobName;
 
 use super::Runner;
@@ -14,10 +14,11 @@ use crate::attempt::interrupt::{Step, interruptible, took};
 use crate::attempt::problem::Problem;
 use crate::container::steps::{self, JobPaths, Setup, StepContainers};
 use crate::container::{
-    ContainerError, ContainerSpec, ImageAccess, Login, Runtime, Started, Starter, extras,
-    qualified, working_directory,
+    CacheSpec, ContainerError, ContainerSpec, ImageAccess, Login, Runtime, Started, Starter,
+    extras, working_directory,
 };
 use crate::isolation::container::Container;
+use crate::isolation::container::account::Account;
 use crate::layout::{JobTemp, Layout};
 use crate::process::shim::TaskSpec;
 
@@ -34,13 +35,9 @@ impl Runner {
         let found = self.progress.container.filter(Container::is_running);
         let container = match found {
             Some(container) => container,
-            None if self.progress.prepared => {
-                let gone =
-                    ContainerError("the container exited while the job was running".to_owned());
-                return Err(Problem::container(&self.assignment, &gone).into());
-            }
+            None if self.progress.prepared => return Err(self.container_lost().await.into()),
             None => {
-                let container = self.start_container(&layout).await?;
+                let container = Box::pin(self.start_container(&layout)).await?;
                 self.check_verbs(&container);
                 container
             }
@@ -88,9 +85,10 @@ impl Runner {
                 "{name} has no effect: the container gets the devices that are allocated to the job"
             ));
         }
-        let (since, is_slurm) = (Instant::now(), self.has_slurm_settings());
+        let since = Instant::now();
+        let image = self.choose_image(&starter.runtime, &wanted).await?;
         let log = &mut self.log;
-        let starting = starter.start(&wanted, is_slurm, |line| log.line(line));
+        let starting = starter.start(&wanted, &image, |line| log.line(line));
         let started = interruptible(&mut self.goal, starting).await?;
         let started = started.map_err(|error| Problem::container(&self.assignment, &error))?;
         let (image, took) = (&wanted.image, took(since));
@@ -102,6 +100,13 @@ impl Runner {
 
     fn container_problem(&self, why: &str) -> Problem {
         Problem::container(&self.assignment, &ContainerError(why.to_owned()))
+    }
+
+    /// Whether the attempt's containers get GPUs through NVIDIA's toolkit.
+    pub(super) fn has_nvidia_gpus(&self) -> bool {
+        Path::new(NVIDIA).exists()
+            && !self.progress.gpu_access.is_amd()
+            && !super::gpus::held(&self.assignment).is_empty()
     }
 
     fn has_slurm_settings(&self) -> bool {
@@ -129,7 +134,6 @@ impl Runner {
         let tools = tools.ok_or("the agent has no tools directory")?;
         let spec = self.assignment.spec.as_ref();
         let settings = spec.and_then(|spec| spec.container_settings.as_ref());
-        let node = self.assignment.nodes.get(layout.node_index);
         let mut needed = layout.host_directories(&self.assignment, None);
         let directories = match self.has_slurm_settings() {
             true => needed.clone(),
@@ -138,12 +142,28 @@ impl Runner {
         needed.push((&tools.dir).into());
         let job: JobName =
             (self.assignment.job.parse()).map_err(|_| "the job's name is invalid")?;
+        // The steps of a Slurm job mount the user's home directory.
+        let home = layout
+            .user
+            .home
+            .as_ref()
+            .filter(|_| self.has_slurm_settings());
+        let array = self.assignment.array.as_ref();
         let wanted = ContainerSpec {
+            account: Some(Account {
+                name: layout.user.name.clone(),
+                home: home.unwrap_or(&layout.home).to_string_lossy().into_owned(),
+            }),
+            cache: Some(CacheSpec {
+                user: self.assignment.user.clone(),
+                target: layout.home.join(".cache").into(),
+            }),
             extras: extras::Extras::default(),
             name: name(layout),
             login: None,
             access: ImageAccess {
                 workspace: job.workspace().to_string(),
+                sweep: array.map_or(&self.assignment.uid, |it| &it.uid).clone(),
                 registries: self.host.allowed_registries.clone(),
             },
             image: String::new(),
@@ -155,9 +175,7 @@ impl Runner {
             replaceable: working_directory::replaceable(&layout.on_host(&layout.work_dir), &needed),
             views: layout.views.clone(),
             tools,
-            gpus: Path::new(NVIDIA).exists()
-                && !self.progress.gpu_access.is_amd()
-                && node.is_some_and(|node| !node.gpus.is_empty()),
+            gpus: self.has_nvidia_gpus(),
             own_gpus: self.gpus_for_container(layout),
             // An adapter may appear after the agent's start, and has no devices until `ib_uverbs`
             // is loaded.
@@ -194,6 +212,7 @@ impl Runner {
         if !self.has_slurm_settings() {
             return;
         }
+        self.share_step_images();
         let template = self.container_template(layout).map_err(str::to_owned);
         let template = template.and_then(|(starter, mut wanted)| {
             self.add_extras(layout, &mut wanted)?;
@@ -204,6 +223,7 @@ impl Runner {
         let paths = JobPaths {
             home: layout.user.home.clone(),
             job_home: layout.home.clone(),
+            host_cache: layout.cache.clone(),
             scratch: layout.job_root.clone(),
             commands: tools.slurm_bin(true),
             programs: vec![layout.programs.clone(), tools.bin()],
@@ -232,6 +252,7 @@ impl Runner {
             bindings: self.assignment.image_bindings.clone(),
             paths: Arc::new(paths),
             job,
+            versions: Arc::clone(&self.step_images),
             state_dir: layout.state_dir.clone(),
             log: (layout.spool_dir.clone(), self.log.name().to_owned()),
         });

@@ -127,8 +127,8 @@ impl Runner {
         (record.exit_code, problem)
     }
 
-    /// Adds what the node knows of the cause of a failure. Returns whether that is its memory or
-    /// its disk.
+    /// Adds what the node knows of the cause of a failure. Returns whether that is its memory, its
+    /// disk or the job's container.
     async fn find_cause(&self, problem: &mut Problem, ended: &Ended, stderr: &str) -> bool {
         let record = ended.end.as_ref().ok();
         let has_exited = matches!(ended.ending, Ending::Exited(_));
@@ -140,6 +140,10 @@ impl Runner {
         if self.blame_disk(problem, written).await {
             return true;
         }
+        if Box::pin(self.blame_container(problem)).await {
+            return true;
+        }
+        problem.note_old_driver();
         if has_exited {
             self.explain(problem, stderr).await;
         }

@@ -9,6 +9,7 @@ mod binding;
 mod cause;
 mod cleanup;
 pub(crate) mod container;
+mod container_faults;
 pub(crate) mod disk;
 mod ends;
 mod event;
@@ -17,6 +18,7 @@ mod gpus;
 mod hardware;
 mod hooks;
 pub(super) mod idle_gpus;
+mod image;
 mod job_steps;
 mod login_path;
 mod memory;
@@ -56,7 +58,7 @@ use crate::attempt::registry::Registry;
 use crate::attempt::remote_run::socket::RunSocket;
 use crate::attempt::remote_run::{RunnerRequest, Stage};
 use crate::attempt::traces;
-use crate::container::steps::StepContainers;
+use crate::container::steps::{StepContainers, Versions};
 use crate::files::execution_log::ExecutionLog;
 use crate::files::job::JobFiles;
 use crate::isolation::Isolation;
@@ -101,6 +103,8 @@ pub(super) struct Runner {
     pub(super) facts: NodeFacts,
     /// The containers of the steps of a Slurm job, from the launch on.
     pub(super) containers: StepContainers,
+    /// The versions of their images.
+    step_images: Arc<Versions>,
     /// Whether steps may have left something to remove.
     pub(super) had_steps: bool,
     /// How the latest subtask ended here.
@@ -182,7 +186,13 @@ impl Runner {
             tasks,
             registry.metrics.clone(),
         );
+        let step_images = Arc::new(Versions::default());
+        step_images
+            .own
+            .lock()
+            .clone_from(&progress.status.step_images);
         Runner {
+            step_images,
             reservation,
             host,
             registry,
@@ -240,6 +250,7 @@ impl Runner {
             Err(Interrupt::Failed(mut problem)) => {
                 // The failure of a program has been looked at when it exited.
                 if problem.exit_code.is_none() {
+                    Box::pin(self.blame_container(&mut problem)).await;
                     Box::pin(self.blame_disk(&mut problem, 0)).await;
                 }
                 self.fail(*problem);

@@ -215,6 +215,7 @@ impl Runner {
         let mut dismissed = false;
         let mut interrupted = false;
         let mut time_limit = Box::pin(self.watch_time_limit());
+        let mut container_exit = Box::pin(self.watch_containers());
         self.start_metrics();
         let mut hold = self.holds_allocation().then(Hold::new);
         while self.tasks.any(Purpose::Work) || self.tasks.any(Purpose::Follower) || hold.is_some() {
@@ -230,6 +231,7 @@ impl Runner {
             let master_ended = views.borrow_and_update().assignment.master_ended;
             self.forward_signals();
             self.log_idle_notice();
+            self.share_step_images();
             // On the master's node the master is the only work beside followers.
             let alone = !self.tasks.any(Purpose::Work);
             if alone
@@ -247,7 +249,9 @@ impl Runner {
                     Ok(()) = views.changed() => Event::GoalChanged,
                     () = self.host.driver.until_failure(super::gpus::held(&self.assignment)) => Event::GoalChanged,
                     () = until(dismissal), if !dismissed => Event::FollowersOverdue,
+                    () = &mut container_exit => Event::ContainerExited,
                     never = &mut time_limit => match never {},
+                    () = self.step_images.changed.notified() => Event::GoalChanged,
                     () = super::signals::allocation_check() => Event::GoalChanged,
                     () = script_start::next_check(self.script_start) => Event::GoalChanged,
                     () = tokio::time::sleep(memory::CHECK_EVERY) => Event::MemoryCheck,
@@ -272,6 +276,7 @@ impl Runner {
                     }
                 }
                 Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
+                Event::ContainerExited => return Err(Box::pin(self.container_lost()).await.into()),
                 Event::FollowersOverdue => {
                     self.log.line(
                         "the master has finished; stopping the workers that are still running",

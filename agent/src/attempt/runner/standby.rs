@@ -18,6 +18,7 @@ use crate::launch::Purpose;
 impl Runner {
     /// Waits for the order to end, and kills the tasks if the lease expires.
     pub(super) async fn until_stop(&mut self) {
+        let mut container_exit = Box::pin(self.watch_containers());
         loop {
             {
                 let goal = self.goal.borrow_and_update();
@@ -30,6 +31,7 @@ impl Runner {
             }
             self.forward_signals();
             self.log_idle_notice();
+            self.share_step_images();
             let (uses_gpus, gpus) = (self.may_use_gpus(), super::gpus::held(&self.assignment));
             let event = tokio::select! {
                 changed = self.goal.changed() => match changed {
@@ -39,12 +41,19 @@ impl Runner {
                 },
                 event = event::next(&mut self.tasks, &mut self.orders) => event,
                 () = self.host.driver.until_failure(gpus), if uses_gpus => Event::GoalChanged,
+                () = &mut container_exit, if uses_gpus => Event::ContainerExited,
+                () = self.step_images.changed.notified() => Event::GoalChanged,
                 () = super::signals::allocation_check() => Event::GoalChanged,
                 () = tokio::time::sleep(memory::CHECK_EVERY) => Event::MemoryCheck,
             };
             match event {
                 Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
                 Event::Reported(report) => Box::pin(self.reported_afterwards(report)).await,
+                Event::ContainerExited => {
+                    // The failure makes `uses_gpus` false, so the finished watch is not polled.
+                    let problem = Box::pin(self.container_lost()).await;
+                    self.fail_afterwards(problem);
+                }
                 Event::GoalChanged | Event::MemoryCheck | Event::FollowersOverdue => {
                     if let (true, Err(Interrupt::Failed(problem))) =
                         (uses_gpus, self.check_running_gpus())

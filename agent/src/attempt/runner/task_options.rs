@@ -4,7 +4,7 @@ use super::Runner;
 use crate::isolation::paths::UserPath;
 use crate::isolation::sandbox::{self, Sandbox};
 use crate::launch;
-use crate::layout::Layout;
+use crate::layout::{Layout, caller};
 use crate::os::controllers::{LimitGroup, most_processes};
 use crate::os::machine::memory_bytes;
 use crate::process::shim::NodeGuardService;
@@ -21,9 +21,22 @@ impl Runner {
                 .and_then(NodeGuardService::request),
             stop_grace_ms: self.assignment.stop_grace_ms,
             container: self.progress.container,
+            default_interface: self.default_interface(),
             bounds: self.bounds(layout),
             sandbox: self.sandbox(layout),
         }
+    }
+
+    /// The node's interface, if the job's `NCCL_SOCKET_IFNAME` is only the default.
+    fn default_interface(&self) -> Option<String> {
+        const NAME: &str = "NCCL_SOCKET_IFNAME";
+        let (site, spec) = (&self.facts.site, self.assignment.spec.as_ref()?);
+        let is_chosen = (self.assignment.interconnect.iter()).any(|it| !it.interface.is_empty())
+            || site.has_nccl_interface
+            || site.environment.contains_key(NAME)
+            || spec.environment_variables.iter().any(|it| it.name == NAME)
+            || caller::inherited(spec).any(|(name, _)| name == NAME);
+        self.facts.interface.clone().filter(|_| !is_chosen)
     }
 
     /// What the job has to itself on the host.

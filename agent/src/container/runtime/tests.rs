@@ -1,5 +1,7 @@
 //! The command lines and messages of container runtimes.
 
+use trainyard_shared::job::image::qualified;
+
 use super::*;
 
 #[test]
@@ -49,6 +51,8 @@ fn the_reason_is_what_stands_before_the_hint() {
 #[test]
 fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
     let wanted = ContainerSpec {
+        account: None,
+        cache: None,
         name: "trainyard-n-1-u-1".into(),
         image: "pytorch/pytorch:2".into(),
         login: None,
@@ -76,7 +80,7 @@ fn a_runtime_that_is_root_gets_no_directory_of_the_job() {
         |runtime| run_arguments(&wanted, runtime, "a=b", &["nofile=1:2".to_owned()]).join(" ");
     assert_eq!(
         line("podman"),
-        "run --detach --name trainyard-n-1-u-1 --label a=b --network host --pid host --ipc private --security-opt label=disable \
+        "run --detach --name trainyard-n-1-u-1 --label a=b --pull=never --network host --pid host --ipc private --security-opt label=disable \
              --user 990:991 --workdir / --security-opt no-new-privileges --shm-size 16gb --ulimit nofile=1:2 \
              --mount type=bind,source=/d/tools,destination=/d/tools,readonly --device nvidia.com/gpu=all \
              --device /dev/infiniband --entrypoint /d/tools/ld.so pytorch/pytorch:2 --library-path /d/tools \

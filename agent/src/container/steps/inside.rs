@@ -40,6 +40,8 @@ pub(crate) struct JobPaths {
     pub(crate) home: Option<PathBuf>,
     /// `HOME` if that one is not mounted.
     pub(crate) job_home: PathBuf,
+    /// The job's `XDG_CACHE_HOME` on the host, which containers do not have.
+    pub(crate) host_cache: Option<PathBuf>,
     /// The attempt's scratch directory.
     pub(crate) scratch: PathBuf,
     /// The agent's tools directory.
@@ -93,6 +95,8 @@ impl Inside {
             task.fallback_temp = self.paths.temp.as_ref().map(|(_, it)| it.clone());
         }
         let caller = environment_of(spec);
+        spec.env
+            .extend(super::pytorch::variables(&self.image, &caller));
         if self.is_inherited && caller.get(MARKER).is_some_and(|it| it == "job") {
             return;
         }
@@ -199,6 +203,12 @@ fn variables(
     if !caller.get("HOME").is_some_and(is_mounted) {
         let home = home(wanted, paths).unwrap_or(&paths.job_home);
         variables.insert("HOME".to_owned(), text(home));
+    }
+    if let Some(cache) = &paths.host_cache
+        && caller.get("XDG_CACHE_HOME") == Some(&text(cache))
+    {
+        let own = text(&paths.job_home.join(".cache"));
+        variables.entry("XDG_CACHE_HOME".to_owned()).or_insert(own);
     }
     if let Some((link, directory)) = &paths.temp
         && caller.get("TMPDIR") == Some(&text(link))

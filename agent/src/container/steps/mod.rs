@@ -9,6 +9,8 @@
 //! A failure concerns only the step. Its tasks must then not run at all.
 
 mod inside;
+mod pytorch;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,16 +24,17 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use trainyard_proto::v1::{ImageBinding, StepContainer, StepMount, image_binding};
 use trainyard_runtime::daemon::spawn;
+use trainyard_shared::job::image::qualified;
 use trainyard_shared::validate;
 
-use super::start::{Started, Starter};
-use super::{ContainerError, ContainerSpec, Runtime, qualified};
+use super::{ContainerError, ContainerSpec, Runtime, Started, Starter};
 use crate::files::execution_log::ExecutionLog;
 use crate::isolation::container::Container;
 use crate::os::file::{load_json, replace_json};
 use crate::process::shim;
 use inside::Users;
 pub(crate) use inside::{Inside, JobPaths};
+pub(crate) use versions::Versions;
 
 /// Most containers of steps that an attempt has on a node at one time.
 const MAX_CONTAINERS: usize = 32;
@@ -51,6 +54,7 @@ pub(crate) struct Setup {
     pub(crate) paths: Arc<JobPaths>,
     /// The job's own container, if it has one. It is not started if its image is bound to the host.
     pub(crate) job: Option<(StepContainer, Option<Started>)>,
+    pub(crate) versions: Arc<Versions>,
     pub(crate) state_dir: PathBuf,
     /// Directory and name of the execution log.
     pub(crate) log: (PathBuf, String),
@@ -88,6 +92,8 @@ struct State {
 struct Shared {
     setup: Setup,
     state: Mutex<State>,
+    /// Whether a container has exited under its tasks.
+    is_lost: watch::Sender<bool>,
 }
 
 /// A handle to the containers. The default is that of a job whose steps cannot have any.
@@ -98,7 +104,12 @@ impl StepContainers {
     /// Adopts the containers that are recorded.
     pub(crate) fn open(setup: Setup) -> Self {
         let state = Mutex::default();
-        let shared = Arc::new(Shared { setup, state });
+        let is_lost = watch::Sender::new(false);
+        let shared = Arc::new(Shared {
+            setup,
+            state,
+            is_lost,
+        });
         let mut state = shared.state.lock();
         for number in recorded(&shared.setup.state_dir) {
             state.next = state.next.max(number + 1);
@@ -144,6 +155,25 @@ impl StepContainers {
             ));
         }
         Box::pin(shared.enter(wanted.clone())).await.map(Some)
+    }
+
+    /// Returns when a container has exited under its tasks.
+    pub(crate) async fn until_lost(self) {
+        let Some(shared) = self.0 else {
+            return std::future::pending().await;
+        };
+        let _ = shared
+            .is_lost
+            .subscribe()
+            .wait_for(|is_lost| *is_lost)
+            .await;
+    }
+
+    /// The running container that was started last.
+    pub(crate) fn latest(&self) -> Option<Container> {
+        let state = self.0.as_ref()?.state.lock();
+        let started = state.entries.values().flat_map(|it| &it.record.started);
+        started.map(|it| it.container).rfind(Container::is_running)
     }
 
     /// Interrupts all starts and accepts no further ones. [`remove_all`] then removes the
@@ -361,7 +391,16 @@ impl Shared {
         };
         let (since, (directory, name)) = (Instant::now(), &self.setup.log);
         let mut log = ExecutionLog::open(directory, name.clone());
-        let started = starter.start(&wanted, true, |line| log.line(line)).await;
+        let mut said = |line: &str| log.line(line);
+        let started = match self
+            .setup
+            .versions
+            .image(&starter.runtime, &wanted, &mut said)
+            .await
+        {
+            Ok(image) => starter.start(&wanted, &image, said).await,
+            Err(error) => Err(error),
+        };
         let started =
             started.map_err(|error| format!("cannot run a container of {image}: {error}"));
         let started = started.inspect_err(|error| log.line(error))?;
@@ -384,8 +423,18 @@ impl Shared {
                 entry.is_retired
             })
         };
+        let has_orphans = || {
+            let state = self.state.lock();
+            let entry = state.entries.get(&number);
+            entry.is_some_and(|it| it.record.started.is_some() && !it.is_alive() && it.is_used())
+        };
         while !retire() {
+            // A task may kill its container as the last thing that it does.
+            let had_orphans = has_orphans();
             tokio::time::sleep(CHECK_INTERVAL).await;
+            if had_orphans && has_orphans() {
+                self.is_lost.send_replace(true);
+            }
         }
         let Ok((starter, template)) = &self.setup.template else {
             return;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, ResolveFlag, openat};
@@ -18,7 +18,9 @@ use nix::sys::stat::{Mode, fstat};
 use serde::{Deserialize, Serialize};
 
 use crate::isolation::container::Container;
+use crate::isolation::container::account::{self, Account};
 use crate::isolation::paths::attach::{Binds, Detached};
+use crate::isolation::paths::targets::{self, Kind};
 use crate::isolation::paths::{AsUser, UserPath, beneath};
 use crate::isolation::sandbox::{Sandbox, View};
 use crate::os::mountinfo::{self, MountEntry, parse_table};
@@ -34,6 +36,9 @@ const OF_THE_KERNEL: [&str; 8] = [
 pub(crate) struct AttachRequest {
     pub(crate) container: Container,
     pub(crate) user: Credentials,
+    pub(crate) account: Option<Account>,
+    /// The directory of `~/.cache` on the host, which only root can reach, and its mount point.
+    pub(crate) cache: Option<(PathBuf, UserPath)>,
     pub(crate) directories: Vec<UserPath>,
     pub(crate) replaceable: Option<UserPath>,
     pub(crate) views: Vec<View>,
@@ -64,6 +69,11 @@ impl AttachRequest {
             let tree = Detached::of(&File::open(source)?.into())?;
             writable.push((target.clone(), tree));
         }
+        let mut cache = None;
+        if let Some((source, target)) = &self.cache {
+            cache = Some((Detached::of(&File::open(source)?.into())?, target));
+        }
+        let terminals = Detached::of(&File::open("/dev/pts")?.into())?;
         let nested = mounts_below(&self.site_sources)?;
         let host_proc = beneath::open_root("/proc".as_ref())?;
         self.container.namespaces()?.enter()?;
@@ -101,7 +111,28 @@ impl AttachRequest {
         }
         binds.prepend(writable);
         let root = beneath::open_root("/".as_ref())?;
-        binds.attach("/", &root, ResolveFlag::RESOLVE_IN_ROOT)
+        if !self.user.is_root() {
+            // A layer records neither the owner nor the mode of its top directory.
+            let _ = fs::set_permissions("/", fs::Permissions::from_mode(0o755));
+            let _ = std::os::unix::fs::chown("/", Some(self.user.uid), None);
+            self.account.iter().for_each(|it| it.add(&root, &self.user));
+        }
+        // A site may have mounted its own `/dev`.
+        let _ = account::share_terminals(&root, &terminals);
+        binds.attach("/", &root, ResolveFlag::RESOLVE_IN_ROOT)?;
+        if let Some((tree, target)) = cache {
+            let point = targets::open(target, Kind::Directory, &self.user, false);
+            let attached = point.and_then(|point| tree.attach(&point));
+            attached.map_err(|error| target.error(error))?;
+        }
+        // What the job mounts in the cache must not appear on the host.
+        Ok(mount(
+            none,
+            "/",
+            none,
+            MsFlags::MS_REC | MsFlags::MS_SLAVE,
+            none,
+        )?)
     }
 }
 

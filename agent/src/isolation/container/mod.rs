@@ -1,6 +1,7 @@
 //! A running container, identified by its first process: its files, environment variables and
 //! namespaces.
 
+pub mod account;
 pub(crate) mod attach;
 pub(crate) mod ownership;
 pub(crate) mod preload;
@@ -16,7 +17,7 @@ use nix::sched::{CloneFlags, setns};
 use serde::{Deserialize, Serialize};
 
 use crate::isolation::paths::beneath;
-use crate::os::processes;
+use crate::os::{processes, sys};
 
 /// Variables of a container's first process that do not come from the image.
 const OF_THE_RUNTIME: &[&str] = &[
@@ -62,6 +63,17 @@ impl Container {
     #[must_use]
     pub fn is_running(&self) -> bool {
         processes::is_alive(self.pid, self.start)
+    }
+
+    /// Returns when it has exited.
+    pub(crate) async fn until_exit(self) {
+        match sys::pidfd_open(self.pid).and_then(sys::watch) {
+            // Only now is it certain whose process that is.
+            _ if !self.is_running() => {}
+            Ok(process) if process.readable().await.is_ok() => {}
+            // A lack of descriptors is no evidence.
+            _ => std::future::pending().await,
+        }
     }
 
     /// Kills its first process, if that still runs.

@@ -1,8 +1,9 @@
 //! Gives the job's user the files of a podman or docker container, as apptainer and enroot do.
 //!
-//! Images are built as root, and often keep programs in `/root`. Changing the owner of a file
-//! copies it out of the image, so only directories and unreadable files change. The user can then
-//! read and replace everything. That is no new right: an image can give its files to any user.
+//! `container::prepared` keeps the result. Images are built as root, and often keep programs in
+//! `/root`. Changing the owner of a file copies it out of the image, so only directories and
+//! unreadable files change. The user can then read and replace everything. That is no new right: an
+//! image can give its files to any user.
 
 use std::ffi::CStr;
 use std::io;

@@ -7,22 +7,15 @@
 
 use std::collections::BTreeMap;
 
-const NAME: &str = "LD_PRELOAD";
+pub(crate) const NAME: &str = "LD_PRELOAD";
 const SAVED: &str = "TRAINYARD_IMAGE_LD_PRELOAD";
-
-/// Makes `image inspect` of podman and docker print `LD_PRELOAD=VALUE`, or nothing.
-pub(crate) const TEMPLATE: &str =
-    r#"{{range .Config.Env}}{{if eq (index (split . "=") 0) "LD_PRELOAD"}}{{.}}{{end}}{{end}}"#;
 
 /// For a shell in the container: executes its arguments with the variable renamed.
 pub(crate) const SCRIPT: &str =
     r#"export TRAINYARD_IMAGE_LD_PRELOAD="${LD_PRELOAD-}"; unset LD_PRELOAD; exec "$@""#;
 
-/// The variables that rename it in podman and docker. `inspected` is the output for [`TEMPLATE`].
-pub(crate) fn renamed(inspected: &str) -> BTreeMap<String, String> {
-    let Some((_, value)) = inspected.trim().split_once('=') else {
-        return BTreeMap::new();
-    };
+/// The variables that rename it in podman and docker, if the image has this value.
+pub(crate) fn renamed(value: &str) -> BTreeMap<String, String> {
     let variables = [(NAME, ""), (SAVED, value)];
     variables.map(|(n, v)| (n.to_owned(), v.to_owned())).into()
 }

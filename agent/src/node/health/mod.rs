@@ -31,6 +31,7 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     disk::check_space(host);
     spawn::spawn(disk::watch(Arc::clone(host)));
     if let Some(runtime) = host.containers.clone() {
+        spawn::spawn(runtime.clone().keep_reserve());
         spawn::spawn(containers::watch(runtime, host.observed.clone()));
     }
     let observed = || host.observed.clone();

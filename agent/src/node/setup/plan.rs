@@ -184,6 +184,7 @@ impl Plan {
             has_logs: true,
             detaches: false,
             has_ranks: false,
+            default_interface: None,
             terminal: None,
             slurm: None,
             attendant: None,

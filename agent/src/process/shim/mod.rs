@@ -35,6 +35,7 @@ pub(crate) mod lease;
 mod limits;
 mod log_limit;
 mod log_pipes;
+mod nccl;
 mod node_guard;
 mod node_guard_service;
 mod oom_kills;

@@ -98,6 +98,9 @@ pub struct TaskSpec {
     /// Groups that hold its job to what it asked for.
     #[serde(default)]
     pub bounds: Vec<LimitGroup>,
+    /// The interface in the default `NCCL_SOCKET_IFNAME`, which the job's NCCL files override.
+    #[serde(default)]
+    pub default_interface: Option<String>,
     /// The NUMA nodes that it runs on; `None`: all.
     #[serde(default)]
     pub binding: Option<Binding>,

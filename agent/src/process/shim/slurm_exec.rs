@@ -44,6 +44,7 @@ pub(super) fn run(
     let (code, message) = match entered.and_then(|()| with_mpi(task, environment(spec, task))) {
         Ok(mut environment) => {
             environment.retain(|entry| !limits::apply_variable(entry));
+            super::nccl::yield_to_files(spec, &mut environment, Vec::as_slice);
             let (error, file) = execute(&task.argv, &environment);
             let program = String::from_utf8_lossy(task.argv.first().map_or(&[], Vec::as_slice));
             let place = spec.container.map_or("", |_| " in the container");

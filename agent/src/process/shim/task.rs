@@ -166,10 +166,9 @@ struct Group {
 fn launch(image: &Image<'_>, group: Option<&Group>) -> io::Result<i32> {
     // Pointers for exec, made while memory may still be had.
     let argv = pointers(&image.argv);
-    let env = pointers(&image.env);
     if let Some(group) = group {
         match sys::fork_into(group.dir.as_fd(), libc::SIGCHLD) {
-            Ok(0) => become_task(image, &argv, &env, None),
+            Ok(0) => become_task(image, &argv, None),
             Ok(pid) => return Ok(pid),
             // The kernel or its filter has it not: join the group by hand.
             Err(_) => {}
@@ -178,26 +177,21 @@ fn launch(image: &Image<'_>, group: Option<&Group>) -> io::Result<i32> {
     // SAFETY: the shim has one thread, so that no lock is held while it forks; the child execs or
     // exits.
     match nix::errno::Errno::result(unsafe { libc::fork() })? {
-        0 => become_task(image, &argv, &env, group.map(|group| &group.procs)),
+        0 => become_task(image, &argv, group.map(|group| &group.procs)),
         pid => Ok(pid),
     }
 }
 
-fn pointers(words: &[CString]) -> Vec<*const libc::c_char> {
+fn pointers<'w>(words: impl IntoIterator<Item = &'w CString>) -> Vec<*const libc::c_char> {
     words
-        .iter()
+        .into_iter()
         .map(|word| word.as_ptr())
         .chain([ptr::null()])
         .collect()
 }
 
 /// In the child: never returns.
-fn become_task(
-    image: &Image<'_>,
-    argv: &[*const libc::c_char],
-    env: &[*const libc::c_char],
-    procs: Option<&PathBuf>,
-) -> ! {
+fn become_task(image: &Image<'_>, argv: &[*const libc::c_char], procs: Option<&PathBuf>) -> ! {
     let joined = join(image, procs);
     let late = image.late.as_ref().filter(|_| joined.is_ok());
     if late.is_some() {
@@ -212,6 +206,9 @@ fn become_task(
     }
     let failed = match joined.and_then(|()| enter(image)) {
         Ok(()) => {
+            let mut entries = Vec::from_iter(&image.env);
+            super::nccl::yield_to_files(image.spec, &mut entries, |entry| entry.as_bytes());
+            let env = pointers(entries);
             // SAFETY: NUL-terminated arrays of NUL-terminated words, alive in `image`.
             unsafe { libc::execve(image.program.as_ptr(), argv.as_ptr(), env.as_ptr()) };
             let (error, program) = (io::Error::last_os_error(), image.program.to_string_lossy());

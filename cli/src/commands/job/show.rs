@@ -6,12 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    DependencyCondition, ExecutionState, Job, JobCredential, JobExplanation, StreamLogsRequest,
+    DependencyCondition, ExecutionState, ImageVersion, Job, JobCredential, JobExplanation,
+    StreamLogsRequest,
 };
 use trainyard_shared::job::accessors::{clusters, has_ended};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
+use trainyard_shared::job::image_version;
 use trainyard_shared::job::storage::OUTPUT;
 use trainyard_shared::job::{file_pattern, idle_gpus, log_metrics, memory, oom_kills, stall};
 use trainyard_shared::limits::UNLIMITED_TIME_S;
@@ -267,6 +269,17 @@ fn avoids(job: &Job) -> String {
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
+/// With a digest, `--image` takes this text to run the same version again.
+fn image(version: &ImageVersion) -> String {
+    let name = version.name.split('@').next().unwrap_or_default();
+    let text = if version.digest.is_empty() {
+        format!("{name} ({})", image_version::label(version))
+    } else {
+        format!("{name}@{}", version.digest)
+    };
+    escape::line(&text).to_string()
+}
+
 fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Timestamp) -> String {
     let waits = match explained.execution_state() {
         ExecutionState::Queued => explained.summary.as_str(),
@@ -306,6 +319,11 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add_all("Waiting for", waits_for)
         .add("Cluster", cluster(job))
         .add("Tool", &job.tool_type)
+        .add_all("Image", image_version::of_job(job).map(image))
+        .add_all(
+            "Step image",
+            image_version::of_steps(job).into_iter().map(image),
+        )
         .add("Command", escape::line(slurm.map_or("", |it| &it.command)))
         .add("Notifies", super::create::notify::describe(job))
         .add("Nodes", nodes(job).to_string())
@@ -349,6 +367,10 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add("Avoids", avoids(job))
         .add_all("Error", info.errors.iter().map(error_text))
         .add_all("Warning", oom_kills::warnings(job))
+        .add_all(
+            "Warning",
+            (image_version::warnings(job).iter()).map(|text| escape::line(text).to_string()),
+        )
         .add_all("Idle GPUs", idle_gpus::of(job).map(idle_gpus::describe))
         .add("GPU-hours", goodput::summary(job))
         .add_all("Usage", goodput::charts(job))

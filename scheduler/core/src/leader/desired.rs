@@ -5,11 +5,12 @@ use trainyard_proto::v1::{
     Assignment, Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Cluster, Desired, Endpoint,
     Job, MountVolumes, Node, NodeSetupOrder, Volume, volume,
 };
+use trainyard_shared::job::image_version::of_steps;
 use trainyard_shared::job::remote_storage::bucket_of;
 use trainyard_shared::job::storage::expand;
 use trainyard_shared::names::JobName;
 
-use super::earlier_logs;
+use super::{earlier_logs, images};
 use crate::model::attempt::{epoch_of, phase_for, phase_of, ran_too_long};
 use crate::model::job::{cluster_of, node_is_involved, workspace_of};
 use crate::model::restarts::restart_count;
@@ -125,6 +126,7 @@ impl State {
             .as_ref()
             .map(|mounts| self.volumes_or_gaps(workspace, mounts, "mountVolumes"))
             .unwrap_or_default();
+        let image = resolve::image(workspace, &spec).unwrap_or_default();
         Some(Assignment {
             job: job.name.clone(),
             uid: job.uid.clone(),
@@ -142,7 +144,9 @@ impl State {
             // The session knows the usual time, which is a setting of the leader.
             stop_grace_ms: 0,
             task_user: cluster.map_or_else(String::new, |c| node_class::user_of(c).to_owned()),
-            image: resolve::image(workspace, &spec).unwrap_or_default(),
+            image_order: images::order(self, job, mine, &image).map(Box::new),
+            image,
+            step_images: of_steps(job).into_iter().cloned().collect(),
             image_bindings: match spec.slurm_settings {
                 Some(_) => workspace.image_bindings.clone(),
                 None => Vec::new(),

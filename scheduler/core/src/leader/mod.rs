@@ -10,6 +10,7 @@ pub(crate) mod desired;
 mod earlier_logs;
 pub mod fence;
 pub mod identity;
+mod images;
 mod limit_warnings;
 pub mod load;
 pub mod node_tests;

@@ -94,6 +94,7 @@ impl Batch<'_> {
         verdict.avoided_nodes.clone_from(&job.avoided_nodes);
         match Failure::of(last) {
             _ if is_node_test(&job) => {}
+            Some(failure) if failure.is_of_container() => {}
             Some(failure) if failure.kind == Kind::Job => self.add_inconclusive(&job, last),
             None if ran_too_long(last) => self.add_inconclusive(&job, last),
             Some(failure) => self.add_failure(&job, failure),

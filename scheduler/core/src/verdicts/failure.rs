@@ -88,6 +88,12 @@ impl<'a> Failure<'a> {
                     .any(|code| self.error.code == *code)
     }
 
+    /// Whether the job's own container explains the failure: the image does not suit the node's
+    /// driver, or the container died although its runtime works. That says nothing about the node.
+    pub(super) fn is_of_container(&self) -> bool {
+        self.kind != Kind::Gpu && has_cause(self.error, "Container")
+    }
+
     /// Whether the user's program had started.
     pub(super) fn has_run(&self) -> bool {
         matches!(self.kind, Kind::Program | Kind::Interrupted)

@@ -34,6 +34,7 @@ mod hardware;
 mod health;
 mod histories;
 mod idle_gpus;
+mod images;
 mod incremental;
 mod job_changes;
 mod job_summaries;

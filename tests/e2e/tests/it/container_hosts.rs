@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
-use trainyard_e2e::cluster::{Cluster, JobFile, WORKSPACE, text};
+use trainyard_e2e::cluster::{Cluster, JobFile, WORKSPACE, in_experiment, text};
 use trainyard_e2e::hosts::GpuDriver;
 use trainyard_e2e::{output, wait_until};
 
@@ -156,8 +156,59 @@ fn podman_runs_the_images_of_a_gpu_site_once_cdi_has_appeared() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks and micromamba"]
-fn apptainer_runs_the_images_of_a_gpu_site_and_keeps_the_driver_on_the_library_path() {
+fn nightly_cuda_is_tried_in_the_container_and_an_outdated_cdi_file_is_named() {
+    let (mut cluster, directory) = start("podman");
+    let host = directory.display();
+    on_host(&mut cluster, &format!("cp {host}/cdi/* /etc/cdi"));
+    let code = r#"#include <unistd.h>
+        int cuInit(unsigned flags) { return access("/dev/nvidia-uvm", F_OK) ? 999 : 0; }
+        int cuDriverGetVersion(int *version) { *version = 12020; return 0; }"#;
+    let source = cluster.write("cuda.c", code).unwrap();
+    let library = format!("{host}/cuda.so");
+    output(Command::new("gcc").args(["-shared", "-fPIC", "-o", &library, &source])).unwrap();
+    let library = format!("/lib/libcuda.so.1={library}");
+    let files = [TOOLS, &[&library]].concat();
+    let fail = |cluster: &Cluster, name: &str, image: &Image| {
+        let job = JobFile::custom("false").set("resourcesPerNode", json!({"gpus": 1}));
+        cluster.submit(name, &in_image(job, &image.0)).unwrap();
+        wait_until("the first attempt has failed", TIMEOUT, || {
+            Ok(cluster.show(name)?.pointer("/attempts/0/errors/0").cloned())
+        })
+        .unwrap()
+    };
+    let test = |cluster: &Cluster, image: &Image| {
+        let test = ["node", "test", "-n", NODE, "--image", &image.0];
+        cluster.attempt(test).unwrap().stdout
+    };
+    let new = Image::with_variables("new", &files, &[], "CUDA_VERSION=13.0.1");
+    let error = fail(&cluster, "new", &new);
+    assert_eq!(error["code"], "JobFailed");
+    assert!(
+        text(&error, "/message").contains("needs a newer GPU driver"),
+        "{error}"
+    );
+
+    let good = Image::make("cuda", &files, &[]);
+    assert!(!text(&fail(&cluster, "bug", &good), "/message").contains("CUDA"));
+    on_host(&mut cluster, "sed -i /nvidia-uvm/d /etc/cdi/nvidia.yaml");
+    let error = fail(&cluster, "outdated", &good);
+    assert_eq!(error["code"], "NodeError");
+    assert!(
+        text(&error, "/message").contains("lacks /dev/nvidia-uvm"),
+        "{error}"
+    );
+    let terminate = in_experiment(&["job", "terminate"], &["-n", "outdated"]);
+    cluster.attempt(terminate).unwrap();
+    let tested = test(&cluster, &good);
+    assert!(
+        tested.contains("error 999") && tested.contains("nvidia-ctk"),
+        "{tested}"
+    );
+}
+
+#[test]
+#[ignore = "needs micromamba"]
+fn nightly_apptainer_runs_the_images_of_a_gpu_site_and_keeps_the_driver_on_the_library_path() {
     // It looks for its helper programs on the PATH.
     let programs = interpreter("apptainer").with_file_name("");
     let wrapper = tempfile::tempdir().unwrap();

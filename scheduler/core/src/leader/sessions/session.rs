@@ -223,6 +223,9 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
         if status.account.len() > 256 {
             status.account.clear();
         }
+        if !group.has(Feature::IMAGE_VERSIONS) {
+            (status.image, status.step_images) = (None, Vec::new());
+        }
         strip_status(status, |feature| group.has(feature));
     }
 }

@@ -210,4 +210,6 @@ impl Feature {
     /// An attempt that reaches its time limit awaits a verdict, and a node's record has failures
     /// that prove nothing.
     pub const INCONCLUSIVE_FAILURES: Self = Self(21);
+    /// A node reports which version of the job's image it has.
+    pub const IMAGE_VERSIONS: Self = Self(21);
 }

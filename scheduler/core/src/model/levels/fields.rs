@@ -1,7 +1,7 @@
 //! The features that a command needs because it sets fields that are newer than its kind. Those of
 //! released levels are in `replay`.
 
-use trainyard_proto::v1::Inventory;
+use trainyard_proto::v1::{Inventory, ObservedAttempt};
 use trainyard_store::v1::command::Kind;
 
 use super::features::Feature;
@@ -48,7 +48,22 @@ const RULES: &[Rule] = &[
         }
         _ => false,
     }),
+    (Feature::IMAGE_VERSIONS, |kind| {
+        let mut statuses = reported(kind)
+            .into_iter()
+            .flatten()
+            .flat_map(|it| &it.status);
+        statuses.any(|status| status.image.is_some() || !status.step_images.is_empty())
+    }),
 ];
+
+fn reported(kind: &Kind) -> Option<&[ObservedAttempt]> {
+    match kind {
+        Kind::ReportAttempts(report) => Some(&report.attempts),
+        Kind::RegisterNode(register) => Some(&register.hello.as_ref()?.observed.as_ref()?.attempts),
+        _ => None,
+    }
+}
 
 fn inventory(kind: &Kind) -> Option<&Inventory> {
     match kind {

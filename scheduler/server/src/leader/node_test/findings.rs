@@ -224,6 +224,20 @@ pub(super) fn add_container(node: &mut TestedNode, mut output: Output, gpu: Opti
     let opened: usize = take("container_devices")
         .and_then(|it| it.parse().ok())
         .unwrap_or_default();
+    let mut on_host = node.checks.iter().filter(|it| it.name == "cuda");
+    let host_has_cuda = on_host.any(|it| it.outcome() == Passed);
+    let missing = take("container_cuda_missing").filter(|_| host_has_cuda);
+    let cuda_error = take("container_cuda_error").or(missing).map(|why| {
+        format!(
+            "{why}; if CUDA works on the host, the CDI file is probably outdated: run `nvidia-ctk cdi generate` again, or enable \
+             nvidia-cdi-refresh.service"
+        )
+    });
+    if let Some(why) = take("container_too_new") {
+        // Without the facts about its tools, no other check uses the image.
+        return node.checks.push(check("container", "", Warning, &why));
+    }
+    let error = error.or(cuda_error);
     node.facts.extend(output.facts);
     let Some(own) = own.filter(|_| gpu_kind(&inventory) != "declared") else {
         let message = "a container starts; the node has no real GPU to look for";
@@ -397,6 +411,17 @@ mod tests {
                 Failed,
             ),
             (&["fact|container_devices||0"], Failed),
+            (
+                &[
+                    "fact|container_devices||1",
+                    "fact|container_cuda_error||999",
+                ],
+                Failed,
+            ),
+            (
+                &["fact|container_devices||1", "fact|container_too_new||804"],
+                Warning,
+            ),
         ] {
             let mut tested = node("a", GpuSource::Nvml);
             add_container(&mut tested, said(lines), Some(1));

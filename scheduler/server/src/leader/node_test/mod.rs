@@ -31,6 +31,7 @@ use trainyard_proto::v1::{
     NodeCheck, NodeTestReport, NodeTestResult, NodeTestStatus, TestNodesRequest, TestedNode,
 };
 use trainyard_runtime::daemon::spawn::boxed;
+use trainyard_shared::job::image::NEEDS_NEWER_DRIVER;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::plural;
 use trainyard_store::v1::{RecordNodeTest, command::Kind};
@@ -234,6 +235,9 @@ impl Test {
                 .await?
             {
                 Ran::Not(why) => (Skipped, why),
+                Ran::Finished {
+                    error: Some(error), ..
+                } if error.contains(NEEDS_NEWER_DRIVER) => (Warning, error),
                 Ran::Finished {
                     error: Some(error), ..
                 } => (Failed, error),

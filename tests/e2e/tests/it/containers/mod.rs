@@ -1,5 +1,7 @@
 //! Jobs in containers of podman and docker, with images made of this host's own files.
 
+mod images;
+mod lab;
 mod workspaces;
 
 use std::path::{Path, PathBuf};
@@ -67,8 +69,34 @@ impl Image {
     }
 }
 
+impl Image {
+    /// The names of the images that agents have prepared from this one.
+    fn prepared(&self) -> Vec<String> {
+        let format = "{{.Id}} {{.Repository}}:{{.Tag}}";
+        let listed = podman(&["images", "--no-trunc", "--format", format]);
+        let images = listed.lines().filter_map(|line| line.split_once(' '));
+        let own = images.clone().find(|(_, name)| *name == self.0);
+        let id = own.map_or("", |(id, _)| id.trim_start_matches("sha256:"));
+        let prefix = format!("localhost/trainyard-prepared:{id:.32}-");
+        let names = images.map(|(_, name)| name.to_owned());
+        names.filter(|name| name.starts_with(&prefix)).collect()
+    }
+
+    /// How many containers podman has of it.
+    pub(crate) fn containers(&self) -> usize {
+        let names = [self.prepared(), vec![self.0.clone()]].concat();
+        let all = podman(&["ps", "--all", "--format", "{{.Image}}"]);
+        all.lines()
+            .filter(|line| names.iter().any(|it| it == line))
+            .count()
+    }
+}
+
 impl Drop for Image {
     fn drop(&mut self) {
+        for name in self.prepared() {
+            podman(&["image", "rm", "--force", &name]);
+        }
         podman(&["image", "rm", "--force", &self.0]);
     }
 }
@@ -192,8 +220,7 @@ fn all_of_a_job_runs_in_one_container_that_leaves_nothing_behind() {
     cluster.node(&node).daemon.start().unwrap();
     assert_ne!(cluster.wait("forgotten").unwrap(), 0);
 
-    let left = podman(&["ps", "--all", "--format", "{{.Names}} {{.Image}}"]);
-    assert!(!left.contains(&image.0), "{left}");
+    assert_eq!(image.containers(), 0);
 }
 
 /// Name of the node that a job of one runs on.
@@ -380,12 +407,16 @@ impl Drop for Server {
 
 /// A program of the administrator's own may stand for the runtime: here it adds what a test needs.
 fn choose_runtime(cluster: &mut Cluster, name: &str, script: &str) {
-    let bin = cluster.folder().join("runtime");
+    choose_runtime_on(cluster, "node-1", name, script);
+}
+
+fn choose_runtime_on(cluster: &mut Cluster, node: &str, name: &str, script: &str) {
+    let bin = cluster.folder().join(format!("runtime-{node}"));
     std::fs::create_dir(&bin).unwrap();
     let program = bin.join(name);
     std::fs::write(&program, format!("#!/bin/sh\n{script} \"$@\"\n")).unwrap();
     output(Command::new("chmod").arg("755").arg(&program)).unwrap();
-    let node = cluster.node("node-1");
+    let node = cluster.node(node);
     node.daemon.kill().unwrap();
     node.daemon
         .set_env("TRAINYARD_AGENT_CONTAINER_RUNTIME", program);
@@ -504,7 +535,7 @@ fn an_image_is_pulled_from_a_registry_that_asks_for_a_password() {
             .contains(PASSWORD)
     );
     workspaces::check_private(&cluster, PRIVATE, &job, &properties);
-    podman(&["rmi", "--force", PRIVATE]);
+    drop(Image(PRIVATE.to_owned()));
 
     // The administrator logs the node in.
     let login = [

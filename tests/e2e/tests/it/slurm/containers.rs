@@ -8,7 +8,7 @@ use trainyard_e2e::cluster::WORKSPACE;
 use trainyard_e2e::output;
 
 use super::Site;
-use crate::containers::{Image, podman};
+use crate::containers::Image;
 
 /// An image without bash, whose working directory is `/etc`.
 fn image(name: &str) -> Image {
@@ -16,15 +16,10 @@ fn image(name: &str) -> Image {
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../data/frameworks/make-image");
     let mut command = Command::new(program);
     command
-        .env("IMAGE_ENV", "KEPT=image SLURM_PROCID=9")
+        .env("IMAGE_ENV", "KEPT=image SLURM_PROCID=9 PYTORCH_VERSION=2")
         .env("IMAGE_WORKDIR", "/etc");
     output(command.args([&image, "/bin/sh", "/bin/cat", "/bin/sleep"])).unwrap();
     Image(image)
-}
-
-fn count_containers(image: &Image) -> usize {
-    let all = podman(&["ps", "--all", "--format", "{{.Image}}"]);
-    all.lines().filter(|line| *line == image.0).count()
 }
 
 pub(super) fn assert_contains(text: &str, parts: &[&str]) {
@@ -53,6 +48,9 @@ fn steps_run_in_a_named_container_with_their_own_mounts() {
         srun -N1 sh -c 'echo shared >/dev/shm/$SLURM_JOB_ID'
         srun -n4 -O --container-image=IMAGE --container-name=a --container-env=KEPT \
             sh -c 'echo $SLURMD_NODENAME >/tmp/kept; echo "$SLURM_PROCID: $PWD $FROM_IMAGE $KEPT $OTHER $CUDA_VISIBLE_DEVICES"'
+        echo NCCL_SOCKET_IFNAME=fast0 >nccl.conf
+        NCCL_CONF_FILE=/w/nccl.conf srun --container-name=a --container-mounts=.:/w \
+            sh -c 'echo "rank $RANK of $WORLD_SIZE at $MASTER_ADDR by ${NCCL_SOCKET_IFNAME-the file}"'
         srun --container-name=a --container-workdir=/data --container-mounts=./out:/data/sub,./data:/data:ro,./single:/etc/new/file \
             sh -c 'echo $(cat /tmp/kept file /etc/new/file) $(cat /etc/os-release) >sub/$SLURM_NODEID; echo >new' 2>&1
         first="srun -N1 -w $SLURMD_NODENAME --container-name=a"
@@ -72,6 +70,8 @@ fn steps_run_in_a_named_container_with_their_own_mounts() {
         &[
             "0: /etc yes caller caller 0\n",
             "3: /etc yes caller caller 0\n",
+            "rank 1 of 2 at node-",
+            " by the file\n",
             "new: Read-only file system",
             "input\nshared\nsame names\n",
             "closed/open: Permission denied",
@@ -88,7 +88,7 @@ fn steps_run_in_a_named_container_with_their_own_mounts() {
     let expected = |node| format!("{node} input single PRETTY_NAME=\"an image for tests\"\n");
     assert_contains(&written, &[&expected("node-1"), &expected("node-2")]);
     assert_eq!(site.run("ls -A data/sub"), "");
-    assert_eq!(count_containers(&image), 0);
+    assert_eq!(image.containers(), 0);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn nightly_containers_of_steps_survive_an_agent_restart_and_are_removed() {
     agent.start().unwrap();
     site.cluster.wait_ready().unwrap();
     std::thread::sleep(std::time::Duration::from_secs(2));
-    assert_eq!(count_containers(&image), 2);
+    assert_eq!(image.containers(), 2);
     site.write("go", "");
     site.until("the steps have run", || !site.read("finished").is_empty());
     let text = site.read("job.out");
@@ -123,11 +123,11 @@ fn nightly_containers_of_steps_survive_an_agent_restart_and_are_removed() {
     );
     assert!(!text.contains("RAN"), "{text}");
     site.until("only the named container is left", || {
-        count_containers(&image) == 1
+        image.containers() == 1
     });
     site.run(&format!("scancel {job}"));
     assert!(site.wait(&job).starts_with("CANCELLED"));
-    assert_eq!(count_containers(&image), 0);
+    assert_eq!(image.containers(), 0);
 }
 
 #[test]
@@ -183,5 +183,5 @@ srun -N1 -w $SLURMD_NODENAME --container-image=bound cat /tmp/kept || echo separ
             "hidden\n",
         ],
     );
-    assert_eq!(count_containers(&image), 0);
+    assert_eq!(image.containers(), 0);
 }

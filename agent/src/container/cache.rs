@@ -12,16 +12,6 @@ use super::command::{give, make_private};
 use super::image::repository;
 use super::records::{Kind, Record, hash};
 use super::runtime::{ContainerSpec, Runtime};
-use crate::isolation::paths::UserPath;
-
-/// Whose cache a container gets, and where.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CacheSpec {
-    /// The user who submitted the job.
-    pub user: String,
-    /// The mount point.
-    pub target: UserPath,
-}
 
 /// The record of the container's cache, if it has one.
 pub(super) fn record_of(wanted: &ContainerSpec) -> Option<Record> {

@@ -51,12 +51,11 @@ mod unpack;
 mod versions;
 pub(crate) mod working_directory;
 
-pub use cache::CacheSpec;
 pub use extras::Extras;
 pub use image::Image;
 pub use login::Login;
 pub use registries::ImageAccess;
-pub use runtime::{AllowedGpus, ContainerError, ContainerSpec, Runtime, Started};
+pub use runtime::{AllowedGpus, CacheSpec, ContainerError, ContainerSpec, Runtime, Started};
 pub(crate) use start::Starter;
 pub(crate) use versions::Unavailable;
 

@@ -12,14 +12,36 @@ use super::extras::{Extras, VISIBLE_DEVICES};
 use super::image::{Image, PREPARED};
 use super::records::{Kind, Record, hash};
 use super::runtime::{ContainerError, ContainerSpec, Runtime};
-use crate::isolation::container::Container;
 use crate::isolation::container::ownership::OwnershipRequest;
+use crate::isolation::container::{Container, preload};
 use crate::process::helper::Helper;
 
 /// The job's own time limit ends the work before this.
 const OWNERSHIP_MAX: Duration = Duration::from_secs(86_400);
 
 impl Runtime {
+    /// Starts a container from `source`, which is the image's ID or a layer above it.
+    pub(super) async fn run_container(
+        &self,
+        wanted: &ContainerSpec,
+        (image, source): (&Image, &str),
+        said: impl FnMut(&str),
+    ) -> Result<Container, ContainerError> {
+        let mut wanted = wanted.clone();
+        source.clone_into(&mut wanted.image);
+        let preloaded = image.details.variable(preload::NAME);
+        let renamed = preloaded.into_iter().flat_map(preload::renamed);
+        let variables = &mut wanted.extras.variables;
+        variables.extend(renamed);
+        // A layer has another value than its image.
+        if let Some(value) = image.details.variable(VISIBLE_DEVICES) {
+            variables
+                .entry(VISIBLE_DEVICES.to_owned())
+                .or_insert(value.to_owned());
+        }
+        self.create_and_start(&wanted, said).await
+    }
+
     /// The record of the user's layer above this image, whether or not the layer exists.
     pub(super) fn layer_of(&self, wanted: &ContainerSpec, image: &Image) -> Record {
         let (id, uid) = (&image.version.id, wanted.user.uid);

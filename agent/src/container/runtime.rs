@@ -10,14 +10,12 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
-use super::cache::CacheSpec;
 use super::command::{PATH, plain};
-use super::extras::{Extras, VISIBLE_DEVICES};
-use super::image::Image;
+use super::extras::Extras;
 use super::login::Login;
 use super::registries::ImageAccess;
+use crate::isolation::container::Container;
 use crate::isolation::container::account::Account;
-use crate::isolation::container::{Container, preload};
 use crate::isolation::paths::UserPath;
 use crate::isolation::sandbox::View;
 use crate::os::controllers::LimitGroup;
@@ -90,6 +88,15 @@ pub struct ContainerSpec {
     pub fabric: bool,
     /// Further mounts, devices and environment variables.
     pub extras: Extras,
+}
+
+/// Whose cache a container gets, and where.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CacheSpec {
+    /// The user who submitted the job.
+    pub user: String,
+    /// The mount point.
+    pub target: UserPath,
 }
 
 /// The GPUs of a job that has a device filter.
@@ -189,29 +196,14 @@ impl Runtime {
         name.to_string_lossy().into_owned()
     }
 
-    /// Starts a container of podman or docker from `source`, which is the image or a layer above
-    /// it. The runtime's output goes to `said`, line by line. A leftover container of this name is
-    /// replaced.
-    pub(super) async fn run_container(
+    /// Starts a container of podman or docker from an image that the node has. The runtime's output
+    /// goes to `said`, line by line. A leftover container of this name is replaced.
+    pub(super) async fn create_and_start(
         &self,
         wanted: &ContainerSpec,
-        (image, source): (&Image, &str),
         mut said: impl FnMut(&str),
     ) -> Result<Container, ContainerError> {
         self.note()?;
-        let mut wanted = wanted.clone();
-        source.clone_into(&mut wanted.image);
-        let preloaded = image.details.variable(preload::NAME);
-        let renamed = preloaded.into_iter().flat_map(preload::renamed);
-        let variables = &mut wanted.extras.variables;
-        variables.extend(renamed);
-        // A layer has another value than its image.
-        if let Some(value) = image.details.variable(VISIBLE_DEVICES) {
-            variables
-                .entry(VISIBLE_DEVICES.to_owned())
-                .or_insert(value.to_owned());
-        }
-        let wanted = &wanted;
         let arguments = run_arguments(wanted, &self.name(), &self.label(), &limits());
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let id = match self.ask(&arguments, &mut said).await {

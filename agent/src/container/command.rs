@@ -12,8 +12,8 @@ use crate::os::user::Credentials;
 
 /// Where programs are looked for.
 pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// The directory of the unpacked image among the files of an apptainer or enroot container. enroot
-/// calls it the container's name.
+/// Where the image is mounted in the directory of an apptainer or enroot container. enroot calls it
+/// the container's name.
 pub(super) const ROOT: &str = "root";
 /// The directory of such a container that belongs to the job's user.
 pub(super) const FILES: &str = "files";
@@ -23,14 +23,17 @@ pub(super) const CACHE: &str = "cache";
 /// mounted on it.
 const SHARED_MEMORY: &str = r#"mount -t tmpfs -o "$0" shm /dev/shm && exec "$@""#;
 
-/// Mounts what the container's directory, the working directory, has links for: a layer above the
-/// unpacked image, and the cache. Only root can write to that directory. The layer is `volatile`,
-/// because its unmount would otherwise sync the whole disk.
-const CONTAINER_FILES: &str = r#"if [ -L lower ]; then
+/// Mounts the files of the container whose directory is the working directory: an overlay of the
+/// unpacked image, or the container's own copy; and the cache. The overlay is `volatile`, because
+/// its unmount would otherwise sync the whole disk.
+const CONTAINER_FILES: &str = r#"cd private || exit
+if [ -L lower ]; then
     rm -rf work/work
-    mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work,index=off,redirect_dir=on,volatile overlay root || exit
-fi
-if [ -L kept-cache ]; then mount --bind kept-cache cache || exit; fi
+    mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work,index=off,redirect_dir=on,volatile overlay ../root
+else
+    mount --bind tree ../root
+fi || exit
+if [ -L kept-cache ]; then mount --bind kept-cache ../cache || exit; fi
 cd / && "#;
 
 /// A program of the host, as runtimes need it.
@@ -104,7 +107,7 @@ pub(super) fn make_private(directory: &Path) -> io::Result<()> {
     set_mode(directory, 0o700)
 }
 
-fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
+pub(super) fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 

@@ -44,12 +44,17 @@ impl ContainerDir {
         self.0.join(super::command::FILES)
     }
 
+    /// What only root can reach: the sources of the container's mounts.
+    pub(super) fn private(&self) -> PathBuf {
+        self.0.join("private")
+    }
+
     fn make(&self) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         // It leads the job's user to what is his; the rest is closed to him.
         fs::set_permissions(&self.0, fs::Permissions::from_mode(0o711))?;
         mkfifo(&self.pipe(), Mode::S_IRUSR | Mode::S_IWUSR)?;
-        Ok(())
+        super::command::make_private(&self.private())
     }
 
     /// Whether the agent created this directory: its first entry is a pipe that no other program

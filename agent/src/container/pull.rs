@@ -210,7 +210,7 @@ impl Runtime {
         command.envs(super::proxy::variables());
         self.perform(&directory, command, self.progress(said))
             .await?;
-        let taken = directory.0.join("taken");
+        let taken = directory.private().join("image");
         fs::rename(beside, &taken).map_err(cannot)?;
         let taking = tokio::task::spawn_blocking(move || take(&taken).map(|()| taken));
         let taken = taking

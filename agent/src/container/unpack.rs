@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 use super::cache;
 use super::claims::{self, Claim};
-use super::command::{CACHE, ROOT, as_user, give, make_private, with_files};
+use super::command::{CACHE, ROOT, as_user, give, make_private, set_mode, with_files};
 use super::daemonless::{ContainerDir, discard};
 use super::enroot::write_script;
 use super::image::Image;
@@ -29,8 +29,9 @@ use super::working_directory::image_test;
 
 /// The name under which the job's user can read a pulled image.
 const IMAGE: &str = "image";
-/// The names in a container's directory that [`with_files`] looks for.
+/// The names in a container's private directory that [`with_files`] looks for.
 const LOWER: &str = "lower";
+const TREE: &str = "tree";
 const UPPER: &str = "upper";
 const WORK: &str = "work";
 const KEPT_CACHE: &str = "kept-cache";
@@ -48,7 +49,8 @@ impl Runtime {
         said: &mut impl FnMut(&str),
     ) -> Result<Option<(Record, Claim)>, ContainerError> {
         let cannot = |error: io::Error| directory.refuses(&error);
-        let (here, mut kept) = (&directory.0, None);
+        let (here, private, mut kept) = (&directory.0, directory.private(), None);
+        fs::create_dir(here.join(ROOT)).map_err(cannot)?;
         match self.record_for(wanted, image).await {
             Some(record) if self.has_overlays(directory, wanted, said).await? => {
                 let claim = Claim::take(self, record.key()).await;
@@ -61,17 +63,14 @@ impl Runtime {
                     let tree = self.extract(directory, wanted, image, said).await?;
                     keep(tree, place.clone()).await.map_err(cannot)?;
                 }
-                symlink(place, here.join(LOWER)).map_err(cannot)?;
+                symlink(place, private.join(LOWER)).map_err(cannot)?;
                 kept = Some((record, claim));
             }
-            _ => {
-                let tree = self.extract(directory, wanted, image, said).await?;
-                fs::rename(tree, here.join(ROOT)).map_err(cannot)?;
-            }
+            _ => drop(self.extract(directory, wanted, image, said).await?),
         }
         if let Some(cache) = cache::record_of(wanted) {
             fs::create_dir(here.join(CACHE)).map_err(cannot)?;
-            symlink(self.directory_of(&cache), here.join(KEPT_CACHE)).map_err(cannot)?;
+            symlink(self.directory_of(&cache), private.join(KEPT_CACHE)).map_err(cannot)?;
         }
         let files = directory.files();
         fs::create_dir(&files).map_err(cannot)?;
@@ -115,13 +114,14 @@ impl Runtime {
         said: &mut impl FnMut(&str),
     ) -> Result<bool, ContainerError> {
         let cannot = |error: io::Error| directory.refuses(&error);
-        let [root, lower, upper, work] = [ROOT, LOWER, UPPER, WORK].map(|it| directory.0.join(it));
-        for path in [&root, &upper, &work] {
+        let [lower, upper, work] = [LOWER, UPPER, WORK].map(|it| directory.private().join(it));
+        for path in [&upper, &work] {
             fs::create_dir(path).map_err(cannot)?;
         }
-        // The container's root directory has this owner.
+        // The container's root directory has this owner and mode.
         give(&upper, &wanted.user).map_err(cannot)?;
-        symlink(ROOT, &lower).map_err(cannot)?;
+        set_mode(&upper, 0o755).map_err(cannot)?;
+        symlink(directory.0.join(ROOT), &lower).map_err(cannot)?;
         let mut trial = with_files(&directory.0, &wanted.user, "");
         trial.arg("true");
         let mounted = self.perform(directory, trial, |_| ()).await;
@@ -164,7 +164,7 @@ impl Runtime {
         }
         self.perform(directory, command, self.progress(said))
             .await?;
-        let tree = directory.0.join("unpacked");
+        let tree = directory.private().join(TREE);
         fs::rename(files.join(ROOT), &tree).map_err(cannot)?;
         if !fs::symlink_metadata(&tree).map_err(cannot)?.is_dir() {
             return Err(cannot(io::Error::other(

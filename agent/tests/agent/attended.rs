@@ -216,6 +216,35 @@ esac
     }
 }
 
+#[tokio::test]
+#[ignore = "needs root"]
+async fn an_image_file_is_unpacked_again_only_if_it_changes_or_was_left_incomplete() {
+    // Unpacking fails halfway if the file says so. A start fails with the image's contents.
+    let standin = r#"#!/bin/sh
+[ "$1" != --silent ] || shift
+case $1 in
+  build) mkdir "$3"; cp "$4" "$3/image"; echo >>"$4.unpacked"; [ ! -e "$4.fails" ] ;;
+  exec) while [ "${1##*/}" != root ]; do shift; done; cat "$1/image" >&2; echo changed >"$1/image"; exit 1 ;;
+esac
+"#;
+    let host = Host::new("apptainer", standin);
+    let file = |name: &str| host.folder.path().join(name);
+    let wanted = host.wanted(file("a.sif").to_str().unwrap());
+    let start = async || {
+        let error = host.start(&wanted, |_| ()).await.unwrap_err().0;
+        host.runtime.remove("c-1").await.unwrap();
+        (error, fs::read(file("a.sif.unpacked")).unwrap().len())
+    };
+    fs::write(file("a.sif"), "one").unwrap();
+    fs::write(file("a.sif.fails"), "").unwrap();
+    start().await;
+    fs::remove_file(file("a.sif.fails")).unwrap();
+    assert_eq!(start().await, ("apptainer: one".to_owned(), 2));
+    assert_eq!(start().await, ("apptainer: one".to_owned(), 2));
+    fs::write(file("a.sif"), "other").unwrap();
+    assert_eq!(start().await, ("apptainer: other".to_owned(), 3));
+}
+
 /// Tasks would enter the process that it names.
 #[tokio::test]
 #[ignore = "needs root"]

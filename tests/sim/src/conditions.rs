@@ -94,6 +94,8 @@ pub struct Conditions {
     pub shutdowns: bool,
     /// Node n1 has a rack of its own, and gangs of two nodes require one rack.
     pub racks: bool,
+    /// Jobs run in an image whose tag keeps changing.
+    pub images: bool,
     /// With witnesses, the leader also abandons unstarted attempts on silent nodes.
     pub abandons: bool,
     /// Every job fails on one host until the history heals, and on no other. No host loses its
@@ -233,6 +235,7 @@ impl Conditions {
             repairs: false,
             shutdowns: false,
             racks: false,
+            images: false,
             abandons: false,
             bad_host,
         }

@@ -64,6 +64,7 @@ impl Env {
         conditions.shutdowns = seed.is_multiple_of(4) && !is_exempt;
         conditions.abandons = seed.is_multiple_of(2);
         conditions.racks = seed % 13 < 3 && conditions.shared && conditions.hosts > 2;
+        conditions.images = (13..15).contains(&(seed % 17)) && conditions.shared;
         let mut witness = Witness::default();
         witness.rebooted = (conditions.patient && !conditions.witnesses).then(BTreeSet::new);
         Env {

@@ -2,7 +2,8 @@
 
 use trainyard_builders::JobBuilder;
 use trainyard_proto::v1::{
-    JobConstraints, JobShape, JobSpec, ResourcesPerNode, SchedulingPriority, TorchrunSettings,
+    ContainerSettings, ImageSourceRegistry, JobConstraints, JobShape, JobSpec, ResourcesPerNode,
+    SchedulingPriority, TorchrunSettings,
 };
 
 use crate::clock::{EPOCH_S, SECOND};
@@ -110,8 +111,8 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
     with_choices(env, spec, run_ms)
 }
 
-/// Lets some gangs also run on one node, and delays some short jobs. Only histories with shared
-/// nodes have the feature level for that.
+/// Lets some gangs also run on one node, adds an image, and delays some short jobs. Only histories
+/// with shared nodes have the feature level for that.
 fn with_choices(env: &Env, mut spec: JobSpec, run_ms: u64) -> JobSpec {
     if !env.conditions.shared {
         return spec;
@@ -124,6 +125,16 @@ fn with_choices(env: &Env, mut spec: JobSpec, run_ms: u64) -> JobSpec {
             ..JobShape::default()
         };
         spec.shapes = vec![shape(spec.node_count), shape(1)];
+    }
+    if env.conditions.images {
+        let source = ImageSourceRegistry {
+            image: "registry.example/train".to_owned(),
+            ..ImageSourceRegistry::default()
+        };
+        spec.container_settings = Some(Box::new(ContainerSettings {
+            image_source_registry: Some(source),
+            ..ContainerSettings::default()
+        }));
     }
     if run_ms == 300 {
         spec.std_out_err_path_prefix.clear();

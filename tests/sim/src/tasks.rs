@@ -203,7 +203,7 @@ impl Host {
             .agent
             .as_ref()
             .is_some_and(|a| a.slots.contains_key(key));
-        if is_held && matches!(at, None | Some(At::Prepares)) {
+        if is_held && matches!(at, None | Some(At::Prepares | At::Agrees)) {
             // No runner attends to it yet: the record stays until the attempt is taken over.
             return;
         }

@@ -12,7 +12,10 @@ use crate::job_checks::limit_ns;
 impl Host {
     /// Reports the time limit of an attempt if it is reached, and otherwise looks again then.
     pub(crate) fn watch_time_limit(&mut self, env: &mut Env, key: &AttemptKey) {
-        let works = matches!(self.at(key), Some(At::Prepares | At::Barrier | At::Runs));
+        let works = matches!(
+            self.at(key),
+            Some(At::Prepares | At::Agrees | At::Barrier | At::Runs)
+        );
         let has_exited = self.shims.get(key).is_some_and(|shim| shim.end.is_some());
         let Some(record) = self.disk.records.get(key).filter(|_| works && !has_exited) else {
             return;

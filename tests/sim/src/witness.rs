@@ -73,6 +73,8 @@ pub(crate) struct Witness {
     /// What has happened in the steps of jobs.
     pub(crate) steps: crate::step_checks::Steps,
     numbers: Numbers,
+    /// The image in which each job's first task started, by the job's UUID.
+    images: BTreeMap<String, String>,
     /// One host fails every job, and no job fails by its own fault.
     pub(crate) has_bad_host: bool,
     bad_host: BadHostCheck,
@@ -170,6 +172,15 @@ impl Witness {
             self.accuse(|| {
                 format!("request {request_id} was acknowledged at index {index}, where the log has something else")
             });
+        }
+    }
+
+    /// A host launches a task of the job in this version of its image.
+    pub(crate) fn image_used(&mut self, job: &str, uid: &str, id: &str) {
+        let first = self.images.entry(uid.to_owned()).or_insert(id.to_owned());
+        if first != id {
+            let what = format!("{job} runs in the image '{id}' after '{first}'");
+            self.violation.get_or_insert(what);
         }
     }
 

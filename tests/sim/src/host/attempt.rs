@@ -87,6 +87,7 @@ impl Host {
         match assignment.phase() {
             AttemptPhase::Stop | AttemptPhase::Ended => self.end(env, &key),
             AttemptPhase::Run if self.at(&key) == Some(At::Barrier) => self.launch(env, &key),
+            _ if self.at(&key) == Some(At::Agrees) => self.prepared(env, &key),
             AttemptPhase::Run | AttemptPhase::Prepare | AttemptPhase::Unspecified => {}
         }
     }
@@ -97,7 +98,9 @@ impl Host {
         }
         self.kill_task(env, key);
         match self.at(key) {
-            Some(At::Prepares | At::Barrier | At::Runs) => self.fail(env, key, "NodeLost", None),
+            Some(At::Prepares | At::Agrees | At::Barrier | At::Runs) => {
+                self.fail(env, key, "NodeLost", None)
+            }
             Some(At::Rests | At::Ends | At::Cleans) | None => {}
         }
     }
@@ -173,11 +176,14 @@ impl Host {
                 }
                 self.reconcile(env);
             }
-            Some(At::Ends | At::Barrier | At::Runs | At::Rests) | None => {}
+            Some(At::Ends | At::Agrees | At::Barrier | At::Runs | At::Rests) | None => {}
         }
     }
 
     fn prepared(&mut self, env: &mut Env, key: &AttemptKey) {
+        if !self.choose_image(env, key) {
+            return self.put(key, At::Agrees);
+        }
         let fails = env.chance(10) && env.conditions.bad_host.is_none();
         let is_new = self.disk.records.get(key).is_some_and(|it| !it.prepared);
         if is_new && self.spoil(env, key) {
@@ -217,6 +223,11 @@ impl Host {
         };
         record.launched = true;
         let assignment = record.assignment.clone();
+        // An attempt that began at an earlier feature level has no agreed version.
+        let is_agreed = assignment.image_order.iter().any(|it| it.version.is_some());
+        if let Some(image) = record.status.image.as_ref().filter(|_| is_agreed) {
+            env.witness.image_used(&assignment.job, &key.uid, &image.id);
+        }
         self.put(key, At::Runs);
         self.start_task(env, key, &assignment);
         self.show(env, key, |status| {

@@ -5,6 +5,7 @@
 //! [`crate::tasks`], and the session is in [`crate::session`].
 
 mod attempt;
+mod image;
 mod shutdown;
 
 use std::collections::BTreeMap;
@@ -96,6 +97,8 @@ pub(crate) enum Slot {
 pub(crate) enum At {
     /// Mounts, directories, preparation.
     Prepares,
+    /// Waits for the other nodes to report their versions of the image.
+    Agrees,
     /// Waits for the other nodes.
     Barrier,
     /// Its task runs, or starts.

@@ -133,6 +133,23 @@ fn histories_with_segments_hold() {
     }
 }
 
+/// Only some histories have images.
+#[test]
+fn histories_with_changing_images_hold() {
+    let has_images = |seed: &u64| {
+        let conditions = Conditions::draw(&mut fastrand::Rng::with_seed(*seed));
+        (13..15).contains(&(seed % 17)) && conditions.shared && conditions.hosts > 1
+    };
+    let mut copies = 0;
+    for seed in (1..).filter(has_images).take(3) {
+        let outcome = run_one(seed, true);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        let lines = outcome.trace.iter();
+        copies += lines.filter(|line| line.contains("image 'copy")).count();
+    }
+    assert!(copies > 0);
+}
+
 #[test]
 fn a_history_with_an_abandoned_start_holds() {
     let outcome = run_one(100, true);

@@ -6,9 +6,10 @@ use std::{fs, io};
 use tokio::process::Command;
 
 use super::ATTENDED;
+use super::arguments::first_process;
 use super::command::{CACHE, FILES, ROOT, as_user, give, text, with_files};
 use super::login::{LoginFile, ROOT_LOGINS};
-use super::runtime::{ContainerSpec, Runtime, first_process, is_source};
+use super::runtime::{ContainerSpec, Runtime, is_source};
 use crate::isolation::container::{PREFIXES_OF_THE_RUNTIME, preload};
 use crate::os::user::TaskUser;
 

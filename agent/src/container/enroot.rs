@@ -9,10 +9,11 @@ use std::process::Stdio;
 use tokio::process::Command;
 
 use super::ATTENDED;
+use super::arguments::first_process;
 use super::command::{FILES, ROOT, as_user, plain, text, with_files};
 use super::digest::DOCKER_HUB;
 use super::extras::{CAPABILITIES, checked};
-use super::runtime::{ContainerSpec, Runtime, first_process, is_source};
+use super::runtime::{ContainerSpec, Runtime, is_source};
 use crate::os::user::Credentials;
 
 /// Replaces the image's own start script, whose command may take no other.

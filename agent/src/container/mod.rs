@@ -24,6 +24,7 @@
 
 mod access;
 mod apptainer;
+mod arguments;
 mod cache;
 pub(crate) mod cdi;
 mod claims;

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use nix::sys::resource::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
+use super::arguments::{filtered_before_start, limits, run_arguments};
 use super::command::{PATH, plain};
 use super::extras::Extras;
 use super::login::Login;
@@ -20,7 +20,6 @@ use crate::isolation::paths::UserPath;
 use crate::isolation::sandbox::View;
 use crate::os::controllers::LimitGroup;
 use crate::os::device_filter;
-use crate::os::machine::memory_bytes;
 use crate::os::user::Credentials;
 use crate::process::tools::Tools;
 
@@ -205,14 +204,23 @@ impl Runtime {
     ) -> Result<Container, ContainerError> {
         self.note()?;
         let arguments = run_arguments(wanted, &self.name(), &self.label(), &limits());
-        let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        let id = match self.ask(&arguments, &mut said).await {
-            Err(error) if error.0.contains("already in use") => {
-                self.remove(&wanted.name).await?;
-                self.ask(&arguments, &mut said).await?
-            }
-            created => created?,
-        };
+        let mut arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+        let pid_file = format!("--pidfile={}", self.pid_file(&wanted.name).display());
+        let _ = std::fs::remove_file(self.pid_file(&wanted.name));
+        if self.name() == "podman" {
+            arguments.insert(1, &pid_file);
+        }
+        let mut created = self.ask(&arguments, &mut said).await;
+        // podman before 3.2.
+        if matches!(&created, Err(error) if error.0.contains("unknown flag")) {
+            arguments.retain(|word| *word != pid_file);
+            created = self.ask(&arguments, &mut said).await;
+        }
+        if matches!(&created, Err(error) if error.0.contains("already in use")) {
+            self.remove(&wanted.name).await?;
+            created = self.ask(&arguments, &mut said).await;
+        }
+        let id = created?;
         if let Some(own) = filtered_before_start(wanted, &self.name()) {
             self.ask(&["init", &wanted.name], &mut said).await?;
             let waiting = self.inspect(wanted).await?;
@@ -223,10 +231,18 @@ impl Runtime {
         self.inspect(wanted).await
     }
 
-    /// Asks for the container's first process.
+    /// Where podman writes the ID of a container's first process, which saves a call.
+    fn pid_file(&self, name: &str) -> PathBuf {
+        self.state.join(format!("{name}.pid"))
+    }
+
+    /// Finds the container's first process.
     async fn inspect(&self, wanted: &ContainerSpec) -> Result<Container, ContainerError> {
         let asked = ["inspect", "--format", "{{.State.Pid}}", &wanted.name];
-        let answer = self.ask(&asked, |_| ()).await?;
+        let answer = match std::fs::read_to_string(self.pid_file(&wanted.name)) {
+            Ok(written) => written,
+            Err(_) => self.ask(&asked, |_| ()).await?,
+        };
         let pid = answer.trim().parse().unwrap_or(0);
         match Container::of(pid) {
             Ok(container) => Ok(container),
@@ -267,12 +283,26 @@ impl Runtime {
             "--filter",
             &format!("label={}", self.label()),
         ];
-        if self.list(&there, LIST_MAX).await?.trim().is_empty() {
-            return Ok(());
+        if !self.list(&there, LIST_MAX).await?.trim().is_empty() {
+            self.ask(&removal(name), |_| ()).await?;
         }
-        self.ask(&["rm", "--force", "--volumes", name], |_| ())
-            .await
-            .map(drop)
+        let _ = std::fs::remove_file(self.pid_file(name));
+        Ok(())
+    }
+
+    /// As [`Runtime::remove`], in half the time if the container is `running`. That proves that the
+    /// name is the agent's, and podman need not wait for a process that is already dead.
+    pub(crate) async fn remove_started(
+        &self,
+        name: &str,
+        running: Option<Container>,
+    ) -> Result<(), ContainerError> {
+        let Some(container) = running.filter(|_| self.runs_as_root()) else {
+            return self.remove(name).await;
+        };
+        container.kill();
+        let _ = std::fs::remove_file(self.pid_file(name));
+        self.ask(&removal(name), |_| ()).await.map(drop)
     }
 
     /// Names of the containers that this agent has started and not removed.
@@ -406,6 +436,10 @@ impl Runtime {
     }
 }
 
+fn removal(name: &str) -> [&str; 4] {
+    ["rm", "--force", "--volumes", name]
+}
+
 /// The last line of a program that fails is the reason; those before it tell of further tries, and
 /// a hint at its help may follow.
 pub(super) fn keep_reason(last: &mut String, line: &str) {
@@ -425,155 +459,6 @@ async fn read(pipe: Option<impl AsyncRead + Unpin>) -> String {
         }
     }
     String::from_utf8_lossy(&text).into_owned()
-}
-
-/// The agent's own limits, which a runtime would else try to raise. Podman lowers its own number of
-/// processes to that of process ids, and could not go above it where root may not raise limits.
-fn limits() -> Vec<String> {
-    let ids = std::fs::read_to_string("/proc/sys/kernel/pid_max").unwrap_or_default();
-    let ids: u64 = ids.trim().parse().unwrap_or(u64::MAX);
-    [
-        (Resource::RLIMIT_NOFILE, "nofile"),
-        (Resource::RLIMIT_NPROC, "nproc"),
-    ]
-    .into_iter()
-    .filter_map(|(resource, name)| {
-        let (soft, hard) = getrlimit(resource).ok()?;
-        let (soft, hard) = match resource {
-            Resource::RLIMIT_NPROC => (soft.min(ids), hard.min(ids)),
-            _ => (soft, hard),
-        };
-        let number = |limit: u64| i64::try_from(limit).unwrap_or(-1);
-        Some(format!("{name}={}:{}", number(soft), number(hard)))
-    })
-    .collect()
-}
-
-/// The filter that must be added to a container between its creation and its start, because the
-/// first process runs code of the image (`LD_PRELOAD`). podman gets all GPUs: the names of single
-/// GPUs in a CDI file depend on how and when it was generated. docker resolves UUIDs when the
-/// container starts, and gets only the job's.
-fn filtered_before_start<'w>(wanted: &'w ContainerSpec, runtime: &str) -> Option<&'w AllowedGpus> {
-    let own = wanted.own_gpus.as_ref();
-    own.filter(|_| wanted.gpus && runtime != "docker")
-}
-
-/// The arguments that start a container, or only create it: see [`filtered_before_start`].
-fn run_arguments(
-    wanted: &ContainerSpec,
-    runtime: &str,
-    label: &str,
-    limits: &[String],
-) -> Vec<String> {
-    let dir = wanted.tools.dir.to_string_lossy();
-    let user = format!("{}:{}", wanted.user.uid, wanted.user.gid);
-    let command: &[&str] = match filtered_before_start(wanted, runtime) {
-        Some(_) => &["create"],
-        None => &["run", "--detach"],
-    };
-    let mut words: Vec<String> = [
-        "--name",
-        &wanted.name,
-        "--label",
-        label,
-        "--pull=never",
-        "--network",
-        "host",
-        "--pid",
-        "host",
-        "--ipc",
-        "private",
-        "--security-opt",
-        "label=disable",
-        "--user",
-        &user,
-        "--workdir",
-        "/",
-    ]
-    .map(str::to_owned)
-    .to_vec();
-    words.splice(..0, command.iter().map(|word| (*word).to_owned()));
-    let mut option = |name: &str, value: &str| words.extend([name.to_owned(), value.to_owned()]);
-    if wanted.user.uid != 0 {
-        // The first process runs code of the image, which could hold programs that make their user
-        // root.
-        option("--security-opt", "no-new-privileges");
-    }
-    match wanted.shm_size.as_str() {
-        // As a file system in memory has it by default. Both runtimes would give 64 MB, too little
-        // for NCCL and data loaders.
-        "" => option("--shm-size", &format!("{}b", memory_bytes() / 2)),
-        size => option("--shm-size", size),
-    }
-    for limit in limits {
-        option("--ulimit", limit);
-    }
-    option("--mount", &bind(&dir, &dir, ",readonly"));
-    for mount in &wanted.extras.mounts {
-        // Root follows the image's links when it creates mount points.
-        // `crate::isolation::container::attach` makes these writable afterwards.
-        option("--mount", &bind(&mount.source, &mount.target, ",readonly"));
-    }
-    for device in &wanted.extras.devices {
-        option("--device", device);
-    }
-    for (name, value) in &wanted.extras.variables {
-        option("--env", &format!("{name}={value}"));
-    }
-    match (wanted.gpus, runtime, &wanted.own_gpus) {
-        // The value is a line of CSV.
-        (true, "docker", Some(own)) => {
-            option("--gpus", &format!("\"device={}\"", own.uuids.join(",")))
-        }
-        (true, "docker", None) if !wanted.extras.mig_uuids.is_empty() => {
-            let uuids = wanted.extras.mig_uuids.join(",");
-            option("--gpus", &format!("\"device={uuids}\""))
-        }
-        (true, "docker", None) => option("--gpus", "all"),
-        (true, _, _) => option("--device", "nvidia.com/gpu=all"),
-        // Where NVIDIA's runtime is the default, an image can ask for GPUs with this variable.
-        (false, _, Some(_)) => option("--env", "NVIDIA_VISIBLE_DEVICES=void"),
-        (false, _, None) => {}
-    }
-    if wanted.fabric {
-        option("--device", "/dev/infiniband");
-    }
-    let mut process = first_process(&wanted.tools).into_iter();
-    option("--entrypoint", &process.next().unwrap_or_default());
-    words.push(wanted.image.clone());
-    words.extend(process);
-    words
-}
-
-/// A bind mount of a path of the host. `--volume` would take a colon in it for the end of the path;
-/// here the words are those of a line of CSV, where quotes keep a comma.
-fn bind(source: &str, target: &str, how: &str) -> String {
-    let word = |key: &str, path: &str| match path.contains([',', '"']) {
-        true => format!("\"{key}={}\"", path.replace('"', "\"\"")),
-        false => format!("{key}={path}"),
-    };
-    format!(
-        "type=bind,{},{}{how}",
-        word("source", source),
-        word("destination", target)
-    )
-}
-
-/// The command of a container's first process.
-pub(super) fn first_process(tools: &Tools) -> Vec<String> {
-    let dir = tools.dir.to_string_lossy();
-    let program = format!("{dir}/trainyard-agent");
-    let mut words = match &tools.loader {
-        Some(loader) => vec![
-            format!("{dir}/{loader}"),
-            "--library-path".to_owned(),
-            dir.into_owned(),
-            program,
-        ],
-        None => vec![program],
-    };
-    words.push("hold".to_owned());
-    words
 }
 
 #[cfg(test)]

@@ -274,19 +274,26 @@ impl Runner {
         let Some(runtime) = &self.host.containers else {
             return Ok(());
         };
-        let mut failed = Vec::new();
+        let mut of_steps = Vec::new();
         if self.has_slurm_settings() {
-            failed = steps::remove_all(runtime, &name(layout), &layout.state_dir).await;
-        }
-        if !self.assignment.image.is_empty()
-            && let Err(error) = runtime.remove(&name(layout)).await
-        {
-            failed.push((error, self.progress.container));
+            of_steps = steps::remove_all(runtime, &name(layout), &layout.state_dir).await;
         }
         let is_of_this_boot = self.progress.boot_id == self.host.boot_id;
+        let runs = |it: &Container| is_of_this_boot && it.is_running();
+        let mut failed = Vec::from_iter(
+            of_steps
+                .into_iter()
+                .map(|(error, it)| (error, it.filter(runs))),
+        );
+        let own = self.progress.container.filter(runs);
+        if !self.assignment.image.is_empty()
+            && let Err(error) = runtime.remove_started(&name(layout), own).await
+        {
+            failed.push((error, own));
+        }
         let mut result = Ok(());
-        for (error, container) in failed {
-            match container.filter(|it| is_of_this_boot && it.is_running()) {
+        for (error, running) in failed {
+            match running {
                 Some(container) => {
                     container.kill();
                     result = Err(error.to_string());

@@ -3,6 +3,8 @@
 use trainyard_shared::job::image::qualified;
 
 use super::*;
+use crate::container::arguments::bind;
+use crate::os::machine::memory_bytes;
 
 #[test]
 fn images_without_a_registry_are_docker_hubs() {

@@ -30,6 +30,13 @@ pub(super) struct Pull {
     mark: Option<String>,
 }
 
+impl Pull {
+    /// Whether all workspaces may use its result, whatever that is.
+    pub(super) fn is_public(&self) -> bool {
+        self.earlier.is_none()
+    }
+}
+
 impl Runtime {
     /// The caller pulls the image, and then calls [`Runtime::finish_pull`] or
     /// [`Runtime::cancel_pull`].
@@ -50,6 +57,11 @@ impl Runtime {
         if pull.mark.is_none() {
             let _ = fs::remove_file(self.mark_of(&wanted.image));
         }
+    }
+
+    /// Whether the node had the image before this pull, for other workspaces only.
+    pub(super) fn is_withheld(&self, pull: &Pull, wanted: &ContainerSpec, id: &str) -> bool {
+        pull.earlier.iter().any(|ids| ids.contains(id)) && !self.may_use(wanted, id)
     }
 
     /// Records who may use the image that was pulled.

@@ -169,6 +169,7 @@ impl Runtime {
             self.note_use(&record, Some(container));
         }
         Ok(Started {
+            warning: String::new(),
             container,
             directory,
         })

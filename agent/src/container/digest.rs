@@ -1,4 +1,4 @@
-//! Asks a registry for the digest of a tag, for apptainer and enroot, which cannot.
+//! Asks a registry for the digest of an image, where the runtime cannot or does not.
 //!
 //! curl sends the requests, because it follows the host's certificates and proxy settings. It gets
 //! passwords and tokens in a file in memory.

@@ -66,6 +66,7 @@ impl Runtime {
     /// Removes what was last used before this time, except the latest version of the images that
     /// are `needed`. Returns the names of the pulled images that it removed.
     pub async fn remove_unused(&self, needed: &[String], before_s: u64) -> Vec<String> {
+        self.remove_exited().await;
         let (records, mut removed) = (self.records(), Vec::new());
         let pulled = records.iter().filter(|record| record.kind == Kind::Pulled);
         let latest: BTreeMap<&str, &Record> = pulled.map(|it| (it.image.as_str(), it)).collect();
@@ -107,6 +108,7 @@ impl Runtime {
 
     /// Returns whether that was enough. Images go before caches, because they can be pulled again.
     async fn free(&self, store: &Path) -> bool {
+        self.remove_exited().await;
         let mut records = self.records();
         records.sort_by_key(|record| record.kind == Kind::Cache);
         for record in records {

@@ -81,6 +81,13 @@ impl Image {
         Self::new(runtime, path, path.to_owned(), Details::default())
     }
 
+    /// An image that was pulled as `source`, and of which the runtime says nothing.
+    pub(super) fn undescribed(runtime: &Runtime, name: &str, source: &str) -> Self {
+        let mut image = Self::new(runtime, name, source.to_owned(), Details::default());
+        image.version.warning = format!("{} cannot tell the version of {name}", runtime.name());
+        image
+    }
+
     fn new(runtime: &Runtime, name: &str, id: String, details: Details) -> Self {
         let named = [name, &id].map(|it| Some(it.split_once('@')?.1.to_owned()));
         let digest = named.into_iter().flatten().next();

@@ -83,9 +83,21 @@ impl Runtime {
             Some(copy) => Some(copy.clone()),
             None => self.find_image(name, source).await,
         };
-        let missing = || ContainerError(format!("{source} is missing after its pull"));
-        let image = image.ok_or_else(missing)?;
+        let image = match image {
+            Some(image) => image,
+            // Its start shows what is wrong with the runtime.
+            None if pull.is_public() => return Ok(Image::undescribed(self, name, source)),
+            None => {
+                return Err(ContainerError(format!("{source} is missing after its pull")).into());
+            }
+        };
         let id = &image.version.id;
+        if self.is_withheld(&pull, wanted, id)
+            && let Err(why) = self.confirm_access(wanted, source).await
+        {
+            self.cancel_pull(&pull, wanted);
+            return Err(PullError::NoAnswer(ContainerError(why)));
+        }
         if copy.is_none_or(|copy| copy.version.id != *id)
             && let Err(error) = self.record(&Record::pulled(name, id), None)
         {
@@ -93,6 +105,18 @@ impl Runtime {
         }
         self.finish_pull(&pull, wanted, id)?;
         Ok(image)
+    }
+
+    /// docker pulls a digest that it already has without showing the registry a password, so only
+    /// the registry can tell whether this job may have it.
+    async fn confirm_access(&self, wanted: &ContainerSpec, source: &str) -> Result<(), String> {
+        let has_asked = self.keeps_none() || self.name() == "podman";
+        match reference(source).filter(|it| !has_asked && it.digest().is_some()) {
+            Some(reference) => digest::ask(&reference, wanted.login.as_ref())
+                .await
+                .map(drop),
+            None => Ok(()),
+        }
     }
 
     /// For podman and docker, which download only what they lack.
@@ -165,13 +189,15 @@ impl Runtime {
             Some(reference) => digest::ask(&reference, wanted.login.as_ref()).await,
             None => Err("it is in no registry".to_owned()),
         };
-        let exact = match digest {
-            Ok(digest) if !source.contains('@') => format!("{}@{digest}", repository(source)),
-            Err(why) if patience == Patience::Prompt => {
+        let named = reference(source).and_then(|it| it.digest().map(str::to_owned));
+        let exact = match (digest, named) {
+            (Err(why), _) if patience == Patience::Prompt => {
                 return Err(PullError::NoAnswer(ContainerError(why)));
             }
+            // apptainer refuses a name with both a tag and a digest.
+            (_, Some(digest)) | (Ok(digest), None) => format!("{}@{digest}", repository(source)),
             // The runtime may know another way to the registry.
-            _ => source.to_owned(),
+            (Err(_), None) => source.to_owned(),
         };
         if self.file_id(&exact).as_ref() != Some(&exact) || !self.may_use(wanted, &exact) {
             let got = self.download_file(wanted, &exact, said).await;

@@ -131,6 +131,9 @@ pub struct Started {
     pub container: Container,
     /// The image's working directory. Empty if it has none.
     pub directory: String,
+    /// Why the image may not be the version that the user expects. Usually empty.
+    #[serde(default)]
+    pub warning: String,
 }
 
 impl Runtime {
@@ -303,6 +306,18 @@ impl Runtime {
         container.kill();
         let _ = std::fs::remove_file(self.pid_file(name));
         self.ask(&removal(name), |_| ()).await.map(drop)
+    }
+
+    /// Removes this agent's containers that exited while the runtime was down, because they hold on
+    /// to their images. A younger container may be about to start.
+    pub(super) async fn remove_exited(&self) {
+        if self.runs_as_root() && self.has_records() {
+            let label = format!("--filter=label={}", self.label());
+            let words = ["container", "prune", "--force", "--filter=until=1h", &label];
+            if let Err(error) = self.ask(&words, |_| ()).await {
+                tracing::warn!(%error, "cannot remove the containers that have exited");
+            }
+        }
     }
 
     /// Names of the containers that this agent has started and not removed.

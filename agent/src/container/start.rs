@@ -96,14 +96,16 @@ impl Starter {
         let cache = runtime.open_cache(wanted).await;
         let _cache =
             cache.map_err(|error| ContainerError(format!("cannot create ~/.cache: {error}")))?;
-        let started = if runtime.runs_as_root() {
+        let mut started = if runtime.runs_as_root() {
             Started {
                 container: self.run_and_attach(wanted, image, said).await?,
                 directory: image.details.working_directory(),
+                warning: String::new(),
             }
         } else {
             runtime.start_attended(wanted, image, said).await?
         };
+        started.warning.clone_from(&image.version.warning);
         let pulled = Record::pulled(&wanted.image, &image.version.id);
         for record in cache::record_of(wanted).iter().chain([&pulled]) {
             runtime.note_use(record, Some(started.container));
@@ -119,7 +121,8 @@ impl Starter {
         said: &mut impl FnMut(&str),
     ) -> Result<Container, ContainerError> {
         let runtime = &self.runtime;
-        let layer = (!wanted.user.is_root()).then(|| runtime.layer_of(wanted, image));
+        let (is_root, has_id) = (wanted.user.is_root(), !image.details.id().is_empty());
+        let layer = (!is_root && has_id).then(|| runtime.layer_of(wanted, image));
         let _claim = Claim::take(runtime, layer.as_ref().map_or("", Record::key)).await;
         let from_layer = match &layer {
             Some(layer) => self.run_from_layer(wanted, image, layer, said).await?,
@@ -131,7 +134,7 @@ impl Starter {
             None => runtime.run_container(wanted, source, &mut *said).await?,
         };
         let mut ready = Ok(());
-        if layer.is_some() && from_layer.is_none() {
+        if !is_root && from_layer.is_none() {
             ready = change_owners(&self.helper, container, wanted.user.uid).await;
         }
         if ready.is_ok() {

@@ -177,7 +177,7 @@ impl Runtime {
             Err(PullError::Failed(error)) => Err(error),
             Err(PullError::NoAnswer(error)) => {
                 copy.version.warning = format!(
-                    "{name} may be outdated: the node uses its own copy, because it could not get the tag from the registry ({})",
+                    "{name} may be outdated: the node could not get the tag from the registry ({})",
                     cut(&error.0, REASON_MAX)
                 );
                 Ok((Instant::now(), copy))

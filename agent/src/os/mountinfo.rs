@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 /// One line of the mount table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct MountEntry {
+    pub(crate) id: String,
     pub(crate) target: PathBuf,
     /// The type of the file system, such as `nfs4`.
     pub(crate) kind: String,
@@ -81,7 +82,8 @@ pub(crate) fn parse_table(bytes: impl AsRef<[u8]>) -> Vec<MountEntry> {
 /// Parses one line.
 pub(crate) fn parse(line: &str) -> Option<MountEntry> {
     let (left, right) = line.split_once(" - ")?;
-    let (mut left, mut right) = (left.split(' ').skip(2), right.split(' '));
+    let (mut left, mut right) = (left.split(' '), right.split(' '));
+    let (id, _parent) = (left.next()?, left.next()?);
     let (number, root, target) = (left.next()?, left.next()?, left.next()?);
     let options = left.next().unwrap_or_default();
     let (kind, device) = (right.next()?, right.next()?);
@@ -91,6 +93,7 @@ pub(crate) fn parse(line: &str) -> Option<MountEntry> {
         .find_map(|option| option.strip_prefix("user_id="))
         .filter(|_| kind.starts_with("fuse"));
     Some(MountEntry {
+        id: id.to_owned(),
         target: std::ffi::OsString::from_vec(unescape(target)).into(),
         kind: kind.to_owned(),
         device: String::from_utf8_lossy(&unescape(device)).into_owned(),

@@ -240,6 +240,7 @@ impl Runner {
                     Some(Started {
                         container,
                         directory,
+                        warning: self.progress.status.image.warning.clone(),
                     }),
                 ))
             }
@@ -263,6 +264,7 @@ impl Runner {
     pub(super) fn apply_job_container(&self, spec: &mut TaskSpec) -> Result<(), String> {
         if let Some(inside) = self.containers.of_job()? {
             inside.apply(spec);
+            inside.warn_in(spec);
         }
         Ok(())
     }

@@ -22,12 +22,17 @@ impl Runner {
         if wanted.image.starts_with('/') {
             return Ok(image);
         }
-        if order.is_some() && self.assignment.nodes.len() > 1 {
+        let has_peers = self.assignment.nodes.len() > 1 || self.assignment.array.is_some();
+        if order.is_some() && has_peers {
             self.progress.status.image = image.version.clone();
             self.report();
             let agreed = self.final_version().await?;
             if let Some(agreed) = agreed.filter(|it| !is_same(it, &image.version)) {
                 image = self.adopt_image(runtime, wanted, &agreed, image).await?;
+            }
+            // Among several nodes, a new warning could change which version they agree on.
+            if self.assignment.nodes.len() == 1 {
+                self.compare_with_array(&mut image.version);
             }
         }
         let version = &image.version;
@@ -52,6 +57,21 @@ impl Runner {
         if own != status.step_images {
             status.step_images = own;
             self.report();
+        }
+    }
+
+    /// Members of an array that start together cannot wait for each other, and may differ.
+    fn compare_with_array(&self, version: &mut ImageVersion) {
+        let other = self.image_order().and_then(|order| order.other_version);
+        let other = other.filter(|it| it.architecture == version.architecture);
+        if let Some(other) = other.filter(|it| !is_same(it, version)) {
+            let difference = format!(
+                "the jobs of this sweep run different versions of {}: this job has {}, and another has {}",
+                version.name,
+                label(version),
+                label(&other)
+            );
+            add_warning(version, &difference);
         }
     }
 
@@ -122,7 +142,19 @@ impl Runner {
         mut own: Image,
     ) -> Step<Image> {
         let why = match self.fetch_image(runtime, wanted, agreed).await? {
-            Ok(image) => return Ok(image),
+            Ok(mut image) => {
+                if !agreed.is_current {
+                    image.version.warning = own.version.warning;
+                }
+                if own.version.digest.is_empty() && !agreed.digest.is_empty() {
+                    let replaced = format!(
+                        "this node has its own image named {}, but runs the registry's, like the job's other nodes",
+                        wanted.image
+                    );
+                    add_warning(&mut image.version, &replaced);
+                }
+                return Ok(image);
+            }
             Err(Unavailable(why)) => why,
         };
         let difference = format!(
@@ -155,5 +187,14 @@ impl Runner {
         let fetched =
             interruptible(&mut self.goal, runtime.fetch(wanted, version, &mut said)).await?;
         Ok(fetched.map_err(|error| Problem::container(&self.assignment, &error))?)
+    }
+}
+
+/// A restarted agent finds the warnings that it has already given.
+fn add_warning(version: &mut ImageVersion, text: &str) {
+    if version.warning.is_empty() {
+        text.clone_into(&mut version.warning);
+    } else if !version.warning.contains(text) {
+        version.warning = format!("{}; {text}", version.warning);
     }
 }

@@ -253,6 +253,9 @@ impl Part {
             }
         }
         tasks.retain(|task| ranks.contains(&task.rank));
+        if let Some((inside, first)) = inside.as_ref().zip(tasks.first_mut()) {
+            inside.warn_in(&mut first.spec);
+        }
         let mut starting = JoinSet::new();
         for mut task in tasks {
             if let Some(inside) = &inside {

@@ -70,6 +70,8 @@ pub(crate) struct Inside {
     pub(super) image: Environment,
     /// The working directory of the image, or empty.
     pub(super) directory: String,
+    /// See [`crate::container::Started::warning`].
+    pub(super) warning: String,
     pub(super) wanted: StepContainer,
     /// Whether the step named no container, and gets the job's.
     pub(super) is_inherited: bool,
@@ -110,6 +112,13 @@ impl Inside {
         spec.env.insert("PWD".to_owned(), directory.to_owned());
         if let Some(commands) = spec.env.get_mut("TRAINYARD_SLURM_BIN") {
             *commands = self.paths.commands.to_string_lossy().into_owned();
+        }
+    }
+
+    /// Makes this task print the warning about the image, if there is one.
+    pub(crate) fn warn_in(&self, spec: &mut TaskSpec) {
+        if let Some(task) = &mut spec.slurm {
+            task.warning.clone_from(&self.warning);
         }
     }
 

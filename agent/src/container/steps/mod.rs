@@ -141,6 +141,7 @@ impl StepContainers {
         let Some(wanted) = wanted else {
             let inherit = |inside| Inside {
                 is_inherited: true,
+                warning: String::new(),
                 ..inside
             };
             return Ok(self.of_job()?.map(inherit));
@@ -241,6 +242,7 @@ impl Shared {
             container: started.map(|it| it.container),
             image: image.map_err(|error| format!("the container has exited: {error}"))?,
             directory: started.map(|it| it.directory.clone()).unwrap_or_default(),
+            warning: started.map(|it| it.warning.clone()).unwrap_or_default(),
             wanted,
             is_inherited: false,
             paths: Arc::clone(&self.setup.paths),

@@ -27,10 +27,11 @@ impl Versions {
         wanted: &ContainerSpec,
         said: &mut impl FnMut(&str),
     ) -> Result<Image, ContainerError> {
-        let name = &wanted.image;
+        let name = without_latest(&wanted.image);
         let known = [&self.of_job, &self.own].into_iter().find_map(|versions| {
-            let is_wanted =
-                |it: &&ImageVersion| it.name == *name && it.architecture == std::env::consts::ARCH;
+            let is_wanted = |it: &&ImageVersion| {
+                without_latest(&it.name) == name && it.architecture == std::env::consts::ARCH
+            };
             versions.lock().iter().find(is_wanted).cloned()
         });
         let mut warning = None;
@@ -65,4 +66,9 @@ impl Versions {
         self.changed.notify_one();
         image
     }
+}
+
+/// `IMAGE` and `IMAGE:latest` are one image.
+fn without_latest(name: &str) -> &str {
+    name.strip_suffix(":latest").unwrap_or(name)
 }

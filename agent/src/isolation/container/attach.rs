@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::isolation::container::Container;
 use crate::isolation::container::account::{self, Account};
+use crate::isolation::container::ownership::give_volumes;
 use crate::isolation::paths::attach::{Binds, Detached};
 use crate::isolation::paths::targets::{self, Kind};
 use crate::isolation::paths::{AsUser, UserPath, beneath};
@@ -83,6 +84,7 @@ impl AttachRequest {
             // An image may hold a device file of the host's disk, and tasks are not under the
             // runtime's own rules for devices.
             remount(&host_proc, (MsFlags::MS_NODEV, "nodev"), honours_devices)?;
+            give_volumes(&host_proc, &own_mounts(&host_proc)?, self.user.uid)?;
         }
         if !nested.is_empty() {
             // The runtime makes only the top of a site's mount read-only, and a link of the image
@@ -136,6 +138,12 @@ impl AttachRequest {
     }
 }
 
+fn own_mounts(proc: &OwnedFd) -> io::Result<Vec<MountEntry>> {
+    let (mut table, flags) = (Vec::new(), OFlag::O_RDONLY | OFlag::O_CLOEXEC);
+    File::from(openat(proc, "self/mountinfo", flags, Mode::empty())?).read_to_end(&mut table)?;
+    Ok(parse_table(table))
+}
+
 /// Adds a flag, given with its name, to the mounts that `lacking` selects from this process's
 /// table.
 fn remount(
@@ -143,13 +151,7 @@ fn remount(
     (flag, name): (MsFlags, &str),
     lacking: impl Fn(Vec<MountEntry>) -> Vec<MountEntry>,
 ) -> io::Result<()> {
-    let find = || {
-        let mut table = Vec::new();
-        let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
-        File::from(openat(proc, "self/mountinfo", flags, Mode::empty())?)
-            .read_to_end(&mut table)?;
-        Ok::<_, io::Error>(lacking(parse_table(table)))
-    };
+    let find = || own_mounts(proc).map(&lacking);
     let kept = [
         ("ro", MsFlags::MS_RDONLY),
         ("nosuid", MsFlags::MS_NOSUID),

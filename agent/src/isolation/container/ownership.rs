@@ -6,18 +6,20 @@
 //! image can give its files to any user.
 
 use std::ffi::CStr;
+use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use nix::dir::Dir;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2};
 use nix::sys::stat::{Mode, SFlag, fstat};
 use nix::unistd::{Uid, fchownat};
 use serde::{Deserialize, Serialize};
 
 use crate::isolation::container::Container;
 use crate::isolation::paths::beneath;
+use crate::os::mountinfo::MountEntry;
 
 /// Each level keeps two descriptors open.
 const MAX_DEPTH: usize = 128;
@@ -35,6 +37,38 @@ impl OwnershipRequest {
         let root = beneath::open_root("/".as_ref())?;
         Ok(give(root.as_fd(), c".", self.uid.into(), MAX_DEPTH)?)
     }
+}
+
+/// Does the same for the copies that the runtime makes of the image's `VOLUME`s for each container.
+/// `table` has the container's mounts, of which the site's are still read-only. `proc` is the
+/// host's.
+pub(super) fn give_volumes(proc: &OwnedFd, table: &[MountEntry], uid: u32) -> io::Result<()> {
+    let is_anonymous = |root: &str| {
+        let name = root
+            .strip_suffix("/_data")
+            .and_then(|it| it.rsplit('/').next());
+        name.is_some_and(|it| it.len() == 64 && it.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    };
+    for volume in table
+        .iter()
+        .filter(|it| is_anonymous(&it.root) && !it.has_option("ro"))
+    {
+        let how = OpenHow::new()
+            .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+            .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
+        let Ok(top) = openat2(AT_FDCWD, &volume.target, how) else {
+            continue;
+        };
+        // The path may lead to another mount by now.
+        let path = format!("self/fdinfo/{}", top.as_raw_fd());
+        let info = openat(proc, path.as_str(), OFlag::O_CLOEXEC, Mode::empty())?;
+        let info = io::read_to_string(File::from(info))?;
+        let mut ids = info.lines().filter_map(|it| it.strip_prefix("mnt_id:"));
+        if ids.any(|id| id.trim() == volume.id) {
+            give(top.as_fd(), c".", uid.into(), MAX_DEPTH)?;
+        }
+    }
+    Ok(())
 }
 
 /// Code of the image may be moving files, so this works only on descriptors. It follows no link,

@@ -160,6 +160,9 @@ pub struct SlurmTask {
     /// kills, which is 1 once a task has claimed it.
     #[serde(default)]
     pub claimed_kills: Option<PathBuf>,
+    /// Printed to the task's stderr before its program starts. Usually empty.
+    #[serde(default)]
+    pub warning: String,
 }
 
 /// Files on the host, which are opened as the job's user.

@@ -15,6 +15,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::{AccessFlags, access, execve};
 use trainyard_shared::job::mask::Mask;
 use trainyard_shared::job::secret_values::in_environment;
+use trainyard_shared::text::escape;
 use trainyard_shared::text::file::script_problem;
 
 use super::exit::{ExitReason, ExitRecord};
@@ -43,6 +44,10 @@ pub(super) fn run(
     let entered = ready.and_then(|()| enter());
     let (code, message) = match entered.and_then(|()| with_mpi(task, environment(spec, task))) {
         Ok(mut environment) => {
+            if !task.warning.is_empty() {
+                let line = format!("trainyard: warning: {}\n", escape::line(&task.warning));
+                let _ = nix::unistd::write(io::stderr(), line.as_bytes());
+            }
             environment.retain(|entry| !limits::apply_variable(entry));
             super::nccl::yield_to_files(spec, &mut environment, Vec::as_slice);
             let (error, file) = execute(&task.argv, &environment);

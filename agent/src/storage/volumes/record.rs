@@ -214,6 +214,7 @@ mod tests {
 
     fn mounted(device: &str) -> MountEntry {
         MountEntry {
+            id: String::new(),
             target: "/d/x".into(),
             kind: "nfs4".into(),
             device: device.into(),

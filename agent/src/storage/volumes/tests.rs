@@ -137,6 +137,7 @@ fn the_mount_table_is_read_with_its_escapes() {
     assert_eq!(
         parse(line),
         Some(MountEntry {
+            id: String::new(),
             root: "/mnt1".into(),
             target: "/mnt/a b\\c".into(),
             kind: "nfs4".into(),

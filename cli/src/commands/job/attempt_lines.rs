@@ -13,6 +13,10 @@ use crate::output::text::{bytes, last_segment, length, seconds_between, short, t
 
 /// The cause of a failure, if it was not the job itself.
 fn fault(attempt: &Attempt) -> &'static str {
+    let mut details = attempt.errors.iter().take(1).flat_map(|it| &it.details);
+    if details.any(|it| it.name == "cause" && it.value == "Container") {
+        return "";
+    }
     match attempt.cause() {
         FailureCause::Node if attempt.outcome() == AttemptOutcome::Failed => {
             " because of a node fault"

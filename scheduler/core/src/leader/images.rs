@@ -6,15 +6,15 @@
 
 use trainyard_proto::v1::{AttemptNode, AttemptNodePhase, ImageOrder, ImageVersion, Job};
 use trainyard_shared::job::image::qualified;
-use trainyard_shared::job::image_version::{of_attempt, of_job, of_node};
+use trainyard_shared::job::image_version::{is_same, of_attempt, of_job, of_node};
 
 use crate::model::attempt::{is_vacant, phase_of};
 use crate::model::levels::Feature;
 use crate::state::State;
 
-/// How many of the preceding members of an array are searched for a version, besides the first.
-/// Members start in order, so one of them nearly always has it.
-const MEMBERS_SEARCHED: u32 = 32;
+/// How many members of an array are searched for a version on each side of a job, besides the
+/// first. Members start in order, so one of them nearly always has it.
+const MEMBERS_SEARCHED: usize = 32;
 
 /// The order for one node of the job's last attempt.
 pub(super) fn order(
@@ -29,8 +29,13 @@ pub(super) fn order(
     let attempt = job.attempts.last()?;
     let mut original = attempt.nodes.iter().filter(|part| part.epoch == 0);
     if original.all(has_answered) {
+        let version = of_attempt(attempt);
+        let compared = version.filter(|_| phase_of(mine) == AttemptNodePhase::Preparing);
         return Some(ImageOrder {
-            version: of_attempt(attempt).cloned(),
+            other_version: compared.and_then(|own| {
+                in_array(state, job, |it| it.name == own.name && !is_same(it, own))
+            }),
+            version: version.cloned(),
             is_final: true,
         });
     }
@@ -40,7 +45,7 @@ pub(super) fn order(
             is_current: false,
             ..version
         }),
-        is_final: false,
+        ..ImageOrder::default()
     })
 }
 
@@ -57,13 +62,24 @@ fn earlier(state: &State, job: &Job, name: &str) -> Option<ImageVersion> {
     if let Some(own) = attempts.filter_map(of_attempt).find(|it| it.name == name) {
         return Some(own.clone());
     }
+    in_array(state, job, |it| it.name == name)
+}
+
+/// Searches the versions of the other members of the job's array.
+fn in_array(
+    state: &State,
+    job: &Job,
+    is_wanted: impl Fn(&ImageVersion) -> bool,
+) -> Option<ImageVersion> {
     let array = job.array.as_ref()?;
     let first = job.number.checked_sub(array.index)?;
-    let preceding = (first..job.number).rev().take(MEMBERS_SEARCHED as usize);
-    let numbers = preceding.chain([first]).filter(|it| *it != job.number);
+    let preceding = (first..job.number).rev().take(MEMBERS_SEARCHED);
+    let following = (job.number..=u32::MAX).skip(1).take(MEMBERS_SEARCHED);
+    let numbers = preceding.chain([first]).chain(following);
+    let numbers = numbers.filter(|it| *it != job.number);
     let names = numbers.filter_map(|number| state.job_name_by_number(number));
     names
         .filter_map(|name| state.jobs.lean(name))
         .filter(|other| other.array.iter().any(|it| it.uid == array.uid))
-        .find_map(|other| of_job(&other).filter(|it| it.name == name).cloned())
+        .find_map(|other| of_job(&other).filter(|it| is_wanted(it)).cloned())
 }

@@ -13,7 +13,7 @@ use trainyard_store::v1::command::Kind;
 
 use crate::world::{E, World, job, spec};
 
-fn sweep(values: &[&str]) -> ParameterSweep {
+pub(crate) fn sweep(values: &[&str]) -> ParameterSweep {
     ParameterSweep {
         parameters: vec![SweepParameter {
             name: "LR".into(),
@@ -24,7 +24,13 @@ fn sweep(values: &[&str]) -> ParameterSweep {
     }
 }
 
-fn command(id: &str, uid: &str, spec: JobSpec, sweep: ParameterSweep, request_id: &str) -> Kind {
+pub(crate) fn command(
+    id: &str,
+    uid: &str,
+    spec: JobSpec,
+    sweep: ParameterSweep,
+    request_id: &str,
+) -> Kind {
     Kind::CreateJobArray(store::CreateJobArray {
         own_number: false,
         job: Some(Job {

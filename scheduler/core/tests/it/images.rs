@@ -4,13 +4,11 @@ use AttemptNodePhase::{Cleaned, Failed, Prepared, Preparing};
 use trainyard_proto::v1::*;
 use trainyard_shared::job::accessors::detail;
 
+use crate::arrays;
 use crate::world::{self, World, status};
 
-/// A job `j` with an image has just been placed on two nodes.
-fn world() -> World {
-    let mut w = World::new(2, 4);
-    w.rise();
-    let spec = JobSpec {
+fn spec(nodes: u32) -> JobSpec {
+    JobSpec {
         container_settings: Some(Box::new(ContainerSettings {
             image_source_registry: Some(ImageSourceRegistry {
                 image: "r.example/x".to_owned(),
@@ -18,9 +16,15 @@ fn world() -> World {
             }),
             ..Default::default()
         })),
-        ..world::spec(2)
-    };
-    w.try_job("j", spec, "").unwrap();
+        ..world::spec(nodes)
+    }
+}
+
+/// A job `j` with an image has just been placed on two nodes.
+fn world() -> World {
+    let mut w = World::new(2, 4);
+    w.rise();
+    w.try_job("j", spec(2), "").unwrap();
     w.plan();
     w
 }
@@ -52,6 +56,32 @@ fn the_version_that_a_registry_has_just_named_wins_and_stays() {
     assert_eq!(order(&w, "nodes/n1"), (Some("new".to_owned()), true));
     w.report_status("n1", "j", having(Preparing, "new", false));
     assert_eq!(order(&w, "nodes/n1"), (Some("new".to_owned()), true));
+}
+
+#[test]
+fn jobs_of_a_sweep_that_start_together_learn_that_their_versions_differ() {
+    for (second, expected) in [("one", None), ("two", Some("two"))] {
+        let mut w = World::new(2, 4);
+        w.rise();
+        w.ok(arrays::command(
+            "s",
+            "uid-s",
+            spec(1),
+            arrays::sweep(&["1", "2"]),
+            "",
+        ));
+        w.plan();
+        let [early, late] = ["s-1", "s-0"].map(|id| w.nodes_of(id).remove(0));
+        w.report_status(&early, "s-1", having(Preparing, second, false));
+        w.report_status(&late, "s-0", having(Preparing, "one", false));
+        let told = w
+            .state
+            .desired(&format!("nodes/{late}"))
+            .assignments
+            .remove(0);
+        let other = told.image_order.unwrap().other_version;
+        assert_eq!(other.as_ref().map(|it| it.id.as_str()), expected);
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use trainyard_e2e::cluster::{CLUSTER, Gate, in_experiment, text};
 use trainyard_e2e::{output, wait_until};
 
 use super::lab::Lab;
-use super::{DAEMON_TIMEOUT, succeed};
+use super::{DAEMON_TIMEOUT, PASSWORD, in_image, succeed};
 
 const FIRST: &[&str] = &["node-1"];
 const BOTH: &[&str] = &["node-1", "node-2"];
@@ -24,7 +24,10 @@ fn use_an_image(lab: &mut Lab) -> usize {
     lab.push("one");
     let change = "cat /version /root/weights ~/.cache/kept /root/new; whoami; \
                   echo cached >~/.cache/kept; echo changed >/root/new; rm -f /version";
-    let change = lab.job(FIRST, &format!("{change}; echo >/new"));
+    let change = lab.job(
+        FIRST,
+        &format!("{change}; echo >/new && echo >/volume/deep/new"),
+    );
     let first = lab.run("first", &change);
     let user = text(&lab.show("first"), "/attempts/0/nodes/0/status/account").to_owned();
     assert_eq!(first, format!("one\nweights\n{user}\n"));
@@ -43,6 +46,11 @@ fn use_an_image(lab: &mut Lab) -> usize {
     assert_eq!(lab.run("gang", &lab.job(BOTH, VERSIONS)), "two\ntwo\n");
     let digest = text(&lab.show("gang"), "/attempts/0/nodes/1/status/image/digest").to_owned();
     assert!(table(lab, "gang").contains(&format!("train:latest@{digest}")));
+    let shown = in_image(
+        lab.job(FIRST, "cat /version"),
+        &format!("{}@{digest}", lab.image),
+    );
+    assert_eq!(lab.run("pinned", &shown), "two\n");
 
     // A retry keeps its version. Its terminal has a name, without which tmux does not start.
     let gate = Gate::new(&lab.cluster.logs(), "gate").unwrap();
@@ -81,6 +89,23 @@ fn lose_the_registry(lab: &mut Lab) {
         "three\nthree\n"
     );
     assert!(table(lab, "offline").contains("may be outdated"));
+    let image = format!("--container-image={}", lab.image);
+    let printed = lab.slurm(&["srun", "-n2", "-N1", "-O", &image, "cat", "/version"]);
+    assert_eq!(printed.matches("may be outdated").count(), 1, "{printed}");
+    lab.slurm(&[
+        "sbatch",
+        "-W",
+        "-o",
+        "job.out",
+        &image,
+        "--wrap",
+        "cat /version",
+    ]);
+    let printed = std::fs::read_to_string(lab.path("job.out")).unwrap();
+    assert!(
+        printed.starts_with("trainyard: warning: ") && printed.ends_with("\nthree\n"),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -137,6 +162,18 @@ fn nightly_docker_does_so_too_and_its_restart_queues_a_job_again() {
     assert_eq!(text(&job, "/attempts/0/errors/0/code"), "TaskLost");
     assert!(text(&job, "/attempts/0/errors/0/message").contains("its runtime has failed"));
     lose_the_registry(&mut lab);
+
+    // docker itself asks no registry for a digest that it has.
+    lab.start_private_registry();
+    lab.push("private");
+    let (job, credentials) = (
+        lab.job(FIRST, "true"),
+        json!({"username": "reader", "password": PASSWORD}),
+    );
+    let source = json!({"imageSourceRegistry": {"image": lab.image, "credentials": credentials}});
+    let with_password = job.clone().set("containerSettings", source);
+    lab.run("owner", &with_password);
+    super::workspaces::check_private(&lab.cluster, &lab.image, &job, &with_password);
 }
 
 #[test]

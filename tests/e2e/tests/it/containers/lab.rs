@@ -1,14 +1,17 @@
 //! A site with a real registry, whose nodes have image stores of their own.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use trainyard_e2e::cluster::{Cluster, JobFile, text};
+use trainyard_e2e::cluster::{Binary, Cluster, JobFile, WORKSPACE, binary, text};
 use trainyard_e2e::{output, wait_until};
 
-use super::{DAEMON_TIMEOUT, Image, Server, TOOLS, choose_runtime_on, in_image, succeed};
+use super::{
+    DAEMON_TIMEOUT, HASH, Image, PASSWORD, Server, TOOLS, choose_runtime_on, in_image, succeed,
+};
 use crate::frameworks::interpreter;
 
 const NODES: [&str; 2] = ["node-1", "node-2"];
@@ -35,14 +38,7 @@ impl Lab {
             cluster,
             address,
         };
-        let settings = json!({
-            "version": 0.1,
-            "storage": {"filesystem": {"rootdirectory": lab.path("pushed")}},
-            "http": {"addr": lab.address},
-        });
-        fs::write(lab.path("settings"), settings.to_string()).unwrap();
-        let line = format!("docker-registry serve {}", lab.path("settings"));
-        lab.serve(NODES[0], "registry", &line);
+        lab.start_registry(json!({}));
         let (registries, address) = (lab.path("registries.conf"), &lab.address);
         let insecure = format!("[[registry]]\nlocation = '{address}'\ninsecure = true\n");
         fs::write(&registries, insecure).unwrap();
@@ -65,6 +61,43 @@ impl Lab {
             choose_runtime_on(&mut lab.cluster, node, runtime, &script);
         }
         lab
+    }
+
+    fn start_registry(&mut self, mut settings: Value) {
+        settings["version"] = json!(0.1);
+        settings["storage"] = json!({"filesystem": {"rootdirectory": self.path("pushed")}});
+        settings["http"] = json!({"addr": self.address});
+        fs::write(self.path("settings"), settings.to_string()).unwrap();
+        let line = format!("docker-registry serve {}", self.path("settings"));
+        self.serve(NODES[0], "registry", &line);
+        wait_until("the registry answers", DAEMON_TIMEOUT, || {
+            let mut curl = self.cluster.node(NODES[0]).host.command("curl");
+            Ok(output(curl.args(["--noproxy", "*", &self.address])).ok())
+        })
+        .unwrap();
+    }
+
+    /// Starts the stopped registry, which now asks for [`super::PASSWORD`].
+    pub(super) fn start_private_registry(&mut self) {
+        let users = self.path("users");
+        fs::write(&users, format!("reader:{HASH}\n")).unwrap();
+        self.start_registry(json!({"auth": {"htpasswd": {"realm": "tests", "path": users}}}));
+    }
+
+    /// Runs one of Slurm's commands in the site's directory, and returns its stderr.
+    pub(super) fn slurm(&self, words: &[&str]) -> String {
+        let mut command = Command::new(binary(Binary::Slurm).unwrap());
+        command.arg0(words[0]).args(&words[1..]).env_clear();
+        command
+            .current_dir(&self.directory)
+            .env("PATH", "/usr/bin:/bin");
+        command.env("TRAINYARD_CONFIG", self.cluster.client_config());
+        let done = command
+            .env("TRAINYARD_WORKSPACE", WORKSPACE)
+            .output()
+            .unwrap();
+        assert!(done.status.success(), "{done:?}");
+        String::from_utf8(done.stderr).unwrap()
     }
 
     pub(super) fn path(&self, name: &str) -> String {
@@ -111,6 +144,7 @@ impl Lab {
         fs::write(&file, format!("{version}\n")).unwrap();
         fs::write(&secret, "weights\n").unwrap();
         output(Command::new("chmod").args(["600", &secret])).unwrap();
+        let in_volume = format!("/volume/deep/version={file}");
         let (file, secret) = (
             format!("/version={file}"),
             format!("/root/weights={secret}"),
@@ -118,15 +152,23 @@ impl Lab {
         let more = [
             &*file,
             &secret,
+            &in_volume,
             "/usr/bin/whoami",
             "/usr/bin/tty",
             "/bin/rm",
         ];
-        let image = Image::make("lab", &[TOOLS, &more].concat(), &[]);
+        let image = Image::with_setting(
+            "lab",
+            &[TOOLS, &more].concat(),
+            &[],
+            ("IMAGE_VOLUME", "/volume"),
+        );
+        let login = format!("--creds=reader:{PASSWORD}");
         let push = [
             "push",
             "--quiet",
             "--tls-verify=false",
+            &login,
             &image.0,
             &self.image,
         ];

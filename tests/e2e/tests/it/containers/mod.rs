@@ -60,9 +60,14 @@ impl Image {
         packages: &[&str],
         variables: &str,
     ) -> Image {
+        Image::with_setting(name, files, packages, ("IMAGE_ENV", variables))
+    }
+
+    /// The same with one of the variables that `make-image` reads.
+    fn with_setting(name: &str, files: &[&str], packages: &[&str], setting: (&str, &str)) -> Image {
         let image = format!("localhost/trainyard-test-{name}:{}", std::process::id());
         let mut command = Command::new(data("make-image"));
-        command.env("IMAGE_ENV", variables);
+        command.env(setting.0, setting.1);
         command.arg(&image).args(files).arg("--").args(packages);
         output(&mut command).unwrap();
         Image(image)
@@ -453,10 +458,12 @@ fn only_pulls_get_the_proxy_and_a_directory_of_the_image_is_not_hidden() {
     }
 }
 
+/// The password of the registry's user `reader`, and its hash.
+const PASSWORD: &str = "open-sesame";
+const HASH: &str = "$2b$05$txEzqy/AF5QeZat2.fCvUeJdJFNW93gtNAVgFCaPWlXS792L1iJcG";
+
 #[test]
 fn an_image_is_pulled_from_a_registry_that_asks_for_a_password() {
-    const PASSWORD: &str = "open-sesame";
-    const HASH: &str = "$2b$05$txEzqy/AF5QeZat2.fCvUeJdJFNW93gtNAVgFCaPWlXS792L1iJcG";
     const PRIVATE: &str = "localhost:5000/private:1";
     let image = Image::make("private", TOOLS, &[]);
     let mut cluster = Cluster::builder().start().unwrap();

@@ -12,9 +12,10 @@ pub(super) fn check_private(
 ) {
     cluster.submit("colleague", job).unwrap();
     succeed(cluster, "colleague");
-    let digest = podman(&["image", "inspect", "--format", "{{.Digest}}", image]);
+    let shown = cluster.show("colleague").unwrap();
+    let digest = text(&shown, "/attempts/0/nodes/0/status/image/digest");
     let repository = image.rsplit_once(':').unwrap().0;
-    let by_digest = in_image(job.clone(), &format!("{repository}@{}", digest.trim()));
+    let by_digest = in_image(job.clone(), &format!("{repository}@{digest}"));
     let logs = cluster.open_folder("shares/other").unwrap();
     for line in [
         format!(

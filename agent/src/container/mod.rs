@@ -43,6 +43,7 @@ mod pull;
 mod records;
 mod registries;
 mod runtime;
+mod scratch;
 mod selection;
 mod start;
 pub(crate) mod steps;

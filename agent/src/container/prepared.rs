@@ -106,7 +106,8 @@ impl Runtime {
         let container = self.run_container(&bare, source, |_| ()).await?;
         change_owners(helper, container, wanted.user.uid).await?;
         self.ask(&["stop", "-t", "0", &wanted.name], |_| ()).await?;
-        let commit = self.command(&["commit", &wanted.name, name]);
+        let mut commit = self.command(&["commit", &wanted.name, name]);
+        self.confine_temporary(&wanted.name, &mut commit).await;
         self.run(commit, |_| ()).await.map(drop)
     }
 }

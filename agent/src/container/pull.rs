@@ -137,6 +137,7 @@ impl Runtime {
         command.arg(&self.program).args(&self.options);
         command.args(["pull", &format!("{transport}{source}")]);
         command.envs(super::proxy::variables());
+        self.confine_temporary(&wanted.name, &mut command).await;
         // There for docker only, and without a secret.
         let directory = self.state.join(format!("{}.login", wanted.name));
         if let Some(login) = &wanted.login {
@@ -168,6 +169,7 @@ impl Runtime {
             () = too_late => Err(ContainerError(digest::too_late())),
         };
         let _ = remove_tree(&directory);
+        self.remove_scratch(&wanted.name).await;
         pulled.map_err(|error| {
             if has_answered.load(Ordering::Relaxed) || error.lacks_space() {
                 PullError::Failed(error)

@@ -234,11 +234,6 @@ impl Runtime {
         self.inspect(wanted).await
     }
 
-    /// Where podman writes the ID of a container's first process, which saves a call.
-    fn pid_file(&self, name: &str) -> PathBuf {
-        self.state.join(format!("{name}.pid"))
-    }
-
     /// Finds the container's first process.
     async fn inspect(&self, wanted: &ContainerSpec) -> Result<Container, ContainerError> {
         let asked = ["inspect", "--format", "{{.State.Pid}}", &wanted.name];
@@ -276,6 +271,7 @@ impl Runtime {
             let removed = tokio::time::timeout(ANSWER_MAX, self.remove_attended(name)).await;
             return removed.unwrap_or_else(|_| Err(self.no_answer("rm")));
         }
+        self.remove_scratch(name).await;
         let there = [
             "ps",
             "--all",
@@ -289,7 +285,6 @@ impl Runtime {
         if !self.list(&there, LIST_MAX).await?.trim().is_empty() {
             self.ask(&removal(name), |_| ()).await?;
         }
-        let _ = std::fs::remove_file(self.pid_file(name));
         Ok(())
     }
 
@@ -304,7 +299,7 @@ impl Runtime {
             return self.remove(name).await;
         };
         container.kill();
-        let _ = std::fs::remove_file(self.pid_file(name));
+        self.remove_scratch(name).await;
         self.ask(&removal(name), |_| ()).await.map(drop)
     }
 

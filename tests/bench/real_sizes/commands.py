@@ -30,7 +30,7 @@ STEPS = (
     ("logs --tail 10", "trainyard logs done@ --tail 10"),
     ("logs --tail 10, long log", "trainyard logs pretrain --tail 10"),
     ("job top --history", "trainyard job top -n done@ --history"),
-    ("job file get", "trainyard job file get -n done@ -d output --to results@"),
+    ("job file get", "trainyard job file get -n done@ -d output --to results/@"),
     ("job file rm", "trainyard job file rm -n done@ -r out/checkpoint-37"),
     ("job delete", "trainyard job delete -y done@"),
     ("run --detach", f"trainyard run --detach -n busy@ -g 1 -- {SLEEPER}"),

@@ -22,8 +22,8 @@ class Timing(NamedTuple):
 
 def timed(site: Site, command: str) -> Timing:
     """The clock runs inside the site, so entering its namespaces does not count. The memory is that of the largest process."""
-    script = f"start=$EPOCHREALTIME; /usr/bin/time -f %M -o ~/.peak bash -ec {shlex.quote(command)} >/dev/null"
-    start, end, kib = site.run(USER, f"{script}; echo $start $EPOCHREALTIME $(<~/.peak)").split()
+    script = f"start=$EPOCHREALTIME; /usr/bin/time -f %M -o /tmp/peak-$UID bash -ec {shlex.quote(command)} >/dev/null"
+    start, end, kib = site.run(USER, f"{script}; echo $start $EPOCHREALTIME $(</tmp/peak-$UID)").split()
     return Timing(round(float(end) - float(start), 4), round(int(kib) / 1024, 1))
 
 

@@ -138,8 +138,14 @@ impl Runtime {
             return Ok(files.filter_map(|file| id_of(file.path())).collect());
         }
         let words = ["images", "--all", "--quiet", "--no-trunc"];
-        let listed = self.ask(&words, |_| ()).await?;
-        Ok(listed.lines().map(|id| bare(id).to_owned()).collect())
+        let mut listed = self.ask(&words, |_| ()).await;
+        // podman fails if an image is removed while it lists them.
+        for _ in 0..3 {
+            if matches!(&listed, Err(error) if error.0.contains("not known")) {
+                listed = self.ask(&words, |_| ()).await;
+            }
+        }
+        Ok(listed?.lines().map(|id| bare(id).to_owned()).collect())
     }
 
     /// Makes a name refer to this image.

@@ -137,7 +137,7 @@ fn the_mount_table_is_read_with_its_escapes() {
     assert_eq!(
         parse(line),
         Some(MountEntry {
-            id: String::new(),
+            id: "36".into(),
             root: "/mnt1".into(),
             target: "/mnt/a b\\c".into(),
             kind: "nfs4".into(),

@@ -233,7 +233,9 @@ fn a_gpu_host_in_the_pool_is_checked_and_nothing_is_left() {
         "all_reduce_perf",
         "echo '# Avg bus bandwidth    : 450.25 '",
     );
-    let image = Image::make("node-test", TOOLS, &[]);
+    // As NVIDIA's toolkit would add it.
+    let driver = format!("/usr/lib/libcuda.so.1={directory}/libcuda.so.1");
+    let image = Image::make("node-test", &[TOOLS, &[&driver]].concat(), &[]);
 
     let good = program(&tools, "good", &python("none"));
     let (status, report) = test(

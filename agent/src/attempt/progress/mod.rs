@@ -269,7 +269,7 @@ impl Watcher {
             .map(|files| files.borrow().clone())
             .unwrap_or_default();
         seen.has_signalled |= this
-            .has_touched(host, key, &files, &watch.progress_file)
+            .has_touched(host, key, (&files, &processes), &watch.progress_file)
             .await;
         seen.add(&std::mem::take(&mut this.held));
         if now_ms < this.rested_ms && !this.monitor.is_urgent(&seen, watch, now_ms) {
@@ -401,7 +401,7 @@ impl Watcher {
         &mut self,
         host: &Host,
         key: &AttemptKey,
-        files: &AttemptFiles,
+        (files, processes): (&AttemptFiles, &[Process]),
         path: &str,
     ) -> bool {
         let start = files
@@ -429,7 +429,7 @@ impl Watcher {
                 match self.signal_file.replace(version) {
                     Some(last) => version.is_some() && version != last,
                     // An earlier attempt may have left the file.
-                    None => version.zip(self.start_time()).is_some_and(
+                    None => version.zip(Self::start_time(processes)).is_some_and(
                         |((seconds, nanos, _), start)| TimeSpec::new(seconds, nanos) >= start,
                     ),
                 }
@@ -439,8 +439,8 @@ impl Watcher {
     }
 
     /// When the oldest process started, by the wall clock.
-    fn start_time(&self) -> Option<TimeSpec> {
-        let ticks = self.monitor.ranks.members.first()?.process.start;
+    fn start_time(processes: &[Process]) -> Option<TimeSpec> {
+        let ticks = processes.iter().map(|process| process.start).min()?;
         let boot = ClockId::CLOCK_REALTIME.now().ok()? - ClockId::CLOCK_BOOTTIME.now().ok()?;
         // The times of files lag by up to one tick.
         Some(boot + Duration::from_millis(ticks.saturating_sub(1) * threads::TICK_MS).into())

@@ -74,7 +74,7 @@ impl AttachRequest {
         if let Some((source, target)) = &self.cache {
             cache = Some((Detached::of(&File::open(source)?.into())?, target));
         }
-        let terminals = Detached::of(&File::open("/dev/pts")?.into())?;
+        let terminals = File::open("/dev/pts").and_then(|it| Detached::of(&it.into()));
         let nested = mounts_below(&self.site_sources)?;
         let host_proc = beneath::open_root("/proc".as_ref())?;
         self.container.namespaces()?.enter()?;
@@ -119,8 +119,8 @@ impl AttachRequest {
             let _ = std::os::unix::fs::chown("/", Some(self.user.uid), None);
             self.account.iter().for_each(|it| it.add(&root, &self.user));
         }
-        // A site may have mounted its own `/dev`.
-        let _ = account::share_terminals(&root, &terminals);
+        // A site may have mounted its own `/dev`, and a host may have no terminals.
+        let _ = terminals.map(|it| account::share_terminals(&root, &it));
         binds.attach("/", &root, ResolveFlag::RESOLVE_IN_ROOT)?;
         if let Some((tree, target)) = cache {
             let point = targets::open(target, Kind::Directory, &self.user, false);

@@ -100,7 +100,7 @@ fn nightly_containers_of_steps_survive_an_agent_restart_and_are_removed() {
         srun --container-name=a cat /tmp/kept
         srun --container-image=IMAGE cat /tmp/kept || echo fresh
         srun --container-image=localhost#no-such-image sh -c 'echo RAN' || echo no image
-        echo >finished; sleep 1000"#;
+        echo finished; sleep 1000"#;
     let job = site.submit("-o job.out", &script.replace("IMAGE", &image.0));
     site.until("the step runs", || !site.read("started").is_empty());
     let agent = &mut site.cluster.node("node-1").daemon;
@@ -110,7 +110,8 @@ fn nightly_containers_of_steps_survive_an_agent_restart_and_are_removed() {
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert_eq!(image.containers(), 2);
     site.write("go", "");
-    site.until("the steps have run", || !site.read("finished").is_empty());
+    // The script's output reaches its file through the node's relay, after a delay.
+    site.until("the steps have run", || site.read("job.out").contains("finished\n"));
     let text = site.read("job.out");
     assert_contains(
         &text,

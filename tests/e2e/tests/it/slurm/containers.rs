@@ -111,7 +111,9 @@ fn nightly_containers_of_steps_survive_an_agent_restart_and_are_removed() {
     assert_eq!(image.containers(), 2);
     site.write("go", "");
     // The script's output reaches its file through the node's relay, after a delay.
-    site.until("the steps have run", || site.read("job.out").contains("finished\n"));
+    site.until("the steps have run", || {
+        site.read("job.out").contains("finished\n")
+    });
     let text = site.read("job.out");
     assert_contains(
         &text,

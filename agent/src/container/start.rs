@@ -144,7 +144,7 @@ impl Starter {
                 .await;
             ready = attached.map_err(|error| ContainerError(error.to_string()));
         }
-        if !container.is_running() {
+        if container.has_begun_to_exit() {
             return Err(runtime.exited(wanted).await);
         }
         ready.map(|()| container)

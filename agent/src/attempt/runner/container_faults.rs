@@ -49,7 +49,7 @@ impl Runner {
     /// Replaces a problem that follows from the exit of the job's container. Returns whether the
     /// container has exited.
     pub(super) async fn blame_container(&self, problem: &mut Problem) -> bool {
-        let has_exited = self.progress.container.is_some_and(|it| !it.is_running());
+        let has_exited = (self.progress.container).is_some_and(|it| it.has_begun_to_exit());
         let follows = [
             ErrorCode::JobFailed,
             ErrorCode::JobPreparationFailed,

@@ -65,6 +65,13 @@ impl Container {
         processes::is_alive(self.pid, self.start)
     }
 
+    /// Whether it has exited or is exiting. The kernel takes a process's root directory first, and
+    /// can then take long to remove its mounts.
+    pub(crate) fn has_begun_to_exit(&self) -> bool {
+        let root = std::fs::read_link(self.root());
+        root.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) || !self.is_running()
+    }
+
     /// Returns when it has exited.
     pub(crate) async fn until_exit(self) {
         match sys::pidfd_open(self.pid).and_then(sys::watch) {

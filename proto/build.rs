@@ -25,6 +25,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for field in RARE {
         config.boxed(format!(".trainyard.v1.JobSpec.{field}"));
     }
+    config.boxed(".trainyard.v1.Job.continuation");
+    config.boxed(".trainyard.v1.Assignment.continuation");
     config.boxed(".trainyard.v1.Attempt.idle_gpus");
     config.boxed(".trainyard.v1.Attempt.partly_idle_gpus");
     config.boxed(".trainyard.v1.SharedDirectory.remote");

@@ -45,12 +45,15 @@ mod tasks;
 pub mod traces;
 pub mod usage;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use trainyard_proto::v1::{Assignment, AttemptNodeStatus, ObservedAttempt};
 use trainyard_runtime::daemon::spawn;
+use trainyard_shared::job::inputs;
+use trainyard_shared::job::storage::is_on_node;
 
 use crate::attempt::goal::Goal;
 use crate::attempt::record::{Progress, Status};
@@ -139,6 +142,19 @@ pub fn register(host: &Host, assignment: &Assignment) {
     }
 }
 
+/// See [`AttemptFiles::uses`]. An attempt needs its own job's until it has taken their output.
+fn jobs_in_use(assignment: &Assignment, found: Option<&Progress>) -> BTreeSet<String> {
+    if found.is_some_and(|progress| progress.status.phase == cleaned_phase()) {
+        return BTreeSet::new();
+    }
+    let local = (assignment.inputs.iter()).filter(|input| is_on_node(&input.path_prefix));
+    let inputs = local.flat_map(inputs::outputs).map(|output| output.uid);
+    let is_new = found.is_none_or(|progress| progress.directories.is_empty());
+    inputs
+        .chain(is_new.then(|| assignment.uid.clone()))
+        .collect()
+}
+
 /// Shows an attempt in the observed state as its record has it.
 pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, reported: bool) {
     let status = found.map_or_else(Status::default, |progress| progress.status.clone());
@@ -146,6 +162,8 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
     let started_as = found.and_then(|p| p.user.clone());
     let files = AttemptFiles {
         views: Vec::new(),
+        scratch: host.dirs.scratch_of(assignment),
+        uses: jobs_in_use(assignment, found),
         spool: host.dirs.spool_dir(&assignment.uid, assignment.attempt),
         directories: found.map(|p| p.directories.clone()).unwrap_or_default(),
         credentials: Some(

@@ -24,6 +24,7 @@ use trainyard_shared::text::hex;
 
 use crate::isolation::PrivateDirs;
 use crate::isolation::container::Container;
+use crate::isolation::paths::UserPath;
 use crate::layout::{AttemptKey, Dirs, attempt_of};
 use crate::node::disk::space::Amount;
 use crate::node::inventory::filter::JobGpus;
@@ -79,6 +80,13 @@ pub struct Progress {
     /// results.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prepared_ms: Option<u64>,
+    /// Whether the scratch directory has files of an earlier attempt or job, which are results
+    /// however old they are.
+    #[serde(default)]
+    pub has_earlier_files: bool,
+    /// The directories of the host that the links in `$TRAINYARD_INPUTS` lead into.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub input_directories: Vec<UserPath>,
     /// The start time, by [`crate::os::clock::boottime_ns`]; `None`: an earlier release started the
     /// attempt.
     #[serde(default)]
@@ -180,6 +188,9 @@ pub struct Status {
     /// See the protocol. Each is encoded in hexadecimal digits.
     #[serde(default, with = "each_encoded", skip_serializing_if = "Vec::is_empty")]
     pub step_images: Vec<ImageVersion>,
+    /// See the protocol.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_files: Vec<String>,
 }
 
 /// Stores a message as a text.
@@ -283,6 +294,7 @@ impl Status {
             account: self.account.clone(),
             step_images: self.step_images.clone(),
             image: (!self.image.name.is_empty()).then(|| Box::new(self.image.clone())),
+            missing_files: self.missing_files.clone(),
             standby: false,
             // Not stored: the runner measures it again after a restart.
             time_limit_reached: None,

@@ -29,7 +29,7 @@ const NAMED_MAX: usize = 10;
 
 /// Stops and removes an attempt whose record is damaged. The record is removed last, so that the
 /// next agent continues after a crash.
-pub async fn discard(host: &Host, dir: &Path) {
+pub async fn discard(host: &Host, dir: &Path, scan: &Scan) {
     let name = dir.file_name().and_then(|name| name.to_str());
     let Some((uid, attempt)) = name.and_then(attempt_of) else {
         return;
@@ -42,6 +42,10 @@ pub async fn discard(host: &Host, dir: &Path) {
         }
     }
     let scratch = host.dirs.scratch_dir(uid, attempt);
+    // A job that continues this one has started only after this attempt was cleaned up.
+    if used_scratches(host, scan).contains(&scratch) {
+        return remove(host, dir).await;
+    }
     if let (Some(runtime), true) = (&host.containers, host.dirs.containers().exists()) {
         let name = container_name(&host.node, &scratch);
         if let Err(error) = runtime.remove(&name).await {
@@ -86,6 +90,15 @@ async fn kill(task: &Path) -> bool {
     true
 }
 
+/// The scratch directories of unfinished attempts, and those that have files. Several attempts have
+/// the same one if a job continues another.
+fn used_scratches(host: &Host, scan: &Scan) -> BTreeSet<PathBuf> {
+    let found = scan.found.iter();
+    let used = found.filter(|found| !found.is_cleaned() || found.progress.left.is_some());
+    used.map(|found| host.dirs.scratch_of(&found.assignment))
+        .collect()
+}
+
 /// Removes containers, mounts and scratch directories of the agent's that belong to no attempt and
 /// to no set-up.
 pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Record>) {
@@ -96,12 +109,12 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
     let mut scratches: BTreeSet<PathBuf> = damaged
         .map(|(uid, attempt)| host.dirs.scratch_dir(uid, attempt))
         .collect();
+    let with_files = used_scratches(host, scan);
     for found in &scan.found {
-        let key = AttemptKey::of(&found.assignment);
-        let scratch = host.dirs.scratch_dir(&key.uid, key.attempt);
+        let scratch = host.dirs.scratch_of(&found.assignment);
         scratches.insert(scratch.clone());
         if found.is_cleaned() {
-            if found.progress.left.is_none() {
+            if !with_files.contains(&scratch) {
                 // A foreign mount prevented its removal earlier.
                 remove(host, &scratch).await;
             }

@@ -152,7 +152,7 @@ async fn recover(config: &Config, node: &Prepared) -> Result<Recovered, DaemonEr
     let scan = record::scan(&host.dirs).map_err(data(&host.dirs.attempts()))?;
     for (dir, error) in &scan.unreadable {
         warn!(dir = %dir.display(), %error, "the record of an attempt is damaged; cleaning up after the attempt");
-        leftovers::discard(host, dir).await;
+        leftovers::discard(host, dir, &scan).await;
     }
     let has_tasks = scan
         .found

@@ -216,6 +216,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let heard = dirs.data.join("trust");
     let trusted = TrustState::open(heard, tls.clone(), config.tls_dir.clone());
     let host = Arc::new(Host {
+        kept: Default::default(),
         node: config.node.clone(),
         lease_file: dirs.lease_file(),
         facts,

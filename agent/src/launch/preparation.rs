@@ -23,7 +23,7 @@ pub fn preparation(assignment: &Assignment, layout: &Layout) -> Option<TaskPlan>
         .map(|own| &own.command_line)
         .filter(|line| !line.trim().is_empty());
     let line = match &spec.context {
-        Some(context) => with_context(context, &assignment.user, layout, own),
+        Some(context) => with_context(context, assignment, layout, own),
         None => own?.clone(),
     };
     let (stdout, stderr) = layout.preparation_files();
@@ -40,20 +40,28 @@ pub fn preparation(assignment: &Assignment, layout: &Layout) -> Option<TaskPlan>
 }
 
 /// Runs [`crate::files::context`], and then the job's `own` preparation in the working directory.
-fn with_context(context: &JobContext, user: &str, layout: &Layout, own: Option<&String>) -> String {
+fn with_context(
+    context: &JobContext,
+    assignment: &Assignment,
+    layout: &Layout,
+    own: Option<&String>,
+) -> String {
     let (variables, place) = (layout.environment(), layout.work_dir.to_string());
     let archive = format!(
         "{}/{}",
         expand(&context.storage, &variables),
-        archive_path(user, &context.sha256)
+        archive_path(&assignment.user, &context.sha256)
     );
     let mut words = vec![archive, context.sha256.clone(), place.clone()];
     words.extend(context.import_hook.then(|| "--import-hook".to_owned()));
+    let continues = assignment.continuation.is_some();
+    words.extend(continues.then(|| "--continues".to_owned()));
     let mut rest = format!("cd -P {} || exit\n", quote(&place));
     rest.extend(own.map(|own| format!("(:\n{own}\n) || exit\n")));
     if context.unpack_on() != UnpackPlace::Node {
         let shared = expand(&format!("$AZ_BATCHAI_OUTPUT_{WORKDIR}"), &variables);
-        let lock = format!("{shared}/../{STATE}/attempt-{}", layout.attempt);
+        let job = if continues { &layout.uid } else { "attempt" };
+        let lock = format!("{shared}/../{STATE}/{job}-{}", layout.attempt);
         words.push(format!("--shared={shared}"));
         // An object store has no locks, so only the first node prepares the directory there.
         let mut buckets = layout

@@ -120,6 +120,7 @@ impl TaskPlan {
             container: options.container,
             input: self.input,
             user: layout.user.credentials.clone(),
+            umask: layout.umask,
             copy_as: layout.user.credentials.clone(),
             stdout: stream(&self.stdout, PRIVATE_STDOUT),
             stderr: stream(&self.stderr, PRIVATE_STDERR),

@@ -4,6 +4,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use trainyard_proto::v1::Assignment;
+
 use super::key::can_name_a_directory;
 
 /// The agent's directories.
@@ -158,6 +160,16 @@ impl Dirs {
     pub fn scratch_dir(&self, uid: &str, attempt: u32) -> PathBuf {
         let short: String = uid.chars().filter(|c| *c != '-').take(12).collect();
         self.jobs().join(format!("{short}-{attempt}"))
+    }
+
+    /// The scratch directory that an attempt uses. A job that continues another has that job's.
+    #[must_use]
+    pub fn scratch_of(&self, assignment: &Assignment) -> PathBuf {
+        let earlier = assignment.continuation.as_ref();
+        match earlier.filter(|earlier| can_name_a_directory(&earlier.scratch_uid)) {
+            Some(earlier) => self.scratch_dir(&earlier.scratch_uid, earlier.scratch_attempt),
+            None => self.scratch_dir(&assignment.uid, assignment.attempt),
+        }
     }
 
     /// State of one attempt. [`attempt_of`] reads its name.

@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use trainyard_proto::v1::{Assignment, volume};
 use trainyard_shared::job::remote_storage::bucket_of;
 
-use super::Layout;
 use super::dirs::make_directory;
 use super::mounts::{MountPoint, mount_points};
+use super::{Layout, can_name_a_directory, last_segment};
 use crate::isolation::PrivateDirs;
 use crate::isolation::paths::UserPath;
 use crate::isolation::sandbox::{CLUSTER_MOUNTS, JOB_MOUNT_ROOT, JOB_MOUNTS, View};
@@ -40,9 +40,13 @@ impl Layout {
         if !private.mounts {
             return;
         }
+        // A job that continues another has that job's paths.
+        let earlier = assignment.continuation.iter();
+        let mut uids = earlier.map(|earlier| last_segment(&earlier.path_segment));
+        let uid = uids.find(|uid| can_name_a_directory(uid));
         let own = private
             .named_mounts
-            .then(|| Path::new(JOB_MOUNTS).join(&self.uid));
+            .then(|| Path::new(JOB_MOUNTS).join(uid.unwrap_or(&self.uid)));
         if !assignment.job_volumes.is_empty() {
             let named = own.as_ref().map(|own| view(&self.job_mounts, own));
             self.host_links.extend(named.clone());

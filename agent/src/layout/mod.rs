@@ -21,6 +21,7 @@
 //! DATA/jobs/UID12-N/                   scratch of an attempt           $AZ_BATCHAI_JOB_TEMP
 //! DATA/jobs/UID12-N/tmp/               temporary files                 $TMPDIR
 //! DATA/jobs/UID12-N/.home/             with `private_home`             $HOME
+//! DATA/jobs/UID12-N/.inputs/           links to dependencies' outputs   $TRAINYARD_INPUTS
 //! DATA/jobs/UID12-N/bin/               trainyard-run, if there are several nodes
 //! DATA/jobs/UID12-N/run.sock           socket from trainyard-run to the agent
 //! DATA/jobs/UID12-N/slurm_script       copy of a Slurm job's script
@@ -52,6 +53,7 @@ mod dirs;
 pub mod environment;
 mod error;
 mod facts;
+mod inputs;
 mod job_volumes;
 mod key;
 mod mounts;
@@ -66,6 +68,7 @@ mod variables;
 use std::path::{Path, PathBuf};
 
 use trainyard_proto::v1::{Assignment, volume};
+use trainyard_shared::job::inherited;
 
 use crate::isolation::mount_paths::MountPath;
 use crate::isolation::paths::UserPath;
@@ -176,6 +179,8 @@ pub struct Layout {
     pub directories: Vec<JobDirectory>,
     /// User of the tasks.
     pub user: TaskUser,
+    /// Their umask, if the job has its own.
+    pub umask: Option<u32>,
     /// The GPUs of the attempt on this node, as its tasks number them.
     pub gpus: Vec<u32>,
     /// See [`Self::environment`].
@@ -216,7 +221,7 @@ impl Layout {
         let [workspace, cluster] = cluster_ids(&assignment.cluster)?;
 
         let mount_root = dirs.mounts().join(&workspace).join(&cluster);
-        let job_root = dirs.scratch_dir(&uid, attempt);
+        let job_root = dirs.scratch_of(assignment);
         let user = facts.user_of(assignment)?;
         let mut layout = Self {
             node: node_name,
@@ -264,6 +269,7 @@ impl Layout {
             inputs: Vec::new(),
             mount_paths: Vec::new(),
             user,
+            umask: inherited::umask(spec),
             environment: PackedEnvironment::default(),
             user_variables: spec
                 .environment_variables
@@ -340,6 +346,11 @@ impl Layout {
             ("AZ_BATCHAI_JOB_WORK_DIR".to_owned(), self.work_dir.clone()),
         ];
 
+        if !spec.depends_on.is_empty() {
+            found.push(("TRAINYARD_INPUTS".to_owned(), self.inputs_dir().into()));
+        }
+
+        let segment = relative("pathSegment", output_segment(assignment))?;
         for (index, output) in spec.output_directories.iter().enumerate() {
             let field = format!("outputDirectories[{index}].pathPrefix");
             let prefix = absolute(&field, &output.path_prefix, &visible)?;
@@ -471,6 +482,12 @@ impl Layout {
             .map(|output| &output.path)
     }
 
+    /// Whether an output directory is on the node's disk only.
+    pub(crate) fn has_output_in_scratch(&self) -> bool {
+        let mut paths = self.outputs.iter().map(|output| &output.path);
+        paths.any(|path| path.starts_with(&self.job_root) && self.volume_of(path).is_none())
+    }
+
     /// The host file of the `mpirun` that the agent starts, with one slot for each rank.
     pub(crate) fn rank_hostfile(&self) -> PathBuf {
         self.job_root.join(".mpi-hosts")
@@ -489,6 +506,7 @@ impl Layout {
             &self.programs,
             &self.run_socket,
             &self.script_path(),
+            &self.inputs_dir(),
         ]
         .iter()
         .filter_map(|path| path.strip_prefix(&self.job_root).ok())
@@ -513,7 +531,8 @@ impl Layout {
         let volumes = assignment
             .cluster_volumes
             .iter()
-            .chain(&assignment.job_volumes);
+            .chain(&assignment.job_volumes)
+            .filter(|volume| !volume.is_optional);
         found.extend(volumes.filter_map(|volume| match &volume.source {
             Some(volume::Source::HostPath(path)) => Some(UserPath::from(path)),
             _ => None,
@@ -575,6 +594,12 @@ impl Layout {
     pub fn task_dir(&self, task: &str) -> PathBuf {
         self.state_dir.join("tasks").join(task)
     }
+}
+
+/// The path segment of the job's output directories.
+fn output_segment(assignment: &Assignment) -> &str {
+    let earlier = assignment.continuation.as_ref();
+    earlier.map_or(&assignment.path_segment, |earlier| &earlier.path_segment)
 }
 
 /// The script that starts this program as `trainyard-run` or whatever it is called as.

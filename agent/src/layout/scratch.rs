@@ -139,7 +139,7 @@ fn create_directory(parent: &OwnedFd, name: &Path, mode: u32) -> io::Result<Opti
 
 /// Opens a directory of the agent's, and creates it if it is missing. `None`: the user has taken
 /// the name.
-fn agent_directory(parent: &OwnedFd, name: &Path) -> io::Result<Option<OwnedFd>> {
+pub(super) fn agent_directory(parent: &OwnedFd, name: &Path) -> io::Result<Option<OwnedFd>> {
     create_directory(parent, name, 0o755)?;
     let is_agents =
         |found: &OwnedFd| fstat(found).is_ok_and(|it| it.st_uid == Uid::effective().as_raw());
@@ -159,7 +159,7 @@ fn create_file(parent: &OwnedFd, name: &Path, text: &str, mode: u32) -> io::Resu
     file.write_all(text.as_bytes())
 }
 
-fn create_link(parent: &OwnedFd, name: &Path, target: &str) -> io::Result<()> {
+pub(super) fn create_link(parent: &OwnedFd, name: &Path, target: &str) -> io::Result<()> {
     match symlinkat(target, parent, name) {
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
         Err(error) => Err(error.into()),

@@ -10,7 +10,7 @@ use trainyard_runtime::daemon::traces::Traces;
 
 use crate::container::{Extras, Runtime};
 use crate::files::job::JobFilesHelper;
-use crate::layout::{Dirs, JobTemp, NodeFacts};
+use crate::layout::{AttemptKey, Dirs, JobTemp, NodeFacts};
 use crate::node::binding::Bindings;
 use crate::node::disk::state::Disk;
 use crate::node::health::storage::HungStorage;
@@ -23,6 +23,7 @@ use crate::os::controllers::Controllers;
 use crate::os::user::Credentials;
 use crate::process::helper::Helper;
 use crate::process::shim::NodeGuardService;
+use crate::storage::kept::Kept;
 use crate::storage::on_demand::{Access, Mounter, OnDemand};
 use crate::storage::volumes::{ClusterMounts, MountRecord};
 
@@ -75,6 +76,8 @@ pub struct Host {
     pub hooks: Hooks,
     /// The disk of the data directory.
     pub disk: Disk,
+    /// The files of finished attempts on that disk.
+    pub kept: Kept,
     /// Storage that does not answer.
     pub hung_storage: HungStorage,
     /// Takes spans of jobs to a collector.
@@ -116,9 +119,17 @@ impl Host {
         Ok(user.credentials)
     }
 
+    /// The scratch directory that an attempt uses.
+    pub(crate) fn scratch_of(&self, key: &AttemptKey) -> PathBuf {
+        let known = self.observed.files(key);
+        let known = known.map(|files| files.borrow().scratch.clone());
+        (known.filter(|path| path.is_absolute()))
+            .unwrap_or_else(|| self.dirs.scratch_dir(&key.uid, key.attempt))
+    }
+
     /// Removes the short link to an attempt's `TMPDIR`. A leftover link is harmless.
     pub(crate) fn unlink_temp(&self, uid: &str, attempt: u32) {
-        let scratch = self.dirs.scratch_dir(uid, attempt);
+        let scratch = self.scratch_of(&AttemptKey::new(uid, attempt));
         if let Some(temp) = JobTemp::of(&scratch, self.facts.link_dir.as_deref())
             && let Err(error) = temp.unlink()
         {

@@ -33,6 +33,10 @@ pub struct Directory {
 pub struct AttemptFiles {
     /// The agent's own copies of the files of the stdouterr directory.
     pub spool: PathBuf,
+    /// The scratch directory. Attempts of jobs that continue each other have the same one.
+    pub scratch: PathBuf,
+    /// UUIDs of the jobs whose scratch directories the attempt needs while it is alive.
+    pub uses: BTreeSet<String>,
     /// Output directories, once they are made.
     pub directories: Vec<Directory>,
     /// Where tasks see the attempt's volumes.

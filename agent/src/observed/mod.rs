@@ -454,6 +454,27 @@ impl ObservedState {
         Some(self.entries.lock().get(key)?.files.subscribe())
     }
 
+    /// The files of a job's attempts, oldest first.
+    pub(crate) fn files_of_job(&self, uid: &str) -> Vec<(AttemptKey, AttemptFiles)> {
+        let entries = self.entries.lock();
+        let own = entries.range(AttemptKey::new(uid, 0)..=AttemptKey::new(uid, u32::MAX));
+        own.map(|(key, entry)| (key.clone(), entry.files.borrow().clone()))
+            .collect()
+    }
+
+    /// The files of all attempts for which `is_wanted` holds.
+    pub(crate) fn files_where(
+        &self,
+        is_wanted: impl Fn(&AttemptKey, &AttemptFiles) -> bool,
+    ) -> Vec<(AttemptKey, AttemptFiles)> {
+        let entries = self.entries.lock();
+        let wanted = entries.iter().filter_map(|(key, entry)| {
+            let files = entry.files.borrow();
+            is_wanted(key, &files).then(|| (key.clone(), files.clone()))
+        });
+        wanted.collect()
+    }
+
     /// Wakes at each change of the observed view; changes in quick succession are seen as one.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {

@@ -1,6 +1,7 @@
-//! `NodeMaintenanceService`: reboots, GPU resets and the removal of unused images, for the
-//! schedulers only.
+//! `NodeMaintenanceService`: reboots, GPU resets and the removal of unused images and of
+//! deleted jobs' files, for the schedulers only.
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use tonic::{Request, Response, Status};
 use trainyard_grpc::node_maintenance_service_server::NodeMaintenanceService;
 use trainyard_proto::v1::{
     PlanRebootHereRequest, PlanRebootHereResponse, RebootHereRequest, RebootHereResponse,
-    RemoveImagesHereRequest, RemoveImagesHereResponse, RepairHereRequest, RepairHereResponse,
+    RemoveImagesHereRequest, RemoveImagesHereResponse, RemoveJobFilesHereRequest,
+    RemoveJobFilesHereResponse, RepairHereRequest, RepairHereResponse,
 };
 
 use crate::config::Config;
@@ -18,11 +20,14 @@ use crate::node::reboot::Reboots;
 use crate::node::repair::Repairs;
 use crate::os::clock;
 use crate::rpc::callers::admit_member;
+use crate::storage::kept::KeptChange;
 
 const SERVICE: &str = "NodeMaintenanceService";
 const DAY_S: u64 = 86_400;
 /// How long the name of a scheduler may take to resolve.
 const RESOLVE_MAX: Duration = Duration::from_secs(4);
+/// Time between two checks whether the supervisor has started a removal.
+const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(crate) struct Maintenance {
@@ -85,6 +90,32 @@ impl NodeMaintenanceService for Maintenance {
         let response =
             response.ok_or_else(|| Status::unavailable("the GPU driver has not responded yet"))?;
         Ok(Response::new(response))
+    }
+
+    async fn remove_job_files_here(
+        &self,
+        request: Request<RemoveJobFilesHereRequest>,
+    ) -> Result<Response<RemoveJobFilesHereResponse>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let (request, host) = (request.into_inner(), &self.host);
+        let mut kept = RemoveJobFilesHereResponse::default();
+        for uid in BTreeSet::from_iter(&request.uids) {
+            for (key, files) in host.observed.files_of_job(uid) {
+                kept.files += files.left_bytes.map_or(0, |_| files.left_files);
+                kept.bytes += files.left_bytes.unwrap_or(0);
+                if !request.measure {
+                    host.kept.tell(KeptChange::Deleted(key));
+                }
+            }
+        }
+        if !request.measure {
+            let is_own = |change: &KeptChange| request.uids.contains(&change.key().uid);
+            while host.kept.changes.borrow().iter().any(is_own) {
+                tokio::time::sleep(POLL).await;
+            }
+            drop(host.kept.removal.lock().await);
+        }
+        Ok(Response::new(kept))
     }
 
     async fn remove_images_here(

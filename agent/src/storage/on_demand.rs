@@ -119,6 +119,7 @@ impl OnDemand {
             private_dir::create(record.remote_root())?;
             let point = MountPoint {
                 volume: Volume {
+                    is_optional: false,
                     relative_mount_path: volume
                         .binding
                         .rsplit('/')

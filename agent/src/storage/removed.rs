@@ -20,6 +20,8 @@ pub struct Removed {
     pub directories: Vec<String>,
     /// The node's copy of the logs.
     pub logs: Option<String>,
+    /// The bytes that stay in the scratch directory, if a later attempt has taken its output.
+    pub left_bytes: Option<u64>,
 }
 
 impl Removed {

@@ -20,6 +20,7 @@ use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::mount::{MntFlags, umount2};
 use nix::sys::stat::{Mode, SFlag, fstatat};
 use serde::{Deserialize, Serialize};
+use trainyard_shared::job::storage::CONTEXT_STATE;
 use trainyard_shared::text::plural;
 
 use crate::isolation::paths::{UserPath, beneath, identity};
@@ -118,7 +119,20 @@ pub(crate) async fn tidy(
         own,
         prepared_ms,
         logs: layout.stdouterr_dir.clone(),
-        user: user.uid,
+        user: Some(user.uid),
+    };
+    helper.ask_within(request, REMOVE_DEADLINE).await
+}
+
+/// Counts what is left in the scratch directory of a finished attempt, and removes it if that is
+/// nothing.
+pub(crate) async fn recount(helper: &Helper, path: &Path) -> Result<KeptFiles, HelperError> {
+    let request = TidyRequest {
+        path: path.to_owned(),
+        own: Vec::new(),
+        prepared_ms: None,
+        logs: UserPath::default(),
+        user: None,
     };
     helper.ask_within(request, REMOVE_DEADLINE).await
 }
@@ -163,7 +177,7 @@ pub(crate) struct TidyRequest {
     own: Vec<String>,
     logs: UserPath,
     prepared_ms: Option<u64>,
-    user: u32,
+    user: Option<u32>,
 }
 
 impl Request for TidyRequest {
@@ -175,7 +189,9 @@ impl Request for TidyRequest {
     }
 
     fn perform(self) -> Result<KeptFiles, Failure> {
-        volumes::unmount_of_user(&self.path, self.user)?;
+        if let Some(user) = self.user {
+            volumes::unmount_of_user(&self.path, user)?;
+        }
         tidy_directory(&self.path, &self.own, &self.logs, self.prepared_ms).map_err(|error| {
             Failure::new(format!("cannot clean up {}: {error}", self.path.display()))
         })
@@ -216,6 +232,10 @@ fn tidy_directory(
         let name = entry.file_name().to_string_lossy().into_owned();
         if own.contains(&name) || CACHES.contains(&name.as_str()) {
             left.mounted.extend(remove_entry(&entry.path())?);
+            continue;
+        }
+        // The record of a context is no result, but a job that continues this one needs it.
+        if name == CONTEXT_STATE {
             continue;
         }
         let before = left.files;

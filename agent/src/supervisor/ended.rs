@@ -88,6 +88,11 @@ impl EndedAttempts {
         left.is_some()
     }
 
+    /// The epoch of an attempt, if it is among these.
+    pub(super) fn epoch(&self, key: &AttemptKey) -> Option<u64> {
+        self.by_key.get(key).map(|ended| ended.epoch)
+    }
+
     /// Highest epoch of each job, by UUID.
     pub(super) fn epochs(&self) -> &BTreeMap<String, u64> {
         &self.epochs

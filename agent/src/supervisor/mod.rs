@@ -117,7 +117,7 @@ impl Supervisor {
     pub fn new(
         host: Arc<Host>,
         registry: Registry,
-        found: Vec<Found>,
+        mut found: Vec<Found>,
         keep: Limits,
         setup: Setup,
         exports: Exports,
@@ -138,6 +138,8 @@ impl Supervisor {
             cleared_caches: false,
             is_leaving: false,
         };
+        // Of the attempts that have the same scratch directory, the last one counts its files.
+        found.sort_by_key(|found| found.assignment.epoch);
         for found in found {
             let key = AttemptKey::of(&found.assignment);
             let cleaned = found.is_cleaned();
@@ -170,6 +172,7 @@ impl Supervisor {
     ) -> mpsc::Receiver<Event> {
         let mut shortage = self.host.disk.shortage();
         let mut progress = self.host.observed.changes();
+        let mut kept_changes = self.host.kept.changes.subscribe();
         let mut on_ready = Some(on_ready);
         tokio::pin!(stop);
         if let Some(saved) = self.saved.as_ref().and_then(SavedView::read) {
@@ -212,6 +215,10 @@ impl Supervisor {
                 _ = progress.changed() => self.note_cleaned(),
                 _ = deadline.changed() => self.waits_for_lease,
                 () = until(lease), if self.must_watch() => true,
+                _ = kept_changes.changed() => {
+                    self.apply_kept_changes();
+                    false
+                }
                 _ = shortage.changed() => {
                     let lacking = *shortage.borrow_and_update();
                     self.reclaim(lacking);
@@ -329,9 +336,10 @@ impl Supervisor {
         // Its logs are in use again, if the node was in this attempt before.
         self.ended.remove(&AttemptKey::of(assignment));
         let short = retention::is_short(&self.host.dirs.data, self.keep);
-        self.drop_surplus(Trigger::Begin { short });
         let attempt = Attempt::begin(&self.host, &self.registry, assignment.clone(), None);
         self.activate(assignment, attempt);
+        // Only now is it known which files the attempt uses.
+        self.drop_surplus(Trigger::Begin { short });
     }
 
     fn adopt(&mut self, assignment: &Assignment) {
@@ -474,24 +482,33 @@ impl Supervisor {
             info!(job = slot.job, attempt = key.attempt, "attempt finished");
             self.host.observed.retain(&key);
             self.retain(key, slot.epoch);
+            self.apply_kept_changes();
             self.drop_surplus(Trigger::End);
         }
     }
 
     fn retain(&mut self, key: AttemptKey, epoch: u64) {
         let spool = self.host.dirs.spool_dir(&key.uid, key.attempt);
-        let scratch = self.host.dirs.scratch_dir(&key.uid, key.attempt);
+        let scratch = self.host.scratch_of(&key);
         let removed = Removed::read(&self.host.dirs.state_dir(&key.uid, key.attempt));
         let (mut left_bytes, mut is_unchanged) = (None, false);
         self.host.observed.set_files(&key, |files| {
             // The record of an attempt still names a working directory that was removed since.
-            left_bytes = files.left_bytes.filter(|_| scratch.exists());
+            left_bytes = removed.left_bytes.or(files.left_bytes);
+            // A job that continues this one may have created the directory again.
+            left_bytes = left_bytes.filter(|_| scratch.exists() && removed.scratch.is_none());
+            (files.left_bytes, files.removed.left_bytes) = (left_bytes, removed.left_bytes);
             is_unchanged = files.is_left_unchanged;
             files.removed.logs = removed.logs;
             if let Some(sentence) = removed.scratch.filter(|_| left_bytes.is_none()) {
                 files.forget_left(&scratch, sentence);
             }
         });
+        if scratch != self.host.dirs.scratch_dir(&key.uid, key.attempt)
+            && (left_bytes.is_some() || !scratch.exists())
+        {
+            self.stop_counting_others(&key, &scratch);
+        }
         let ended = Ended {
             log_bytes: retention::spooled_bytes(&spool),
             left_bytes,

@@ -1,7 +1,9 @@
 //! Removes the files of finished attempts that [`retention`] selects: at the start and end of each
 //! attempt, and while the disk is full.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tracing::{debug, info, warn};
 use trainyard_proto::v1::KeptResults;
@@ -15,6 +17,7 @@ use crate::node::disk::{Amount, KeptWorkdir};
 use crate::observed::AttemptFiles;
 use crate::os::clock;
 use crate::os::removal::remove_tree;
+use crate::storage::kept::KeptChange;
 use crate::storage::removed::Removed;
 use crate::storage::workdir;
 
@@ -84,6 +87,54 @@ impl Supervisor {
         observed.set_kept(asked);
     }
 
+    /// Handles what other tasks have reported. A change waits until its attempt has finished.
+    pub(super) fn apply_kept_changes(&mut self) {
+        let mut due = Vec::new();
+        self.host.kept.changes.send_if_modified(|changes| {
+            let is_due = |change: &mut KeptChange| !self.slots.contains_key(change.key());
+            due.extend(changes.extract_if(.., is_due));
+            false
+        });
+        let mut deleted = Surplus::default();
+        for change in due {
+            match (self.ended.epoch(change.key()), change) {
+                (None, _) => {}
+                (Some(epoch), KeptChange::Shrunk(key)) => self.retain(key, epoch),
+                (Some(_), KeptChange::Deleted(key)) => deleted.records.push(key),
+            }
+        }
+        self.remove(&deleted, false, Some("its job was deleted with its files"));
+    }
+
+    /// The files in a scratch directory count only for the last attempt that had it.
+    pub(super) fn stop_counting_others(&mut self, last: &AttemptKey, scratch: &Path) {
+        let is_other =
+            |key: &AttemptKey, files: &AttemptFiles| key != last && files.scratch == scratch;
+        for (key, _) in self.host.observed.files_where(is_other) {
+            self.ended.forget_left(&key);
+            (self.host.observed).set_files(&key, |files| files.left_bytes = None);
+        }
+    }
+
+    /// The part of a selection that no unfinished attempt needs.
+    fn without_used(&self, surplus: &Surplus) -> Surplus {
+        let mut unused = surplus.clone();
+        if unused.left.is_empty() && unused.records.is_empty() {
+            return unused;
+        }
+        let observed = &self.host.observed;
+        let mut used = BTreeSet::new();
+        for (_, files) in observed.files_where(|_, files| files.alive) {
+            let others = files.uses.iter().flat_map(|uid| observed.files_of_job(uid));
+            used.extend(others.map(|(_, other)| other.scratch));
+            used.insert(files.scratch);
+        }
+        for keys in [&mut unused.left, &mut unused.records] {
+            keys.retain(|key| !used.contains(&self.host.scratch_of(key)));
+        }
+        unused
+    }
+
     /// Records a removal, also on the disk if that has the space.
     fn note_removal(&self, key: &AttemptKey, change: impl FnOnce(&mut AttemptFiles)) {
         let mut removed = Removed::default();
@@ -103,11 +154,11 @@ impl Supervisor {
 
     /// `caches`: also those of users without a home. Programs create them again.
     fn remove(&mut self, surplus: &Surplus, caches: bool, pressure: Option<&str>) {
-        let dirs = &self.host.dirs;
+        let (dirs, surplus) = (&self.host.dirs, self.without_used(surplus));
         let mut left = Vec::new();
         for key in surplus.left.iter().chain(&surplus.records) {
             if self.ended.forget_left(key) {
-                let scratch = dirs.scratch_dir(&key.uid, key.attempt);
+                let scratch = self.host.scratch_of(key);
                 self.note_removal(key, |files| {
                     let why = pressure.unwrap_or(match files.is_left_unchanged {
                         true => "the job had created no files in it, and the node keeps few such directories",
@@ -138,11 +189,17 @@ impl Supervisor {
         }
         self.removals.retain(|removal| !removal.is_finished());
         if !left.is_empty() {
-            let helper = self.host.helper.clone();
+            let host = Arc::clone(&self.host);
+            // Taken now if it is free, before an attempt that starts next can get it.
+            let turn = Arc::clone(&host.kept.removal).try_lock_owned();
             self.removals.push(spawn::spawn(async move {
+                let _turn = match turn {
+                    Ok(turn) => turn,
+                    Err(_) => Arc::clone(&host.kept.removal).lock_owned().await,
+                };
                 for directory in left {
                     info!(dir = %directory.display(), "freeing disk space");
-                    if let Err(error) = workdir::remove(&helper, &directory, None).await {
+                    if let Err(error) = workdir::remove(&host.helper, &directory, None).await {
                         warn!(dir = %directory.display(), %error, "cannot remove it");
                     }
                 }

@@ -442,7 +442,12 @@ async fn a_long_data_directory_leaves_a_job_its_own_tmpdir_with_room_for_sockets
     // It also goes with an attempt of which no more than the name is known.
     agent.die().await;
     let host = host();
-    leftovers::discard(&host, &host.dirs.state_dir(&job.uid, 2)).await;
+    leftovers::discard(
+        &host,
+        &host.dirs.state_dir(&job.uid, 2),
+        &trainyard_agent::attempt::record::scan(&host.dirs).unwrap(),
+    )
+    .await;
     assert!(!temp.path().is_symlink());
 }
 

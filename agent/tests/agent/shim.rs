@@ -34,6 +34,7 @@ impl Scene {
             share: Some(dir.path().join("share").join(name).into()),
         };
         let spec = TaskSpec {
+            umask: None,
             name: "main".into(),
             dir: dir.path().join("task"),
             argv: vec!["/bin/bash".into(), "-c".into(), command.into()],

@@ -210,7 +210,7 @@ async fn an_attempt_with_a_damaged_record_is_ended_and_removed() {
 
     let scan = record::scan(&host.dirs).unwrap();
     assert_eq!(scan.unreadable[0].0, state);
-    leftovers::discard(&host, &state).await;
+    leftovers::discard(&host, &state, &scan).await;
     leftovers::sweep(&host, &scan, None).await;
     let pid = nix::unistd::Pid::from_raw(pid.trim().parse().unwrap());
     assert_eq!(

@@ -1,14 +1,17 @@
 //! The flags that name one job, both as commands accept them and as hints print them.
 //!
 //! If neither a flag nor a default selects the experiment, as after a plain `trainyard run`, the
-//! name refers to the only job that has it, or else to the only one of the caller.
+//! name refers to the only job that has it, or else to the only one of the caller. A name that the
+//! caller has used again refers to their newest job, and inside a job that job's experiment comes
+//! first: the schedulers decide both.
 
 use std::collections::BTreeSet;
 
 use clap::Args;
 use tonic::{Code, Status};
 use trainyard_proto::v1::{
-    Job, JobNumber, JobSpec, ListJobSummariesRequest, ListWorkspacesRequest, WhoAmIRequest,
+    FindJobRequest, Job, JobNumber, JobSpec, ListJobSummariesRequest, ListWorkspacesRequest,
+    WhoAmIRequest,
 };
 use trainyard_shared::job::accessors::array_name;
 use trainyard_shared::names::JobName;
@@ -46,8 +49,7 @@ impl NameArg {
     }
 }
 
-/// The resource name of a job that exists. Asks the schedulers only where the experiment is not
-/// known, or the name may be a number.
+/// The resource name of a job that exists. Asks the schedulers unless the name is a full one.
 pub(crate) async fn find(
     context: &Context,
     within: &ExperimentArg,
@@ -59,12 +61,50 @@ pub(crate) async fn find(
     if let Some(found) = numbered(context, within, name).await? {
         return Ok(found);
     }
+    let calling_job = calling_job(within);
     let within = with_workspace(context, within).await?;
     let parent = any_experiment(&within)?;
-    if !is_any(&parent) {
-        return job_name(&within, name);
+    let wanted = short_name(name)?;
+    let api = context.api()?;
+    match meant(&api, &parent, wanted.id(), calling_job).await? {
+        Some(found) if !found.is_empty() || is_any(&parent) => only(wanted.id(), &found),
+        _ if is_any(&parent) => called(&api, parent, name).await,
+        _ => job_name(&within, name),
     }
-    called(&context.api()?, parent, name).await
+}
+
+/// Validates a name without a slash, and removes the number of an attempt.
+fn short_name(name: &str) -> Result<JobName, Error> {
+    job_name(&ExperimentArg::default(), &format!("w/e/{name}"))
+}
+
+/// The job in which this command runs, unless the flags select other jobs.
+fn calling_job(within: &ExperimentArg) -> Option<String> {
+    let job: JobName = std::env::var("TRAINYARD_JOB").ok()?.parse().ok()?;
+    let workspace = within.workspace.workspace.as_deref();
+    let is_own = workspace.is_none_or(|name| last_segment(name) == job.workspace().id());
+    (is_own && within.experiment.is_none()).then(|| job.to_string())
+}
+
+/// See `FindJob`. `None` if the schedulers are too old for it, or refuse it: the next call then
+/// reports what the caller lacks.
+async fn meant(
+    api: &Api,
+    parent: &str,
+    id: &str,
+    calling_job: Option<String>,
+) -> Result<Option<Vec<String>>, Status> {
+    let request = FindJobRequest {
+        parent: parent.to_owned(),
+        job_id: id.to_owned(),
+        calling_job: calling_job.unwrap_or_default(),
+    };
+    match api.find_job(request).await {
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            Ok(None)
+        }
+        answer => Ok(Some(answer?.names)),
+    }
 }
 
 /// `10042`, or `10042_3` for a job of an array.
@@ -231,11 +271,18 @@ pub(crate) async fn find_anywhere(
         return Ok(found);
     }
     let api = context.api()?;
-    if !named(&api, &usual, found.id(), "").await?.is_empty() {
+    let experiment = found.experiment().to_string();
+    if !named(&api, &experiment, found.id(), "").await?.is_empty() {
         return Ok(found);
     }
-    let own = own(&api, &everywhere, found.id()).await?;
-    only(found.id(), &own)
+    let Some(candidates) = meant(&api, &everywhere, found.id(), None).await? else {
+        return only(found.id(), &own(&api, &everywhere, found.id()).await?);
+    };
+    let mut owned = Vec::new();
+    for job in candidates.iter().flat_map(|name| name.parse::<JobName>()) {
+        owned.extend(own(&api, job.experiment().as_str(), job.id()).await?);
+    }
+    only(found.id(), &owned)
 }
 
 /// The flags with the only workspace, if they select an experiment but no workspace.
@@ -265,10 +312,9 @@ pub(crate) async fn caller(api: &Api) -> Result<Option<String>, Status> {
 }
 
 /// The only job, or else the only array, of that name in any of the experiments. Among several, the
-/// caller's count.
+/// caller's count. For schedulers without `FindJob`.
 async fn called(api: &Api, parent: String, name: &str) -> Result<JobName, Error> {
-    // Validate the name before it goes into the filter.
-    let wanted = job_name(&ExperimentArg::default(), &format!("w/e/{name}"))?;
+    let wanted = short_name(name)?;
     let id = wanted.id();
     let all = named(api, &parent, id, "").await?;
     let own = match all.len() {

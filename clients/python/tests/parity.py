@@ -74,6 +74,13 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--warning-time 5m --warning-signal SIGUSR2 true", "true", {"warning_time": timedelta(minutes=5), "warning_signal": "SIGUSR2"}),
     ("--notify failed,started --notify-to a@b.example,c true", "true", {"notify": "failed,started", "notify_to": ["a@b.example", "c"]}),
     ("--singleton 'a b' --depends-on a:start true", "true", {"singleton": "a b", "depends_on": "a:start"}),
+    ("-n a --continue true", "true", {"if_exists": "continue"}),
+    ("--new true", "true", {"if_exists": "new"}),
+    (
+        r"--torchrun -- python -X '$PARAM_X' '$TRAINYARD_INPUTS/$a/t.py' '${TRAINYARD_OUTPUT}' '\$PARAM_X'",
+        ["python", "-X", "$PARAM_X", "$TRAINYARD_INPUTS/$a/t.py", "${TRAINYARD_OUTPUT}", r"\$PARAM_X"],
+        {"torchrun": True},
+    ),
     ("--notify all true", "true", {"notify": "all"}),
     ("--depends-on a --depends-on w/e/b:end true", "true", {"depends_on": ["a", "w/e/b:end"]}),
     ("--env 'A=$5' --env LR=0.1 --env FROM_SHELL true", "true", {"environment": {"A": "$5", "LR": 0.1, "FROM_SHELL": None}}),

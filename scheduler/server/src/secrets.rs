@@ -184,7 +184,7 @@ impl Keyring {
     /// # Errors
     /// This scheduler has no key.
     pub fn take(&self, from: &mut impl HasSecrets) -> Result<Vec<u8>, Status> {
-        let values = exchange(from, SecretValues::default());
+        let values = extract(from);
         if values == SecretValues::default() {
             return Ok(Vec::new());
         }
@@ -380,6 +380,11 @@ impl HasSecrets for NodeSetup {
         let task = self.setup_task.as_mut();
         (task.map_or(&mut [], |task| &mut task.secrets), None)
     }
+}
+
+/// Takes the secret values out of a resource.
+pub fn extract(from: &mut impl HasSecrets) -> SecretValues {
+    exchange(from, SecretValues::default())
 }
 
 /// Puts these values into the resource, and returns the previous ones.

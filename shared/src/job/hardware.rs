@@ -4,7 +4,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use trainyard_proto::v1::{Gpu, JobSpec, Node, WithheldGpu};
+use trainyard_proto::v1::{Gpu, IfExists, JobSpec, Node, WithheldGpu};
 
 use super::gpu_sharing::{WantedGpus, divided};
 use crate::names::host_list::{number, range};
@@ -84,6 +84,8 @@ pub enum Requirement<'a> {
     SlurmAgent,
     /// The node's agent knows `context` and `inherit_environment`.
     ContextAgent,
+    /// The node's agent can give a job the files of an earlier job.
+    ContinuingAgent,
     /// No GPU of the node is out of service.
     AllGpus,
 }
@@ -112,6 +114,7 @@ impl Requirement<'_> {
             Self::Among(patterns) => patterns.iter().any(|it| it.matches(&node.name)),
             Self::SlurmAgent => inventory.is_some_and(|it| it.runs_slurm_jobs),
             Self::ContextAgent => inventory.is_some_and(|agent| agent.unpacks_contexts),
+            Self::ContinuingAgent => inventory.is_some_and(|agent| agent.continues_jobs),
             Self::AllGpus => lacking_gpus(node).next().is_none(),
         }
     }
@@ -128,6 +131,7 @@ impl Requirement<'_> {
             Self::Among(_) => "nodeSelector.nodes",
             Self::SlurmAgent => "slurmSettings",
             Self::ContextAgent => "context",
+            Self::ContinuingAgent => "ifExists",
             Self::AllGpus => "resourcesPerNode.gpus",
         }
     }
@@ -157,6 +161,7 @@ impl fmt::Display for Requirement<'_> {
                 write!(f, "the name {}", names.join(" or "))
             }
             Self::SlurmAgent => f.write_str("an agent that is new enough for Slurm jobs"),
+            Self::ContinuingAgent => f.write_str("an agent that is new enough for --continue"),
             Self::ContextAgent => {
                 f.write_str("an agent that is new enough for --context and --here")
             }
@@ -194,6 +199,8 @@ impl<'a> Requirements<'a> {
         }
         all.extend((spec.slurm_settings.is_some()).then_some(Requirement::SlurmAgent));
         all.extend(needs_context_agent(spec).then_some(Requirement::ContextAgent));
+        let continues = spec.if_exists() == IfExists::Continue;
+        all.extend(continues.then_some(Requirement::ContinuingAgent));
         all.extend(takes_whole_nodes(spec).then_some(Requirement::AllGpus));
         Self(all, WantedGpus::of(spec))
     }

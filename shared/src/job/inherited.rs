@@ -42,3 +42,10 @@ pub fn environment(spec: &JobSpec) -> impl Iterator<Item = &[u8]> {
     let caller = spec.caller_environment.iter().map(String::as_bytes);
     slurm.map(Vec::as_slice).chain(caller)
 }
+
+/// The umask that the job asks for. `None` if it names none, or an invalid one.
+#[must_use]
+pub fn umask(spec: &JobSpec) -> Option<u32> {
+    let digits = Some(&spec.umask).filter(|text| text.len() <= 4 && !text.starts_with('+'))?;
+    (u32::from_str_radix(digits, 8).ok()).filter(|umask| *umask <= 0o777)
+}

@@ -1,13 +1,17 @@
 //! Pure rules about job specifications that clients, schedulers and agents all apply.
 
 pub mod accessors;
+
 pub mod array_indexes;
+pub mod array_uids;
 pub mod bindings;
+pub mod continuation;
 pub mod curve;
 pub mod curve_file;
 pub mod default_cluster;
 pub mod displayed_state;
 pub mod error_code;
+pub mod expansion;
 pub mod file_pattern;
 pub mod files;
 pub mod goodput;
@@ -18,6 +22,7 @@ pub mod idle_gpus;
 pub mod image;
 pub mod image_version;
 pub mod inherited;
+pub mod inputs;
 pub mod log_metrics;
 pub mod mask;
 pub mod memory;

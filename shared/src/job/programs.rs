@@ -1,5 +1,7 @@
 //! The launchers and shells that Trainyard knows by name.
 
+use crate::names::last_segment;
+
 /// What a known program does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
@@ -54,6 +56,32 @@ impl Program {
 #[must_use]
 pub fn is_shell(name: &str) -> bool {
     Program::of(name) == Some(Program::Shell)
+}
+
+/// Whether the word after these words of a command is a script that a shell will parse, as after
+/// `bash -lc`, `eval` or `ssh HOST`.
+#[must_use]
+pub fn is_script(before: &[String]) -> bool {
+    const KEYWORDS: [&str; 10] = [
+        "!", "{", "command", "do", "elif", "else", "if", "then", "until", "while",
+    ];
+    let mut words = before.iter().map(String::as_str);
+    let first = words.find(|word| !word.contains('=') && !KEYWORDS.contains(word));
+    let is_remote = |word: &String| matches!(last_segment(word), "ssh" | "trainyard-run");
+    if matches!(first, Some("eval" | "trap")) || before.iter().any(is_remote) {
+        return true;
+    }
+    let (mut back, mut has_script) = (before.iter().rev().peekable(), false);
+    while let Some(word) = back.next() {
+        let is_option = |word: &str| word.starts_with(['-', '+']);
+        let is_value =
+            (back.peek()).is_some_and(|option| is_option(option) && option.ends_with('o'));
+        if !is_option(word) && !is_value {
+            return has_script && is_shell(last_segment(word));
+        }
+        has_script |= is_option(word) && !word.starts_with("--") && word.contains('c');
+    }
+    false
 }
 
 /// Whether the program gives MPI ranks to its children, and prints their output.

@@ -27,6 +27,8 @@ pub const NONE: &str = "none";
 pub const SCRATCH: &str = "$AZ_BATCHAI_JOB_TEMP_DIR";
 /// The directory of a storage that has a private directory of archives for each user.
 pub const CONTEXTS: &str = ".trainyard/contexts";
+/// The directory beside a context in which nodes record its unpacking.
+pub const CONTEXT_STATE: &str = ".context";
 /// See `JobContext.import_hook`.
 pub const IMPORT_HOOK: &str = ".trainyard-python";
 const OUTPUT_VARIABLE: &str = "TRAINYARD_OUTPUT";

@@ -1,8 +1,9 @@
 //! Validates a new job's context, its mounts by name, and the environment of its submitter.
 
-use trainyard_proto::v1::{JobContext, JobSpec, ResourceId, UnpackPlace};
+use trainyard_proto::v1::{IfExists, JobContext, JobSpec, ResourceId, UnpackPlace};
 
 use super::checks::Checker;
+use crate::job::inherited;
 use crate::job::storage::{CONTEXTS, expand, has_default_output, names_storage};
 use crate::job::variables::MAX_VARIABLE_BYTES;
 use crate::limits::MAX_PATH_BYTES;
@@ -12,6 +13,7 @@ use crate::violation::FieldViolation;
 #[must_use]
 pub fn draft(spec: &JobSpec) -> Vec<FieldViolation> {
     let (mut spec, any) = (spec.clone(), || "any".to_owned());
+    crate::job::expansion::append(&mut spec);
     if spec.cluster.is_none() && spec.clusters.is_empty() {
         spec.cluster = Some(ResourceId { id: any() });
     }
@@ -32,6 +34,7 @@ pub fn draft(spec: &JobSpec) -> Vec<FieldViolation> {
 
 pub(super) fn check(c: &mut Checker, spec: &JobSpec) {
     environment(c, spec);
+    sequence(c, spec);
     if spec.slurm_settings.is_some() && (spec.context.is_some() || spec.inherit_environment) {
         c.wrong(
             "slurmSettings",
@@ -78,6 +81,24 @@ fn context(c: &mut Checker, spec: &JobSpec, context: &JobContext) {
         c.wrong(
             "",
             "the job already sets workingDirectory; keep one of the two",
+        );
+    }
+}
+
+fn sequence(c: &mut Checker, spec: &JobSpec) {
+    if IfExists::try_from(spec.if_exists).is_err() {
+        c.wrong("ifExists", "unknown value; write new or continue");
+    }
+    if !spec.arguments.is_empty() {
+        c.wrong(
+            "arguments",
+            "needs a toolkit with a command line, such as customToolkitSettings",
+        );
+    }
+    if !spec.umask.is_empty() && inherited::umask(spec).is_none() {
+        c.wrong(
+            "umask",
+            "must be at most four octal digits, such as \"002\"",
         );
     }
 }

@@ -112,6 +112,13 @@ impl JobService for FakeScheduler {
         unimplemented()
     }
 
+    async fn find_job(
+        &self,
+        _: Request<trainyard_proto::v1::FindJobRequest>,
+    ) -> Result<Response<trainyard_proto::v1::FindJobResponse>, Status> {
+        unimplemented()
+    }
+
     async fn preview_job(
         &self,
         _: Request<PreviewJobRequest>,

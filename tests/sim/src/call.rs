@@ -139,6 +139,7 @@ impl Call {
             Wish::Requeue(name) => {
                 let (experiment, id) = name.rsplit_once("/jobs/")?;
                 Kind::ChangeJobs(store::ChangeJobs {
+                    secrets: Vec::new(),
                     experiment: experiment.to_owned(),
                     job_ids: vec![id.to_owned()],
                     revision: u64::MAX,
@@ -182,6 +183,24 @@ impl Call {
             shown: workspace.map(Shown::of),
         }
     }
+}
+
+/// Notes which job a new one continues, as the leader does before it proposes the job. Returns
+/// whether there is one.
+pub(crate) fn name_earlier_job(command: &mut Kind, state: &State) -> bool {
+    if let Kind::CreateJob(store::CreateJob { job: Some(job), .. }) = command
+        && job.spec.iter().any(|spec| spec.if_exists != 0)
+    {
+        let earlier = state.job_to_continue(&job.user, &job.name);
+        job.continuation = earlier.map(|earlier| {
+            Box::new(trainyard_proto::v1::JobContinuation {
+                uid: earlier.uid.clone(),
+                ..Default::default()
+            })
+        });
+        return job.continuation.is_some();
+    }
+    false
 }
 
 /// One thing that is done with a host.

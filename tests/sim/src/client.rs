@@ -12,6 +12,7 @@ use trainyard_core::levels::Level;
 use trainyard_history::records::{Answer as Told, Op};
 #[cfg(feature = "planted")]
 use trainyard_planted::{Fault, is_planted};
+use trainyard_proto::v1::IfExists;
 
 use crate::call::{Answer, Call, Care, Shown, Wish};
 use crate::clock::{MS, Nanos, SECOND};
@@ -311,7 +312,13 @@ impl Client {
                 let name = format!("{experiment}/jobs/c{}-{}", self.index, self.made);
                 Wish::Create(name, Box::new(spec(env)))
             }
-            8..11 => Wish::Create(shared(env), Box::new(spec(env))),
+            8..11 => {
+                let (name, mut spec) = (shared(env), spec(env));
+                if env.conditions.continues {
+                    spec.set_if_exists(IfExists::Continue);
+                }
+                Wish::Create(name, Box::new(spec))
+            }
             0..8 | 11..15 => Wish::Read(shared(env)),
             15 => Wish::Requeue(shared(env)),
             16 | 17 => Wish::Terminate(shared(env)),

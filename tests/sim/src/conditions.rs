@@ -96,6 +96,8 @@ pub struct Conditions {
     pub racks: bool,
     /// Jobs run in an image whose tag keeps changing.
     pub images: bool,
+    /// The jobs whose names all clients use continue each other.
+    pub continues: bool,
     /// With witnesses, the leader also abandons unstarted attempts on silent nodes.
     pub abandons: bool,
     /// Every job fails on one host until the history heals, and on no other. No host loses its
@@ -236,6 +238,7 @@ impl Conditions {
             shutdowns: false,
             racks: false,
             images: false,
+            continues: false,
             abandons: false,
             bad_host,
         }

@@ -11,6 +11,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, Job, JobSpec, NodeState,
 };
 use trainyard_shared::job::accessors::{forbids_requeue, has_ended, held_nodes};
+use trainyard_shared::job::continuation::output_segment;
 
 use crate::clock::{MS, Nanos, SECOND};
 
@@ -201,4 +202,18 @@ pub(crate) fn wrongly_resized(job: &Job) -> Option<String> {
         .flat_map(|status| &status.errors);
     (errors.any(|own| own == error) && first.len() >= attempt.min_nodes as usize)
         .then(|| format!("{} has failed for a node that could not join", job.name))
+}
+
+/// Of the jobs that have the same output directory, at most one is unfinished.
+pub(crate) fn shares_files(state: &State, job: &Job) -> Option<String> {
+    let others = state.others_with_files(output_segment(job), &job.uid);
+    let is_unfinished = |name: &&String| state.job(name).is_some_and(|other| !has_ended(&other));
+    let other = others
+        .iter()
+        .find(is_unfinished)
+        .filter(|_| !has_ended(job))?;
+    Some(format!(
+        "{} and {other} can write to the same files",
+        job.name
+    ))
 }

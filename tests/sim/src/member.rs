@@ -358,7 +358,13 @@ impl Member {
             return;
         };
         match call.command(uid) {
-            Some(kind) => process.propose(Waiter::Client(call), time, kind),
+            Some(mut kind) => {
+                if (env.witness).with_state(|state| crate::call::name_earlier_job(&mut kind, state))
+                {
+                    env.note(|| format!("client {} continues a job", call.client));
+                }
+                process.propose(Waiter::Client(call), time, kind);
+            }
             None => process.inbox.reads.push(Reader::Client(call)),
         }
         self.wake(env);

@@ -85,7 +85,7 @@ impl Host {
             return self.crash(env);
         }
         let now_ns = self.now_ns(env);
-        let hello = self.hello(env.conditions.racks);
+        let hello = self.hello(env.conditions.racks, env.conditions.continues);
         let (index, life) = (self.index, self.life);
         let Some(agent) = &mut self.agent else {
             return;
@@ -128,7 +128,7 @@ impl Host {
         self.later(env, WELCOME_MAX, AgentStep::Quiet(link));
     }
 
-    fn hello(&self, has_racks: bool) -> Hello {
+    fn hello(&self, has_racks: bool, continues_jobs: bool) -> Hello {
         let name = format!("n{}", self.node);
         Hello {
             node: name.clone(),
@@ -136,6 +136,7 @@ impl Host {
                 self.withhold(Inventory {
                     address: name.clone(),
                     cpus: 8,
+                    continues_jobs,
                     topology: match (has_racks, self.node) {
                         (false, _) => "",
                         (true, 1) => "small",

@@ -35,7 +35,7 @@ use trainyard_store::v1::{Command, command::Kind};
 
 use crate::clock::Nanos;
 use crate::job_checks::{
-    BadHostCheck, Numbers, Timing, wrongly_requeued, wrongly_resized, wrongly_started,
+    BadHostCheck, Numbers, Timing, shares_files, wrongly_requeued, wrongly_resized, wrongly_started,
 };
 use crate::situations::{self, Situation};
 
@@ -265,6 +265,7 @@ impl Witness {
                 })
             });
             violation = violation.or_else(|| wrongly_resized(job.as_ref()?));
+            violation = violation.or_else(|| shares_files(&ledger.state, job.as_ref()?));
             violation = violation.or_else(|| wrongly_started(job.as_ref()?));
             violation = violation.or_else(|| self.steps.judge(job.as_ref()?));
             let ended = job.as_ref().is_none_or(|job| has_ended(job));

@@ -18,6 +18,7 @@ pub(crate) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         share: None,
     };
     let mut spec = TaskSpec {
+        umask: None,
         dir: host.dirs.visits().join(&entry.name),
         argv: launch::words(entry.command),
         env: host.facts.root_environment(),

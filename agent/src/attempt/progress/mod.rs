@@ -127,9 +127,10 @@ impl Monitors {
                 .attempts
                 .iter()
                 .find(|target| target.uid == attempt.uid);
-            let scratch = host
-                .dirs
-                .scratch_dir(&attempt.uid, target.map_or(0, |target| target.attempt));
+            let scratch = host.scratch_of(&AttemptKey::new(
+                &attempt.uid,
+                target.map_or(0, |target| target.attempt),
+            ));
             let is_saving = |mount: &PathBuf| {
                 mount.starts_with(&scratch)
                     && host.mounted.daemon(mount).files().keeps_program_waiting()
@@ -253,7 +254,7 @@ impl Watcher {
         let read = {
             let (steps, key, state_dir) = (registry.steps.clone(), key.clone(), state_dir.clone());
             let spool = host.dirs.spool_dir(&key.uid, key.attempt);
-            let scratch = host.dirs.scratch_dir(&key.uid, key.attempt);
+            let scratch = host.scratch_of(&key);
             spawn_blocking(move || {
                 let mut found = self.read(&state_dir, open_logs(&spool, &scratch, FILES_MAX));
                 let (seen, processes, _) = &mut found;
@@ -416,7 +417,7 @@ impl Watcher {
             return false;
         };
         // With a context, the working directory is a link to a path that only the job sees.
-        let scratch = host.dirs.scratch_dir(&key.uid, key.attempt);
+        let scratch = host.scratch_of(key);
         let name = start.split().filter(|(parent, _)| *parent == scratch);
         let linked = name.and_then(|(_, name)| scratch.join(name).read_link().ok());
         let start = linked.map_or_else(|| start.clone(), |target| scratch.join(target).into());

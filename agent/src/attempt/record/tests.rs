@@ -24,6 +24,7 @@ fn assignment() -> Assignment {
 
 fn stored(status: &AttemptNodeStatus) -> Status {
     Status {
+        missing_files: vec!["a warning".to_owned()],
         phase: status.phase().as_str_name().to_owned(),
         exit_code: status.exit_code,
         exit_signal: status.exit_signal,
@@ -58,6 +59,7 @@ fn an_attempt_is_found_again_without_its_secrets() {
     let dir = dirs.state_dir("u-1", 2);
     begin(&dir, &assignment()).unwrap();
     let status = AttemptNodeStatus {
+        missing_files: vec!["a warning".to_owned()],
         // Exhaustive: a new field must be stored in the record, or left out on purpose.
         phase: AttemptNodePhase::Exited.into(),
         exit_code: Some(3),

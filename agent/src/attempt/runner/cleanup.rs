@@ -91,7 +91,7 @@ impl Runner {
         self.log
             .line(&format!("cleaned in {} ms", started.elapsed().as_millis()));
         let left = self.progress.left.clone();
-        let job_root = self.host.dirs.scratch_dir(&self.key.uid, self.key.attempt);
+        let job_root = self.host.scratch_of(&self.key);
         if let Some(left) = &left {
             self.log.line(&format!(
                 "kept from the working directory: {}; list the files with `job file list -d {}`, or find them on this node in {}",
@@ -111,6 +111,7 @@ impl Runner {
         let directories = self.progress.directories.clone();
         self.host.observed.set_files(&self.key, |files| {
             files.alive = false;
+            files.uses.clear();
             files.directories = directories;
             files.left_files = left.as_ref().map_or(0, |left| left.files);
             files.is_left_unchanged = left.as_ref().is_some_and(|left| left.is_unchanged);
@@ -388,8 +389,9 @@ impl Runner {
             for mount in layout.cluster_mounts(&self.assignment).iter().rev() {
                 step(self.release(&mount.target, user).await)?;
             }
-            let tidied =
-                workdir::tidy(&self.host.helper, &layout, user, self.progress.prepared_ms).await;
+            let prepared_ms = self.progress.prepared_ms;
+            let prepared_ms = prepared_ms.filter(|_| !self.progress.has_earlier_files);
+            let tidied = workdir::tidy(&self.host.helper, &layout, user, prepared_ms).await;
             match tidied {
                 Ok(left) => {
                     self.tell_left(&left.mounted);

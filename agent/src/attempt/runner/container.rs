@@ -135,10 +135,17 @@ impl Runner {
         let spec = self.assignment.spec.as_ref();
         let settings = spec.and_then(|spec| spec.container_settings.as_ref());
         let mut needed = layout.host_directories(&self.assignment, None);
-        let directories = match self.has_slurm_settings() {
+        let mut directories = match self.has_slurm_settings() {
             true => needed.clone(),
             false => layout.visible_directories(&self.assignment),
         };
+        for input in &self.progress.input_directories {
+            if !directories.iter().any(|it| input.starts_with(it.clone())) {
+                directories.push(input.clone());
+                needed.push(input.clone());
+            }
+        }
+        directories.sort();
         needed.push((&tools.dir).into());
         let job: JobName =
             (self.assignment.job.parse()).map_err(|_| "the job's name is invalid")?;

@@ -142,13 +142,13 @@ impl Runner {
             .progress
             .free
             .filter(|_| space.failure.is_none() && has_run)?;
-        let dirs = self.host.dirs.clone();
+        let host = std::sync::Arc::clone(&self.host);
         let held = move |key: &AttemptKey| {
             let (uid, attempt) = (key.uid.as_str(), key.attempt);
             disk::usage(&[
-                dirs.scratch_dir(uid, attempt),
-                dirs.spool_dir(uid, attempt),
-                dirs.state_dir(uid, attempt),
+                host.scratch_of(key),
+                host.dirs.spool_dir(uid, attempt),
+                host.dirs.state_dir(uid, attempt),
             ])
         };
         let by_inodes = space.lacks_inodes();

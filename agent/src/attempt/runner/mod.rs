@@ -11,6 +11,7 @@ mod cleanup;
 pub(crate) mod container;
 mod container_faults;
 pub(crate) mod disk;
+mod earlier_files;
 mod ends;
 mod event;
 mod exec_tasks;
@@ -19,6 +20,7 @@ mod hardware;
 mod hooks;
 pub(super) mod idle_gpus;
 mod image;
+mod inputs;
 mod job_steps;
 mod login_path;
 mod memory;
@@ -74,7 +76,6 @@ use crate::os::controllers::Controllers;
 use crate::os::user::TaskUser;
 use crate::os::{clock, delegation};
 use crate::process::shim::{Leftover, SignalFile};
-use crate::storage::workdir;
 
 /// A running `job exec` command.
 #[derive(Debug)]
@@ -304,18 +305,11 @@ impl Runner {
                 _ => {}
             }
         } else {
+            // Before the record, because an attempt that is resumed does not do this.
+            let cleared = self.clear_scratch().await;
             record::begin(&dir, &self.assignment)
                 .map_err(|error| Problem::node(&self.assignment, "its state directory", &error))?;
-            // This node may have taken part in the same attempt before.
-            let before = self.host.dirs.scratch_dir(&self.key.uid, self.key.attempt);
-            let user = &task_user(&self.facts, &self.assignment).credentials;
-            if before.symlink_metadata().is_ok()
-                && let Err(error) = workdir::remove(&self.host.helper, &before, Some(user)).await
-            {
-                return Err(
-                    Problem::node(&self.assignment, "its working directory", &error).into(),
-                );
-            }
+            cleared?;
             self.log.line(&format!(
                 "attempt {} of {} on {}, epoch {}",
                 self.key.attempt,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use trainyard_proto::v1::volume;
 
 use super::Runner;
-use crate::attempt::interrupt::{Step, interruptible, took};
+use crate::attempt::interrupt::{Interrupt, Step, interruptible, took};
 use crate::attempt::problem::Problem;
 use crate::isolation::sandbox::Sandbox;
 use crate::launch::{Purpose, SpecOptions, TaskPlan};
@@ -66,7 +66,11 @@ impl Runner {
             let mounting = async move {
                 volumes::mount_for(&host.helper, &host.mounted, &point, &user, task).await
             };
-            self.mount_one(&mount, mounting).await?;
+            match self.mount_one(&mount, mounting).await {
+                // The input on it gets a warning.
+                Err(Interrupt::Failed(_)) if mount.volume.is_optional => {}
+                mounted => mounted?,
+            }
         }
         layout
             .create_volume_links()

@@ -39,10 +39,14 @@ impl Runner {
             .observed
             .set_files(&self.key, |files| files.views.clone_from(&layout.views));
         if !self.progress.prepared {
+            if self.progress.directories.is_empty() {
+                self.find_earlier_files(layout).await;
+            }
             self.check_working_directory(layout, false).await?;
             self.mount(layout).await?;
             self.check_working_directory(layout, true).await?;
             self.create_directories(layout).await?;
+            self.link_inputs(layout).await?;
         }
         if !layout.has_stdouterr {
             return Ok(());

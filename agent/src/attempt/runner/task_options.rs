@@ -43,6 +43,7 @@ impl Runner {
     pub(super) fn sandbox(&self, layout: &Layout) -> Sandbox {
         let private = self.progress.private;
         let mut visible = layout.visible_directories(&self.assignment);
+        visible.extend(self.progress.input_directories.iter().cloned());
         visible.extend(
             self.facts
                 .tools

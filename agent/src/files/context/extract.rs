@@ -4,6 +4,7 @@
 //! costs several times more than writing a small file. Regular files are therefore written here,
 //! through directories that are opened without following links. All other entries go to the crate.
 
+use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
@@ -19,10 +20,11 @@ use super::manifest::{self, Kind, Record};
 
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// The paths in the archive must be relative and without `..`.
+/// The paths in the archive must be relative and without `..`. The `kept` ones are only recorded.
 pub(super) fn extract(
     archive: impl Read,
     directory: &Path,
+    kept: &BTreeSet<PathBuf>,
     manifest: &mut impl Write,
 ) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
@@ -38,6 +40,12 @@ pub(super) fn extract(
             entry.unpack_in(directory)?;
             continue;
         };
+        if kept.contains(&record.path) {
+            manifest::record_of(entry)?
+                .unwrap_or(record)
+                .write(manifest)?;
+            continue;
+        }
         let created = (record.kind == Kind::File).then(|| files.create(&record.path));
         if let Some(mut file) = created.flatten() {
             let written = manifest::copy(&mut entry, &mut file, &mut block).and_then(|crc32| {

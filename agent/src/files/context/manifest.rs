@@ -8,10 +8,10 @@ use std::io::{self, BufRead, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, PathBuf};
 
+pub(crate) use trainyard_shared::job::storage::CONTEXT_STATE as STATE;
+
 /// The name of the file, in the directory [`STATE`].
 pub(crate) const MANIFEST: &str = "manifest";
-/// The directory beside a context on a storage in which nodes record its unpacking.
-pub(crate) const STATE: &str = ".context";
 /// Longer than any record, because paths are limited.
 const RECORD_BYTES: u64 = 8192;
 

@@ -4,9 +4,14 @@
 //! Of the nodes that share a working directory, the first to create the attempt's lock unpacks,
 //! unless an earlier attempt did. The others wait until its whole preparation is done. If it fails,
 //! the attempt ends on all nodes, and the next attempt has a new lock.
+//!
+//! A job that continues another finds that job's context in the directory, and [replaces](replace)
+//! it.
 
 mod extract;
 pub(crate) mod manifest;
+mod replace;
+pub(crate) mod unchanged;
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
@@ -40,6 +45,9 @@ struct Unpack {
     claim: Option<PathBuf>,
     #[arg(long)]
     import_hook: bool,
+    /// Whether another job may have unpacked its context there.
+    #[arg(long)]
+    continues: bool,
 }
 
 /// Entry point of the hidden subcommand.
@@ -58,7 +66,7 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
 impl Unpack {
     fn run(&self) -> io::Result<()> {
         let Some(shared) = &self.shared else {
-            return self.unpack(&self.place, &mut io::sink());
+            return self.unpack_once(&self.place, &self.place.with_file_name(manifest::STATE));
         };
         is_new(symlink(shared, &self.place))?;
         let Some(claim) = &self.claim else {
@@ -69,7 +77,6 @@ impl Unpack {
         if is_new(fs::create_dir(&lock))? {
             fs::create_dir(claim)?;
         }
-        let unpacked = lock.with_file_name("unpacked");
         if !claim.is_dir() {
             // A listing makes an NFS client ask its server again.
             while !fs::read_dir(&lock)?
@@ -78,16 +85,40 @@ impl Unpack {
             {
                 std::thread::sleep(POLL);
             }
-        } else if !unpacked.exists() {
-            let mut records = Vec::new();
-            self.unpack(shared, &mut records)?;
-            fs::write(lock.with_file_name(manifest::MANIFEST), records)?;
-            File::create(unpacked)?;
+            return Ok(());
         }
-        Ok(())
+        self.unpack_once(shared, &lock.with_file_name(""))
     }
 
-    fn unpack(&self, directory: &Path, manifest: &mut impl Write) -> io::Result<()> {
+    /// `state` is the directory for the manifest, and for the digest of what is unpacked.
+    fn unpack_once(&self, directory: &Path, state: &Path) -> io::Result<()> {
+        let (unpacked, manifest) = (state.join("unpacked"), state.join(manifest::MANIFEST));
+        // Older releases left the file empty.
+        let is_own = |digest: String| digest == self.sha256 || digest.is_empty() && !self.continues;
+        if fs::read_to_string(&unpacked).is_ok_and(is_own) {
+            return Ok(());
+        }
+        let mut copy = self.checked_archive()?;
+        fs::create_dir_all(state)?;
+        if unpacked.exists() {
+            fs::remove_file(&unpacked)?;
+        }
+        let kept = replace::kept(&copy, &replace::clear(directory, &manifest)?)?;
+        copy.rewind()?;
+        let mut records = Vec::new();
+        extract::extract(copy, directory, &kept, &mut records)?;
+        if self.import_hook {
+            let beside = directory.with_file_name(IMPORT_HOOK);
+            // An interrupted attempt may have left it.
+            let _ = fs::remove_dir_all(&beside);
+            fs::rename(directory.join(IMPORT_HOOK), beside)?;
+        }
+        replace::store(&manifest, &records)?;
+        replace::store(&unpacked, self.sha256.as_bytes())
+    }
+
+    /// A copy of the archive whose entries can all be unpacked.
+    fn checked_archive(&self) -> io::Result<File> {
         let mut copy = self.verified_copy()?;
         // The crate refuses to write through links that lead outside, but only skips these.
         for entry in tar::Archive::new(&copy).entries_with_seek()? {
@@ -105,14 +136,7 @@ impl Unpack {
             }
         }
         copy.rewind()?;
-        extract::extract(copy, directory, manifest)?;
-        if self.import_hook {
-            let beside = directory.with_file_name(IMPORT_HOOK);
-            // An interrupted attempt may have left it.
-            let _ = fs::remove_dir_all(&beside);
-            fs::rename(directory.join(IMPORT_HOOK), beside)?;
-        }
-        Ok(())
+        Ok(copy)
     }
 
     /// A copy without a name, which no other user can change between the check and the unpacking.
@@ -189,6 +213,7 @@ mod tests {
             shared: None,
             claim: None,
             import_hook: false,
+            continues: false,
         }
     }
 
@@ -239,6 +264,46 @@ mod tests {
             let bytes = fs::read(&unpack.archive).unwrap();
             unpack.sha256 = hex::encode(ring::digest::digest(&SHA256, &bytes).as_ref());
             assert_eq!(unpack.run().unwrap_err().to_string(), WRONG_FORMAT);
+        }
+    }
+
+    #[test]
+    fn a_new_context_replaces_the_earlier_one_and_keeps_what_the_job_wrote() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name: &str| root.path().join("context").join(name);
+        let unpack = |files: &[(&str, &str)]| {
+            let mut builder = tar::Builder::new(Vec::new());
+            for (name, text) in files {
+                let mut header = tar::Header::new_gnu();
+                header.set_mode(0o644);
+                header.set_size(text.len() as u64);
+                builder
+                    .append_data(&mut header, name, text.as_bytes())
+                    .unwrap();
+            }
+            let (bytes, mut unpack) = (builder.into_inner().unwrap(), packed(root.path(), &[]));
+            fs::write(&unpack.archive, &bytes).unwrap();
+            unpack.sha256 = hex::encode(ring::digest::digest(&SHA256, &bytes).as_ref());
+            unpack.continues = true;
+            unpack.run().unwrap();
+        };
+        let first = ["code", "state", "both", "dropped", "old/module", "became"];
+        unpack(&first.map(|name| (name, "1")));
+        for name in ["state", "both", "dropped", "checkpoint"] {
+            fs::write(at(name), "job").unwrap();
+        }
+        // The job's changes also outlast a third context.
+        for version in ["2", "3"] {
+            unpack(&[
+                ("code", version),
+                ("state", "1"),
+                ("both", version),
+                ("became/x", ""),
+            ]);
+            let names = ["code", "state", "both", "dropped", "checkpoint", "became/x"];
+            let found = names.map(|name| fs::read_to_string(at(name)).unwrap());
+            assert_eq!(found, [version, "job", version, "job", "job", ""]);
+            assert!(!at("old").exists());
         }
     }
 

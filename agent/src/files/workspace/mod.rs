@@ -15,6 +15,7 @@ mod pieces;
 mod read;
 mod remove;
 mod remove_context;
+mod remove_job;
 mod stale;
 mod write;
 mod write_many;
@@ -180,6 +181,9 @@ fn perform(
         }
         Some(Operation::RemoveContext(request)) => {
             remove_context::remove(&storage, &path, Path::new(&request.archive), channel)
+        }
+        Some(Operation::RemoveJob(order)) => {
+            remove_job::remove(&user, (&storage, &path), &order, channel)
         }
         None => Err(Failure::new(Code::InvalidArgument, "operation: is missing").into()),
     }

@@ -2,16 +2,14 @@
 //! job wrote, changed or linked to stays, with the directories above it. No link is followed.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, BufReader};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, openat, readlinkat};
-use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat};
-use nix::unistd::{UnlinkatFlags, unlinkat};
+use nix::fcntl::AtFlags;
+use nix::sys::stat::fstatat;
+use nix::unistd::UnlinkatFlags;
 use tonic::Code;
 use trainyard_proto::v1::StorageEnd;
 use trainyard_proto::v1::storage_response::Kind as Response;
@@ -21,6 +19,7 @@ use super::linked::{self, Links};
 use super::remove;
 use crate::files::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
 use crate::files::context::manifest::{self, Kind, MANIFEST, Record, STATE};
+use crate::files::context::unchanged::{has_content, unlink};
 use crate::isolation::paths::beneath;
 
 /// The name of the context in the directory `outputs`.
@@ -167,25 +166,12 @@ impl<'a> Removal<'a> {
         name: &Path,
         record: &Record,
     ) -> io::Result<bool> {
-        let crc32 = match record.kind {
-            Kind::Directory => return Ok(false),
-            Kind::Link => crc32fast::hash(readlinkat(directory, name)?.as_encoded_bytes()),
-            Kind::File => {
-                let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
-                let mut file = File::from(openat(directory, name, flags, Mode::empty())?);
-                let status = file.metadata()?;
-                let found = (
-                    status.len(),
-                    status.mode() & 0o777,
-                    status.mtime().cast_unsigned(),
-                );
-                if !status.is_file() || found != (record.size, record.mode, record.modified) {
-                    return Ok(false);
-                }
-                manifest::copy(&mut file, &mut io::sink(), &mut self.block)?
-            }
-        };
-        Ok(crc32 == record.crc32)
+        let status = fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
+        let found = (status.st_mode & 0o777, status.st_mtime.cast_unsigned());
+        if record.kind == Kind::File && found != (record.mode, record.modified) {
+            return Ok(false);
+        }
+        has_content(directory, name, record, &mut self.block)
     }
 
     /// Removes the directories that are empty now, and returns the number of removed files.
@@ -200,21 +186,9 @@ impl<'a> Removal<'a> {
     }
 }
 
-/// Also in a read-only directory, if the user owns it.
-fn unlink(directory: &OwnedFd, name: &Path, flags: UnlinkatFlags) -> nix::Result<()> {
-    match unlinkat(directory, name, flags) {
-        Err(Errno::EACCES) => {
-            let mode = Mode::from_bits_truncate(fstat(directory)?.st_mode | 0o200);
-            fchmodat(directory, ".", mode, FchmodatFlags::FollowSymlink)?;
-            unlinkat(directory, name, flags)
-        }
-        result => result,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::fs::{self, File};
     use std::os::unix::fs::symlink;
     use std::process::Command;
 

@@ -96,6 +96,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
         address: options.address.clone(),
         runs_slurm_jobs: true,
         unpacks_contexts: true,
+        continues_jobs: true,
         reads_array_numbers: true,
         cpus: machine.cpus,
         memory_bytes: machine.memory_bytes,

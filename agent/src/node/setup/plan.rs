@@ -151,6 +151,7 @@ impl Plan {
             share: (!is_withheld).then(|| path.join(name)),
         };
         let spec = TaskSpec {
+            umask: None,
             name: "setup".to_owned(),
             dir: run.task(),
             argv: ["/bin/bash", "-c", &wanted.command_line]

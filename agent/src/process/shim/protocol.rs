@@ -53,6 +53,9 @@ pub struct TaskSpec {
     pub container: Option<Container>,
     /// Who to run as. Ignored if the agent is not root.
     pub user: Credentials,
+    /// Default 022. A Slurm task has its own.
+    #[serde(default)]
+    pub umask: Option<u32>,
     /// The user who copies the output to the job's volume. Never root if others can write there,
     /// because root would follow their links. Ignored if the agent is not root.
     pub copy_as: Credentials,

@@ -313,7 +313,8 @@ fn enter(image: &Image<'_>) -> Result<(), StartError> {
         } else {
             check(libc::setpgid(0, 0))?;
         }
-        libc::umask(spec.slurm.as_ref().map_or(0o022, |task| task.umask));
+        let umask = spec.slurm.as_ref().map(|task| task.umask).or(spec.umask);
+        libc::umask(umask.unwrap_or(0o022));
         let user = AsUser::permanently(&spec.user)?;
         let cwd = match &spec.slurm {
             Some(task) => &UserPath::from(OsStr::from_bytes(&task.directory)),

@@ -78,17 +78,30 @@ pub(super) async fn run(
     change: &JobChange,
     verb: &str,
 ) -> Result<u8, Error> {
-    let api = context.api()?;
-    let result = apply(&api, target, change).await?;
+    let result = apply(&context.api()?, target, change).await?;
+    report(context, target, &result, verb).await
+}
+
+/// Prints the result of a change.
+pub(super) async fn report(
+    context: &Context,
+    target: &Target,
+    result: &ChangeJobsResponse,
+    verb: &str,
+) -> Result<u8, Error> {
     warn(&result.warnings);
     if matches!(context.output().format(), Format::Json | Format::Yaml) {
-        let found = fetch(&api, &BTreeSet::from_iter(result.jobs.iter().cloned())).await?;
+        let found = fetch(
+            &context.api()?,
+            &BTreeSet::from_iter(result.jobs.iter().cloned()),
+        )
+        .await?;
         let jobs: Vec<Job> = found.into_iter().filter_map(|(_, job)| job).collect();
         print_jobs(context, target, &jobs, |_| String::new())?;
     } else {
-        print_names(context, &result, verb)?;
+        print_names(context, result, verb)?;
     }
-    conclude(&result, verb)
+    conclude(result, verb)
 }
 
 /// Prints jobs as a list, or alone if exactly that job was named.

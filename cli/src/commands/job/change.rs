@@ -2,12 +2,15 @@
 
 use clap::{Args, ValueEnum};
 use prost_types::Duration;
-use trainyard_proto::v1::{JobAction, JobChange, SchedulingPriority, SignalAudience};
+use trainyard_proto::v1::{
+    ChangeJobsRequest, JobAction, JobChange, SchedulingPriority, SignalAudience,
+};
 use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
 use trainyard_shared::text::{duration, signals};
 
 use super::bulk::{self, action};
 use super::create::Priority;
+use super::create::SecretArgs;
 use super::selection::{SelectionArgs, Target};
 use crate::args::ExperimentArg;
 use crate::args::job_name::{Lookup, all_to_change};
@@ -52,6 +55,11 @@ pub(crate) struct ChangeArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(
+    mut_arg("secrets", |arg| arg.help("Pass a secret of the job again, from your environment or, with =FILE, from that file. \
+        Can be repeated. A job with --here also gets your current environment")),
+    mut_arg("registry_password_file", |arg| arg.help("File that contains the password for the job's container registry"))
+)]
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     experiment: ExperimentArg,
@@ -84,6 +92,8 @@ pub(crate) struct RetryArgs {
     /// minutes
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit, conflicts_with = "max_wall_clock_time")]
     time: Option<Duration>,
+    #[command(flatten)]
+    secrets: SecretArgs,
 }
 
 #[derive(Debug, Args)]
@@ -164,7 +174,13 @@ pub(super) async fn retry(context: &Context, args: &RetryArgs) -> Result<u8, Err
         max_wall_clock_time: args.time.or(args.max_wall_clock_time),
         ..action(JobAction::Retry)
     };
-    bulk::run(context, &target, &change, "queued again").await
+    let request = ChangeJobsRequest {
+        change: Some(change),
+        secrets: args.secrets.for_retry()?,
+        ..ChangeJobsRequest::default()
+    };
+    let result = bulk::send(&context.api()?, &target, request).await?;
+    bulk::report(context, &target, &result, "queued again").await
 }
 
 impl ChangeArgs {

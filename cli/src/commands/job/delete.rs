@@ -31,6 +31,10 @@ pub(crate) struct DeleteArgs {
     /// stays
     #[arg(long)]
     keep_context: bool,
+    /// Also remove the jobs' logs, output and working directories, from the storage and the nodes.
+    /// Files that another job continues or reads as an input stay
+    #[arg(long, conflicts_with = "keep_context")]
+    files: bool,
 }
 
 pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Error> {
@@ -47,6 +51,10 @@ pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Erro
     let target = args.jobs.to_delete(context).await?;
     let api = context.api()?;
     let mut console = Console::standard();
+    if args.files {
+        let result = super::delete_files::delete(&api, &target, args.yes.yes).await?;
+        return conclude(context, &result, args).await;
+    }
     let described = match &target {
         Target::Named(names) => {
             if let [name] = &names[..]
@@ -73,12 +81,20 @@ pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Erro
     };
     confirm_delete(args.yes.yes, &described)?;
     let result = delete_all(&api, &target, args).await?;
+    conclude(context, &result, args).await
+}
+
+async fn conclude(
+    context: &Context,
+    result: &ChangeJobsResponse,
+    args: &DeleteArgs,
+) -> Result<u8, Error> {
     if !args.no_wait {
         // A job that is being deleted disappears when it ends.
-        wait_for_ends(&api, &result.jobs, &mut console).await?;
+        wait_for_ends(&context.api()?, &result.jobs, &mut Console::standard()).await?;
     }
-    bulk::print_names(context, &result, "deleted")?;
-    bulk::conclude(&result, "deleted")
+    bulk::print_names(context, result, "deleted")?;
+    bulk::conclude(result, "deleted")
 }
 
 /// Deletes the jobs, and says what became of their contexts.

@@ -7,6 +7,7 @@ mod bulk;
 mod change;
 pub(crate) mod create;
 mod delete;
+mod delete_files;
 mod exec;
 mod explain;
 mod export;

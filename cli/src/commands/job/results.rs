@@ -1,6 +1,7 @@
 //! Says where a job's results are and how to download them, for `job show` and the end of `run`.
 
 use trainyard_proto::v1::{Job, ListJobFilesRequest};
+use trainyard_shared::job::continuation::output_segment;
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::storage::{OUTPUT, directory, expanded, is_on_node};
@@ -23,7 +24,7 @@ pub(super) async fn location(api: &Api, job: &Job, id: &str) -> Vec<String> {
         ON_NODE.to_owned()
     } else {
         let prefix = found.path_prefix.trim_end_matches('/');
-        let segment = &job.job_output_directory_path_segment;
+        let segment = output_segment(job);
         let written = format!("{prefix}/{segment}/outputs/{}", found.path_suffix);
         path::resolve(api, job, written).await
     };

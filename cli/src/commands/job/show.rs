@@ -15,7 +15,9 @@ use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
 use trainyard_shared::job::image_version;
 use trainyard_shared::job::storage::OUTPUT;
-use trainyard_shared::job::{file_pattern, idle_gpus, log_metrics, memory, oom_kills, stall};
+use trainyard_shared::job::{
+    continuation, file_pattern, idle_gpus, log_metrics, memory, oom_kills, stall,
+};
 use trainyard_shared::limits::UNLIMITED_TIME_S;
 use trainyard_shared::text::escape;
 
@@ -369,7 +371,14 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add_all("Warning", oom_kills::warnings(job))
         .add_all(
             "Warning",
-            (image_version::warnings(job).iter()).map(|text| escape::line(text).to_string()),
+            ([image_version::warnings(job), continuation::warnings(job)]
+                .concat()
+                .iter())
+            .map(|text| escape::line(text).to_string()),
+        )
+        .add_all(
+            "Continues",
+            job.continuation.iter().map(|earlier| ids(&earlier.job)),
         )
         .add_all("Idle GPUs", idle_gpus::of(job).map(idle_gpus::describe))
         .add("GPU-hours", goodput::summary(job))

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use trainyard_proto::v1::JobSpec;
+use trainyard_shared::job::expansion;
 use trainyard_shared::text::duration;
 
 use super::args::RunArgs;
@@ -82,7 +83,9 @@ pub(super) fn command(
         true => directory.is_dir() && !in_image,
         false => path.parent().is_some_and(Path::is_dir) && spec.container_settings.is_none(),
     };
-    if !is_known || path.try_exists().unwrap_or(true) || !args.job.setup.is_empty() {
+    // The job preparation or the earlier job may have created it.
+    let may_appear = !args.job.setup.is_empty() || args.job.continues;
+    if !is_known || path.try_exists().unwrap_or(true) || may_appear {
         return Ok(warnings);
     }
     let remedy = match similar_file(&path) {
@@ -155,7 +158,7 @@ fn misspelt_program(program: &str) -> Option<String> {
         .then(|| format!("there is no program {program} on this machine; did you mean {meant}?"))
 }
 
-/// Separate words reach the program exactly as they were typed.
+/// Only the variables of [`expansion`] are expanded in separate words.
 fn unexpanded_variable(command: &[String]) -> Option<String> {
     if command.len() < 2
         || command
@@ -170,9 +173,11 @@ fn unexpanded_variable(command: &[String]) -> Option<String> {
         let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
         rest.split(|c| !is_part(c)).next().unwrap_or_default()
     });
-    let name = names.find(|name| JOB_VARIABLES.iter().any(|it| name.starts_with(it)))?;
+    let is_of_job = |name: &str| JOB_VARIABLES.iter().any(|it| name.starts_with(it));
+    let name = names.find(|name| is_of_job(name) && !expansion::is_expanded(name))?;
     Some(format!(
-        "${name} reaches the program as text, because separate words are not expanded; to use its value, read it in the program, or \
+        "${name} reaches the program as text, because only $TRAINYARD_OUTPUT, $TRAINYARD_INPUTS and $PARAM_ variables are \
+         expanded in separate words; to use its value, read it in the program, or \
          quote the whole command as one argument"
     ))
 }

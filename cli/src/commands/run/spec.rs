@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use trainyard_proto::v1::{CustomMpiSettings, CustomToolkitSettings, JobSpec};
-use trainyard_shared::job::shell::quote;
-use trainyard_shared::job::storage;
+use trainyard_shared::job::{expansion, storage};
 
 use super::args::RunArgs;
 use super::working_dir::WorkingDir;
@@ -15,6 +14,11 @@ use crate::error::Error;
 
 /// Builds the job without its cluster, and records which flag set each field.
 pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, Applied), Error> {
+    if args.job.continues && args.name.is_none() && !args.dry_run {
+        return Err(Error::usage(
+            "--continue needs the name of the job to continue; pass -n NAME",
+        ));
+    }
     let logs = match &args.logs {
         Some(logs) => Some(logs.clone()),
         None => defaults::get(Key::Logs)?,
@@ -25,24 +29,36 @@ pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, Applied
         inherit_environment: args.is_here()?,
         ..JobSpec::default()
     };
-    let command = args.job.with_parameters(&args.command);
+    let command = &args.command;
     if args.torchrun {
-        spec.torchrun_settings = Some(Box::new(torchrun::settings(&command)?));
-    } else if let Some(process_count) = args.mpi {
-        spec.custom_mpi_settings = Some(CustomMpiSettings {
-            command_line: line(&command),
-            process_count,
-        });
+        let (mut settings, arguments) = torchrun::settings(command)?;
+        settings.command_line_args = quoted(arguments, &mut spec);
+        spec.torchrun_settings = Some(Box::new(settings));
     } else {
-        spec.custom_toolkit_settings = Some(CustomToolkitSettings {
-            command_line: match args.is_interactive() {
-                true => interactive::task(&line(&command)),
-                false => line(&command),
-            },
-            ..Default::default()
-        });
+        let command_line = match whole_line(command) {
+            Some(line) => line,
+            None => quoted(command, &mut spec),
+        };
+        if let Some(process_count) = args.mpi {
+            spec.custom_mpi_settings = Some(CustomMpiSettings {
+                command_line,
+                process_count,
+            });
+        } else {
+            spec.custom_toolkit_settings = Some(CustomToolkitSettings {
+                command_line,
+                ..Default::default()
+            });
+        }
     }
     let mut applied = args.job.add_to(&mut spec, None)?;
+    if args.is_interactive() {
+        spec.arguments.clear();
+        let task = interactive::task(&line(command, &spec));
+        spec.custom_toolkit_settings
+            .get_or_insert_default()
+            .command_line = task;
+    }
     applied.given.extend(args.brought.add_to(&mut spec));
     spec.std_out_err_path_prefix = logs.unwrap_or_default();
     if spec.output_storage.is_empty() && !storage::has_default_output(&spec) {
@@ -73,18 +89,28 @@ pub(super) fn active_venv(args: &RunArgs, spec: &JobSpec) -> Option<PathBuf> {
     active.find(|path| path.is_absolute() && path.join("bin").is_dir())
 }
 
-/// Quotes the words as a bash command line. A single word with spaces is already a command line,
-/// and no words start a shell.
-pub(super) fn line(words: &[String]) -> String {
+/// The command as a bash command line for this job.
+pub(super) fn line(words: &[String], spec: &JobSpec) -> String {
+    whole_line(words).unwrap_or_else(|| expansion::line(words, spec))
+}
+
+/// A single word with spaces is already a command line, and no words start a shell.
+fn whole_line(words: &[String]) -> Option<String> {
     match words {
-        [] => "bash".to_owned(),
-        [only] if only.contains(char::is_whitespace) => only.clone(),
-        words => words
-            .iter()
-            .map(|word| quote(word))
-            .collect::<Vec<_>>()
-            .join(" "),
+        [] => Some("bash".to_owned()),
+        [only] => only.contains(char::is_whitespace).then(|| only.clone()),
+        _ => None,
     }
+}
+
+/// The words as a command line. If they refer to variables, they become the job's `arguments`
+/// instead, and the line is empty.
+fn quoted(words: &[String], spec: &mut JobSpec) -> String {
+    if words.iter().any(|word| expansion::has_variable(word)) {
+        spec.arguments = words.to_vec();
+        return String::new();
+    }
+    expansion::line(words, spec)
 }
 
 #[cfg(test)]

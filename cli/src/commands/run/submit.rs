@@ -17,6 +17,7 @@ use crate::commands::job::results;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::{Console, note, warn};
+use crate::output::text::ids;
 
 /// What `trainyard run` creates.
 pub(super) struct Plan {
@@ -40,6 +41,10 @@ pub(super) async fn submit(
     warn(unread.as_slice());
     let (name, created) = named(&api, args, experiment, &plan).await?;
     let remarks = &mut plan.remarks;
+    if let Created::Job(job) = &created {
+        let earlier = job.continuation.iter().map(|earlier| ids(&earlier.job));
+        remarks.extend(earlier.map(|earlier| format!("it has the files of {earlier}")));
+    }
     let job = match created {
         Created::Job(job) => job,
         Created::Array(array) => {
@@ -63,7 +68,7 @@ pub(super) async fn submit(
     remarks.insert(0, format!("created {name}"));
     note(&remarks.join(" - "));
     if args.is_interactive() {
-        let line = spec::line(&args.job.with_parameters(&args.command));
+        let line = spec::line(&args.command, &plan.wanted.spec);
         return interactive::attach(api, name, &line, args.streams).await;
     }
     let options = Options::whole_job().quiet().asking();
@@ -107,7 +112,7 @@ async fn named(
         wrong => missing_default(&status).unwrap_or_else(|| refusal(wrong, &plan.given)),
     })?;
     let name = JobName::new(experiment, &id).map_err(Error::failure)?;
-    Ok((name, response))
+    Ok((response.name(name), response))
 }
 
 /// An error that attributes each invalid field to the flag that set it.

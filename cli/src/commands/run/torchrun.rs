@@ -1,19 +1,20 @@
 //! Turns the command of `trainyard run --torchrun` into torchrun settings. Pure.
 
 use trainyard_proto::v1::TorchrunSettings;
+use trainyard_shared::job::expansion::{has_variable, path};
 use trainyard_shared::job::programs::Program;
-use trainyard_shared::job::shell::quote;
+use trainyard_shared::job::shell::{for_shell, quote};
 
 use super::python::{Python, Target, is_python};
-use crate::commands::job::create::literal;
 use crate::error::Error;
 use crate::output::text::last_segment;
 
 const EXAMPLE: &str = "trainyard run --torchrun -- python train.py --lr 0.1";
 
-/// Accepts `[python] [OPTIONS] SCRIPT ARGS` and `[python] [OPTIONS] -m MODULE ARGS`.
-pub(super) fn settings(words: &[String]) -> Result<TorchrunSettings, Error> {
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+/// Accepts `[python] [OPTIONS] SCRIPT ARGS` and `[python] [OPTIONS] -m MODULE ARGS`. Returns
+/// `ARGS` separately.
+pub(super) fn settings(command: &[String]) -> Result<(TorchrunSettings, &[String]), Error> {
+    let words: Vec<&str> = command.iter().map(String::as_str).collect();
     let (interpreter, rest) = match &words[..] {
         [first, rest @ ..] if is_python(first) => (*first, rest),
         words => ("", words),
@@ -45,25 +46,25 @@ pub(super) fn settings(words: &[String]) -> Result<TorchrunSettings, Error> {
             "--torchrun needs a Python script, not an assignment; set the environment variable with --env {variable}=VALUE"
         )));
     }
-    let line = |words: &[&str]| {
-        words
-            .iter()
-            .map(|it| quote(it))
-            .collect::<Vec<_>>()
-            .join(" ")
-    };
-    Ok(TorchrunSettings {
-        python_script_file_path: literal(script),
+    let options = python.options.iter().map(|word| {
+        if has_variable(word) {
+            for_shell(&path(word))
+        } else {
+            quote(word)
+        }
+    });
+    let settings = TorchrunSettings {
+        python_script_file_path: path(script),
         python_module: module.to_owned(),
         python_interpreter_path: match interpreter {
             // The node uses whichever of the two it has.
             "python" | "python3" => String::new(),
-            other => literal(other),
+            other => path(other),
         },
-        python_interpreter_args: line(python.options),
-        command_line_args: line(python.arguments),
+        python_interpreter_args: options.collect::<Vec<_>>().join(" "),
         ..TorchrunSettings::default()
-    })
+    };
+    Ok((settings, &command[command.len() - python.arguments.len()..]))
 }
 
 #[cfg(test)]
@@ -71,7 +72,11 @@ mod tests {
     use super::*;
 
     fn of(words: &[&str]) -> Result<TorchrunSettings, Error> {
-        settings(&words.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>())
+        let words: Vec<String> = words.iter().map(|it| (*it).to_owned()).collect();
+        let (mut settings, arguments) = settings(&words)?;
+        settings.command_line_args =
+            trainyard_shared::job::expansion::line(arguments, &Default::default());
+        Ok(settings)
     }
 
     #[test]

@@ -23,7 +23,7 @@ from .v1 import job_pb2, services_pb2, usage_pb2
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from ._options import JobOptions
+    from ._options import JobOptions, PathLike, Secrets
 
 
 class AsyncJob(JobStatus):
@@ -88,9 +88,9 @@ class AsyncJob(JobStatus):
 
     terminate = cancel
 
-    async def delete(self, *, keep_context: bool = False) -> None:
+    async def delete(self, *, keep_context: bool = False, files: bool = False) -> None:
         """See `Job.delete`."""
-        await self._schedulers.resolve(_operations.delete(self, keep_context))
+        await self._schedulers.resolve(_operations.delete(self, keep_context, files))
 
     async def hold(self) -> AsyncJob:
         """See `Job.hold`."""
@@ -114,9 +114,11 @@ class AsyncJob(JobStatus):
             "update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster, stall_timeout=stall_timeout
         )
 
-    async def retry(self, *, time_limit: Duration | None = None) -> AsyncJob:
+    async def retry(
+        self, *, time_limit: Duration | None = None, secrets: Secrets | None = None, registry_password_file: PathLike | None = None
+    ) -> AsyncJob:
         """See `Job.retry`."""
-        return await self._change("retry", time_limit=time_limit)
+        return await self._change("retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file)
 
     async def requeue(self) -> AsyncJob:
         """See `Job.requeue`."""
@@ -155,9 +157,9 @@ class AsyncJobArray(ArrayStatus[AsyncJob]):
 
     terminate = cancel
 
-    async def delete(self, *, keep_context: bool = False) -> None:
+    async def delete(self, *, keep_context: bool = False, files: bool = False) -> None:
         """See `JobArray.delete`."""
-        await self._schedulers.resolve(self._change("delete", keep_context=keep_context))
+        await self._schedulers.resolve(self._change("delete", keep_context=keep_context, files=files))
 
 
 def job_or_array(schedulers: AsyncSchedulers, created: Created) -> AsyncJob | Any:

@@ -7,10 +7,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from signal import Signals
 
+from ._environment import inherit, read_secret
 from ._errors import invalid
 from ._messages import fill
+from ._options import PathLike, Secrets, add_secrets
 from ._units import Duration, filter_in_utc
-from .v1 import services_pb2
+from .v1 import job_pb2, services_pb2
 
 
 @dataclass(frozen=True)
@@ -47,6 +49,9 @@ def change_request(
     stall_timeout: Duration | None = None,
     signal: str | Signals | None = None,
     keep_context: bool = False,
+    files: bool = False,
+    secrets: Secrets | None = None,
+    registry_password_file: PathLike | None = None,
 ) -> services_pb2.ChangeJobsRequest:
     """Builds a request that changes the named jobs and arrays, or the jobs of `parent` that match the filter."""
     if bool(names) == (filter is not None):
@@ -60,11 +65,19 @@ def change_request(
     filter = filter and filter_in_utc(filter)
     request = services_pb2.ChangeJobsRequest(names=full_names, parent="" if names else parent, filter=filter, change=change)
     request.remove_contexts = change.action == services_pb2.JOB_ACTION_DELETE and not keep_context
+    request.remove_files = files
+    if secrets or registry_password_file:
+        spec = job_pb2.JobSpec()
+        add_secrets(spec, {"secrets": secrets})
+        inherit(spec)
+        request.secrets.variables.extend(spec.secrets)
+        request.secrets.caller_environment.extend(spec.caller_environment)
+        request.secrets.registry_password = read_secret(registry_password_file, "registry_password_file") if registry_password_file else ""
     return request
 
 
 def changes_of(answer: services_pb2.ChangeJobsResponse) -> Changes:
-    """Converts a response to its result, and logs what became of the contexts of deleted jobs."""
+    """Converts a response to its result, and logs its warnings and what became of the files of deleted jobs."""
     contexts, log = answer.contexts, logging.getLogger("trainyard")
     if contexts.jobs:
         log.info("context: removed %s of %s", counted(contexts.removed_files, "unchanged file"), counted(contexts.jobs, "job"))
@@ -74,6 +87,12 @@ def changes_of(answer: services_pb2.ChangeJobsResponse) -> Changes:
         log.warning("context: %s", reason)
     if contexts.kept_jobs > len(contexts.reasons):
         log.warning("context: the files of %s stay too", counted(contexts.kept_jobs - len(contexts.reasons), "more job"))
+    if answer.HasField("files"):
+        log.info("removed %s (%s)", counted(answer.files.files, "file"), counted(answer.files.bytes, "byte"))
+    if answer.files.pending_jobs:
+        log.info("the files of %s are still being removed", counted(answer.files.pending_jobs, "job"))
+    for warning in (*answer.files.reasons, *answer.warnings):
+        log.warning("%s", warning)
     return Changes(answer.changed, list(answer.jobs), [Skipped(it.count, it.reason, it.refused) for it in answer.skipped])
 
 

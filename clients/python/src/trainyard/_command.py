@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Union
 
 from ._config import Config
-from ._environment import literal, quote
+from ._environment import for_shell, literal, quote
 from ._errors import invalid
 from ._messages import is_list, word
-from ._options import Word, fixed_parameters, set_key
+from ._options import Word, set_key
 from .v1 import job_pb2
 
 Command = Union[str, "os.PathLike[str]", Sequence[Word]]
@@ -24,6 +24,9 @@ NOT_FOR_TORCHRUN = re.compile(
     r"torchrun|torch\.distributed\.(run|launch)|accelerate(\.commands\.launch)?|deepspeed|horovodrun|mpirun|mpiexec|srun"
     r"|uv|poetry|pipenv|pixi|conda|(micro)?mamba|env|bash|(.*\.)?sh|\w+=.*"
 )
+EXPANDED = r"(?:TRAINYARD_OUTPUT|TRAINYARD_INPUTS|PARAM_\w*)"
+VARIABLE = re.compile(rf"\$(?:{EXPANDED}\b|\{{{EXPANDED}\}})", re.ASCII)
+"""A reference to a variable that is expanded in arguments."""
 INTERPRETER_OPTION = re.compile(r"-(?=.)[bBdEiIOPqsSuvx]*([WX].+)?")
 
 
@@ -31,8 +34,6 @@ def command_job(config: Config, command: Command, options: Mapping[str, Any]) ->
     """Returns the name of the job, and the job without the arguments that `Jobs.create` takes too."""
     given: Any = command if is_list(command) else [command]
     words = [word(it, f"command[{index}]") for index, it in enumerate(given)]
-    if len(words) > 1:
-        words = [with_parameter(text, fixed_parameters(options)) for text in words]
     line = words[0] if isinstance(command, str) else " ".join(map(quote, words))
     spec = job_pb2.JobSpec(node_count=1, inherit_environment=bool(options.get("here", config.here)))
     if spec.inherit_environment and "context" not in options:
@@ -44,24 +45,31 @@ def command_job(config: Config, command: Command, options: Mapping[str, Any]) ->
     if options.get("torchrun"):
         if mpi is not False:
             raise invalid("mpi", "pass either mpi or torchrun")
-        set_torchrun(spec.torchrun_settings, split(line) if isinstance(command, str) else words)
+        set_torchrun(spec, split(line) if isinstance(command, str) else words)
     elif mpi is not False:
-        spec.custom_mpi_settings.command_line = line
+        spec.custom_mpi_settings.command_line = line if isinstance(command, str) else quoted(words, spec)
         set_key(spec, "custom_mpi_settings.process_count", 0 if mpi is True else mpi, "mpi")
     else:
-        spec.custom_toolkit_settings.command_line = line
+        spec.custom_toolkit_settings.command_line = line if isinstance(command, str) else quoted(words, spec)
     return word(options.get("name") or name_of(line), "name"), spec
 
 
-def with_parameter(argument: str, variables: Mapping[str, str]) -> str:
-    """Fills in an argument that ends with `$PARAM_NAME`. One with spaces may be a line for a shell, which expands the variable itself."""
-    found = re.fullmatch(r"([^$\s]*)\$(?:(\w+)|\{(\w+)\})", argument)
-    return found[1] + variables[name] if found and (name := found[2] or found[3]) in variables else argument
+def quoted(words: list[str], spec: job_pb2.JobSpec) -> str:
+    """Returns the words as a command line. If they refer to variables, the schedulers get them as `arguments`, and the line is empty."""
+    if any(map(VARIABLE.search, words)):
+        spec.arguments.extend(words)
+        return ""
+    return " ".join(map(quote, words))
+
+
+def path(text: str) -> str:
+    """Returns a word as the text of a path in a job file, in which nodes expand only the variables of arguments."""
+    return re.sub(f"({VARIABLE.pattern})|[$]", lambda found: found[1] or r"\$", text, flags=re.ASCII)
 
 
 def split(line: str) -> list[str]:
     """Splits a command line that needs no shell."""
-    unquoted = re.sub(r"""\\.|'[^']*'|"[^"$`]*"|\$\{?PARAM_""", "", line)
+    unquoted = re.sub(r"""\\.|'[^']*'|"[^"$`]*"""", "", VARIABLE.sub("", line))
     try:
         if not re.search(r"[$`|&;<>()\n]", unquoted.strip()):
             return shlex.split(line)
@@ -70,11 +78,12 @@ def split(line: str) -> list[str]:
     raise invalid("command", "torchrun starts a Python script without a shell; pass the script and its arguments as a list")
 
 
-def set_torchrun(settings: job_pb2.TorchrunSettings, words: list[str]) -> None:
+def set_torchrun(spec: job_pb2.JobSpec, words: list[str]) -> None:
     """Applies `[python] [OPTIONS] SCRIPT ARGS` or `[python] [OPTIONS] -m MODULE ARGS`."""
+    settings = spec.torchrun_settings
     if words and re.fullmatch(r"(\S*/)?python[^/\s]*(?<!\.py)", words[0]):
         # For these two names, the node uses whichever it has.
-        settings.python_interpreter_path = "" if words[0] in ("python", "python3") else literal(words[0])
+        settings.python_interpreter_path = "" if words[0] in ("python", "python3") else path(words[0])
         words = words[1:]
     at = 0
     while at < len(words) and (words[at] in ("-W", "-X") or INTERPRETER_OPTION.fullmatch(words[at])):
@@ -85,7 +94,7 @@ def set_torchrun(settings: job_pb2.TorchrunSettings, words: list[str]) -> None:
     elif re.fullmatch("-m.+", target):
         settings.python_module = target[2:]
     elif not target.startswith("-"):
-        settings.python_script_file_path = literal(target)
+        settings.python_script_file_path = path(target)
     else:
         raise invalid("command", "torchrun needs a script or `-m MODULE`, such as ['python', 'train.py', '--lr', 0.1]")
     name = settings.python_module or target.rpartition("/")[2]
@@ -94,8 +103,8 @@ def set_torchrun(settings: job_pb2.TorchrunSettings, words: list[str]) -> None:
         raise invalid(
             "command", f"torchrun=True needs a Python script, not `{program}`; name only the script, or pass each_node=True instead"
         )
-    settings.python_interpreter_args = " ".join(map(quote, words[:at]))
-    settings.command_line_args = " ".join(map(quote, arguments))
+    settings.python_interpreter_args = " ".join(for_shell(path(it)) if VARIABLE.search(it) else quote(it) for it in words[:at])
+    settings.command_line_args = quoted(arguments, spec)
 
 
 def name_of(line: str) -> str:

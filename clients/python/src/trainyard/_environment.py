@@ -35,6 +35,27 @@ class EnvEntry(NamedTuple):
     has_reference: bool = False
 
 
+def inherit(spec: job_pb2.JobSpec) -> None:
+    """Gives the job this process's environment and umask."""
+    for name, value in os.environ.items():
+        if re.search("[\ud800-\udfff]", name + value):
+            warn(f"the job does not get the variable {name!r}, which is not valid UTF-8")
+        else:
+            spec.caller_environment.append(f"{name}={value}")
+    if not spec.umask and (own := umask()) != 0o022:
+        spec.umask = f"{own:03o}"
+
+
+def umask() -> int:
+    """Returns this process's umask. Only Linux shows it without changing it for the other threads."""
+    try:
+        return int(Path("/proc/self/status").read_text(errors="replace").partition("Umask:")[2].split()[0], 8)
+    except (OSError, IndexError):
+        own = os.umask(0o022)
+        os.umask(own)
+        return own
+
+
 def literal(value: str) -> str:
     """Returns the text of a job file that a node expands to exactly this value."""
     return value.replace("$", r"\$")

@@ -23,7 +23,7 @@ from .v1 import job_pb2, services_pb2, usage_pb2
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from ._options import JobOptions
+    from ._options import JobOptions, PathLike, Secrets
 
 
 class Job(JobStatus):
@@ -104,9 +104,12 @@ class Job(JobStatus):
 
     terminate = cancel
 
-    def delete(self, *, keep_context: bool = False) -> None:
-        """Deletes the job, cancelling it first if necessary. Removes the unchanged files of its context, unless `keep_context` is true."""
-        self._schedulers.resolve(_operations.delete(self, keep_context))
+    def delete(self, *, keep_context: bool = False, files: bool = False) -> None:
+        """Deletes the job, cancelling it first if necessary. Removes the unchanged files of its context, unless `keep_context` is true.
+
+        With `files`, also removes its logs, output and working directory, unless another job continues or reads them.
+        """
+        self._schedulers.resolve(_operations.delete(self, keep_context, files))
 
     def hold(self) -> Job:
         """Prevents the queued job from starting."""
@@ -130,9 +133,11 @@ class Job(JobStatus):
             "update", time_limit=time_limit, max_retries=max_retries, priority=priority, cluster=cluster, stall_timeout=stall_timeout
         )
 
-    def retry(self, *, time_limit: Duration | None = None) -> Job:
-        """Requeues the failed job, optionally with a new time limit."""
-        return self._change("retry", time_limit=time_limit)
+    def retry(
+        self, *, time_limit: Duration | None = None, secrets: Secrets | None = None, registry_password_file: PathLike | None = None
+    ) -> Job:
+        """Requeues the failed job with its earlier code, optionally with a new time limit. Its secrets must be given again."""
+        return self._change("retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file)
 
     def requeue(self) -> Job:
         """Stops the job, allowing its grace period, and requeues it. Does not count as a retry."""
@@ -171,9 +176,9 @@ class JobArray(ArrayStatus[Job]):
 
     terminate = cancel
 
-    def delete(self, *, keep_context: bool = False) -> None:
-        """Deletes all jobs. Removes the unchanged files of their contexts, unless `keep_context` is true."""
-        self._schedulers.resolve(self._change("delete", keep_context=keep_context))
+    def delete(self, *, keep_context: bool = False, files: bool = False) -> None:
+        """Deletes all jobs. Removes the unchanged files of their contexts, unless `keep_context` is true. For `files`, see `Job.delete`."""
+        self._schedulers.resolve(self._change("delete", keep_context=keep_context, files=files))
 
 
 def job_or_array(schedulers: Schedulers, created: Created) -> Job | Any:

@@ -56,11 +56,11 @@ def wait(jobs: Sequence[JobStatus], timeout: float | None, check: bool) -> Steps
             raise JobFailedError(job)
 
 
-def delete(job: JobStatus, keep_context: bool) -> Steps[None]:
+def delete(job: JobStatus, keep_context: bool, files: bool) -> Steps[None]:
     """See `Job.delete`."""
     try:
-        if job.message.spec.HasField("context") and not keep_context:
-            yield from delete_with_context(job.name)
+        if files or job.message.spec.HasField("context") and not keep_context:
+            yield from delete_with_files(job.name, files)
         else:
             yield services_pb2.DeleteJobRequest(name=job.name)
     except NotFoundError:
@@ -68,13 +68,13 @@ def delete(job: JobStatus, keep_context: bool) -> Steps[None]:
         return
 
 
-def delete_with_context(name: str) -> Steps[None]:
+def delete_with_files(name: str, files: bool) -> Steps[None]:
     """Fetches the job before each try: once the job is gone, its name could select an array or a new job."""
     fetch = services_pb2.GetJobRequest(name=name)
     uid = (yield fetch).uid
     for tries_left in reversed(range(DELETE_TRIES)):
         try:
-            yield from send_once(change_request("delete", [name]))
+            yield from send_once(change_request("delete", [name], files=files))
             return
         except TrainyardError as error:
             if not tries_left or not (isinstance(error, UnavailableError) or error.reason == "LEADERSHIP_LOST"):

@@ -27,6 +27,7 @@ PathLike = Union[str, "os.PathLike[str]"]
 Word = Union[str, float, "os.PathLike[str]"]
 """A string, or a number or path that is converted to one."""
 Names = Union[str, Sequence[str]]
+Secrets = Union[Mapping[str, PathLike], Names]
 Params = Mapping[str, Union[str, Iterable[Word]]]
 """The parameters of a sweep: for each name a collection of values, or a range as text, such as `1e-5:1e-2:4:log`."""
 
@@ -37,6 +38,7 @@ class CommonOptions(TypedDict, total=False):
     workspace: str | None
     experiment: str | None
     cluster: Names | None
+    if_exists: str | None
     nodes: int | None
     segment: int | None
     gpus: int | str | None
@@ -71,7 +73,7 @@ class CommonOptions(TypedDict, total=False):
     environment: Mapping[str, Word] | Names | None
     set_params: Mapping[str, Word] | Names | None
     env_file: PathLike | Sequence[PathLike] | None
-    secrets: Mapping[str, PathLike] | Names | None
+    secrets: Secrets | None
     registry_password_file: PathLike | None
     venv: PathLike | bool | None
     mounts: Mapping[str, PathLike] | Names | None
@@ -111,6 +113,7 @@ class RunOptions(CommandOptions, JobOptions, total=False):
 KEYS = {
     "nodes": "node_count",
     "segment": "segment",
+    "if_exists": "if_exists",
     "cpus": "resources_per_node.cpus",
     "begin": "constraints.begin_time",
     "priority": "scheduling_priority",
@@ -207,11 +210,7 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
     if options.get("venv"):
         _environment.use_venv(spec, options["venv"])
     if spec.inherit_environment:
-        for name, value in os.environ.items():
-            if re.search("[\ud800-\udfff]", name + value):
-                warn(f"the job does not get the variable {name!r}, which is not valid UTF-8")
-            else:
-                spec.caller_environment.append(f"{name}={value}")
+        _environment.inherit(spec)
     add_storage(spec, options)
     add_secrets(spec, options)
     add_setup(spec, [word(it, "setup") for it in several(options.get("setup"))])
@@ -219,8 +218,8 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
     if (
         "nodes" in options
         and spec.node_count > 1
-        and plain.command_line
-        and not (plain.each_node or USES_OTHER_NODES.search(plain.command_line))
+        and spec.HasField("custom_toolkit_settings")
+        and not (plain.each_node or USES_OTHER_NODES.search(" ".join([plain.command_line, *spec.arguments])))
     ):
         warn(f"the job holds {spec.node_count} nodes, but its command starts on the first only; pass each_node, torchrun or mpi")
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from typing import Any
 
 from ._changes import Changes, change_request
 from ._config import Config
-from ._errors import InvalidArgumentError
+from ._errors import InvalidArgumentError, TrainyardError, UnavailableError
 from ._operations import send_change
 from ._options import spelled_out
 from ._steps import Steps
@@ -26,7 +27,7 @@ class Scope:
     def get(self, name: str, workspace: str | None, experiment: str | None) -> Steps[job_pb2.Job]:
         """See `Jobs.get`."""
         if "/" not in name:
-            name = f"{(yield from self.experiment(workspace, experiment))}/jobs/{name}"
+            name = yield from self._find(name, (yield from self.experiment(workspace, experiment)), workspace or experiment)
         job: job_pb2.Job = yield services_pb2.GetJobRequest(name=spelled_out(name, "workspaces", "experiments", "jobs"))
         return job
 
@@ -36,7 +37,22 @@ class Scope:
         """See `Jobs.change`."""
         is_qualified = names and all("/" in name for name in names)
         parent = "" if is_qualified else (yield from self.experiment(workspace, experiment))
-        return (yield from send_change(change_request(action, names, parent, filter, **values)))
+        found = []
+        for name in names:
+            found.append(name if "/" in name else (yield from self._find(name, parent, workspace or experiment)))
+        return (yield from send_change(change_request(action, found, parent, filter, **values)))
+
+    def _find(self, name: str, parent: str, chosen: str | None) -> Steps[str]:
+        """Returns the resource name that a short name refers to. Unless a scope was `chosen`, the calling job's experiment comes first."""
+        calling_job = "" if chosen else os.environ.get("TRAINYARD_JOB", "")
+        try:
+            found = (yield services_pb2.FindJobRequest(parent=parent, job_id=name, calling_job=calling_job)).names
+        except UnavailableError:
+            raise
+        except TrainyardError:
+            # The schedulers are older, or the next request reports the same error.
+            found = []
+        return str(found[0]) if found else f"{parent}/jobs/{name}"
 
     def experiment(self, workspace: str | None, name: str | None) -> Steps[str]:
         """Returns the resource name of an experiment."""

@@ -99,6 +99,7 @@ def submit(plan: Plan) -> Steps[Created]:
         created = Created(answer.name, "", [answer])
     else:
         answer = yield services_pb2.CreateJobArrayRequest(parent=plan.experiment, job_id=plan.name, job=job, sweep=plan.sweep)
+        name = answer.jobs[0].rpartition("-")[0] if answer.jobs else name
         created = Created(name, answer.uid, [])
         members = services_pb2.ListJobsRequest(parent=plan.experiment, filter=array_filter(name, answer.uid))
         yield from each_job(members, created.jobs.append)

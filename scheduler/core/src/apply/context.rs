@@ -1,6 +1,7 @@
 //! The context of a log entry, and the checks that all command handlers share.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::str::FromStr;
 
@@ -29,6 +30,8 @@ pub(super) struct Context {
     pub(super) changes: BTreeSet<Change>,
     /// The arrays that dependencies have named so far.
     pub(super) arrays: array_dependencies::Summaries,
+    /// What the short names of dependencies have referred to so far. All jobs of an array ask.
+    pub(super) names: RefCell<BTreeMap<String, Option<String>>>,
 }
 
 impl Context {
@@ -43,6 +46,7 @@ impl Context {
             restored_before: 0,
             changes: BTreeSet::new(),
             arrays: array_dependencies::Summaries::default(),
+            names: RefCell::default(),
         }
     }
 

@@ -273,7 +273,10 @@ impl State {
             needed.0.retain(|it| {
                 !matches!(
                     it,
-                    Requirement::AllGpus | Requirement::SlurmAgent | Requirement::ContextAgent
+                    Requirement::AllGpus
+                        | Requirement::SlurmAgent
+                        | Requirement::ContextAgent
+                        | Requirement::ContinuingAgent
                 )
             });
         }

@@ -5,12 +5,13 @@ use trainyard_proto::v1::{
     Assignment, Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, Cluster, Desired, Endpoint,
     Job, MountVolumes, Node, NodeSetupOrder, Volume, volume,
 };
+use trainyard_shared::job::continuation::previous_node;
 use trainyard_shared::job::image_version::of_steps;
 use trainyard_shared::job::remote_storage::bucket_of;
 use trainyard_shared::job::storage::expand;
 use trainyard_shared::names::JobName;
 
-use super::{earlier_logs, images};
+use super::{earlier_logs, images, inputs};
 use crate::model::attempt::{epoch_of, phase_for, phase_of, ran_too_long};
 use crate::model::job::{cluster_of, node_is_involved, workspace_of};
 use crate::model::restarts::restart_count;
@@ -121,11 +122,13 @@ impl State {
         let cluster = self.clusters.get(cluster_name);
         let mut cluster_volumes = cluster.map_or_else(Vec::new, |it| self.cluster_volumes(it));
         cluster_volumes.retain(|volume| self.job_gets(job, workspace_of(cluster_name), volume));
-        let job_volumes = spec
+        let mut job_volumes = spec
             .mount_volumes
             .as_ref()
             .map(|mounts| self.volumes_or_gaps(workspace, mounts, "mountVolumes"))
             .unwrap_or_default();
+        let inputs = inputs::order(self, job, node, &mut job_volumes);
+        let (_, earlier) = job.attempts.split_last()?;
         let image = resolve::image(workspace, &spec).unwrap_or_default();
         Some(Assignment {
             job: job.name.clone(),
@@ -172,6 +175,9 @@ impl State {
             kill_after_ms: 0,
             preparation_seconds: longest_preparation(attempt).unwrap_or(0),
             number: job.number,
+            continuation: job.continuation.clone(),
+            inputs,
+            previous_node: previous_node(job, earlier).unwrap_or_default().to_owned(),
             array: job.array.clone(),
             restart_count: restart_count(job),
             earlier_logs: earlier_logs::to_rename(job, position),
@@ -228,7 +234,7 @@ impl State {
                 .into_iter()
                 .map(|v| Volume {
                     relative_mount_path: v.field,
-                    source: None,
+                    ..Volume::default()
                 })
                 .collect()
         })

@@ -11,6 +11,7 @@ mod earlier_logs;
 pub mod fence;
 pub mod identity;
 mod images;
+mod inputs;
 mod limit_warnings;
 pub mod load;
 pub mod node_tests;

@@ -123,6 +123,7 @@ pub fn strip_inventory(hello: &mut Hello, level: Level) -> bool {
     replay::inventory::strip(hello, |feature| level.has(feature));
     if let Some(inventory) = &mut hello.inventory {
         inventory.unpacks_contexts &= level.has(Feature::JOB_CONTEXTS);
+        inventory.continues_jobs &= level.has(Feature::JOB_SEQUENCES);
         if !level.has(Feature::DATA_DIRECTORY_ID) {
             inventory.data_directory_id.clear();
         }

@@ -5,6 +5,7 @@ use std::ops::Bound::Unbounded;
 
 use prost::Message;
 use trainyard_proto::v1::{ExecutionState, Job};
+use trainyard_shared::job::inputs;
 pub use trainyard_shared::job::storage::CONTEXTS;
 
 use crate::model::job::workspace_of;
@@ -52,21 +53,32 @@ impl State {
         needed
     }
 
-    /// For each of these UUIDs of jobs, an unfinished job that names a path in its directory. Works
-    /// on a [`State::capture`]. `open` decrypts a job's sealed values, which hold its script.
+    /// For each of these UUIDs of jobs, an unfinished job that names a path in its directory, or
+    /// has it as an input. Works on a [`State::capture`]. `open` decrypts a job's sealed values,
+    /// which hold its script.
     pub fn users_of_directories(
         &self,
         uids: &BTreeSet<String>,
+        ignored: &BTreeSet<String>,
         open: impl Fn(&[u8]) -> Option<Vec<u8>>,
     ) -> BTreeMap<String, String> {
-        let mut users = BTreeMap::new();
+        let (mut users, mut seen_inputs) = (BTreeMap::new(), BTreeSet::new());
         for (name, slot) in self.jobs.by_name(Unbounded, Unbounded, Scan::OPEN) {
-            let job = slot.job(name).map(|job| slot.complete(job));
+            let job = slot.job(name).filter(|job| !ignored.contains(&job.name));
+            let job = job.map(|job| slot.complete(job));
             let Some((job, spec)) = job.as_ref().and_then(|job| Some((job, job.spec.as_ref()?)))
             else {
                 continue;
             };
             let mut encoded = spec.encode_to_vec();
+            for input in &job.inputs {
+                // The jobs of an array have the same inputs, and each input may be a large array.
+                if seen_inputs.insert(input.uid.clone()) {
+                    for output in inputs::outputs(input) {
+                        encoded.extend(output.path_segment.bytes());
+                    }
+                }
+            }
             encoded.extend(
                 self.sealed_secrets(&job.name)
                     .and_then(&open)

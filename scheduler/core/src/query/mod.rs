@@ -9,6 +9,7 @@ pub(crate) mod finished_jobs;
 pub(crate) mod history;
 pub mod housekeeping;
 pub(crate) mod job_selection;
+pub(crate) mod job_sequences;
 pub(crate) mod job_usage;
 pub(crate) mod lists;
 pub(crate) mod partitions;

@@ -11,6 +11,7 @@ pub mod idle_gpus;
 pub(crate) mod job_admission;
 pub(crate) mod job_defaults;
 pub mod job_limits;
+pub(crate) mod job_names;
 pub mod lease;
 pub(crate) mod node_class;
 pub(crate) mod node_reservations;

@@ -80,6 +80,7 @@ pub(crate) fn volumes(
         Ok(source) => found.push(Volume {
             relative_mount_path: path.to_owned(),
             source: Some(source),
+            is_optional: false,
         }),
         Err(message) => violations.push(violation(format!("{prefix}.{field}"), message)),
     };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use trainyard_proto::v1::{AttemptOutcome, ExecutionState, Job, Node, ProvisioningState};
 use trainyard_shared::job::accessors::{all_parts, has_ended};
+use trainyard_shared::job::continuation::files_uid;
 use trainyard_shared::job::gpu_sharing;
 use trainyard_shared::job::hardware::{Requirement, lacking_gpus};
 
@@ -149,6 +150,9 @@ impl State {
         for dependency in &job.waiting_for {
             set_member(&mut self.indexes.dependents, dependency, name, true);
         }
+        if job.continuation.is_some() {
+            set_name(&mut self.indexes.continuing, files_uid(job), name, true);
+        }
         if job.number > 0 {
             self.indexes.numbers.insert(kept.number(), Arc::clone(name));
         }
@@ -259,6 +263,7 @@ impl State {
         self.indexes.numbers.remove(&job.number);
         self.indexes.namesakes.remove(&job, order_key(&job));
         let key = Arc::from(name);
+        set_name(&mut self.indexes.continuing, files_uid(&job), &key, false);
         for cluster in clusters_of(&job) {
             self.indexes.remove_from_queue(cluster, &queue_key(&job));
             set_name(&mut self.indexes.unfinished, cluster, &key, false);
@@ -313,7 +318,7 @@ impl State {
 
     /// Takes note of the nodes that have changed: to be called once a command has been applied.
     pub(crate) fn update_fleets(&mut self) {
-        use Requirement::{ContextAgent, SlurmAgent};
+        use Requirement::{ContextAgent, ContinuingAgent, SlurmAgent};
         for name in self.nodes.take_touched() {
             let node = self.nodes.get(&name);
             let mark = |set: &mut BTreeSet<String>, belongs: fn(&Node) -> bool| {
@@ -330,6 +335,9 @@ impl State {
             mark(&mut sets.divided, |it| gpu_sharing::divided(it).is_some());
             mark(&mut sets.without_slurm, |it| !SlurmAgent.is_met_by(it));
             mark(&mut sets.without_contexts, |it| !ContextAgent.is_met_by(it));
+            mark(&mut sets.without_continuation, |it| {
+                !ContinuingAgent.is_met_by(it)
+            });
             self.indexes
                 .architectures
                 .set(&name, node.map(Architecture::of));
@@ -354,6 +362,7 @@ impl State {
         self.indexes.divided.clear();
         self.indexes.without_slurm.clear();
         self.indexes.without_contexts.clear();
+        self.indexes.without_continuation.clear();
         self.indexes.architectures.clear();
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         for name in names {

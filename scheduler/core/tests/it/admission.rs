@@ -60,6 +60,7 @@ fn stall(seconds: i64) -> JobChange {
 
 fn change(w: &mut World, caller: &str, change: JobChange) -> Result<(), String> {
     let command = Kind::ChangeJobs(store::ChangeJobs {
+        secrets: Vec::new(),
         experiment: E.into(),
         job_ids: vec!["j".into()],
         revision: w.state.index(),

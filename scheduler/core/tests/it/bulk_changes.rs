@@ -40,6 +40,7 @@ fn usr1() -> JobChange {
 /// Returns the skipped jobs.
 fn change(w: &mut World, ids: &[&str], change: JobChange) -> Result<Vec<String>, Refusal> {
     let reply = w.apply(Kind::ChangeJobs(store::ChangeJobs {
+        secrets: Vec::new(),
         experiment: E.into(),
         job_ids: ids.iter().map(|id| (*id).to_owned()).collect(),
         revision: w.state.index(),
@@ -248,6 +249,7 @@ fn a_job_that_cannot_be_changed_does_not_stop_the_others() {
     assert!(w.job("a-1").held && !w.job("a-2").held);
     // The job that has this name now is not the one that was selected.
     let stale = w.apply(Kind::ChangeJobs(store::ChangeJobs {
+        secrets: Vec::new(),
         experiment: E.into(),
         job_ids: vec!["a-7".into()],
         revision: w.job("a-7").sequence - 1,

@@ -67,6 +67,7 @@ mod scale;
 mod scenarios;
 mod search;
 mod secrets;
+mod sequences;
 mod sharing;
 mod shutdown;
 mod site_settings;

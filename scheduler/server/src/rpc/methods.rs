@@ -251,6 +251,7 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("ReadJobFile", LIST.needs(CONTRIBUTOR, "parent")),
             ("GetJob", READ.needs(READER, "name")),
             ("ListJobs", LIST.needs(Need::List, "parent")),
+            ("FindJob", READ.needs(Need::List, "parent")),
             ("SearchJobs", LIST.needs(Need::List, "parent")),
             ("PreviewJob", LIST.needs(CONTRIBUTOR, "parent")),
             ("ExplainJob", LIST.needs(READER, "name")),

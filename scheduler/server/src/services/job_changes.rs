@@ -10,19 +10,21 @@ use trainyard_core::access::Need;
 use trainyard_core::filter::Kind as FilterKind;
 use trainyard_core::{RefusalKind, Reply, SelectedJob, Selection, wrong_state};
 use trainyard_proto::v1::{
-    ChangeJobsRequest, ChangeJobsResponse, ExecutionState, JobAction, JobChange, JobSpec, Role,
-    SkippedJobs,
+    ChangeJobsRequest, ChangeJobsResponse, ExecutionState, JobAction, JobChange, JobSpec,
+    RetrySecrets, Role, SkippedJobs,
 };
 use trainyard_shared::job::accessors::{applies_to, spec_with_clusters};
 use trainyard_shared::names::{JobName, last_segment};
 use trainyard_shared::validate;
-use trainyard_store::v1::{ChangeJobs, command::Kind};
+use trainyard_store::v1::{ChangeJobs, SecretValues, command::Kind};
 
 use super::fields::{check, jobs_parent, name, required};
 use super::new_job::{check_cluster, check_priority, check_retry};
 use super::reply::unexpected;
 use super::resource::{self, SCAN_BUDGET};
+use super::retries;
 use crate::agents::context_removal::Contexts;
+use crate::agents::file_removal::Files;
 use crate::auth::{self, Reader};
 use crate::context::Context;
 use crate::rpc::status;
@@ -46,6 +48,7 @@ pub(super) async fn run(
     }
     let change = required("change", request.change.clone())?;
     check(&"change", &validate::job_change(&change))?;
+    check_options(&request, change.action())?;
     // Before anything is skipped, so that a client can fall back to the calls for single jobs.
     context.require_level(Kind::ChangeJobs(ChangeJobs::default()))?;
     context.catch_up(&MetadataMap::new()).await?;
@@ -64,12 +67,23 @@ pub(super) async fn run(
         jobs: BTreeSet::new(),
         skipped: Skipped::default(),
         is_single: request.names.len() == 1,
+        removes_files: request.remove_files,
+        given_secrets: request.secrets.as_ref(),
+        secrets: BTreeMap::new(),
+        last_secrets: None,
     };
     call.select(&request).await?;
-    let removes = request.remove_contexts && call.change.action() == JobAction::Delete;
-    let deleted = call.jobs.iter().filter(|_| removes);
-    let contexts = Contexts::of(context, deleted.map(|job| job.name.clone()).collect()).await;
-    let changed = call.propose().await?;
+    let action = call.change.action();
+    let selected: Vec<String> = call.jobs.iter().map(|job| job.name.clone()).collect();
+    let only_if = |is_wanted: bool| if is_wanted { &selected[..] } else { &[] };
+    let removes = request.remove_contexts && !request.remove_files && action == JobAction::Delete;
+    let contexts = Contexts::of(context, only_if(removes)).await;
+    let files = Files::of(context, only_if(request.remove_files)).await;
+    let changed = if request.measure_files {
+        selected
+    } else {
+        call.propose().await?
+    };
     let Call {
         skipped, is_single, ..
     } = call;
@@ -81,8 +95,20 @@ pub(super) async fn run(
     {
         return Err(status);
     }
-    let warnings = warnings(context, &changed);
+    let mut warnings = Vec::new();
+    if action != JobAction::Delete {
+        warnings = never_starts(context, &changed);
+    }
+    if action == JobAction::Retry {
+        warnings.extend(retries::earlier_code(context, &changed));
+        warnings.extend(retries::failed_dependents(context, changed.clone()).await);
+    }
     let contexts = contexts.remove(context, &changed).await;
+    let files = match (request.remove_files, request.measure_files) {
+        (false, _) => None,
+        (true, true) => Some(files.measure(context).await),
+        (true, false) => Some(files.remove(context, &changed).await),
+    };
     let mut bytes = 0;
     let fits = |name: &String| {
         bytes += name.len() + 3;
@@ -94,12 +120,30 @@ pub(super) async fn run(
         skipped: skipped.groups.into_values().collect(),
         warnings,
         contexts,
+        files,
+        revision: if request.measure_files { revision } else { 0 },
     })
+}
+
+fn check_options(request: &ChangeJobsRequest, action: JobAction) -> Result<(), Status> {
+    let (field, needed) = if request.remove_files && action != JobAction::Delete {
+        ("remove_files", "the action delete")
+    } else if request.measure_files && !request.remove_files {
+        ("measure_files", "remove_files")
+    } else if request.secrets.is_some() && action != JobAction::Retry {
+        ("secrets", "the action retry")
+    } else {
+        return Ok(());
+    };
+    Err(status::invalid_field(
+        field,
+        format!("needs {needed}; remove it"),
+    ))
 }
 
 /// Why the first of the changed jobs can never start, if it is queued. The others are mostly like
 /// it.
-fn warnings(context: &Context, changed: &[String]) -> Vec<String> {
+fn never_starts(context: &Context, changed: &[String]) -> Vec<String> {
     let state = context.state();
     let first = changed.first().and_then(|name| state.job(name));
     let queued = first.filter(|job| job.execution_state() == ExecutionState::Queued && !job.held);
@@ -117,6 +161,11 @@ struct Call<'a> {
     skipped: Skipped,
     /// Whether the request names exactly one job.
     is_single: bool,
+    removes_files: bool,
+    given_secrets: Option<&'a RetrySecrets>,
+    /// The values for each job that needs some. Consecutive jobs with equal values share them.
+    secrets: BTreeMap<String, Arc<SecretValues>>,
+    last_secrets: Option<Arc<SecretValues>>,
 }
 
 impl Call<'_> {
@@ -194,7 +243,10 @@ impl Call<'_> {
     }
 
     fn add(&mut self, job: SelectedJob) {
-        match self.authorize(&job) {
+        match self
+            .authorize(&job)
+            .and_then(|()| self.add_secrets(&job.name))
+        {
             Ok(()) => {
                 self.jobs.insert(job);
             }
@@ -202,10 +254,23 @@ impl Call<'_> {
         }
     }
 
+    fn add_secrets(&mut self, job: &str) -> Result<(), Status> {
+        if let Some(given) = self.given_secrets
+            && let Some(values) = retries::secrets_for(self.context, job, given)?
+        {
+            self.last_secrets.take_if(|last| **last != values);
+            let shared = self.last_secrets.get_or_insert_with(|| Arc::new(values));
+            self.secrets.insert(job.to_owned(), Arc::clone(shared));
+        }
+        Ok(())
+    }
+
     fn authorize(&self, job: &SelectedJob) -> Result<(), Status> {
         let change = &self.change;
         let need = match change.action() {
             JobAction::Requeue | JobAction::Signal | JobAction::Terminate => Need::EndJob,
+            // The files are removed with the account of the job's user.
+            JobAction::Delete if self.removes_files => Need::EnterJob,
             JobAction::Delete => Need::DeleteJob,
             // The owners of a workspace may terminate a running job, so they may also decide when
             // it is terminated.
@@ -251,11 +316,17 @@ impl Call<'_> {
             ordered.reverse();
         }
         let mut unchanged = BTreeSet::new();
-        let experiments = ordered.chunk_by(|one, other| experiment_of(one) == experiment_of(other));
+        let experiments = ordered.chunk_by(|one, other| {
+            experiment_of(one) == experiment_of(other)
+                && self.secrets.get(*one) == self.secrets.get(*other)
+        });
         let batches: Vec<&[&String]> = experiments.flat_map(|jobs| jobs.chunks(BATCH)).collect();
         for batch in batches {
             let Some(first) = batch.first() else { continue };
+            let values = self.secrets.get(*first);
+            let sealed = values.map(|values| self.context.secrets.seal_or_refuse(values));
             let command = Kind::ChangeJobs(ChangeJobs {
+                secrets: sealed.transpose()?.unwrap_or_default(),
                 experiment: experiment_of(first).to_owned(),
                 job_ids: batch
                     .iter()

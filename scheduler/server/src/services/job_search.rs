@@ -1,5 +1,5 @@
-//! `JobService.SearchJobs` and `JobService.PreviewJob`: the reads behind a table of jobs and a
-//! submission form.
+//! `SearchJobs`, `FindJob` and `PreviewJob` of `JobService`: the reads behind a table of jobs, a
+//! short name and a submission form.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use trainyard_core::filter::{Filter, Kind};
 use trainyard_core::{Search, SearchOrder, SearchQuery};
 use trainyard_http::Cache;
 use trainyard_proto::v1::{
-    Job, JobPreview, PreviewJobRequest, Role, SearchJobsRequest, SearchJobsResponse,
+    FindJobRequest, FindJobResponse, Job, JobPreview, PreviewJobRequest, Role, SearchJobsRequest,
+    SearchJobsResponse,
 };
 use trainyard_shared::names::{ExperimentName, JobName};
 
@@ -72,6 +73,31 @@ pub(super) async fn search(
         incomplete,
         ..search.page(&context.state(), &user)
     })
+}
+
+pub(super) async fn find(
+    context: &Context,
+    request: Request<FindJobRequest>,
+) -> Result<FindJobResponse, Status> {
+    let user = client_name(&request);
+    let (metadata, _, request) = request.into_parts();
+    jobs_parent(&request.parent)?;
+    let _: JobName = name(
+        "job_id",
+        &format!("workspaces/w/experiments/e/jobs/{}", request.job_id),
+    )?;
+    context.catch_up(&metadata).await?;
+    let (_, readable) = readable_workspaces(context);
+    let is_readable = |job: &str| {
+        (job.parse::<JobName>()).is_ok_and(|job| readable.contains(job.workspace().as_str()))
+    };
+    let calling = request.calling_job.parse::<JobName>().ok();
+    let parents = calling.map(|job| job.experiment().to_string());
+    let state = context.state();
+    let mut found = (parents.iter().chain([&request.parent]))
+        .map(|parent| state.find_job(&user, (parent, &request.job_id), is_readable));
+    let names = found.find(|names| !names.is_empty()).unwrap_or_default();
+    Ok(FindJobResponse { names })
 }
 
 /// The state's revision, and the workspaces that the caller may read at that revision.

@@ -10,11 +10,12 @@ use trainyard_core::{JobsQuery, remarks};
 use trainyard_grpc::job_service_server::JobService;
 use trainyard_proto::v1::{
     ChangeJobsRequest, ChangeJobsResponse, CreateJobArrayRequest, CreateJobArrayResponse,
-    CreateJobRequest, DeleteJobRequest, ExecutionState, ExplainJobRequest, GetJobRequest, Job,
-    JobExplanation, JobFile, JobPreview, JobSpec, ListJobFilesRequest, ListJobFilesResponse,
-    ListJobsRequest, ListJobsResponse, PreviewJobRequest, ReadJobFileRequest, RetryJobRequest,
-    Role, SearchJobsRequest, SearchJobsResponse, StreamLogsRequest, TerminateJobRequest,
-    TerminateJobsRequest, TerminateJobsResponse, UpdateJobRequest, WatchJobRequest,
+    CreateJobRequest, DeleteJobRequest, ExecutionState, ExplainJobRequest, FindJobRequest,
+    FindJobResponse, GetJobRequest, Job, JobExplanation, JobFile, JobPreview, JobSpec,
+    ListJobFilesRequest, ListJobFilesResponse, ListJobsRequest, ListJobsResponse,
+    PreviewJobRequest, ReadJobFileRequest, RetryJobRequest, Role, SearchJobsRequest,
+    SearchJobsResponse, StreamLogsRequest, TerminateJobRequest, TerminateJobsRequest,
+    TerminateJobsResponse, UpdateJobRequest, WatchJobRequest,
 };
 use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::toolkit::Toolkit;
@@ -26,7 +27,7 @@ use trainyard_store::v1::{self as store, command::Kind};
 use super::fields::{check, check_etag, jobs_parent, name, required};
 use super::new_job::{check_cluster, check_priority, check_retry};
 use super::reply::FromReply;
-use super::{job_changes, job_search, new_job, resource, update_mask};
+use super::{job_changes, job_search, new_job, resource, retries, update_mask};
 use crate::agents::logs;
 use crate::auth;
 use crate::context::Context;
@@ -119,8 +120,11 @@ impl JobService for Jobs {
             create_and_start::create_job(&self.0, command, request.validate_only).await?,
         )?;
         submission.created_job(&job, request.validate_only);
+        let continued =
+            Vec::from_iter(job.continuation.as_ref().map(|earlier| earlier.job.clone()));
+        let dependents = retries::failed_dependents(&self.0, continued).await;
         let mut response = self.with_warnings(job);
-        response.get_mut().warnings.extend(new.warnings);
+        (response.get_mut().warnings).extend(new.warnings.into_iter().chain(dependents));
         Ok(response)
     }
 
@@ -207,6 +211,13 @@ impl JobService for Jobs {
         job_search::search(&self.0, request)
             .await
             .map(Response::new)
+    }
+
+    async fn find_job(
+        &self,
+        request: Request<FindJobRequest>,
+    ) -> Result<Response<FindJobResponse>, Status> {
+        job_search::find(&self.0, request).await.map(Response::new)
     }
 
     async fn preview_job(

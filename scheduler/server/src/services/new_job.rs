@@ -14,11 +14,12 @@ use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::job::inherited::is_inherited;
-use trainyard_shared::job::{storage, sweep};
+use trainyard_shared::job::{expansion, storage, sweep};
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::validate;
 use trainyard_store::v1::{CreateExperiment, command::Kind};
 
+use super::continued_job::Earlier;
 use super::fields::{check, check_request_id, child, name, required};
 use crate::agents::storage::write_problem;
 use crate::auth;
@@ -70,8 +71,16 @@ pub(super) async fn prepare(
     let (mut sweep, mut warnings) = (request.sweep.or(file.sweep), file.warnings);
     spec.caller_environment
         .retain(|entry| entry.split('=').next().is_some_and(is_inherited));
+    let earlier = Earlier::find(context, (&name, &user), &spec, sweep.is_some())?;
+    warnings.extend(earlier.iter().flat_map(|it| it.complete(&mut spec)));
     let has_default_output = storage::has_default_output(&spec);
     warnings.extend(complete(context, &name, &mut spec, sweep.as_ref())?);
+    let continuation = earlier.map(|earlier| earlier.check(&spec)).transpose()?;
+    warnings.extend(dependencies_of_others(context, (&parent, &user), &spec));
+    if !context.changes.level.borrow().has(Feature::JOB_SEQUENCES) && !spec.umask.is_empty() {
+        spec.umask.clear();
+        warnings.push("the job gets the umask 022 until all schedulers are upgraded".to_owned());
+    }
     if let Some(sweep) = &mut sweep {
         // Before the command is made: what is applied from the log never changes.
         sweep::as_typed(&mut spec, sweep);
@@ -97,6 +106,7 @@ pub(super) async fn prepare(
             spec: Some(spec),
             user,
             held: request.hold,
+            continuation,
             only_workspace: auth::caller()
                 .is_some_and(|caller| context.state().limits_jobs(&caller)),
             ..Job::default()
@@ -116,6 +126,7 @@ pub(super) fn complete(
 ) -> Result<Vec<String>, Status> {
     let (parent, mut warnings) = (name.workspace(), Vec::new());
     storage::hide_directories(spec);
+    expansion::append(spec);
     let needs_cluster = spec.cluster.is_none() && spec.clusters.is_empty();
     // Other jobs must not wait for the state.
     if needs_cluster || storage::has_default_output(spec) || storage::names_storage(spec) {
@@ -151,6 +162,29 @@ pub(super) fn complete(
         );
     }
     Ok(warnings)
+}
+
+/// Warns of a short name in `dependsOn` that refers to another user's job. In an experiment that
+/// a team shares, the user may have meant a job that they have not submitted yet.
+fn dependencies_of_others(
+    context: &Context,
+    (experiment, user): (&ExperimentName, &str),
+    spec: &JobSpec,
+) -> Vec<String> {
+    let ids = spec
+        .depends_on
+        .iter()
+        .flat_map(|dependency| &dependency.job);
+    let short = ids.map(|job| &job.id).filter(|id| !id.contains('/'));
+    let warning = |id: &String| {
+        let owner = context
+            .state()
+            .other_owner(user, &format!("{experiment}/jobs/{id}"))?;
+        Some(format!(
+            "the dependency {id} is a job of {owner}, because you have none with that name"
+        ))
+    };
+    short.filter_map(warning).collect()
 }
 
 /// Parses one file at a time, so that the reader's budget bounds the scheduler's memory.

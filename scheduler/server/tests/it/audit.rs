@@ -88,11 +88,12 @@ async fn the_audit_trail_names_the_user_whichever_member_was_asked() {
 /// Paths of the methods that clients call to change something. Taken from the protocol, so a new
 /// method counts as a change until its name says otherwise.
 fn changing_methods() -> Vec<String> {
-    const READS: [&str; 13] = [
+    const READS: [&str; 14] = [
         // It changes something only when it finishes the job, which its service records.
         "HoldAllocation",
         "SearchJobs",
         "PreviewJob",
+        "FindJob",
         "ReadJobFile",
         "CopyJobFiles",
         "Get",

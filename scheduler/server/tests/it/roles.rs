@@ -87,6 +87,7 @@ JobService/CreateJob coOA
 JobService/CreateJobArray coOA
 JobService/DeleteJob oOA
 JobService/ExplainJob rcoROA
+JobService/FindJob rcoROA
 JobService/GetJob rcoROA
 JobService/ListJobFiles rcoROA
 JobService/ListJobs rcoROA

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use super::values::PREFIX;
-use crate::job::programs::is_shell;
+use crate::job::programs::is_script;
 use crate::job::variables::reference;
 
 /// Deeper nesting is treated as plain text.
@@ -397,37 +397,9 @@ impl Words {
         self.word.is_empty()
     }
 
-    /// Whether a word that begins here is a script for another shell: `bash -lc`, `eval`,
-    /// `ssh HOST`.
+    /// Whether a word that begins here is a script for another shell.
     fn is_script(&self) -> bool {
-        const CALLERS: [&str; 4] = ["eval", "ssh", "trainyard-run", "trap"];
-        let program = |word: &String| word.rsplit('/').next().unwrap_or_default().to_owned();
-        if !self.word.is_empty() {
-            return false;
-        }
-        if self
-            .before
-            .iter()
-            .any(|word| CALLERS.contains(&program(word).as_str()))
-        {
-            return true;
-        }
-        let mut back = self.before.iter().rev().peekable();
-        let Some(option) = back.next().filter(|word| word.starts_with('-')) else {
-            return false;
-        };
-        if option.starts_with("--") || !option.ends_with('c') {
-            return false;
-        }
-        while let Some(word) = back.next() {
-            let of_option = back
-                .peek()
-                .is_some_and(|option| option.starts_with(['-', '+']) && option.ends_with('o'));
-            if !word.starts_with(['-', '+']) && !of_option {
-                return is_shell(&program(word));
-            }
-        }
-        false
+        self.word.is_empty() && is_script(&self.before)
     }
 }
 

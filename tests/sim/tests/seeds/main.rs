@@ -133,6 +133,23 @@ fn histories_with_segments_hold() {
     }
 }
 
+#[test]
+fn histories_with_continued_jobs_hold() {
+    let continues = |seed: &u64| {
+        seed % 19 == 18 && Conditions::draw(&mut fastrand::Rng::with_seed(*seed)).shared
+    };
+    let mut continued = 0;
+    for seed in (1..).filter(continues).take(3) {
+        let outcome = run_one(seed, true);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        let lines = outcome.trace.iter();
+        continued += lines
+            .filter(|line| line.contains("continues a job"))
+            .count();
+    }
+    assert!(continued > 0);
+}
+
 /// Only some histories have images.
 #[test]
 fn histories_with_changing_images_hold() {

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use trainyard_proto::v1::JobSpec;
+use trainyard_shared::job::expansion;
 
 /// Text by which a command shows that it uses the job's other nodes itself.
 const USES_OTHER_NODES: [&str; 11] = [
@@ -28,7 +29,8 @@ const MAX_WORDS: usize = 16;
 pub(super) fn first_node_only(spec: &JobSpec) -> Option<String> {
     let settings = spec.custom_toolkit_settings.as_ref()?;
     let mut signs = USES_OTHER_NODES.iter();
-    let uses_others = signs.any(|sign| settings.command_line.contains(sign));
+    let line = format!("{} {}", settings.command_line, spec.arguments.join(" "));
+    let uses_others = signs.any(|sign| line.contains(sign));
     (spec.node_count > 1 && !settings.each_node && !uses_others).then(|| {
         format!(
             "the job holds {} nodes, but its command starts on the first node only; to start it on all of them, use --each-node, \
@@ -41,6 +43,8 @@ pub(super) fn first_node_only(spec: &JobSpec) -> Option<String> {
 /// Warns if the job's command names a script with `#SBATCH` lines. `directory` is where relative
 /// names are looked up.
 pub(crate) fn slurm_directives(spec: &JobSpec, directory: &Path) -> Option<String> {
+    let mut spec = spec.clone();
+    expansion::append(&mut spec);
     let custom = spec.custom_toolkit_settings.as_ref();
     let mpi = spec.custom_mpi_settings.as_ref();
     let line = (custom.map(|it| &it.command_line)).or(mpi.map(|it| &it.command_line))?;

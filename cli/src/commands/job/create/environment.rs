@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use nix::sys::stat::{Mode, umask};
 use trainyard_proto::v1::{EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec};
 use trainyard_shared::job::inherited::is_inherited;
 use trainyard_shared::job::secret_values::{is_secret, looks_secret};
@@ -47,25 +48,6 @@ fn parameter(text: &str) -> Result<(String, String), String> {
 }
 
 impl EnvironmentArgs {
-    /// The words of a command, with the values of `--set` in arguments that end with `$PARAM_NAME`.
-    /// A word with spaces may be a line for a shell, which expands the variable itself.
-    pub(super) fn with_parameters(&self, words: &[String]) -> Vec<String> {
-        let filled = |word: &String| {
-            let (start, reference) = word.split_once('$')?;
-            let name = reference
-                .strip_prefix('{')
-                .and_then(|rest| rest.strip_suffix('}'));
-            let mut parameters = self.fixed_parameters.iter();
-            let (_, value) = parameters.rfind(|(own, _)| own == name.unwrap_or(reference))?;
-            (words.len() > 1 && !start.contains(char::is_whitespace))
-                .then(|| format!("{start}{value}"))
-        };
-        words
-            .iter()
-            .map(|word| filled(word).unwrap_or_else(|| word.clone()))
-            .collect()
-    }
-
     /// The env files that contain a secret. A pipe is not read a second time.
     pub(super) fn secret_files(&self) -> impl Iterator<Item = PathBuf> {
         let has_secret = |path: &&PathBuf| {
@@ -125,8 +107,14 @@ impl EnvironmentArgs {
     }
 }
 
-/// Gives the job this process's environment.
-fn inherit(spec: &mut JobSpec, applied: &mut Applied) {
+/// Gives the job this process's environment and umask.
+pub(super) fn inherit(spec: &mut JobSpec, applied: &mut Applied) {
+    let usual = Mode::from_bits_truncate(0o022);
+    let own = umask(usual);
+    umask(own);
+    if own != usual && spec.umask.is_empty() {
+        spec.umask = format!("{:03o}", own.bits());
+    }
     for (name, value) in std::env::vars_os() {
         match name.to_str().zip(value.to_str()) {
             Some((name, value)) => spec

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use trainyard_proto::v1::{JobSpec, StorageMount};
+use trainyard_proto::v1::{IfExists, JobSpec, StorageMount};
 
 use super::applied::Applied;
 use super::environment::EnvironmentArgs;
@@ -18,6 +18,14 @@ use crate::error::Error;
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct JobArgs {
+    /// Continue your last job with this name: the new job gets its output and working directories,
+    /// and --context replaces its code. That job must have finished
+    #[arg(long = "continue", conflicts_with = "new")]
+    pub(crate) continues: bool,
+    /// Start with empty directories even if the name is taken. As with --continue, the job's record
+    /// then gets a number, and the plain name refers to your newest job
+    #[arg(long)]
+    new: bool,
     #[command(flatten)]
     resources: ResourceArgs,
     /// Run the command on every node, with NODE_RANK, NNODES, MASTER_ADDR and MASTER_PORT set
@@ -54,11 +62,6 @@ impl JobArgs {
             .collect()
     }
 
-    /// The words of a command, with the values of `--set` where they refer to them.
-    pub(crate) fn with_parameters(&self, words: &[String]) -> Vec<String> {
-        self.environment.with_parameters(words)
-    }
-
     /// Applies every flag. The job must already have its toolkit and working directory.
     pub(crate) fn add_to(
         &self,
@@ -67,6 +70,15 @@ impl JobArgs {
     ) -> Result<Applied, Error> {
         let mut applied = Applied::default();
         let variable = |name: &str| std::env::var(name).ok();
+        for (is_given, choice, flag) in [
+            (self.continues, IfExists::Continue, "--continue"),
+            (self.new, IfExists::New, "--new"),
+        ] {
+            if is_given {
+                spec.set_if_exists(choice);
+                applied.flag("ifExists", flag);
+            }
+        }
         self.options.add_to(spec, account, &mut applied);
         self.resources.add_to(spec, &mut applied)?;
         self.notify.add_to(spec, &mut applied);

@@ -23,8 +23,8 @@ use trainyard_proto::v1::{
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::file::SWEEP;
-use trainyard_shared::job::accessors::set_clusters;
-use trainyard_shared::job::sweep;
+use trainyard_shared::job::accessors::{array_name, set_clusters};
+use trainyard_shared::job::{expansion, sweep};
 use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::text::json;
 use trainyard_shared::validate::{self, FieldViolation};
@@ -32,6 +32,7 @@ use trainyard_shared::validate::{self, FieldViolation};
 use super::follow::{Follow, Options};
 use super::wait::wait_for;
 use crate::api::Api;
+use crate::api::errors::has_newer_field;
 use crate::args::Format;
 use crate::args::defaults::{self, Key};
 use crate::args::job_name::{NameArg, flags, name_dependencies, with_workspace};
@@ -51,6 +52,7 @@ pub(crate) use environment::{literal, use_venv};
 pub(crate) use job_args::JobArgs;
 pub(crate) use parameters::SweepArgs;
 pub(crate) use resources::Priority;
+pub(super) use secrets::SecretArgs;
 
 #[derive(Debug, Args)]
 #[command(
@@ -106,6 +108,17 @@ pub(crate) enum Created {
     Array(CreateJobArrayResponse),
 }
 
+impl Created {
+    /// The name of the job or array. It has a number if the `wanted` one was taken.
+    pub(crate) fn name(&self, wanted: JobName) -> JobName {
+        let name = match self {
+            Self::Job(job) => Some(job.name.as_str()),
+            Self::Array(array) => array.jobs.first().and_then(|job| array_name(job)),
+        };
+        name.and_then(|name| name.parse().ok()).unwrap_or(wanted)
+    }
+}
+
 impl Submission {
     /// What the schedulers would refuse, as far as that is known without them.
     pub(crate) fn violations(&self) -> Vec<FieldViolation> {
@@ -123,9 +136,30 @@ impl Submission {
         id: &str,
         validate_only: bool,
     ) -> Result<Created, tonic::Status> {
+        // Older schedulers know neither `arguments` nor `umask`.
+        let mut spec = self.spec.clone();
+        expansion::append(&mut spec);
+        let target = (experiment, id, validate_only);
+        match self.send(api, spec.clone(), target).await {
+            Err(status) if has_newer_field(&status) && !spec.umask.is_empty() => {
+                spec.umask.clear();
+                let created = self.send(api, spec, target).await?;
+                warn(&["the job gets the umask 022 until all schedulers are upgraded".to_owned()]);
+                Ok(created)
+            }
+            created => created,
+        }
+    }
+
+    async fn send(
+        &self,
+        api: &Api,
+        spec: JobSpec,
+        (experiment, id, validate_only): (&ExperimentName, &str, bool),
+    ) -> Result<Created, tonic::Status> {
         let (parent, job_id) = (experiment.to_string(), id.to_owned());
         let job = Some(Job {
-            spec: Some(self.spec.clone()),
+            spec: Some(spec),
             ..Job::default()
         });
         if self.sweep.is_none() {
@@ -191,7 +225,9 @@ async fn submit(
         .create(&api, &name.parent(), name.id(), args.dry_run)
         .await;
     let explain = |status| missing_default(&status).unwrap_or_else(|| parsed.explain(status));
-    let job = match created.map_err(explain)? {
+    let created = created.map_err(explain)?;
+    let name = created.name(name);
+    let job = match created {
         Created::Job(job) => *job,
         Created::Array(array) => {
             return report_array(context, &api, &name, &array, args.follow, args.dry_run).await;

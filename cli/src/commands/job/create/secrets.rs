@@ -6,17 +6,17 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use trainyard_proto::v1::JobSpec;
+use trainyard_proto::v1::{JobSpec, RetrySecrets};
 use trainyard_shared::file::MAX_FILE_BYTES;
 use trainyard_shared::text::{file as text_file, token};
 
-use super::applied::FieldFlags;
-use super::environment::set_secret;
+use super::applied::{Applied, FieldFlags};
+use super::environment::{inherit, set_secret};
 use crate::error::Error;
 use crate::output::console::note;
 
 #[derive(Debug, Clone, Default, Args)]
-pub(super) struct SecretArgs {
+pub(crate) struct SecretArgs {
     /// Pass a secret environment variable to the job. The value comes from your environment or,
     /// with =FILE, from that file without its final line break. Can be repeated; fills in or adds
     /// to the secrets in the job file
@@ -34,6 +34,27 @@ impl SecretArgs {
         let named = self.secrets.iter().filter_map(|it| it.split_once('='));
         let files = named.map(|(_, file)| PathBuf::from(file));
         files.chain(self.registry_password_file.clone())
+    }
+
+    /// The same values for a retry. `None` without these flags.
+    pub(crate) fn for_retry(&self) -> Result<Option<RetrySecrets>, Error> {
+        if self.secrets.is_empty() && self.registry_password_file.is_none() {
+            return Ok(None);
+        }
+        let mut spec = JobSpec::default();
+        let variables = Self {
+            registry_password_file: None,
+            ..self.clone()
+        };
+        variables.add_to(&mut spec, |name| std::env::var(name).ok())?;
+        inherit(&mut spec, &mut Applied::default());
+        let file = self.registry_password_file.as_deref();
+        let password = file.map(|file| read("--registry-password-file", file));
+        Ok(Some(RetrySecrets {
+            variables: spec.secrets,
+            registry_password: password.transpose()?.unwrap_or_default(),
+            caller_environment: spec.caller_environment,
+        }))
     }
 
     /// Adds the flags' secrets to the job. Returns the fields that were set, each with its flag.

@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use clap::Args;
 use trainyard_proto::v1::{Job, MountVolumes, Workspace};
 use trainyard_shared::job::bindings;
+use trainyard_shared::job::continuation::output_segment;
 use trainyard_shared::job::storage::{directory, expanded};
 
 use super::directory::{JobDirectoryArgs, below, result_directories};
@@ -132,7 +133,7 @@ async fn locate(api: &Api, job: &Job, id: &str) -> Result<Option<(Storage, Strin
     let spec = expanded(job);
     let written = match directory(&spec, id) {
         Some(output) => {
-            let outputs = format!("{}/outputs", job.job_output_directory_path_segment);
+            let outputs = format!("{}/outputs", output_segment(job));
             join(&join(&output.path_prefix, &outputs), &output.path_suffix)
         }
         None if id == "stdouterr" => path::logs(job),

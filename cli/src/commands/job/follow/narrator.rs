@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::{Attempt, AttemptOutcome, AttemptPhase, ExecutionState, Job};
 use trainyard_shared::job::accessors::{all_parts, failed_to_join, is_held};
-use trainyard_shared::job::image_version;
+use trainyard_shared::job::{continuation, image_version};
 use trainyard_shared::text::escape;
 
 use crate::commands::job::attempt_lines::departure;
@@ -33,7 +33,7 @@ pub(super) struct Narrator {
     /// The arrivals and departures of nodes that were reported, each with its attempt and epoch.
     node_changes: BTreeSet<(u32, u64, String)>,
     /// The warnings about the job's image that were reported.
-    image_warnings: BTreeSet<String>,
+    warnings: BTreeSet<String>,
 }
 
 impl Narrator {
@@ -48,8 +48,8 @@ impl Narrator {
             let runs_again = !is_last || job.execution_state() == ExecutionState::Queued;
             self.tell_attempt(attempt, runs_again, &mut lines);
         }
-        for warning in image_version::warnings(job) {
-            if self.image_warnings.insert(warning.clone()) {
+        for warning in [image_version::warnings(job), continuation::warnings(job)].concat() {
+            if self.warnings.insert(warning.clone()) {
                 lines.push(Line::Happened(format!(
                     "warning: {}",
                     escape::line(&warning)

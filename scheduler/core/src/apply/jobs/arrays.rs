@@ -16,16 +16,17 @@ use trainyard_proto::v1::{
     CreateJobArrayResponse, EnvironmentVariable, Job, JobArrayMember, JobSize, JobSpec,
 };
 use trainyard_shared::job::accessors::array_number;
+use trainyard_shared::job::array_uids::member_uid;
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::validate::{self, FieldViolation, MAX_RESOURCE_BYTES, violation};
 use trainyard_store::v1::CreateJobArray;
 
 use crate::apply::context::{Applied, Context, Prepared, parse, required};
-use crate::model::job::member_uid;
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::rules::job_admission::Request;
+use crate::rules::job_names::reuses_name;
 use crate::state::State;
 use crate::state::bulk_insert::PendingInserts;
 use crate::state::jobs::shared_job::SharedJob;
@@ -148,7 +149,8 @@ impl State {
         let no_spec = JobSpec::default();
         let spec = template.spec.as_ref().unwrap_or(&no_spec);
         let size = sweep::size_of(spec, swept).map_err(invalid)?;
-        let made = self.name_of_request(&command.request_id, &parsed, command.append_number);
+        let may_append = command.append_number || reuses_name(spec);
+        let made = self.name_of_request(&command.request_id, &parsed, may_append);
         if let Some(reply) = self.replay_array(&command.request_id, &made, size) {
             return reply.map(|made| Prepared::Made(Box::new(made)));
         }
@@ -156,7 +158,8 @@ impl State {
         self.parent_experiment(&experiment)?;
         self.admit_jobs(&template.name, u64::from(size))?;
         let numbers = size + u32::from(command.own_number);
-        let (name, number) = self.numbered(parsed, numbers, command.append_number)?;
+        let appends = command.append_number || may_append && self.is_name_taken(parsed.as_str());
+        let (name, number) = self.numbered(parsed, numbers, appends)?;
         let own_number = if command.own_number { number } else { 0 };
         let rows = sweep::expand_for(spec, swept).map_err(invalid)?;
         let job_size = self.job_size(spec, &command.secrets, &rows);
@@ -199,7 +202,7 @@ impl State {
             return Ok(());
         }
         let message = format!(
-            "an earlier array named {name} still has jobs; choose another name, or delete them first"
+            "an earlier array named {name} still has jobs; choose another name, delete them first, or pass --new (ifExists: new) to use the name again"
         );
         Err(Refusal::new(RefusalKind::AlreadyExists, name, message))
     }

@@ -1,6 +1,8 @@
 //! Applies one change to several jobs of an experiment. Each job gets the checks of the command for
 //! a single job.
 
+use std::sync::Arc;
+
 use prost_types::FieldMask;
 use trainyard_proto::v1::{ExecutionState, Job, JobAction, JobChange, JobSpec, ProvisioningState};
 use trainyard_shared::job::accessors::{applies_to, spec_with_clusters};
@@ -22,10 +24,10 @@ impl State {
         command: &ChangeJobs,
     ) -> Applied {
         let change = required(&command.change, "change")?;
-        let mut skipped = Vec::new();
+        let (mut skipped, secrets) = (Vec::new(), command.secrets.as_slice().into());
         for id in &command.job_ids {
             let name = format!("{}/jobs/{id}", command.experiment);
-            match self.change_job(context, &name, command.revision, change) {
+            match self.change_job(context, &name, command.revision, (change, &secrets)) {
                 Ok(()) => {}
                 Err(refusal) if command.job_ids.len() == 1 => return Err(refusal),
                 Err(refusal) => skipped.push((name, refusal)),
@@ -39,7 +41,7 @@ impl State {
         context: &mut Context,
         name: &str,
         revision: u64,
-        change: &JobChange,
+        (change, secrets): (&JobChange, &Arc<[u8]>),
     ) -> Result<(), Refusal> {
         let job = self.jobs.lean(name).filter(|job| job.sequence <= revision);
         let job = job.ok_or_else(|| Refusal::not_found(name))?;
@@ -99,7 +101,7 @@ impl State {
                     name: name.to_owned(),
                     uid: String::new(),
                 };
-                self.apply_retry(context, &job, spec.constraints, change.hold)?;
+                self.apply_retry(context, &job, spec.constraints, change.hold, secrets)?;
             }
             JobAction::Requeue => self.requeue_on_request(context, name, change.hold)?,
             JobAction::Signal => self.signal_job(context, name, change)?,

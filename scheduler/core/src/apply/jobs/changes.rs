@@ -4,6 +4,8 @@
 //! retried job keeps its name, its parameters and the history of its attempts, and its count of
 //! automatic retries starts again.
 
+use std::sync::Arc;
+
 use trainyard_proto::v1::{ExecutionState, Job, JobConstraints};
 use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::names::JobName;
@@ -178,18 +180,19 @@ impl State {
         command: &RetryJob,
     ) -> Applied {
         let meant = required(&command.job, "job")?;
-        self.apply_retry(context, meant, None, false)?;
+        self.apply_retry(context, meant, None, false, &Arc::default())?;
         Ok(self.reply_with(&meant.name))
     }
 
     /// [`State::retry_job`] without the reply. `constraints` replace those of the job. `hold`: the
-    /// job is queued on hold.
+    /// job is queued on hold. `secrets`: its sealed values, if the user has given them again.
     pub(in crate::apply) fn apply_retry(
         &mut self,
         context: &mut Context,
         meant: &JobReference,
         constraints: Option<Box<JobConstraints>>,
         hold: bool,
+        secrets: &Arc<[u8]>,
     ) -> Result<(), Refusal> {
         let name = meant.name.as_str();
         let parsed = parse::<JobName>(name)?;
@@ -210,6 +213,11 @@ impl State {
                 "{name} is still stopping on its nodes; retry it after it has stopped"
             ));
         }
+        if let Some(later) = self.continued_by(&job) {
+            return refuse(format!(
+                "{name} was continued by {later}, which has its files now; retry that job, or continue it"
+            ));
+        }
         self.check_may_start(&job)?;
         if self.is_orphan(&job) {
             return refuse(format!(
@@ -224,9 +232,9 @@ impl State {
                 "{name} has finished, and its script and environment were deleted; submit it again"
             ));
         }
-        if has_secrets(&spec) {
+        if has_secrets(&spec) && secrets.is_empty() {
             return refuse(format!(
-                "the secrets of {name} were deleted when it finished; create the job again with its secrets"
+                "the secrets of {name} were deleted when it finished; pass them again, as in `trainyard job retry --secret NAME`"
             ));
         }
         if spec.slurm_settings.is_some() && !is_batch_job(&job) {
@@ -236,6 +244,7 @@ impl State {
         }
         if (spec.slurm_settings.is_some() || spec.inherit_environment)
             && self.sealed_secrets(name).is_none()
+            && secrets.is_empty()
         {
             return refuse(format!(
                 "the script and environment of {name} were deleted, because they are kept for at most {KEPT_DAYS} days; submit it again"
@@ -248,7 +257,12 @@ impl State {
         set_clusters(&mut spec, clusters);
         self.apply_job_limits(&mut spec)
             .map_err(|violation| Refusal::invalid(name, vec![violation]))?;
-        if let Some(on) = self.missing_dependency(context, &job) {
+        let inputs = self.rebind_dependencies(&job, &mut spec.depends_on);
+        let has_started = !job.attempts.is_empty();
+        if let Some(on) = self
+            .missing_dependency(context, &spec)
+            .filter(|_| !has_started)
+        {
             return refuse(format!(
                 "{name} depends on {on}, which no longer exists, so its result is unknown; create that job again first, or \
                  create this one again without the dependency"
@@ -281,8 +295,10 @@ impl State {
         drop(job);
         let number = (!has_number).then(|| self.take_numbers(1));
         self.reopen_job(name);
+        self.keep_secrets(name, secrets);
         self.record_admission(&context.user, name, request);
         if let Some(job) = self.jobs.get_mut(name) {
+            job.inputs = inputs;
             job.number = number.unwrap_or(job.number);
             if self.level.has(Feature::QUARANTINE) {
                 job.avoided_nodes.clear();

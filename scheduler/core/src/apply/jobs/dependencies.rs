@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use trainyard_proto::v1::{
-    BatchAiError, DependencyCondition, ExecutionState, Job, JobDependency, ResourceId,
+    BatchAiError, DependencyCondition, ExecutionState, JobDependency, JobSpec, ResourceId,
 };
 use trainyard_shared::job::accessors::{detail, has_ended};
 use trainyard_shared::names::JobName;
@@ -36,7 +36,7 @@ impl State {
     pub(in crate::apply) fn resolve_dependencies(
         &self,
         context: &Context,
-        job: &JobName,
+        (job, user): (&JobName, &str),
         dependencies: &mut [JobDependency],
     ) -> Vec<FieldViolation> {
         let mut violations = Vec::new();
@@ -44,6 +44,13 @@ impl State {
         for (i, dependency) in dependencies.iter_mut().enumerate() {
             let id = dependency.job.as_ref().map_or("", |r| r.id.as_str());
             let checked = dependency_name(job, id).and_then(|name| {
+                let is_short = !id.contains('/') && self.level.has(Feature::JOB_SEQUENCES);
+                let meant = is_short.then(|| {
+                    let mut known = context.names.borrow_mut();
+                    let meant = known.entry(name.clone());
+                    meant.or_insert_with(|| self.name_meant(user, &name)).clone()
+                });
+                let name = meant.flatten().unwrap_or(name);
                 let is_array = self.level.has(Feature::DEPENDENCY_KINDS)
                     && (dependency.array || !self.jobs.contains(&name))
                     && self.array_summary(context, &name).exists();
@@ -107,18 +114,17 @@ impl State {
         Waits::For(waiting)
     }
 
-    /// A job or an array whose result `job` needs, and whose result is unknown because it was
-    /// deleted or removed by retention. A job that has started before is known to have had its
-    /// dependencies satisfied.
+    /// A job or an array whose result a job needs before its first start, and whose result is
+    /// unknown because it was deleted or removed by retention.
     pub(in crate::apply) fn missing_dependency<'a>(
         &self,
         context: &Context,
-        job: &'a Job,
+        spec: &'a JobSpec,
     ) -> Option<&'a str> {
-        if !self.level.has(Feature::MISSING_DEPENDENCIES) || !job.attempts.is_empty() {
+        if !self.level.has(Feature::MISSING_DEPENDENCIES) {
             return None;
         }
-        let dependencies = job.spec.as_ref()?.depends_on.iter();
+        let dependencies = spec.depends_on.iter();
         dependencies
             .filter(|dependency| needs_result(dependency.condition()))
             .find_map(|dependency| {

@@ -49,11 +49,15 @@ use crate::model::outcome::{Change, Refusal, Reply};
 use crate::model::replay::wording;
 use crate::model::{attempt, goodput, stops};
 use crate::rules::job_admission::Request;
+use crate::rules::job_names::reuses_name;
 use crate::rules::scaling::is_deleting;
 use crate::rules::{job_limits, resolve};
 use crate::state::State;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::jobs::variables::Variables;
+
+const REUSE_HINT: &str = ". To use the name again, pass --continue, which keeps the files of your \
+    last job with that name, or --new, which starts with empty directories (ifExists in a job file)";
 
 impl State {
     /// The checking half of [`State::create_job`]; changes nothing.
@@ -64,7 +68,9 @@ impl State {
     ) -> Result<Prepared<Job>, Refusal> {
         let wanted = required(&command.job, "job")?;
         let parsed = parse::<JobName>(&wanted.name)?;
-        let name = self.name_of_request(&command.request_id, &parsed, command.append_number);
+        let spec = wanted.spec.clone().unwrap_or_default();
+        let may_append = command.append_number || reuses_name(&spec);
+        let name = self.name_of_request(&command.request_id, &parsed, may_append);
         let find = |s: &Self, n: &str| {
             s.jobs
                 .get(n)
@@ -74,14 +80,16 @@ impl State {
             return reply.map(|made| Prepared::Made(Box::new(made)));
         }
         self.parent_experiment(&parsed.experiment())?;
-        let spec = wanted.spec.clone().unwrap_or_default();
+        let continuation = self.continuation_for(wanted)?;
         let size = self.job_size(&spec, &command.secrets, &[]);
-        let (parsed, number) = self.numbered(parsed, 1, command.append_number)?;
+        let appends = command.append_number || may_append && self.is_name_taken(parsed.as_str());
+        let (parsed, number) = self.numbered(parsed, 1, appends)?;
         let job = self.new_job(context, &parsed, wanted.uid.clone(), spec, wanted)?;
         self.admit_job(&context.user, &job, Request::create(1, size))?;
         Ok(Prepared::New(Box::new(Job {
             number,
             size,
+            continuation,
             ..job
         })))
     }
@@ -125,9 +133,13 @@ impl State {
         let name = parsed.to_string();
         if let Some(existing) = self.jobs.lean(&name) {
             alive(&name, existing.provisioning_state())?;
-            return Err(Refusal::already_exists(&name));
+            let mut refusal = Refusal::already_exists(&name);
+            refusal.message.push_str(REUSE_HINT);
+            return Err(refusal);
         }
-        let (spec, tool_type) = self.resolve_spec(context, parsed, spec)?;
+        let written = spec.depends_on.clone();
+        let (spec, tool_type) = self.resolve_spec(context, (parsed, &wanted.user), spec)?;
+        let inputs = self.inputs_of(&written, &spec.depends_on);
         let waits = self.wait_for(context, &spec.depends_on);
         let mut job = Job {
             job_output_directory_path_segment: format!("{name}/{uid}"),
@@ -143,6 +155,7 @@ impl State {
             sequence: context.index,
             user: wanted.user.clone(),
             only_workspace: wanted.only_workspace,
+            inputs,
             ..Job::default()
         };
         match waits {
@@ -174,7 +187,7 @@ impl State {
     fn resolve_spec(
         &self,
         context: &Context,
-        name: &JobName,
+        (name, user): (&JobName, &str),
         mut spec: JobSpec,
     ) -> Result<(JobSpec, String), Refusal> {
         let job = name.to_string();
@@ -198,7 +211,7 @@ impl State {
                 message,
             ));
         }
-        violations.extend(self.resolve_dependencies(context, name, &mut spec.depends_on));
+        violations.extend(self.resolve_dependencies(context, (name, user), &mut spec.depends_on));
         let tool_type = match Toolkit::of(&spec) {
             Ok(toolkit) => toolkit.tool_type().to_owned(),
             Err(error) => {

@@ -9,11 +9,9 @@ use trainyard_shared::names::JobName;
 use crate::apply::context::parse;
 use crate::model::levels::Feature;
 use crate::model::outcome::Refusal;
+use crate::rules::job_names::FIRST_NUMBER as FIRST;
 use crate::state::State;
 
-/// Training frameworks derive a port from the last four digits, which gives privileged ports for
-/// shorter numbers.
-const FIRST: u32 = 10_000;
 /// Numbers are below this, as in Slurm.
 const END: u32 = 1 << 26;
 /// Numbers that a restore skips. The lost schedulers may have given them out, and users' output

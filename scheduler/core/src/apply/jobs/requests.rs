@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use trainyard_proto::v1::{JobChange, JobDependency, JobSpec, NodeSelector, RequestChange};
+use trainyard_proto::v1::{
+    JobChange, JobDependency, JobInput, JobSpec, NodeSelector, RequestChange,
+};
 use trainyard_shared::job::accessors::{SINGLETON_SUFFIX, array_name};
 use trainyard_shared::job::{memory, shapes};
 
@@ -23,6 +25,8 @@ pub(super) struct Checked {
     /// With the resource names of its dependencies.
     request: Option<RequestChange>,
     waiting_for: Option<Vec<String>>,
+    /// The inputs from those dependencies.
+    inputs: Vec<JobInput>,
     admitted: Request,
 }
 
@@ -46,6 +50,7 @@ impl State {
         }
         let mut checked = Checked {
             max_running_jobs: change.max_running_jobs,
+            inputs: Vec::new(),
             request: change.request.as_deref().cloned(),
             waiting_for: None,
             admitted: Request::default(),
@@ -101,8 +106,8 @@ impl State {
                     "cannot be a singleton without a display name; give it one",
                 ));
             }
-            let violations =
-                self.resolve_dependencies(context, &parse(name)?, &mut list.depends_on);
+            let (written, owner) = (list.depends_on.clone(), (&parse(name)?, job.user.as_str()));
+            let violations = self.resolve_dependencies(context, owner, &mut list.depends_on);
             if !violations.is_empty() {
                 return Err(Refusal::invalid(name, violations));
             }
@@ -115,6 +120,7 @@ impl State {
                 self.check_cycles(name, &list.depends_on).map_err(refusal)?;
             }
             checked.waiting_for = Some(jobs);
+            checked.inputs = self.inputs_of(&written, &list.depends_on);
         }
         admit(checked)
     }
@@ -167,7 +173,9 @@ impl State {
         }
         if let Some(jobs) = checked.waiting_for {
             self.stop_waiting(name);
-            self.jobs.edit(name, |job| job.waiting_for = jobs);
+            self.jobs.edit(name, |job| {
+                (job.waiting_for, job.inputs) = (jobs, checked.inputs)
+            });
             self.renew_singleton_wait(name, true);
         }
         self.job_changed(context, name);

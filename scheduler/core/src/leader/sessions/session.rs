@@ -226,6 +226,9 @@ pub fn leave_out_news(observed: &mut Observed, group: Level) {
         if !group.has(Feature::IMAGE_VERSIONS) {
             (status.image, status.step_images) = (None, Vec::new());
         }
+        let missing = &mut status.missing_files;
+        missing.retain(|text| group.has(Feature::JOB_SEQUENCES) && text.len() <= 1024);
+        missing.truncate(4);
         strip_status(status, |feature| group.has(feature));
     }
 }

@@ -212,4 +212,7 @@ impl Feature {
     pub const INCONCLUSIVE_FAILURES: Self = Self(21);
     /// A node reports which version of the job's image it has.
     pub const IMAGE_VERSIONS: Self = Self(21);
+    /// A job can use a name again, continue an earlier job and have a umask. It gets the outputs of
+    /// its dependencies, and its secrets again for a retry.
+    pub const JOB_SEQUENCES: Self = Self(21);
 }

@@ -55,6 +55,13 @@ const RULES: &[Rule] = &[
             .flat_map(|it| &it.status);
         statuses.any(|status| status.image.is_some() || !status.step_images.is_empty())
     }),
+    (Feature::JOB_SEQUENCES, |kind| {
+        let attempts = reported(kind).into_iter().flatten();
+        let mut statuses = attempts.flat_map(|attempt| &attempt.status);
+        statuses.any(|status| !status.missing_files.is_empty())
+            || inventory(kind).is_some_and(|agent| agent.continues_jobs)
+            || matches!(kind, Kind::ChangeJobs(change) if !change.secrets.is_empty())
+    }),
 ];
 
 fn reported(kind: &Kind) -> Option<&[ObservedAttempt]> {

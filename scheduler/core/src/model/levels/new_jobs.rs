@@ -13,6 +13,9 @@ const RULES: &[Rule] = &[
         names_storage(spec) || spec.inherit_environment
     }),
     (Feature::SEGMENTS, |spec| spec.segment > 0),
+    (Feature::JOB_SEQUENCES, |spec| {
+        spec.if_exists != 0 || !spec.umask.is_empty()
+    }),
 ];
 
 pub(super) fn features_of(spec: &JobSpec) -> impl Iterator<Item = Feature> {

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 
-use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeSelector};
+use trainyard_proto::v1::{Cluster, IfExists, JobSpec, Node, NodeSelector};
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::{
     Requirement, Requirements, is_selective, lacking_gpus, least_gpu_memory_gb,
@@ -39,7 +39,7 @@ pub(crate) struct Selection<'a> {
 /// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and
 /// whether all GPUs of a node are needed; and whether the job rules out older agents, and whether
 /// it cannot use all nodes together.
-type Need = (u32, Option<u32>, bool, [bool; 2], bool);
+type Need = (u32, Option<u32>, bool, [bool; 3], bool);
 
 #[derive(Debug, Clone, Default)]
 struct Known {
@@ -155,6 +155,8 @@ impl<'a> Selection<'a> {
             spec.slurm_settings.is_some() && !self.state.indexes.without_slurm.is_empty();
         let needs_context =
             needs_context_agent(spec) && !self.state.indexes.without_contexts.is_empty();
+        let needs_continuation = spec.if_exists() == IfExists::Continue
+            && !self.state.indexes.without_continuation.is_empty();
         let needs_several = gpus.is_some_and(|it| it.is_several());
         let is_constrained =
             spec.segment > 1 || spec.node_count > 1 && self.state.indexes.architectures.are_mixed();
@@ -163,6 +165,7 @@ impl<'a> Selection<'a> {
             || needs_all
             || needs_slurm
             || needs_context
+            || needs_continuation
             || is_constrained)
         {
             return None;
@@ -174,7 +177,7 @@ impl<'a> Selection<'a> {
             least_gpu_memory_gb(spec),
             gpus.and_then(|it| it.count),
             needs_all,
-            [needs_slurm, needs_context],
+            [needs_slurm, needs_context, needs_continuation],
             is_constrained,
         );
         let supplies = known.supplies.entry(key).or_default();

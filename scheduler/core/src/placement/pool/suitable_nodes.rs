@@ -94,9 +94,13 @@ impl<'a> SuitableNodes<'a> {
             && indexes.divided.is_empty()
             && !indexes.architectures.are_mixed()
             && indexes.incomplete.is_empty()
-            && [&indexes.without_slurm, &indexes.without_contexts]
-                .iter()
-                .all(|lacking| lacking.is_empty() || lacking.len() == state.node_count());
+            && [
+                &indexes.without_slurm,
+                &indexes.without_contexts,
+                &indexes.without_continuation,
+            ]
+            .iter()
+            .all(|lacking| lacking.is_empty() || lacking.len() == state.node_count());
         if scaling::auto(cluster).is_none() || is_any_node {
             return intake;
         }

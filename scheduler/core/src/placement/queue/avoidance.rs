@@ -1,6 +1,10 @@
-//! The nodes on which a job of the walk does not start, or starts only if no others have room.
+//! The nodes on which a job of the walk does not start, or starts only if no others have room, and
+//! those that it prefers.
 
 use trainyard_proto::v1::NodeState;
+use trainyard_shared::job::accessors::has_run;
+use trainyard_shared::job::continuation::previous_node;
+use trainyard_shared::job::storage;
 
 use super::order::Waiting;
 use super::walk::{Walk, wanted_gpus};
@@ -77,6 +81,32 @@ impl<'a> Walk<'a> {
                 && !avoided.contains(&&*node.name)
         });
         shape.fits_on(others)
+    }
+
+    /// The nodes that have the job's files from earlier attempts or an earlier job, if it can start
+    /// on these nodes now. It never waits for them.
+    pub(super) fn nodes_with_files(
+        &self,
+        waits: &Waiting<'a>,
+        allowed: impl Fn(&str) -> bool,
+    ) -> Vec<&'a str> {
+        let job = waits.job.model();
+        let has_no_storage = (job.spec.iter()).any(|spec| spec.output_storage == storage::NONE);
+        if !has_no_storage && job.continuation.is_none() {
+            return Vec::new();
+        }
+        let last = job.attempts.iter().rfind(|attempt| has_run(attempt));
+        let nodes: Vec<&str> = match last {
+            Some(attempt) => attempt.nodes.iter().map(|part| &*part.node).collect(),
+            None => Vec::from_iter(previous_node(job, &[])),
+        };
+        let is_home = |node: &str| nodes.contains(&node) && allowed(node);
+        let fits = nodes.len() >= waits.shape.nodes as usize
+            && (self
+                .room
+                .choose(&waits.shape, self.now, waits.length, is_home))
+            .is_some_and(|chosen| chosen.len() == waits.shape.nodes as usize);
+        if fits { nodes } else { Vec::new() }
     }
 
     /// How many of its last choices the job can leave out and still start now.

@@ -387,6 +387,8 @@ impl<'a> Walk<'a> {
             let count = self.dispensable(waits, &avoided, &last);
             let allowed =
                 |node: &str| !avoided.contains(&node) && !last.is_among_worst(node, count);
+            let home = self.nodes_with_files(waits, allowed);
+            let allowed = |node: &str| allowed(node) && (home.is_empty() || home.contains(&node));
             let gpus = (wanted_gpus(waits), &self.suspects.shunned(job)[..]);
             let placed = self.room.place(
                 waits.job.name(),

@@ -62,6 +62,10 @@ pub(crate) struct Indexes {
     pub(crate) without_slurm: BTreeSet<String>,
     /// The same for jobs with a context.
     pub(crate) without_contexts: BTreeSet<String>,
+    /// The same for jobs that continue another job.
+    pub(crate) without_continuation: BTreeSet<String>,
+    /// The jobs that have taken over files, by the UUID in the path of those files.
+    pub(crate) continuing: BTreeMap<String, BTreeSet<Arc<str>>>,
     /// As up to date as `fleets`.
     pub(crate) architectures: architectures::Architectures,
     /// Nodes that no cluster holds.

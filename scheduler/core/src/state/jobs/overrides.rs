@@ -132,6 +132,9 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         inherit_environment,
         segment,
         caller_environment,
+        if_exists,
+        arguments,
+        umask,
         cntk_settings: _,
         py_torch_settings: _,
         tensor_flow_settings: _,
@@ -173,5 +176,8 @@ pub(crate) fn is_rest_equal(one: &JobSpec, other: &JobSpec) -> bool {
         && *segment == other.segment
         && *inherit_environment == other.inherit_environment
         && *caller_environment == other.caller_environment
+        && *if_exists == other.if_exists
+        && *arguments == other.arguments
+        && *umask == other.umask
         && fewest_nodes(one) == fewest_nodes(other)
 }

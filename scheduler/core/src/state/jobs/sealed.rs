@@ -171,7 +171,7 @@ impl Finished {
         // Outside of a group a job of an array has its variables in it.
         let is_plain =
             in_group || job.array.is_none() && is_segment_of(&job.segment, &job.name, &job.uid);
-        if !is_over || !is_plain || !job.waiting_for.is_empty() {
+        if !is_over || !is_plain || !job.waiting_for.is_empty() || job.continuation.is_some() {
             return None;
         }
         let end = job.execution_info.and_then(|info| info.end_time);
@@ -213,6 +213,8 @@ struct Outline {
     number: u32,
     #[prost(message, optional, tag = "309")]
     size: Option<JobSize>,
+    #[prost(message, optional, tag = "550")]
+    continuation: Option<()>,
 }
 
 /// Of `ExecutionInfo`.

@@ -12,10 +12,9 @@ use std::sync::{Arc, OnceLock};
 
 use prost::Message;
 use trainyard_proto::v1::{ExecutionState, Job, JobSpec};
+use trainyard_shared::job::array_uids::member_uid;
 
-use crate::model::job::{
-    OrderKey, QueueKey, derived_segment, is_derived, member_uid, order_key, queue_key,
-};
+use crate::model::job::{OrderKey, QueueKey, derived_segment, is_derived, order_key, queue_key};
 use crate::state::jobs::overrides;
 
 /// A shared reference to a job. Reading it as a job builds the message and caches it.
@@ -289,6 +288,8 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         only_workspace,
         awaits_recovery,
         awaits_begin_time,
+        continuation,
+        inputs,
         // Never stored.
         warnings: _,
     } = one;
@@ -335,4 +336,6 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         && *only_workspace == other.only_workspace
         && *awaits_recovery == other.awaits_recovery
         && *awaits_begin_time == other.awaits_begin_time
+        && *continuation == other.continuation
+        && *inputs == other.inputs
 }

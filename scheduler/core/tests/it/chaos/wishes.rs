@@ -462,6 +462,7 @@ impl Chaos {
             ..Default::default()
         };
         store::ChangeJobs {
+            secrets: Vec::new(),
             experiment: experiment.to_owned(),
             job_ids: chosen
                 .filter_map(|name| Some(name.strip_prefix(&prefix)?.to_owned()))

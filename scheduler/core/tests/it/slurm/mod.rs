@@ -85,6 +85,7 @@ fn action(action: JobAction) -> JobChange {
 
 fn change(w: &mut World, id: &str, change: JobChange) -> Result<Reply, Refusal> {
     let outcome = w.apply(Kind::ChangeJobs(store::ChangeJobs {
+        secrets: Vec::new(),
         experiment: E.into(),
         job_ids: vec![id.into()],
         revision: w.state.index(),

@@ -6,6 +6,7 @@ use prost_types::Timestamp;
 use trainyard_core::State;
 use trainyard_proto::v1::{Attempt, Job, SharedDirectory};
 use trainyard_shared::job::accessors::{all_parts, has_run};
+use trainyard_shared::job::continuation::output_segment;
 use trainyard_shared::job::storage::expanded;
 
 use super::request::{RequestedFile, STDOUTERR};
@@ -101,7 +102,7 @@ fn directory_on_share(job: &Job, wanted: &RequestedFile) -> String {
     let output = outputs.find(|output| output.id == wanted.output_directory_id);
     let prefix = output.map_or("", |o| &o.path_prefix);
     let suffix = output.map_or("", |o| &o.path_suffix);
-    join([prefix, segment, "outputs", suffix])
+    join([prefix, output_segment(job), "outputs", suffix])
 }
 
 fn join<const N: usize>(parts: [&str; N]) -> String {

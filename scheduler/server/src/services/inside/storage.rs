@@ -189,6 +189,7 @@ fn name_of(operation: &Operation) -> &'static str {
         Operation::Read(_) | Operation::ReadFiles(_) => "read",
         Operation::Write(_) | Operation::Join(_) | Operation::WriteFiles(_) => "write",
         Operation::RemoveContext(_) => "remove context",
+        Operation::RemoveJob(_) => "remove job",
         Operation::Delete(_) => "delete",
         Operation::Expire(_) => "delete if old",
         Operation::Make(_) | Operation::Directory(_) => "create directory",

@@ -6,6 +6,7 @@ mod own_programs;
 mod paths;
 mod private;
 mod processes;
+mod sequences;
 mod shares;
 mod teams;
 

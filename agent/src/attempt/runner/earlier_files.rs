@@ -1,0 +1,172 @@
+//! Gives an attempt the files that earlier attempts and jobs have left on this node.
+//!
+//! A later attempt of a job without a storage gets the earlier one's output, which is moved into
+//! its new scratch directory. A job that continues another uses that job's scratch directory
+//! itself, because programs store absolute paths.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::fcntl::{RenameFlags, renameat2};
+use trainyard_shared::job::files::WORKDIR;
+
+use super::Runner;
+use crate::attempt::interrupt::Step;
+use crate::attempt::problem::Problem;
+use crate::layout::{AttemptKey, Layout, last_segment};
+use crate::observed::AttemptFiles;
+use crate::storage::kept::KeptChange;
+use crate::storage::removed::Removed;
+use crate::storage::workdir;
+
+/// See `AttemptNodeStatus.missing_files`.
+const MAX_WARNINGS: usize = 4;
+const POLL: Duration = Duration::from_millis(200);
+
+impl Runner {
+    /// Makes the scratch directory ready for an attempt that has not begun.
+    pub(super) async fn clear_scratch(&mut self) -> Step<()> {
+        let scratch = self.host.dirs.scratch_of(&self.assignment);
+        let cleared = if self.assignment.continuation.is_some() {
+            self.take_over_scratch(&scratch).await
+        } else if scratch.symlink_metadata().is_ok() {
+            // This node has taken part in the same attempt before.
+            let user = super::task_user(&self.facts, &self.assignment).credentials;
+            let removed = workdir::remove(&self.host.helper, &scratch, Some(&user)).await;
+            removed.map(drop).map_err(io::Error::other)
+        } else {
+            Ok(())
+        };
+        cleared.map_err(|error| {
+            Problem::node(&self.assignment, "its working directory", &error).into()
+        })
+    }
+
+    /// The user could write to the directory meanwhile, so root first closes it, and then removes
+    /// the names that it will use.
+    async fn take_over_scratch(&mut self, scratch: &Path) -> io::Result<()> {
+        self.progress.has_earlier_files = true;
+        let is_other = |key: &AttemptKey, files: &AttemptFiles| {
+            *key != self.key && files.alive && files.scratch == scratch
+        };
+        while !self.host.observed.files_where(is_other).is_empty() {
+            tokio::time::sleep(POLL).await;
+        }
+        drop(self.host.kept.removal.lock().await);
+        let Some(layout) = self.first_layout.as_ref().ok().filter(|_| scratch.exists()) else {
+            return Ok(());
+        };
+        fs::set_permissions(scratch, Permissions::from_mode(0o1700))?;
+        let tidied = workdir::tidy(&self.host.helper, layout, &layout.user.credentials, None).await;
+        tidied.map(drop).map_err(io::Error::other)
+    }
+
+    /// Fetches the output of an earlier attempt, and warns of files that are not here.
+    pub(super) async fn find_earlier_files(&mut self, layout: &Layout) {
+        let has_output = layout.has_output_in_scratch();
+        let continued = self.assignment.continuation.clone();
+        if has_output && continued.is_none() {
+            self.fetch_output(layout).await;
+        }
+        (self.host.observed).set_files(&self.key, |files| {
+            files.uses.remove(&self.key.uid);
+        });
+        let has_workdir = continued.is_some()
+            && layout.output_dir(WORKDIR).is_none()
+            && layout.work_dir.starts_with(&layout.job_root);
+        let what = match (has_output, has_workdir) {
+            (false, false) => return,
+            (true, false) => "$TRAINYARD_OUTPUT",
+            (false, true) => "working directory",
+            (true, true) => "$TRAINYARD_OUTPUT and working directory",
+        };
+        let previous = last_segment(&self.assignment.previous_node).to_owned();
+        if previous.is_empty() || layout.node_index > 0 {
+            return;
+        }
+        let mut earlier = self.host.observed.files_of_job(&self.key.uid);
+        earlier.retain(|(key, _)| *key != self.key);
+        if let Some(continued) = continued.filter(|_| earlier.is_empty()) {
+            earlier = self.host.observed.files_of_job(&continued.uid);
+        }
+        let remedy = if has_output {
+            "give the workspace a storage"
+        } else {
+            "write them to $TRAINYARD_OUTPUT"
+        };
+        let why = if previous != layout.node {
+            format!(
+                "they are on the disk of {previous}, and it now runs on {}",
+                layout.node
+            )
+        } else if let Some((_, files)) = earlier.last()
+            && let Some(removed) = files
+                .removed
+                .scratch
+                .as_ref()
+                .filter(|_| !files.is_left_unchanged)
+        {
+            removed.clone()
+        } else {
+            return;
+        };
+        self.note_missing(format!(
+            "the job lacks the latest files of its {what}: {why}; to keep files on every node, {remedy}"
+        ));
+    }
+
+    /// Renames only the first directory of the path segment, so root follows no link.
+    async fn fetch_output(&mut self, layout: &Layout) {
+        let name = self.assignment.path_segment.split('/').next();
+        let name = name.unwrap_or_default().to_owned();
+        let account = Some(layout.user.credentials.uid);
+        let earlier = self.host.observed.files_of_job(&self.key.uid);
+        for (key, files) in earlier.into_iter().rev() {
+            let is_own = files.credentials.as_ref().map(|user| user.uid) == account;
+            let rename = || {
+                let (from, to) = (File::open(&files.scratch)?, File::open(&layout.job_root)?);
+                io::Result::Ok(renameat2(
+                    from,
+                    &*name,
+                    to,
+                    &*name,
+                    RenameFlags::RENAME_NOREPLACE,
+                )?)
+            };
+            if !files.alive && files.left_bytes.is_some() && is_own && rename().is_ok() {
+                self.progress.has_earlier_files = true;
+                self.store();
+                (self.log).line(&format!("took over the output of attempt {}", key.attempt));
+                return self.recount(key, &files.scratch).await;
+            }
+        }
+    }
+
+    async fn recount(&self, key: AttemptKey, scratch: &Path) {
+        let Ok(left) = workdir::recount(&self.host.helper, scratch).await else {
+            return;
+        };
+        let state_dir = self.host.dirs.state_dir(&key.uid, key.attempt);
+        let removed = Removed {
+            left_bytes: Some(left.bytes),
+            ..Removed::read(&state_dir)
+        };
+        if removed.write(&state_dir).is_ok() {
+            self.host.kept.tell(KeptChange::Shrunk(key));
+        }
+    }
+
+    /// Tells the user, in the execution log and in the job's status.
+    pub(super) fn note_missing(&mut self, warning: String) {
+        let warning = self.mask().text(&warning).into_owned();
+        self.log.line(&format!("warning: {warning}"));
+        let missing = &mut self.progress.status.missing_files;
+        if missing.len() < MAX_WARNINGS && !missing.contains(&warning) {
+            missing.push(warning);
+            self.report();
+        }
+    }
+}

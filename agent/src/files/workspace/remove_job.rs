@@ -1,0 +1,57 @@
+//! Removes a deleted job's own directory, if it is the one that was created for that job.
+
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use nix::unistd::{UnlinkatFlags, unlinkat};
+use tonic::Code;
+use trainyard_proto::v1::storage_response::Kind;
+use trainyard_proto::v1::{StorageEnd, StorageRemoveJob};
+
+use super::remove::{Removal, names};
+use crate::files::channel::{Abort, AgentChannel, Failure};
+use crate::isolation::paths::identity::{MARKER, Trust};
+use crate::isolation::paths::{AsUser, beneath};
+
+pub(super) fn remove(
+    user: &AsUser<'_>,
+    (storage, path): (&OwnedFd, &Path),
+    order: &StorageRemoveJob,
+    channel: &mut AgentChannel,
+) -> Result<(), Abort> {
+    let failed = |error: std::io::Error| Failure::at(path, &error);
+    let Some((above, uuid)) = path.parent().zip(path.file_name()) else {
+        return Err(Failure::new(Code::InvalidArgument, "path: is not a job's directory").into());
+    };
+    let parent = beneath::open_without_links(storage, above).map_err(failed)?;
+    let (directory, trust) = user.open_job(&parent, uuid, None).map_err(failed)?;
+    if trust != Trust::Own {
+        let text = "nothing shows that its directory was created for the job";
+        return Err(Failure::new(Code::FailedPrecondition, text).into());
+    }
+    let mut removal = Removal::new(channel, order.measure);
+    let list = || names(&directory).map_err(|error| failed(error.into()));
+    for name in list()? {
+        let is_kept = if name == Path::new("outputs") {
+            order.keep_outputs
+        } else {
+            order.keep_logs || name == Path::new(MARKER)
+        };
+        if !is_kept {
+            removal.remove(&directory, &path.join(name))?;
+        }
+    }
+    let (removed_files, removed_bytes) = (removal.files, removal.bytes);
+    removal.result()?;
+    // The marker goes last, because a later removal needs it.
+    if !order.measure && list().is_ok_and(|left| left.iter().all(|name| name == Path::new(MARKER)))
+    {
+        let _ = unlinkat(&directory, MARKER, UnlinkatFlags::NoRemoveDir);
+        let _ = unlinkat(&parent, uuid, UnlinkatFlags::RemoveDir);
+    }
+    channel.send(Kind::End(StorageEnd {
+        removed_files,
+        removed_bytes,
+        ..StorageEnd::default()
+    }))
+}

@@ -1,0 +1,109 @@
+//! Records where the output directories of a job's dependencies are. The job then finds them even
+//! if those jobs are deleted, or their names are used again.
+
+use std::collections::BTreeMap;
+
+use trainyard_proto::v1::{Job, JobDependency, JobInput, ResourceId};
+use trainyard_shared::job::continuation::output_segment;
+use trainyard_shared::job::storage::{NONE, OUTPUT, directory, expanded};
+use trainyard_shared::names::{ids, last_segment};
+
+use crate::model::levels::Feature;
+use crate::rules::job_names::without_number;
+use crate::state::State;
+
+fn id_of(dependency: &JobDependency) -> &str {
+    dependency.job.as_ref().map_or("", |job| &job.id)
+}
+
+impl State {
+    /// The inputs of a new job, from its dependencies as they were written and with full names.
+    pub(super) fn inputs_of(
+        &self,
+        written: &[JobDependency],
+        resolved: &[JobDependency],
+    ) -> Vec<JobInput> {
+        if !self.level.has(Feature::JOB_SEQUENCES) {
+            return Vec::new();
+        }
+        let found = written.iter().zip(resolved).filter_map(|(written, full)| {
+            let mut input = self.input(full)?;
+            if !id_of(written).contains('/') {
+                id_of(written).clone_into(&mut input.name);
+            }
+            Some(input)
+        });
+        let mut inputs: Vec<JobInput> = found.collect();
+        let mut uses: BTreeMap<String, u32> = BTreeMap::new();
+        for input in &inputs {
+            *uses.entry(input.name.clone()).or_default() += 1;
+        }
+        // Neither keeps a name that two have, so that a job never reads the wrong one.
+        for input in (inputs.iter_mut()).filter(|it| uses.get(&it.name) > Some(&1)) {
+            let ids = ids(&input.job);
+            input.name = Vec::from_iter(ids.split('/').skip(1)).join(".");
+        }
+        inputs
+    }
+
+    /// `None` if the dependency has no `$TRAINYARD_OUTPUT`.
+    fn input(&self, dependency: &JobDependency) -> Option<JobInput> {
+        let name = id_of(dependency);
+        let job = self.job_or_member(name)?;
+        let (spec, real) = (job.spec.as_ref()?, expanded(&job));
+        let output = directory(&real, OUTPUT)?;
+        let is_on_storage = spec.output_storage != NONE && directory(spec, OUTPUT).is_none();
+        let mut input = JobInput {
+            name: last_segment(without_number(name, &job)).to_owned(),
+            job: name.to_owned(),
+            path_suffix: output.path_suffix.clone(),
+            ..JobInput::default()
+        };
+        if is_on_storage {
+            input.storage.clone_from(&spec.output_storage);
+        } else {
+            input.path_prefix.clone_from(&output.path_prefix);
+        }
+        match job.array.as_ref().filter(|_| job.name != name) {
+            Some(array) => (input.uid, input.array_size) = (array.uid.clone(), array.size),
+            None => {
+                input.uid.clone_from(&job.uid);
+                output_segment(&job).clone_into(&mut input.path_segment);
+            }
+        }
+        Some(input)
+    }
+
+    /// For a retry: a dependency that was continued is replaced by the job that has its files now.
+    /// Returns the inputs. A job that has not started also takes those of a dependency that was
+    /// deleted and created again.
+    pub(super) fn rebind_dependencies(
+        &self,
+        job: &Job,
+        dependencies: &mut [JobDependency],
+    ) -> Vec<JobInput> {
+        let mut inputs = job.inputs.clone();
+        for dependency in dependencies {
+            let input = inputs.iter_mut().find(|it| it.job == id_of(dependency));
+            let later = match self.jobs.lean(id_of(dependency)) {
+                Some(on) => self.continued_by(&on),
+                None => (input.iter())
+                    .find_map(|input| self.jobs_with_files(&input.path_segment).pop())
+                    .filter(|last| last.sequence > job.sequence)
+                    .map(|last| last.name.clone()),
+            };
+            // A job may depend on the job that it continues.
+            let later = later.filter(|later| *later != job.name);
+            let is_rebound = later.is_some() || job.attempts.is_empty();
+            if let Some(id) = later {
+                dependency.job = Some(ResourceId { id });
+            }
+            if let Some((input, current)) = input.zip(self.input(dependency)).filter(|_| is_rebound)
+            {
+                let name = std::mem::take(&mut input.name);
+                *input = JobInput { name, ..current };
+            }
+        }
+        inputs
+    }
+}

@@ -1,0 +1,48 @@
+//! Where the files of a job are if it has taken them over from an earlier job, or keeps them on a
+//! node.
+
+use trainyard_proto::v1::{Attempt, Job};
+
+use super::accessors::{all_parts, has_run};
+use crate::names::last_segment;
+
+/// The path segment of the job's output directories.
+#[must_use]
+pub fn output_segment(job: &Job) -> &str {
+    match &job.continuation {
+        Some(continuation) => &continuation.path_segment,
+        None => &job.job_output_directory_path_segment,
+    }
+}
+
+/// The UUID in the path of the job's output directories. Jobs with the same files share it.
+#[must_use]
+pub fn files_uid(job: &Job) -> &str {
+    last_segment(output_segment(job))
+}
+
+/// The first node of the last of the `earlier` attempts that has run, or else that of the job
+/// which this one continues.
+#[must_use]
+pub fn previous_node<'a>(job: &'a Job, earlier: &'a [Attempt]) -> Option<&'a str> {
+    let last = earlier.iter().rfind(|attempt| has_run(attempt));
+    let own = last.and_then(|attempt| attempt.nodes.first());
+    let node = own.map(|part| &part.node);
+    let node = node.or(job.continuation.as_ref().map(|earlier| &earlier.node))?;
+    Some(node.as_str()).filter(|node| !node.is_empty())
+}
+
+/// Which files of earlier attempts and jobs the latest attempt lacks. Nodes that say the same count
+/// once.
+#[must_use]
+pub fn warnings(job: &Job) -> Vec<String> {
+    let parts = job.attempts.last().into_iter().flat_map(all_parts);
+    let statuses = parts.flat_map(|part| &part.status);
+    let mut warnings: Vec<String> = Vec::new();
+    for warning in statuses.flat_map(|status| &status.missing_files) {
+        if !warnings.contains(warning) {
+            warnings.push(warning.clone());
+        }
+    }
+    warnings
+}

@@ -1,0 +1,190 @@
+//! The one rule for Trainyard's variables in the words of a command.
+//!
+//! Words become a bash command line in which only these variables stand outside quotes. Bash then
+//! expands them on the node, so a value is never parsed as shell code, and older agents need to
+//! know nothing. The parameters of a sweep stay in the text: see [`super::sweep`].
+
+use trainyard_proto::v1::JobSpec;
+
+use super::programs::is_script;
+use super::shell::quote;
+use super::sweep::PREFIX;
+use super::variables::reference;
+
+/// The variables that name directories. An empty value would turn `$TRAINYARD_OUTPUT/x` into `/x`.
+const DIRECTORIES: [&str; 2] = ["TRAINYARD_OUTPUT", "TRAINYARD_INPUTS"];
+
+/// Whether arguments can refer to this variable.
+#[must_use]
+pub fn is_expanded(name: &str) -> bool {
+    DIRECTORIES.contains(&name) || name.starts_with(PREFIX)
+}
+
+/// Whether a word refers to such a variable, with or without an escape.
+#[must_use]
+pub fn has_variable(word: &str) -> bool {
+    references(word).next().is_some()
+}
+
+/// The references in a word: start, name and end.
+fn references(word: &str) -> impl Iterator<Item = (usize, &str, usize)> {
+    word.match_indices('$').filter_map(|(start, _)| {
+        let (name, rest) = reference(&word[start..])?;
+        is_expanded(name).then_some((start, name, word.len() - rest.len()))
+    })
+}
+
+/// The words as a bash command line for this job.
+#[must_use]
+pub fn line(words: &[String], spec: &JobSpec) -> String {
+    let quoted = words.iter().enumerate().map(|(index, word)| {
+        if has_variable(word) && !is_script(&words[..index]) {
+            with_variables(word, spec)
+        } else {
+            quote(word)
+        }
+    });
+    quoted.collect::<Vec<_>>().join(" ")
+}
+
+fn with_variables(word: &str, spec: &JobSpec) -> String {
+    let (mut quoted, mut copied) = (String::new(), 0);
+    let is_set = |name: &str| spec.environment_variables.iter().any(|it| it.name == name);
+    let text = |text: &str| Some(quote(text)).filter(|_| !text.is_empty());
+    for (start, name, end) in references(word) {
+        let before = &word[copied..start];
+        if let Some(before) = before.strip_suffix('\\') {
+            // The quote ends after the dollar sign, so that a sweep finds no parameter either.
+            quoted.push_str(&quote(&format!("{before}$")));
+            copied = start + 1;
+        } else if DIRECTORIES.contains(&name) || is_set(name) {
+            let required = if is_set(name) { "" } else { ":?" };
+            quoted.extend(text(before));
+            quoted.push_str(&format!("\"${{{name}{required}}}\""));
+            copied = end;
+        }
+    }
+    quoted.extend(text(&word[copied..]));
+    quoted
+}
+
+/// A word as the text of a path in a job file, in which nodes expand only the same variables.
+#[must_use]
+pub fn path(word: &str) -> String {
+    let (mut text, mut copied) = (String::new(), 0);
+    for (start, _, end) in references(word) {
+        text.push_str(&word[copied..start].replace('$', "\\$"));
+        text.push_str(&word[start..end]);
+        copied = end;
+    }
+    text + &word[copied..].replace('$', "\\$")
+}
+
+/// Appends the job's `arguments` to the command line of its toolkit. They stay if it has none.
+pub fn append(spec: &mut JobSpec) {
+    if spec.arguments.is_empty() {
+        return;
+    }
+    let words = line(&spec.arguments, spec);
+    let mut lines: Vec<&mut String> = Vec::new();
+    macro_rules! add {
+        ($field:ident of $($settings:ident),*) => {
+            $(lines.extend(spec.$settings.as_mut().map(|settings| &mut settings.$field));)*
+        };
+    }
+    add!(command_line of custom_toolkit_settings, custom_mpi_settings);
+    add!(command_line_args of torchrun_settings, py_torch_settings, horovod_settings);
+    add!(command_line_args of cntk_settings, caffe_settings, caffe2_settings, chainer_settings);
+    if let Some(settings) = &mut spec.tensor_flow_settings {
+        let others = [
+            &mut settings.worker_command_line_args,
+            &mut settings.parameter_server_command_line_args,
+        ];
+        lines.extend(others.into_iter().filter(|line| !line.is_empty()));
+        lines.push(&mut settings.master_command_line_args);
+    }
+    if !lines.is_empty() {
+        spec.arguments.clear();
+    }
+    for line in lines {
+        *line = format!("{} {words}", line.trim_end())
+            .trim_start()
+            .to_owned();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trainyard_proto::v1::EnvironmentVariable;
+
+    use super::*;
+
+    const VALUE: &str = "a b; echo \"$(id)\" '*";
+
+    fn run(words: &[&str]) -> String {
+        let mut spec = JobSpec {
+            custom_toolkit_settings: Some(Default::default()),
+            environment_variables: vec![EnvironmentVariable {
+                name: "PARAM_X".to_owned(),
+                value: String::new(),
+            }],
+            arguments: words.iter().map(|word| (*word).to_owned()).collect(),
+            ..JobSpec::default()
+        };
+        append(&mut spec);
+        assert!(spec.arguments.is_empty());
+        let output = std::process::Command::new("bash")
+            .args(["-c", &spec.custom_toolkit_settings.unwrap().command_line])
+            .envs([("PARAM_X", VALUE), ("TRAINYARD_OUTPUT", "/o u")])
+            .output()
+            .unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[test]
+    fn only_trainyards_variables_are_expanded_and_each_word_stays_one() {
+        for (word, expected) in [
+            ("$TRAINYARD_OUTPUT", "/o u"),
+            ("--out=${TRAINYARD_OUTPUT}x/it's", "--out=/o ux/it's"),
+            ("runs/$PARAM_X/ck", &format!("runs/{VALUE}/ck")),
+            (
+                "$HOME $PARAM_Y $TRAINYARD_OUTPUTS $",
+                "$HOME $PARAM_Y $TRAINYARD_OUTPUTS $",
+            ),
+            (
+                r"\$PARAM_X \${TRAINYARD_OUTPUT}",
+                "$PARAM_X ${TRAINYARD_OUTPUT}",
+            ),
+            (r"\$HOME $$TRAINYARD_OUTPUT", r"\$HOME $/o u"),
+        ] {
+            let printed = run(&["printf", "%s|", "eval", word]);
+            assert_eq!(printed, format!("eval|{expected}|"), "{word}");
+        }
+    }
+
+    #[test]
+    fn the_script_of_a_shell_is_left_to_that_shell() {
+        let script = r#"printf '%s|' "$PARAM_X" '$PARAM_X' "$0""#;
+        for start in [
+            &["bash", "-c"][..],
+            &["env", "A=1", "/bin/sh", "-ce"],
+            &["bash", "-o", "pipefail", "-c", "--"],
+        ] {
+            let printed = run(&[start, &[script, "$TRAINYARD_OUTPUT"]].concat());
+            assert_eq!(printed, format!("{VALUE}|$PARAM_X|/o u|"), "{start:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_directory_stops_the_command() {
+        assert_eq!(run(&["echo", "$TRAINYARD_INPUTS/x"]), "");
+    }
+
+    #[test]
+    fn a_path_keeps_other_dollar_signs() {
+        assert_eq!(
+            path(r"$TRAINYARD_INPUTS/$A/\$PARAM_X"),
+            r"$TRAINYARD_INPUTS/\$A/\$PARAM_X"
+        );
+    }
+}

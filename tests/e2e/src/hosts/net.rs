@@ -264,7 +264,8 @@ impl Init {
         // frameworks look for there; the groups below it stay. Ranks of MPI name what they share,
         // in /dev/shm and /tmp, after the host and the process. Tests that run side by side have
         // hosts of the same names: so each has memory of its own, and begins to count its processes
-        // anywhere. podman's locks go with its images, which are the machine's.
+        // anywhere. podman's locks go with its images, which are the machine's. An agent links
+        // /run/trainyard-jobs and /run/trainyard-clusters to mounts that only its own host has.
         let script = r#"
             mount --bind "$0" /etc/hosts && hostname "$1" &&
             if mountpoint -q /sys/fs/cgroup; then
@@ -275,6 +276,9 @@ impl Init {
                 touch /mnt/libpod_lock && mount --bind /dev/shm/libpod_lock /mnt/libpod_lock
             fi &&
             mount --move /mnt /dev/shm &&
+            mkdir -p /run/trainyard-jobs /run/trainyard-clusters &&
+            mount -t tmpfs -o mode=755 tmpfs /run/trainyard-jobs &&
+            mount -t tmpfs -o mode=755 tmpfs /run/trainyard-clusters &&
             echo $(((RANDOM * 32768 + RANDOM) % ($(cat /proc/sys/kernel/pid_max) - 9999))) >/proc/sys/kernel/ns_last_pid &&
             echo up && exec env --ignore-signal=CHLD sleep infinity"#;
         let mut outer = Command::new("setpriv")

@@ -53,6 +53,20 @@ fn hosts_reach_each_other_by_name_until_the_cable_is_pulled() {
     reached();
 }
 
+#[test]
+fn each_host_has_its_own_links_to_volumes() {
+    let net = Net::new().unwrap();
+    let (alpha, beta) = (net.host("alpha").unwrap(), net.host("beta").unwrap());
+    let links = ["/run/trainyard-jobs/link", "/run/trainyard-clusters/link"];
+    for host in [&alpha, &beta] {
+        for link in links {
+            output(host.command("ln").args(["-s", host.name(), link])).unwrap();
+        }
+    }
+    let targets = output(alpha.command("readlink").args(links)).unwrap();
+    assert_eq!(targets, "alpha\nalpha\n");
+}
+
 /// The children of a process that have become `sleep`.
 fn sleepers(parent: Pid) -> Vec<Pid> {
     let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));

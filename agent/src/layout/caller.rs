@@ -13,6 +13,8 @@ use super::facts::NodeFacts;
 
 /// These describe the job's account and directories, which may differ from the submitter's.
 const OF_THE_JOB: [&str; 4] = ["HOME", "LOGNAME", "TMPDIR", "USER"];
+/// These lead to the submitter's tmux server, whose sessions would run outside the job.
+pub(crate) const OF_TMUX: [&str; 3] = ["TMUX", "TMUX_PANE", "TMUX_TMPDIR"];
 /// The variable with a short hash of each `NAME=VALUE` that was added as a default.
 pub(crate) const MARKS: &str = "TRAINYARD_DEFAULTS";
 /// Starts of the names of the node's variables that replace given ones.
@@ -34,6 +36,7 @@ pub(crate) fn inherited(spec: &JobSpec) -> impl Iterator<Item = (&str, &str)> {
     entries
         .filter(move |entry| marks.is_none_or(|marks| !marks.contains(&mark(entry.as_bytes()))))
         .filter_map(|entry| entry.split_once('='))
+        .filter(|(name, _)| !OF_TMUX.contains(name))
         .filter(|(name, _)| {
             !OF_THE_JOB.contains(name) && !FIXED.iter().any(|start| name.starts_with(start))
         })

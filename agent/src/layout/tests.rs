@@ -231,6 +231,7 @@ fn the_environment_of_a_node() {
         ("PYTHONUNBUFFERED", "1"),
         ("SHELL", "/bin/bash"),
         ("TMPDIR", "/d/jobs/0d1e2f304152-1/tmp"),
+        ("TMUX_TMPDIR", "/d/jobs/0d1e2f304152-1/tmp"),
         ("TRAINYARD_ATTEMPT", "1"),
         ("TRAINYARD_JOB", "workspaces/w/experiments/e/jobs/j"),
         ("TRAINYARD_NODE", "n-2"),

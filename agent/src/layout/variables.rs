@@ -9,7 +9,7 @@ use trainyard_runtime::client::step_socket::STEP_SOCKET_VARIABLE;
 use super::facts::NodeFacts;
 use super::paths::last_segment;
 use super::spans;
-use super::{Layout, RUN_PROGRAM, apptainer, conflicts, mpi, temp, threads};
+use super::{Layout, RUN_PROGRAM, apptainer, caller, conflicts, mpi, temp, threads};
 use crate::isolation::paths::UserPath;
 use crate::layout::environment::{
     Environment, TooLarge, add_user_variables, expand, visible_devices,
@@ -195,6 +195,8 @@ impl Layout {
         }
         if let Some(temp) = &self.temp {
             variables.push(("TMPDIR", text(temp.path())));
+            // tmux ignores `TMPDIR`, and would join the server of the account's other jobs.
+            variables.push(("TMUX_TMPDIR", text(&temp.dir)));
             // A container sees no short link, but its `/tmp` is its own.
             let image = facts.image.as_ref();
             if temp.path().as_os_str().len() > temp::PATH_MAX
@@ -222,7 +224,9 @@ impl Layout {
             .inherited
             .iter()
             .filter(|_| facts.image.is_none());
-        for (name, value) in inherited.flatten() {
+        let inherited = inherited.flatten();
+        for (name, value) in inherited.filter(|(name, _)| !caller::OF_TMUX.contains(&name.as_str()))
+        {
             // A cluster's modules know its network better than the defaults above.
             let is_of_network = ["NCCL_", "GLOO_", "UCX_", "FI_"]
                 .iter()

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::variables::{NEVER_INHERITED, Variables};
 use super::{Job, settings_of};
-use crate::layout::caller::{FIXED, MARKS, mark};
+use crate::layout::caller::{FIXED, MARKS, OF_TMUX, mark};
 use crate::layout::conflicts::contradicts;
 use crate::layout::environment::Environment;
 use crate::process::shim::SlurmTask;
@@ -60,7 +60,8 @@ pub(super) fn compose<'e>(
     let is_stale = |entry: &[u8]| {
         let starts = |start: &&str| entry.starts_with(start.as_bytes());
         let is_default = is_of_node(entry) && marks.contains(mark(entry).as_str());
-        is_default || NEVER_INHERITED.iter().any(starts)
+        let is_of_tmux = OF_TMUX.iter().any(|name| value(&[entry], name).is_some());
+        is_default || is_of_tmux || NEVER_INHERITED.iter().any(starts)
     };
     given.retain(|entry| !is_stale(entry));
 

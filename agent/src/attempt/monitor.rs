@@ -5,6 +5,8 @@
 //! [`crate::attempt::runner::ends`]. The linter rejects other calls of `shim::spawn`, and a
 //! [`Task`] never reveals its handle.
 
+mod background;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,6 +22,7 @@ use crate::attempt::usage::Metrics;
 use crate::launch::PRIVATE_STDERR;
 use crate::os::clock;
 use crate::os::file::load_json;
+use crate::os::inotify::Watcher;
 use crate::process::program::Program;
 use crate::process::shim::{
     self, AdoptError, Adopted, ExitReason, Handle, SpawnError, TaskLost, TaskSpec,
@@ -38,6 +41,10 @@ const COUNTED: &str = "counted";
 pub(super) enum Report {
     /// A task has ended, or a subtask will never start.
     Ended(Box<Ended>),
+    /// The task of this name has left processes running. Its end is reported next.
+    Background(String),
+    /// Those processes have ended.
+    BackgroundEnded(String, Box<End>),
     /// What a task has used. Reported once, before its end.
     Used(TaskTotals),
     /// This node cannot do its part of a step.
@@ -66,6 +73,7 @@ struct Shared {
     program: Program,
     /// Has one directory for each task.
     tasks: PathBuf,
+    watcher: Watcher,
     metrics: Metrics,
     /// The number of tasks bounds it, and the runner reads it in every phase.
     reports: mpsc::UnboundedSender<Report>,
@@ -83,6 +91,7 @@ impl Monitor {
     pub(super) fn new(
         program: Program,
         tasks: PathBuf,
+        watcher: Watcher,
         metrics: Metrics,
     ) -> (Monitor, mpsc::UnboundedReceiver<Report>) {
         let (reports, received) = mpsc::unbounded_channel();
@@ -90,6 +99,7 @@ impl Monitor {
             fault: OnceLock::new(),
             program,
             tasks,
+            watcher,
             metrics,
             reports,
             running_subtasks: AtomicUsize::new(0),
@@ -297,19 +307,27 @@ impl Task {
     }
 
     /// Waits until nothing of the task is left, and reports its end.
-    pub(crate) async fn wait(self) -> Ended {
-        let (origin, running) = (self.origin, &self.monitor.0.running_subtasks);
-        let mut end = match self.state {
-            Ok(mut handle) => {
-                let count = usize::from(origin.is_subtask());
+    pub(crate) async fn wait(mut self) -> Ended {
+        let end = self.end().await;
+        self.report_end(end)
+    }
+
+    async fn end(&mut self) -> End {
+        let running = &self.monitor.0.running_subtasks;
+        match &mut self.state {
+            Ok(handle) => {
+                let count = usize::from(self.origin.is_subtask());
                 running.fetch_add(count, Ordering::Relaxed);
                 let end = handle.wait().await;
                 running.fetch_sub(count, Ordering::Relaxed);
                 end
             }
-            Err(end) => end,
+            Err(end) => end.clone(),
         }
-        .map(shim::ExitRecord::of_ranks);
+    }
+
+    fn report_end(&self, end: End) -> Ended {
+        let (origin, mut end) = (self.origin, end.map(shim::ExitRecord::of_ranks));
         let mut ending = Ending::of(origin, &end, self.marks.cancelled_ms.get().copied());
         if let (Some(fault), Ok(record), Ending::Cancelled) = (
             self.marks.fault.get().or(self.monitor.0.fault.get()),
@@ -332,12 +350,12 @@ impl Task {
         let ended = Ended {
             has_lost_peer: matches!(ending, Ending::Exited(_))
                 && dir.is_some_and(|dir| has_lost_peer(&dir.join(PRIVATE_STDERR))),
-            name: self.name,
+            name: self.name.clone(),
             origin,
             ending,
             end,
             time: clock::wall_at(UNIX_EPOCH + Duration::from_millis(time_ms)),
-            gpus: self.gpus,
+            gpus: self.gpus.clone(),
             is_on_host: self.is_on_host,
         };
         self.monitor.report(Report::Ended(Box::new(ended.clone())));

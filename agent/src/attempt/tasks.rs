@@ -17,6 +17,8 @@ pub(super) struct Tasks {
     waiting: JoinSet<()>,
     /// A task without a control has exited, but its report has not been read yet.
     running: BTreeMap<String, (Purpose, Option<Control>)>,
+    /// The tasks that have ended, and whose background processes are still running.
+    background: BTreeMap<String, Option<Control>>,
     known: BTreeMap<String, Purpose>,
     /// Supervises the tasks of steps, which only the orders for all tasks reach. Their ends are
     /// reported like all others.
@@ -30,6 +32,7 @@ impl Tasks {
             reports,
             waiting: JoinSet::new(),
             running: BTreeMap::new(),
+            background: BTreeMap::new(),
             known: BTreeMap::new(),
             steps: None,
         }
@@ -38,9 +41,13 @@ impl Tasks {
     /// Supervises a new task.
     pub(super) fn add(&mut self, purpose: Purpose, task: Task) {
         let name = task.name().to_owned();
-        self.running.insert(name.clone(), (purpose, task.control()));
+        let mut control = task.control();
+        if task.has_left_background() {
+            self.background.insert(name.clone(), control.take());
+        }
+        self.running.insert(name.clone(), (purpose, control));
         self.known.insert(name, purpose);
-        self.waiting.spawn(async move { drop(task.wait().await) });
+        self.waiting.spawn(task.supervise());
     }
 
     /// Supervises a task that an earlier agent started.
@@ -87,6 +94,15 @@ impl Tasks {
         !self.known.is_empty()
     }
 
+    /// The names of the tasks that have ended, and whose background processes are still running.
+    pub(super) fn with_background(&self) -> impl Iterator<Item = &str> {
+        self.background.keys().map(String::as_str)
+    }
+
+    pub(super) fn stop_background(&self) {
+        self.background.values().flatten().for_each(Control::stop);
+    }
+
     pub(super) fn len(&self) -> usize {
         self.running.len()
     }
@@ -107,8 +123,14 @@ impl Tasks {
     }
 
     fn take(&mut self, report: Report) -> Report {
-        if let Report::Ended(ended) = &report {
-            self.running.remove(&ended.name);
+        match &report {
+            Report::Ended(ended) => drop(self.running.remove(&ended.name)),
+            Report::Background(name) => {
+                let control = self.running.get_mut(name).and_then(|task| task.1.take());
+                self.background.entry(name.clone()).or_insert(control);
+            }
+            Report::BackgroundEnded(name, _) => drop(self.background.remove(name)),
+            Report::Used(_) | Report::Fault { .. } | Report::Peer(..) => {}
         }
         while self.waiting.try_join_next().is_some() {}
         report
@@ -152,6 +174,7 @@ impl Tasks {
 
     pub(super) fn kill(&self) {
         self.controls().for_each(Control::kill);
+        self.background.values().flatten().for_each(Control::kill);
         self.steps.iter().for_each(|steps| steps.end(Order::Kill));
     }
 

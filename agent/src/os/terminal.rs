@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -93,6 +93,12 @@ impl Terminal {
     /// Sets the size, which signals the process.
     pub(crate) fn resize(&self, size: Size) -> io::Result<()> {
         resize(self.side.get_ref().as_raw_fd(), size)
+    }
+}
+
+impl AsFd for Terminal {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.side.get_ref().as_fd()
     }
 }
 

@@ -6,12 +6,13 @@
 //! ```
 //!
 //! Nothing is persisted: a command stops with its job, with the agent, and with its stream unless
-//! it is [`resumable`].
+//! it is [`resumable`]. What a command in a job has detached stops only with the job.
 
 pub(crate) mod command;
 pub(crate) mod common;
 mod listener;
 pub(crate) mod node;
+mod output;
 pub(crate) mod port_forward;
 pub(crate) mod resumable;
 pub(crate) mod session;

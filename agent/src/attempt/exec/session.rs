@@ -7,19 +7,20 @@ use std::sync::Arc;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{oneshot, watch};
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 use tracing::info;
 use trainyard_proto::v1::{
-    ExecEnd, ExecResponse, ExecStart, InsideTarget, NodeExecRequest, exec_request,
-    exec_response::Kind,
+    ExecEnd, ExecStart, InsideTarget, NodeExecRequest, exec_request, exec_response::Kind,
 };
 
-use super::common::{PIECE, key, not_running};
+use super::common::{key, not_running};
 use super::node;
+pub(crate) use super::output::ResponseSender;
+use super::output::{Source, send};
 use super::streams::{self, AgentEnds};
 use crate::attempt::exec::command::{ExecCommand, RunningCommand};
 use crate::attempt::remote_run::{Remote, RunnerRequest};
@@ -32,8 +33,6 @@ use crate::process::shim::{self, Control, ExitReason};
 
 /// Control-D, which a terminal turns into the end of the input.
 const END_OF_TYPING: &[u8] = &[4];
-
-pub(crate) type ResponseSender = mpsc::Sender<Result<ExecResponse, Status>>;
 
 pub(crate) trait Requests: Stream<Item = Result<NodeExecRequest, Status>> + Unpin {}
 
@@ -124,26 +123,35 @@ impl Session {
         let RunningCommand {
             control,
             shim,
-            mut ended,
+            ended,
             ..
         } = entered;
         let (terminal, pipes) = match ours {
             AgentEnds::Terminal(terminal) => (Some(terminal), None),
             AgentEnds::Pipes(stdout, stderr) => (None, Some((stdout, stderr))),
         };
-        let written = async {
+        let (running, exit) = watch::channel(());
+        let passed = async {
             match (&terminal, pipes) {
-                (Some(terminal), _) => pass_terminal(terminal, &out).await,
+                (Some(terminal), _) => {
+                    let source = Source::Terminal(terminal);
+                    source.pass(Kind::Stdout, &out, exit).await;
+                }
                 (None, Some((stdout, stderr))) => {
                     tokio::join!(
-                        pass(stdout, Kind::Stdout, &out),
-                        pass(stderr, Kind::Stderr, &out)
+                        Source::Pipe(stdout).pass(Kind::Stdout, &out, exit.clone()),
+                        Source::Pipe(stderr).pass(Kind::Stderr, &out, exit)
                     );
                 }
                 (None, None) => {}
             }
-            (&mut ended).await
         };
+        let exited = async {
+            let end = ended.await;
+            drop(running);
+            end
+        };
+        let written = async { tokio::join!(exited, passed).0 };
         let feeding = InputFeeder {
             terminal: terminal.as_ref(),
             input,
@@ -155,6 +163,8 @@ impl Session {
             () = feeding.run(requests) => None,
             () = out.closed() => None,
         };
+        drop(terminal);
+        control.hang_up();
         match end {
             Some(Ok(end)) => {
                 let (exit_code, message) = match end {
@@ -168,12 +178,7 @@ impl Session {
                 let text = "this node's agent is stopping, which stops the command; run the command again in a moment";
                 let _ = out.send(Err(Status::aborted(text))).await;
             }
-            None => {
-                info!("{told}: the client has disconnected; stopping the command");
-                drop(terminal);
-                control.stop();
-                let _ = ended.await;
-            }
+            None => info!("{told}: the client has disconnected; stopping the command"),
         }
     }
 }
@@ -186,31 +191,6 @@ fn sentence(reason: ExitReason, message: String) -> String {
             "the job has finished, which stopped the command".to_owned()
         }
         ExitReason::Lease | ExitReason::NotStarted => message,
-    }
-}
-
-async fn send(out: &ResponseSender, kind: Kind) -> bool {
-    out.send(Ok(ExecResponse { kind: Some(kind) }))
-        .await
-        .is_ok()
-}
-
-/// Forwards a pipe's data until all writers have closed it.
-async fn pass(mut from: pipe::Receiver, kind: fn(Vec<u8>) -> Kind, out: &ResponseSender) {
-    let mut block = vec![0; PIECE];
-    while let Ok(count @ 1..) = from.read(&mut block).await {
-        if !send(out, kind(block[..count].to_vec())).await {
-            return;
-        }
-    }
-}
-
-async fn pass_terminal(from: &Terminal, out: &ResponseSender) {
-    let mut block = vec![0; PIECE];
-    while let Ok(count @ 1..) = from.read(&mut block).await {
-        if !send(out, Kind::Stdout(block[..count].to_vec())).await {
-            return;
-        }
     }
 }
 

@@ -60,6 +60,7 @@ impl Runner {
         while let Some(report) = self.tasks.try_next() {
             self.evaluate(&[], report).await;
         }
+        self.end_background().await;
         self.unreachable.clear();
         self.say_killed();
         self.holding = None;

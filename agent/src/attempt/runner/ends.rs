@@ -53,6 +53,11 @@ impl Runner {
                 self.note_fault(step, problem);
                 return Verdict::Continue;
             }
+            Report::Background(_) => return Verdict::Continue,
+            Report::BackgroundEnded(name, end) => {
+                self.background_ended(&name, &end).await;
+                return Verdict::Continue;
+            }
             Report::Used(used) => {
                 let totals = &mut self.progress.status.task_totals;
                 *totals = add_totals(*totals, used);

@@ -2,8 +2,8 @@
 //! with its own shim.
 //!
 //! Such a command never affects the job's result and never delays its end: it gets a short grace
-//! period and is then killed. The log records the user and the result, but not the arguments, which
-//! may be secret.
+//! period and is then killed. What it detaches runs until then. The log records the user and the
+//! result, but not the arguments, which may be secret.
 
 use std::sync::Arc;
 
@@ -53,6 +53,7 @@ impl Runner {
         spec.binding.clone_from(&self.progress.binding);
         self.apply_job_container(&mut spec)?;
         streams.lead(&mut spec);
+        spec.lingers = true;
         let spawned = self.tasks.monitor.spawn(Origin::Exec, &spec, Vec::new());
         let task = spawned.await.map_err(|ended| {
             let _ = remove_tree(&spec.dir);
@@ -116,10 +117,16 @@ impl Runner {
             Err(lost) => lost.to_string(),
         };
         self.log.line(&format!("{name} of {user}: {how}"));
-        let tasks = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
-        // Scripts may run thousands of them.
-        let _ = remove_tree(&tasks.join("tasks").join(name));
+        if self.tasks.with_background().all(|task| task != name) {
+            self.remove_visit(name);
+        }
         // The client may have disconnected.
         let _ = ended.send(end);
+    }
+
+    /// Removes the directory of a command of which nothing is left. Scripts may run thousands.
+    pub(super) fn remove_visit(&self, name: &str) {
+        let state = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
+        let _ = remove_tree(&state.join("tasks").join(name));
     }
 }

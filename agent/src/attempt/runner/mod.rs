@@ -5,6 +5,7 @@
 
 pub(super) mod account;
 mod allocation;
+mod background;
 mod binding;
 mod cause;
 mod cleanup;
@@ -185,6 +186,7 @@ impl Runner {
         let monitor = Monitor::new(
             host.helper.program().clone(),
             tasks,
+            registry.remote.watcher.clone(),
             registry.metrics.clone(),
         );
         let step_images = Arc::new(Versions::default());

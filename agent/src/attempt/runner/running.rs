@@ -52,8 +52,10 @@ impl Runner {
         self.open_to_nodes(layout).await;
         let started = Instant::now();
         let mut outcome = Ok(());
+        // A job ends with its only task.
+        let lingers = plan.tasks.len() > 1 || self.assignment.nodes.len() > 1;
         for task in &plan.tasks {
-            outcome = self.start(layout, task).await;
+            outcome = self.start_task(layout, task, lingers).await;
             if outcome.is_err() {
                 break;
             }
@@ -90,6 +92,13 @@ impl Runner {
 
     /// Starts a task, or adopts it if an earlier agent started it.
     pub(super) async fn start(&mut self, layout: &Layout, plan: &TaskPlan) -> Step<()> {
+        // The other tasks before the launch are the agent's own questions, which have no logs.
+        let is_preparation = !self.progress.launched && !plan.stdout.is_empty();
+        self.start_task(layout, plan, is_preparation).await
+    }
+
+    /// `lingers`: the task's background processes run until the job ends.
+    async fn start_task(&mut self, layout: &Layout, plan: &TaskPlan, lingers: bool) -> Step<()> {
         let dir = layout.task_dir(&plan.name);
         let origin = match plan.purpose {
             Purpose::Work | Purpose::Follower | Purpose::Service => Origin::Launcher,
@@ -117,6 +126,7 @@ impl Runner {
         let options = self.spec_options(layout);
         let mut spec = plan.spec(layout, &self.host.confinement, &options);
         self.complete_slurm_spec(layout, &mut spec)?;
+        spec.lingers = lingers && spec.slurm.is_none();
         self.name_devices(&mut spec.env);
         spec.binding.clone_from(&self.progress.binding);
         let job = self.assignment.spec.as_ref();

@@ -69,6 +69,19 @@ impl Filters {
         self.is_wanted.then(|| now + START)
     }
 
+    /// As [`Self::wait`], for a task whose other processes keep running.
+    pub(super) fn wait_without_killing(
+        &mut self,
+        now: Instant,
+        living: impl FnOnce() -> Vec<Process>,
+    ) -> Option<Instant> {
+        let since = *self.since.get_or_insert(now);
+        let has_filter = || living().iter().any(|process| self.is_filter(process));
+        let waits =
+            self.is_wanted && (now < since + START || now < since + LONGEST && has_filter());
+        waits.then(|| now + START)
+    }
+
     /// The line for the task's stderr if a filter was killed.
     pub(super) fn notice(&self) -> Option<String> {
         Some(format!(

@@ -59,6 +59,12 @@ impl Control {
         self.signal(Signal::SIGUSR1);
     }
 
+    /// The client of a command has left. Stops the task, except for what it may leave running: see
+    /// [`TaskSpec::lingers`].
+    pub fn hang_up(&self) {
+        self.signal(Signal::SIGUSR2);
+    }
+
     /// Makes the shim read [`TaskSpec::signal_file`] again. Shims of older releases block this
     /// signal.
     pub fn reload_signals(&self) {

@@ -15,11 +15,13 @@
 //! the task when the node's lease expires. When the task's first process has exited, the shim kills
 //! the remaining processes ([`filters`] last), lets the copier write the last bytes to the share,
 //! and only then writes the exit record. A record therefore means that nothing of the task remains.
+//! A task that may leave [`background`] processes has an earlier record for its result.
 //!
 //! The shim must never wait for the job's volumes (the copier and the relay do, and are abandoned
 //! if they hang), never use threads or tokio (it forks, and there is one shim per task), and never
 //! keep a task alive without a lease.
 
+mod background;
 mod copier;
 mod detached;
 mod dropped_output;
@@ -44,6 +46,7 @@ mod protocol;
 mod ranks;
 mod relay;
 mod run_error;
+mod session;
 mod shells;
 mod signals;
 mod slurm_exec;
@@ -63,6 +66,7 @@ use std::process::ExitCode;
 use crate::os::clock;
 use crate::os::file::append_private;
 
+pub(crate) use background::read_result;
 pub(crate) use detached::read_detached;
 pub use exit::{ExitReason, ExitRecord, Leftover, read_exit};
 pub use handle::{AdoptError, Adopted, Control, Handle, SpawnError, TaskLost, adopt, spawn};

@@ -77,7 +77,9 @@ pub struct TaskSpec {
     #[serde(default)]
     pub sandbox: Sandbox,
     /// Whether what its first process leaves behind keeps running after exit status 0, as the
-    /// daemon of a FUSE mount must. The shim then creates [`READY`] in `dir`.
+    /// daemon of a FUSE mount must. The shim then creates [`READY`] in `dir`, and records the
+    /// result: see `read_result`. With an `attendant` the status does not matter, and detached
+    /// processes outlive the attendant too.
     #[serde(default)]
     pub lingers: bool,
     /// Whether background processes keep running after the first process has exited with any

@@ -231,6 +231,7 @@ pub(super) fn take_signals() -> nix::Result<SignalFd> {
         Signal::SIGINT,
         Signal::SIGQUIT,
         Signal::SIGUSR1,
+        Signal::SIGUSR2,
         Signal::SIGHUP,
     ] {
         taken.add(signal);

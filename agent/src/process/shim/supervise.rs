@@ -1,5 +1,7 @@
 //! The shim's main loop: starts the task, monitors it, stops it and records its exit.
 
+mod remaining;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -11,8 +13,8 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
 
+use super::background::Background;
 use super::copier::Copier;
-use super::detached::write_detached;
 use super::exit::{ExitFile, ExitReason, ExitRecord, Leftover};
 use super::filters::Filters;
 use super::graceful::{Stop, is_on_master};
@@ -26,6 +28,7 @@ use super::pid_file::{PidFile, claim};
 use super::protocol::{Answer, READY, TaskSpec, answer, leave_pipes};
 use super::ranks::{LOOK_AGAIN, children};
 use super::run_error::{RunError, not_started};
+use super::session::Session;
 use super::signals::{Delivery, take_signals};
 use super::slurm_signals::StepSignals;
 use super::spool_watch::SpoolWatch;
@@ -83,6 +86,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     }
     let attendant = spec.attendant.map(attendant).transpose();
     let attendant = attendant.map_err(|error| not_started(RunError::Alone(error)))?;
+    let session = Session::open(spec);
     let opened = LogPipes::open(spec).map_err(RunError::Start);
     let (pipes, task_ends) = opened.map_err(not_started)?;
     let guard = Guard::start(spec, &pipes).map_err(|error| not_started(RunError::Guard(error)))?;
@@ -127,6 +131,12 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         pipes,
         lease,
         attendant,
+        session,
+        background: if spec.lingers {
+            Background::Allowed
+        } else {
+            Background::Refused
+        },
         guard: Some(guard),
         membership: Membership::new(spec),
         copiers: (copier.iter().chain(relay.iter().map(|it| &it.process)))
@@ -203,6 +213,8 @@ struct Supervisor<'a> {
     lease: Option<Lease>,
     /// The process with which the task ends.
     attendant: Option<OwnedFd>,
+    session: Option<Session>,
+    background: Background,
     /// Not part of the task.
     guard: Option<Guard>,
     membership: Membership,
@@ -260,6 +272,7 @@ impl Supervisor<'_> {
             }
             self.detach();
             let now = Instant::now();
+            let (lingering, serving) = (self.linger(now), self.serve_session(now));
             // What the first process left behind gets the rest of a graceful stop.
             let stop_over = self.stop.as_ref().is_none_or(|stop| stop.until <= now);
             let has_exited = self.is_over() && self.ending.is_none() && self.stop.is_none();
@@ -296,6 +309,8 @@ impl Supervisor<'_> {
                 .into_iter()
                 .chain(self.deliver(now))
                 .chain(is_watched.then(|| now + LOOK_AGAIN))
+                .chain(lingering)
+                .chain(serving)
                 .chain(checked)
                 .chain(replaced)
                 .chain(watch.and_then(|watch| watch.add_when_due(self.spec, now)))
@@ -313,7 +328,8 @@ impl Supervisor<'_> {
 
     /// Sends the signals that are due, and says when the next one is.
     fn deliver(&mut self, now: Instant) -> Option<Instant> {
-        if self.ending.is_some() && !self.delivery.is_in_progress() {
+        let has_ended = self.ending.is_some() || self.background == Background::Running;
+        if has_ended && !self.delivery.is_in_progress() {
             return None;
         }
         let launcher = self.spec.has_ranks.then_some(self.main.as_raw());
@@ -400,7 +416,7 @@ impl Supervisor<'_> {
     /// script ends with all its processes, and as with SSH, those of a remote command continue.
     fn stop_survivors(&mut self) {
         let slurm = self.spec.slurm.as_ref();
-        if slurm.map_or(self.spec.detaches, |task| task.is_script) {
+        if self.session.is_some() || slurm.map_or(self.spec.detaches, |task| task.is_script) {
             return;
         }
         let task = self.living();
@@ -412,36 +428,6 @@ impl Supervisor<'_> {
         self.stop = self.had_survivors.then_some(stop);
     }
 
-    /// Whether the first process has ended, and the rest of the task must end with it.
-    fn is_over(&self) -> bool {
-        self.status
-            .is_some_and(|status| !self.detached && (!self.spec.lingers || status.code != 0))
-    }
-
-    /// Lets the background processes continue. If the exit status cannot be recorded they are
-    /// killed, so that the caller does not hang.
-    fn detach(&mut self) {
-        let is_ending = self.ending.is_some() || self.kill_until.is_some() || self.had_survivors;
-        if let Some(status) = self.status
-            && self.spec.detaches
-            && !self.detached
-            && !is_ending
-        {
-            (self.detached, self.input) = (true, None);
-            self.unrecorded = Some(status.code);
-            self.relay.iter().for_each(relay::Relay::flush);
-        }
-        // The caller stops reading when it has the status, so the relay must have stored the output
-        // by then.
-        let relay = self.relay.as_mut();
-        if let Some(code) = self.unrecorded
-            && let Some(is_stored) = relay.map_or(Some(true), relay::Relay::flushed)
-        {
-            self.unrecorded = None;
-            self.detached = is_stored && write_detached(&self.spec.dir, code).is_ok();
-        }
-    }
-
     /// Waits for a signal, the lease's deadline or the time, and copies the logs meanwhile.
     fn sleep(&mut self, until: Option<Instant>) {
         let mut events = vec![self.signals.as_fd()];
@@ -449,6 +435,7 @@ impl Supervisor<'_> {
         let relay = self.relay.iter().filter(|_| self.unrecorded.is_some());
         events.extend(relay.filter_map(relay::Relay::flush_reply));
         events.extend(self.attendant.as_ref().map(AsFd::as_fd));
+        events.extend(self.session.iter().flat_map(Session::awaited));
         let asked = self.stop.iter().flat_map(Stop::awaited);
         events.extend(asked.chain(self.torchrun.ranks.living()).map(AsFd::as_fd));
         self.pipes.copy_until(&events, until);
@@ -457,12 +444,20 @@ impl Supervisor<'_> {
     /// Takes the requests that came as signals.
     fn obey(&mut self) {
         while let Ok(Some(info)) = self.signals.read_signal() {
-            if info.ssi_signo == Signal::SIGUSR1 as u32 {
-                self.input = None;
-                continue;
+            let mut signal = Signal::try_from(info.ssi_signo as i32);
+            match signal {
+                Ok(Signal::SIGUSR1) => self.input = None,
+                Ok(Signal::SIGUSR2) if !self.hang_up() => signal = Ok(Signal::SIGTERM),
+                // The task has its result, which this request must not change.
+                Ok(Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT)
+                    if self.status.is_some() && self.background == Background::Allowed =>
+                {
+                    self.background = Background::Refused;
+                }
+                _ => {}
             }
             let has_exited = self.is_over() && self.ending.is_none();
-            match Signal::try_from(info.ssi_signo as i32) {
+            match signal {
                 Ok(Signal::SIGINT | Signal::SIGQUIT) if has_exited => self.stop = None,
                 Ok(Signal::SIGHUP) if has_exited && self.stop.is_none() => {}
                 Ok(Signal::SIGTERM) if self.ending.is_none() && !has_exited => {
@@ -513,11 +508,8 @@ impl Supervisor<'_> {
 
     fn check_attendant(&mut self) {
         let has_ended = |attendant: &OwnedFd| sys::pidfd_has_ended(attendant.as_fd());
-        if self
-            .attendant
-            .take_if(|attendant| has_ended(attendant))
-            .is_some()
-        {
+        let ended = self.attendant.take_if(|attendant| has_ended(attendant));
+        if ended.is_some() && !self.hang_up() {
             self.ending.get_or_insert(ExitReason::Killed);
         }
     }

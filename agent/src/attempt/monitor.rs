@@ -301,7 +301,6 @@ impl Task {
         let handle = self.state.as_ref().ok()?;
         Some(Control {
             shim: handle.control(),
-            shim_pid: handle.pid(),
             marks: Arc::clone(&self.marks),
         })
     }
@@ -367,7 +366,6 @@ impl Task {
 #[derive(Debug, Clone)]
 pub(crate) struct Control {
     shim: shim::Control,
-    shim_pid: i32,
     marks: Arc<Marks>,
 }
 
@@ -400,9 +398,9 @@ impl Control {
         self.shim.end_input();
     }
 
-    /// The shim's own control and process ID, for a user's command, whose end never counts.
-    pub(super) fn for_exec(self) -> (shim::Control, i32) {
-        (self.shim, self.shim_pid)
+    /// The shim's own control, for a user's command, whose end never counts.
+    pub(super) fn for_exec(self) -> shim::Control {
+        self.shim
     }
 
     /// The signal is sent first, because the disk may be slow.

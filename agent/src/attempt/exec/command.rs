@@ -54,8 +54,8 @@ impl Streams {
 #[derive(Debug)]
 pub(crate) struct RunningCommand {
     pub(crate) control: Control,
-    /// The pid of the command's shim.
-    pub(crate) shim: i32,
+    /// The pids of the command's shim and of its first process.
+    pub(crate) pids: Option<(i32, i32)>,
     /// The task directory, which has the link to stdin.
     pub(crate) dir: PathBuf,
     /// Closed without a value when the agent stops.

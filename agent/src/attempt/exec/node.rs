@@ -66,7 +66,7 @@ pub(crate) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
     let (sender, ended) = oneshot::channel();
     let entered = RunningCommand {
         control: handle.control(),
-        shim: handle.pid(),
+        pids: handle.task_pid().map(|first| (handle.pid(), first)),
         dir: dir.clone(),
         ended,
     };

@@ -122,7 +122,7 @@ impl Session {
         } = self;
         let RunningCommand {
             control,
-            shim,
+            pids,
             ended,
             ..
         } = entered;
@@ -156,7 +156,7 @@ impl Session {
             terminal: terminal.as_ref(),
             input,
             control: &control,
-            shim,
+            pids,
         };
         let end = tokio::select! {
             end = written => Some(end),
@@ -199,7 +199,7 @@ struct InputFeeder<'a> {
     terminal: Option<&'a Terminal>,
     input: Option<pipe::Sender>,
     control: &'a Control,
-    shim: i32,
+    pids: Option<(i32, i32)>,
 }
 
 impl InputFeeder<'_> {
@@ -220,7 +220,7 @@ impl InputFeeder<'_> {
                         let _ = terminal.resize(streams::size(&size));
                     }
                 }
-                Some(exec_request::Kind::Signal(number)) => signal(self.shim, number).await,
+                Some(exec_request::Kind::Signal(number)) => signal(self.pids, number),
                 Some(exec_request::Kind::Start(_)) | None => {}
             }
         }
@@ -238,16 +238,11 @@ impl InputFeeder<'_> {
     }
 }
 
-/// Sends a signal to the process group of the command that is the child of this shim.
-async fn signal(shim: i32, number: i32) {
-    let Ok(signal) = Signal::try_from(number) else {
-        return;
-    };
-    let sent = tokio::task::spawn_blocking(move || {
-        let all = processes::all().into_iter();
-        for command in all.filter(|process| process.parent == shim) {
-            let _ = killpg(Pid::from_raw(command.pid), signal);
-        }
-    });
-    let _ = sent.await;
+/// Sends a signal to the process group of the command, and so not to what it has detached.
+fn signal(pids: Option<(i32, i32)>, number: i32) {
+    if let (Some((shim, first)), Ok(signal)) = (pids, Signal::try_from(number))
+        && processes::get(first).is_some_and(|process| process.parent == shim)
+    {
+        let _ = killpg(Pid::from_raw(first), signal);
+    }
 }

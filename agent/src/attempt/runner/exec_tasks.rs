@@ -59,13 +59,13 @@ impl Runner {
             let _ = remove_tree(&spec.dir);
             ended.message().to_owned()
         })?;
-        let (control, shim) = task.control().ok_or("the command has exited")?.for_exec();
+        let control = task.control().ok_or("the command has exited")?.for_exec();
         self.log
             .line(&format!("{user} runs {program} in the job ({name})"));
         let (sender, ended) = oneshot::channel();
         let entered = RunningCommand {
             control,
-            shim,
+            pids: task.pids(),
             dir: spec.dir,
             ended,
         };

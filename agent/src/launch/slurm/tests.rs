@@ -85,6 +85,15 @@ fn check(environment: &Environment, expected: &str) {
 }
 
 #[test]
+fn the_script_does_not_reach_the_submitters_tmux_server() {
+    let settings = settings(&[b"TMUX=/tmp/s,1,0", b"TMUX_PANE=%1", b"TMUX_TMPDIR=/tmp"]);
+    let (task, fixed) = with(&job_of(&settings, 0), |job| job.script(&settings));
+    let environment = merged(&task, fixed);
+    check(&environment, "TMUX TMUX_PANE");
+    assert_eq!(environment["TMUX_TMPDIR"], environment["TMPDIR"]);
+}
+
+#[test]
 fn the_script_gets_the_submitters_bytes_and_only_the_variables_that_apply() {
     let odd: &[u8] = b"ODD=$HOME\n\xff";
     let given: [&[u8]; 6] = [

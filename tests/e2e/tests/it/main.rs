@@ -24,6 +24,7 @@ mod container_hosts;
 mod containers;
 mod dashboard;
 mod dashboard_tasks;
+mod detached;
 mod documented;
 mod durability;
 mod elastic_logs;

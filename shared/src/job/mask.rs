@@ -16,7 +16,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
-const HIDDEN: &str = "***";
+pub(super) const HIDDEN: &str = "***";
 /// Shortest part of a secret that is hidden on its own: a line, or the password of a URL.
 const MIN_PART_BYTES: usize = 4;
 /// This many letters and digits of a secret in a row are hidden, whatever stands between them. That

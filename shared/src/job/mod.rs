@@ -2,9 +2,11 @@
 
 pub mod accessors;
 
+pub mod arguments;
 pub mod array_indexes;
 pub mod array_uids;
 pub mod bindings;
+pub mod command;
 pub mod continuation;
 pub mod curve;
 pub mod curve_file;
@@ -43,3 +45,4 @@ pub mod storage;
 pub mod sweep;
 pub mod toolkit;
 pub mod variables;
+pub mod words;

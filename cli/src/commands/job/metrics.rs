@@ -1,12 +1,12 @@
 //! The metrics that jobs have printed: the last and the best value of each. Pure.
 
 use trainyard_proto::v1::{ExecutionState, Job};
+use trainyard_shared::job::arguments::{Argument, differences};
 use trainyard_shared::job::log_metrics::{
     Direction, METRICS_MAX, Score, diverged_loss, last_value, metrics, range, relevance, resolve,
     short,
 };
 
-use super::parameters::parameters;
 use super::state::shown_state;
 use crate::output::table::{Table, one_line};
 use crate::output::text::{abbreviated_list, count, last_segment};
@@ -179,7 +179,7 @@ impl Objective {
         warnings.into_iter().flatten().collect()
     }
 
-    /// A table of jobs in that order.
+    /// A table of jobs in that order, with what tells them apart.
     pub(crate) fn table(&self, jobs: &[Job], width: usize) -> String {
         let column = self.name.to_uppercase();
         let columns = [
@@ -190,7 +190,7 @@ impl Objective {
             "PARAMETERS",
         ];
         let mut table = Table::new(&columns);
-        for job in jobs {
+        for (job, arguments) in jobs.iter().zip(differences(jobs)) {
             let Some(score) = self.score(job) else {
                 continue;
             };
@@ -199,7 +199,7 @@ impl Objective {
                 short(score.best),
                 short(score.last),
                 shown_state(job),
-                parameters(job),
+                Vec::from_iter(arguments.iter().map(Argument::to_string)).join(" "),
             ]);
         }
         table.fit(width, &["STATE"]).render()

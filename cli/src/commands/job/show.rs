@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    DependencyCondition, ExecutionState, ImageVersion, Job, JobCredential, JobExplanation,
+    DependencyCondition, ExecutionState, ImageVersion, Job, JobCredential, JobExplanation, JobSpec,
     StreamLogsRequest,
 };
 use trainyard_shared::job::accessors::{clusters, has_ended};
+use trainyard_shared::job::arguments::masked_command;
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::hardware::{Requirement, Requirements};
@@ -151,6 +152,14 @@ fn cluster_text(job: &Job, id: &str) -> String {
 
 pub(super) fn nodes(job: &Job) -> u32 {
     job.spec.as_ref().map_or(0, |spec| spec.node_count)
+}
+
+fn requested_gpus(spec: &JobSpec) -> String {
+    match spec.resources_per_node.as_ref().and_then(|part| part.gpus) {
+        None => "all of each node".to_owned(),
+        Some(0) => "none".to_owned(),
+        Some(count) => format!("{count} on each node"),
+    }
 }
 
 /// The exit code, once there is one.
@@ -299,7 +308,7 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         };
     }
     let spec = job.spec.as_ref();
-    let slurm = spec.and_then(|spec| spec.slurm_settings.as_ref());
+    let command = spec.map(masked_command).unwrap_or_default();
     let mut details = Details::default();
     details
         .add("Name", &job.name)
@@ -326,9 +335,10 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
             "Step image",
             image_version::of_steps(job).into_iter().map(image),
         )
-        .add("Command", escape::line(slurm.map_or("", |it| &it.command)))
+        .add("Command", escape::line(&command))
         .add("Notifies", super::create::notify::describe(job))
         .add("Nodes", nodes(job).to_string())
+        .add_all("GPUs", spec.map(requested_gpus))
         .add_all(
             "Segment",
             spec.filter(|spec| spec.segment > 1)
@@ -407,7 +417,7 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
 pub(super) mod tests {
     use trainyard_proto::v1::{
         Attempt, AttemptNode, AttemptOutcome, BatchAiError, ExecutionInfo, JobArrayMember,
-        JobDependency, JobSpec, ResourceId,
+        JobDependency, ResourceId,
     };
 
     use super::*;

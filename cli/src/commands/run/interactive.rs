@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use trainyard_proto::v1::{ExecStart, ExecutionState};
 use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::command::INTERACTIVE;
 use trainyard_shared::job::shell::quote;
 use trainyard_shared::names::JobName;
 
@@ -41,7 +42,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The command line of the job's task. Its first line shows the user's command to readers of the
 /// job.
 pub(super) fn task(line: &str) -> String {
-    format!(": interactive {}\n{CREATE_PIPE}\n{WAIT}", quote(line))
+    format!("{INTERACTIVE}{}\n{CREATE_PIPE}\n{WAIT}", quote(line))
 }
 
 fn session(line: &str) -> Vec<String> {

@@ -281,6 +281,10 @@ pub fn array() -> Vec<Job> {
                 }),
                 ..Job::default()
             };
+            job.spec.as_mut().unwrap().custom_toolkit_settings = Some(CustomToolkitSettings {
+                command_line: format!("python train.py --seed {}", index % 3),
+                ..CustomToolkitSettings::default()
+            });
             job.spec.as_mut().unwrap().environment_variables = vec![EnvironmentVariable {
                 name: "PARAM_LR".into(),
                 value: format!("{:.4}", f64::from(index + 1) / 5_000.0),

@@ -174,6 +174,7 @@ async fn chosen_jobs_are_ranked_and_none_is_left_out_silently() {
         page.contains("lr-2</a> with loss 0.3") && page.contains("accuracy<br>highest"),
         "{page}"
     );
+    assert!(page.contains(">--seed</th>"), "{page}");
     assert_eq!(page.matches("Left out: 1 job").count(), 2, "{page}");
     let curves = get(&pages, &attribute(&page, "data-load", "/ui/compare")).await;
     assert_eq!(curves.matches("<figure").count(), 3, "{curves}");

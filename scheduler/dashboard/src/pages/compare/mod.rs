@@ -12,6 +12,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use trainyard_proto::v1::ExecutionState;
 use trainyard_shared::job::accessors::{array_name, has_ended};
+use trainyard_shared::job::arguments::Argument;
 use trainyard_shared::job::log_metrics::short;
 
 use crate::assets;
@@ -40,6 +41,7 @@ pub(crate) async fn page(
         (Some((_, experiment)), _) if wanted.jobs.is_empty() => format!("Compare {experiment}"),
         _ => "Compare selected jobs".to_owned(),
     };
+    let arguments = ranking.arguments();
     let shown = ranking.best.len().min(LINES);
     let is_live = ranking
         .best
@@ -61,7 +63,7 @@ pub(crate) async fn page(
                 a href=(compare_address(workspace, experiment, &wanted.array)) { "Show all jobs" }
             }
         }
-        div #verdict data-part { (verdict(&wanted, &ranking)) }
+        div #verdict data-part { (verdict(&wanted, &ranking, &arguments)) }
         div.compare {
             section.card.curves {
                 h2 #plots-title data-part { @if shown > 0 { (ranking.metric) " of the best " (shown) } }
@@ -69,7 +71,7 @@ pub(crate) async fn page(
             }
             div.cards.job-cards #parameters data-part { (ranking.results.draw(&ranking.metric)) }
         }
-        section #list data-part { @if !ranking.names.is_empty() { (table::draw(&wanted, &ranking)) } }
+        section #list data-part { @if !ranking.names.is_empty() { (table::draw(&wanted, &ranking, &arguments)) } }
         script src=(assets::address("job.js")) defer {}
     };
     let watched = watched(&wanted);
@@ -89,7 +91,7 @@ fn watched(wanted: &CompareQuery) -> Vec<String> {
 }
 
 /// The best job, and the choice of the metric.
-fn verdict(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
+fn verdict(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Argument>]) -> Markup {
     let missing = (wanted.jobs.len() as u64).saturating_sub(ranking.jobs);
     html! {
         @if missing > 0 { p.remark { "Left out: " (count(missing, "job")) " that no longer exist or that you may not read." } }
@@ -111,7 +113,7 @@ fn verdict(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
                     Some((score, job)) => p.verdict {
                         "Best: " a href=(href(&job.name)) { (last(&job.name)) } " with " (ranking.metric) " " (short(score.best))
                         @if job.execution_state() != ExecutionState::Succeeded { " " (badge(job)) }
-                        @for (name, value) in parameters::of(job).take(6) { " " span.tag { (cut(name, 30)) "=" (cut(value, 30)) } }
+                        @for argument in arguments.iter().take(1).flatten().take(6) { " " span.tag { (cut(&argument.to_string(), 80)) } }
                     },
                 }
                 p.tabs {

@@ -5,6 +5,7 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 use trainyard_http::Calls;
 use trainyard_proto::v1::{Job, ListJobsRequest};
+use trainyard_shared::job::arguments::{Argument, differences};
 use trainyard_shared::job::log_metrics::{COUNTERS, Direction, Score, metrics, relevance, resolve};
 
 use super::parameters::{self, Results};
@@ -136,6 +137,11 @@ impl Ranking {
         }
         self.best.sort_by(|(a, _), (b, _)| a.rank(b));
         self.best.truncate(ROWS);
+    }
+
+    /// What tells the best jobs, and then the unranked ones, apart.
+    pub(super) fn arguments(&self) -> Vec<Vec<Argument>> {
+        differences(self.best.iter().map(|(_, job)| job).chain(&self.unranked))
     }
 
     /// The metrics that are shown beside the chosen one. Schedules and timings are left out.

@@ -1,30 +1,35 @@
-//! The ranking as a table: parameters, the chosen metric and a few others, and check boxes that
-//! choose jobs to compare.
+//! The ranking as a table: parameters and differing arguments, the chosen metric and a few others,
+//! and check boxes that choose jobs to compare.
 
 use maud::{Markup, html};
 use trainyard_proto::v1::Job;
+use trainyard_shared::job::arguments::Argument;
 use trainyard_shared::job::log_metrics::{Direction, Score, short};
 
-use super::parameters::{self, label};
+use super::parameters::label;
 use super::query::CompareQuery;
 use super::ranking::Ranking;
 use crate::view::chart::{LINES, sample};
 use crate::view::job_state::{badge, duration};
 use crate::view::text::{count, cut, href, ids, now, number};
 
-/// Parameters and other metrics that have a column.
-const PARAMETERS: usize = 6;
+/// Arguments and other metrics that have a column.
+const ARGUMENTS: usize = 6;
 const OTHERS: usize = 4;
 
-pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
+pub(super) fn draw(
+    wanted: &CompareQuery,
+    ranking: &Ranking,
+    arguments: &[Vec<Argument>],
+) -> Markup {
     let ranked = ranking.best.iter().map(|(score, job)| (Some(score), job));
     let rows: Vec<(Option<&Score>, &Job)> = ranked
         .chain(ranking.unranked.iter().map(|job| (None, job)))
         .collect();
     let jobs = || rows.iter().map(|(_, job)| *job);
     let mut names: Vec<&str> = Vec::new();
-    for (name, _) in jobs().flat_map(parameters::of) {
-        if names.len() < PARAMETERS && !names.contains(&name) {
+    for Argument { name, .. } in arguments.iter().flatten() {
+        if names.len() < ARGUMENTS && !names.contains(&name.as_str()) {
             names.push(name);
         }
     }
@@ -54,14 +59,14 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
                     @for (name, direction) in &others { th.number { a href=(wanted.address(name, "")) title="Rank by this metric" { (name) br; (direction.word()) } } }
                     th.number { "Duration" } th { "State" }
                 } }
-                tbody { @for (place, (score, job)) in rows.iter().enumerate() { tr {
+                tbody { @for (place, ((score, job), own)) in rows.iter().zip(arguments).enumerate() { tr {
                     @let label = label(job, jobs());
                     td { input type="checkbox" name="job" value=(ids(&job.name)) aria-label=(format!("Select {label}")); }
                     td.nowrap { @if place < LINES && score.is_some() { (sample(place)) " " } a href=(href(&job.name)) { (label) } }
                     td.number { @if let Some(score) = score { strong { (short(score.best)) } } }
                     td.number.diverged[score.is_some_and(|it| !it.last.is_finite())] { @if let Some(score) = score { (short(score.last)) } }
                     @for name in &names {
-                        td.number { @if let Some((_, value)) = parameters::of(job).find(|(own, _)| own == name) { (cut(value, 40)) } }
+                        td.number { @if let Some(argument) = own.iter().find(|it| it.name == *name) { (cell(argument)) } }
                     }
                     @for (name, direction) in &others { td.number { @if let Some(other) = Score::of(job, name, direction.is_least) { (short(other.best)) } } }
                     td.number { (duration(job, &now)) }
@@ -71,4 +76,11 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking) -> Markup {
             } }
         } }
     }
+}
+
+fn cell(argument: &Argument) -> String {
+    if argument.name.starts_with('-') && argument.value.is_empty() {
+        return "yes".to_owned();
+    }
+    argument.short_value()
 }

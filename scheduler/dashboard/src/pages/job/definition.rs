@@ -2,33 +2,14 @@
 //! that connect to it.
 
 use maud::{Markup, html};
-use serde_json::Value;
 use trainyard_proto::v1::Job;
+use trainyard_shared::job::command;
 use trainyard_shared::job::shell::quote;
 use trainyard_shared::job::storage::expanded;
-use trainyard_shared::job::toolkit::Toolkit;
 use trainyard_shared::text::json::to_json;
 
 use super::lookup::{is_live, place};
 use crate::view::text::last;
-
-/// The command line, or the script with its arguments.
-fn command_line(job: &Job) -> Option<String> {
-    let spec = job.spec.as_ref()?;
-    let all = to_json(spec);
-    let settings = all.get(Toolkit::of(spec).ok()?.key())?;
-    let field = |key: &str| settings.get(key).and_then(Value::as_str);
-    let program = field("pythonScriptFilePath").or(field("pythonModule"));
-    let words = [
-        field("commandLine").or(field("command")),
-        program.map(|_| field("pythonInterpreterPath").unwrap_or("python")),
-        field("pythonInterpreterArgs"),
-        field("pythonModule").map(|_| "-m"),
-        program.or(field("configFilePath")),
-        field("commandLineArgs").or(field("masterCommandLineArgs")),
-    ];
-    Some(words.into_iter().flatten().collect::<Vec<_>>().join(" "))
-}
 
 /// Text with a button that copies it. The line break keeps a leading one of the text, which HTML
 /// would drop.
@@ -43,7 +24,7 @@ fn copyable(id: &str, label: &str, text: &str) -> Markup {
 
 /// The job's command.
 pub(super) fn command(job: &Job) -> Markup {
-    html! { @if let Some(line) = command_line(job) { div.command { (copyable("command", "Command", &line)) } } }
+    html! { @if let Some(line) = job.spec.as_ref().and_then(command::line) { div.command { (copyable("command", "Command", &line)) } } }
 }
 
 /// The Definition tab.
@@ -125,30 +106,5 @@ pub(super) fn connect(job: &Job) -> Markup {
                 (copyable(&format!("connect-{number}"), title, command))
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use trainyard_proto::v1::{JobSpec, TorchrunSettings};
-
-    use super::*;
-
-    #[test]
-    fn a_toolkit_has_the_command_of_its_script() {
-        let settings = TorchrunSettings {
-            python_module: "train".to_owned(),
-            command_line_args: "--lr 1".to_owned(),
-            ..TorchrunSettings::default()
-        };
-        let spec = JobSpec {
-            torchrun_settings: Some(Box::new(settings)),
-            ..JobSpec::default()
-        };
-        let job = Job {
-            spec: Some(spec),
-            ..Job::default()
-        };
-        assert_eq!(command_line(&job).unwrap(), "python -m train --lr 1");
     }
 }

@@ -29,6 +29,10 @@ pub(crate) mod hosts;
 mod tests;
 mod variables;
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
 use trainyard_proto::v1::{Assignment, SlurmSettings, StepStart};
 use trainyard_shared::job::accessors::array_number;
 use trainyard_shared::job::array_indexes::ArrayIndexes;
@@ -161,10 +165,14 @@ impl Job<'_> {
         };
         let stdout = path(&start.output, &fields);
         let truncated = self.layout.state_dir.join(TRUNCATED);
+        let stderr = path(&start.error, &fields).or_else(|| stdout.clone());
+        let base = UserPath::from(OsStr::from_bytes(&directory));
+        let log_of = |file: &Option<UserPath>| self.log_of(&base.join(file.clone()?));
         let files = StreamFiles {
             directory: directory.clone(),
             stdin: None,
-            stderr: path(&start.error, &fields).or_else(|| stdout.clone()),
+            logs: [log_of(&stdout), log_of(&stderr)],
+            stderr,
             stdout,
             append: start.append,
             truncated: Some(truncated.join(step.number.to_string())),
@@ -189,6 +197,20 @@ impl Job<'_> {
         (plan, task)
     }
 
+    /// The log that mirrors this file, if it is an output file of the script on this node. submitit
+    /// gives the first task of its step the script's files.
+    fn log_of(&self, file: &UserPath) -> Option<PathBuf> {
+        let settings = settings_of(self.assignment)?;
+        let has_script = self.layout.node_index == 0 && !settings.allocation;
+        if !has_script || file.starts_with(Path::new("/dev")) {
+            return None;
+        }
+        let files = self.script_files(settings);
+        let logs = [(files.stdout, "stdout.txt"), (files.stderr, "stderr.txt")];
+        let (_, name) = logs.iter().find(|(own, _)| own.as_ref() == Some(file))?;
+        Some(self.layout.spool(name))
+    }
+
     fn script_files(&self, settings: &SlurmSettings) -> StreamFiles {
         let fields = self.fields();
         let output = file_pattern::or_default(&settings.output, fields.array.is_some());
@@ -200,6 +222,7 @@ impl Job<'_> {
             stdin: whole(&settings.input),
             stdout: whole(output),
             stderr: whole(&settings.error).or_else(|| whole(output)),
+            logs: Default::default(),
             append: settings.append,
             truncated: None,
         }

@@ -181,6 +181,10 @@ pub struct StreamFiles {
     pub stdout: Option<UserPath>,
     /// If it is the same path as `stdout`, both streams are one pipe.
     pub stderr: Option<UserPath>,
+    /// For a task of a step: the spools of the job's script that get a copy of stdout and of
+    /// stderr.
+    #[serde(default)]
+    pub logs: [Option<PathBuf>; 2],
     /// Whether existing output files keep their content.
     pub append: bool,
     /// A file of the agent that lists the output files that other tasks of the step have truncated

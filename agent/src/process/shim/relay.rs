@@ -73,6 +73,8 @@ struct Channel {
     /// Data that the spool has refused so far, and since when.
     unstored: Vec<u8>,
     refused_at: Option<Instant>,
+    /// See [`StreamFiles::logs`].
+    log: Option<File>,
     /// Only for a log.
     dropped: DroppedOutput,
     spooled: u64,
@@ -141,6 +143,9 @@ pub(super) fn start(
         channels.push(second);
         stderr
     };
+    for (channel, log) in channels.iter_mut().zip(&files.logs) {
+        channel.log = log.as_deref().and_then(|path| open_spool(path).ok());
+    }
     let has_files = channels.iter().any(|channel| channel.path.is_some());
     let (opened, answer) = has_files.then(|| pipe(OFlag::empty())).transpose()?.unzip();
     let truncated = files.truncated.as_ref().filter(|_| has_files).map(|path| {
@@ -320,6 +325,7 @@ impl Channel {
             is_data: !task.is_script,
             unstored: Vec::new(),
             refused_at: None,
+            log: None,
             dropped: DroppedOutput::default(),
             spooled: 0,
             path: path.clone(),
@@ -363,6 +369,9 @@ impl Channel {
     fn write(&mut self, bytes: &[u8]) {
         let written = self.file.as_mut().map(|file| file.write_all(bytes));
         self.write_spool(bytes);
+        if let Some(log) = &mut self.log {
+            self.dropped.append(log, bytes);
+        }
         if let Some(Err(error)) = written {
             self.fail(&error);
         }

@@ -192,3 +192,16 @@ fn nightly_a_step_whose_reader_pauses_survives_a_restart_of_the_agents() {
         assert_eq!(site.read(name), "3000000\n", "{name}");
     }
 }
+
+#[test]
+fn a_step_that_writes_to_the_output_file_of_its_job_is_in_the_logs() {
+    let site = Site::start(1);
+    let step = r#"srun -o $PWD/%j_%t.out -e %j_%t.err sh -c 'echo loss=0.$((SLURM_PROCID + 1)); echo slow >&2'"#;
+    let job = site.submit("-n2 -O -o %j_0.out -e %j_0.err --open-mode=append", step);
+    assert_eq!(site.wait(&job), "COMPLETED|0:0");
+    assert_eq!(site.read(&format!("{job}_0.out")), "loss=0.1\n");
+    let logs = site.attempt(&format!("trainyard logs {job}"));
+    assert_eq!((&*logs.stdout, &*logs.stderr), ("loss=0.1\n", "slow\n"));
+    let shown = site.run(&format!("trainyard job show {job}"));
+    assert!(shown.contains("loss 0.1"), "{shown}");
+}

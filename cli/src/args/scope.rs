@@ -119,6 +119,23 @@ pub(crate) async fn workspace_for(
 /// The experiment of a new job if none is selected.
 pub(crate) const DEFAULT_EXPERIMENT: &str = "runs";
 
+/// The experiment in which `trainyard run` would create a job.
+pub(crate) async fn experiment_of_run(
+    context: &Context,
+    arg: &ExperimentArg,
+) -> Result<ExperimentName, Error> {
+    let named = selected_experiment(arg)?.unwrap_or_default();
+    let within = ExperimentArg {
+        workspace: workspace_for(context, &arg.workspace, &named).await?,
+        experiment: arg.experiment.clone(),
+    };
+    let name = selected_experiment(&within)?;
+    experiment_name(
+        &within.workspace,
+        name.as_deref().unwrap_or(DEFAULT_EXPERIMENT),
+    )
+}
+
 /// The experiment that `-w -e` name; required.
 pub(crate) fn experiment(arg: &ExperimentArg) -> Result<ExperimentName, Error> {
     let Some(name) = selected_experiment(arg)? else {

@@ -138,6 +138,14 @@ pub(crate) fn filter(text: &str) -> Result<String, String> {
     filter_in_zone(text, &TimeZone::system())
 }
 
+/// As [`filter`], for a command that changes the jobs. An unset shell variable must not select all.
+pub(crate) fn filter_of_change(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() {
+        return Err("--filter is empty and would match every job; give a condition, such as `state = queued`".to_owned());
+    }
+    filter(text)
+}
+
 fn filter_in_zone(mut rest: &str, zone: &TimeZone) -> Result<String, String> {
     let (mut out, mut previous) = (String::new(), "");
     let is_separator = |c: char| c.is_whitespace() || "=!<>~()".contains(c);

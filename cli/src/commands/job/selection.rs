@@ -12,7 +12,7 @@ use crate::api::errors::is_not_found;
 use crate::api::{Api, Query};
 use crate::args::ExperimentArg;
 use crate::args::job_name::{Lookup, all_to_change, array_members, find};
-use crate::args::scope::experiment;
+use crate::args::scope::experiment_of_run;
 use crate::context::Context;
 use crate::error::Error;
 
@@ -38,7 +38,7 @@ pub(crate) struct SelectionArgs {
     pub(super) names: Vec<String>,
     /// Select all jobs of the experiment that match and that the command applies to, such as
     /// `state = queued` or `user = alice`; see `job list --help`
-    #[arg(long, value_name = "FILTER", value_parser = crate::args::time::filter, conflicts_with = "names")]
+    #[arg(long, value_name = "FILTER", value_parser = crate::args::time::filter_of_change, conflicts_with = "names")]
     pub(super) filter: Option<String>,
 }
 
@@ -67,15 +67,20 @@ impl SelectionArgs {
 
     async fn target_of(&self, context: &Context, lookup: Lookup) -> Result<Target, Error> {
         if let Some(filter) = &self.filter {
-            return Ok(Target::Matching(self.parent()?, filter.clone()));
+            return Ok(Target::Matching(
+                self.parent(context).await?,
+                filter.clone(),
+            ));
         }
         let names = all_to_change(context, &self.experiment, &self.names, lookup).await?;
         Ok(Target::Named(names))
     }
 
     /// The experiment that the filter is about.
-    pub(super) fn parent(&self) -> Result<String, Error> {
-        Ok(experiment(&self.experiment)?.to_string())
+    pub(super) async fn parent(&self, context: &Context) -> Result<String, Error> {
+        Ok(experiment_of_run(context, &self.experiment)
+            .await?
+            .to_string())
     }
 }
 

@@ -24,6 +24,7 @@ use trainyard_shared::job::error_code::ErrorCode;
 
 #[derive(Debug, Args)]
 #[command(
+    mut_arg("filter", |arg| arg.value_parser(crate::args::time::filter)),
     after_help = "The exit status is 0 if the job succeeded. Otherwise it is the job's exit code, or 1 if the job has none (for example because \
         it was cancelled). With several jobs, it is 0 if all succeeded, and otherwise the status of the first job, in the order given, \
         that did not. Ctrl-C leaves the jobs running and exits with 130."
@@ -49,7 +50,7 @@ pub(super) async fn run(context: &Context, args: &WaitArgs) -> Result<u8, Error>
     let mut console = Console::standard();
     let wait = async {
         let names = match &args.jobs.filter {
-            Some(filter) => unfinished(&api, &args.jobs.parent()?, filter).await?,
+            Some(filter) => unfinished(&api, &args.jobs.parent(context).await?, filter).await?,
             None => jobs,
         };
         wait_for(&api, &names, args.jobs.filter.is_some(), &mut console).await

@@ -14,7 +14,7 @@ use super::create::SecretArgs;
 use super::selection::{SelectionArgs, Target};
 use crate::args::ExperimentArg;
 use crate::args::job_name::{Lookup, all_to_change};
-use crate::args::scope::{any_experiment, experiment, node_name};
+use crate::args::scope::{any_experiment, experiment_of_run, node_name};
 use crate::context::Context;
 use crate::error::Error;
 
@@ -76,7 +76,7 @@ pub(crate) struct RetryArgs {
     names: Vec<String>,
     /// Retry all failed jobs of the experiment that match, such as `exit_code = 137` or
     /// `array = "UUID"`
-    #[arg(long, value_name = "FILTER", value_parser = crate::args::time::filter, conflicts_with = "names")]
+    #[arg(long, value_name = "FILTER", value_parser = crate::args::time::filter_of_change, conflicts_with = "names")]
     filter: Option<String>,
     /// Retry all failed jobs of the experiment
     #[arg(long, conflicts_with_all = ["names", "filter"])]
@@ -166,7 +166,8 @@ pub(super) async fn retry(context: &Context, args: &RetryArgs) -> Result<u8, Err
         Target::Matching(any_experiment(&args.experiment)?, filter)
     } else if names.is_empty() {
         let filter = args.filter.as_deref().unwrap_or("state = failed");
-        Target::Matching(experiment(&args.experiment)?.to_string(), filter.to_owned())
+        let parent = experiment_of_run(context, &args.experiment).await?;
+        Target::Matching(parent.to_string(), filter.to_owned())
     } else {
         Target::Named(names)
     };

@@ -38,16 +38,6 @@ pub(crate) struct DeleteArgs {
 }
 
 pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Error> {
-    if args
-        .jobs
-        .filter
-        .as_ref()
-        .is_some_and(|filter| filter.trim().is_empty())
-    {
-        return Err(Error::usage(
-            "--filter is empty and would match every job; give a condition, or delete the experiment",
-        ));
-    }
     let target = args.jobs.to_delete(context).await?;
     let api = context.api()?;
     let mut console = Console::standard();

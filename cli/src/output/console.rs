@@ -4,11 +4,13 @@
 //! sequences to the terminal.
 
 use std::io::{self, BufRead, IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::error::Error;
+use crate::output::merged::{Merged, Stream};
 use crate::output::text::terminal_safe;
 
 /// The spinner's frame interval.
@@ -18,6 +20,8 @@ pub(crate) struct Console {
     stdout: Box<dyn Write + Send>,
     stderr: Box<dyn Write + Send>,
     is_terminal: bool,
+    /// Exists if stdout and stderr lead to the same place.
+    merged: Option<Merged>,
     /// Exists only during a wait, because it is redrawn after each line.
     spinner: Option<ProgressBar>,
     /// The last thing waited for, so that a pipe gets a line only when it changes.
@@ -30,6 +34,7 @@ impl Console {
             stdout: Box::new(io::stdout()),
             stderr: Box::new(io::stderr()),
             is_terminal: io::stderr().is_terminal(),
+            merged: is_merged().then(Merged::default),
             spinner: None,
             waiting: String::new(),
         }
@@ -42,6 +47,7 @@ impl Console {
             stdout,
             stderr,
             is_terminal: false,
+            merged: None,
             spinner: None,
             waiting: String::new(),
         }
@@ -55,6 +61,7 @@ impl Console {
     /// Prints a permanent line to stderr.
     pub(crate) fn line(&mut self, text: &str) {
         // A failure of stderr cannot be reported.
+        let _ = self.write_merged(Merged::end_line);
         let _ = self.err(format!("{}\n", terminal_safe(text)).as_bytes());
     }
 
@@ -89,6 +96,27 @@ impl Console {
         }
     }
 
+    /// Bytes of a job's log. They may wait for the end of a line of the other stream.
+    pub(crate) fn log(&mut self, stream: Stream, data: &[u8]) -> Result<(), Error> {
+        match stream {
+            _ if self.merged.is_some() => self.write_merged(|merged| merged.push(stream, data)),
+            Stream::Out => self.out(data),
+            Stream::Err => self.err(data),
+        }
+    }
+
+    /// Prints the bytes of a log that have waited since the last call.
+    pub(crate) fn tick(&mut self) -> Result<(), Error> {
+        self.write_merged(Merged::tick)
+    }
+
+    fn write_merged(&mut self, ready: impl FnOnce(&mut Merged) -> Vec<u8>) -> Result<(), Error> {
+        match self.merged.as_mut().map(ready) {
+            Some(ready) if !ready.is_empty() => self.out(&ready),
+            _ => Ok(()),
+        }
+    }
+
     /// Bytes for stdout. Fails when they cannot be written, as when the reader has gone.
     pub(crate) fn out(&mut self, data: &[u8]) -> Result<(), Error> {
         write_through(self.spinner.as_ref(), &mut self.stdout, data)
@@ -102,8 +130,17 @@ impl Console {
 
 impl Drop for Console {
     fn drop(&mut self) {
+        let _ = self.write_merged(Merged::release);
         self.done_waiting();
     }
+}
+
+fn is_merged() -> bool {
+    let identity = |stream: &dyn AsFd| {
+        let status = nix::sys::stat::fstat(stream.as_fd()).ok()?;
+        Some((status.st_dev, status.st_ino))
+    };
+    identity(&io::stdout()).is_some_and(|out| Some(out) == identity(&io::stderr()))
 }
 
 fn new_spinner() -> ProgressBar {

@@ -2,6 +2,7 @@
 //! or mix anything else into stdout.
 
 pub(crate) mod console;
+pub(crate) mod merged;
 pub(crate) mod table;
 pub(crate) mod text;
 

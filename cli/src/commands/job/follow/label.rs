@@ -7,6 +7,7 @@ use trainyard_shared::job::accessors::all_parts;
 
 use crate::error::Error;
 use crate::output::console::Console;
+use crate::output::merged::Stream;
 
 /// How the preparation's files are marked.
 const PREPARATION: &str = "-job_prep";
@@ -83,9 +84,9 @@ impl Label {
         if data.is_empty() {
             Ok(())
         } else if self.is_stderr || !self.of_task {
-            console.err(data)
+            console.log(Stream::Err, data)
         } else {
-            console.out(data)
+            console.log(Stream::Out, data)
         }
     }
 }

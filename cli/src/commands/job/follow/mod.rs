@@ -461,7 +461,7 @@ impl Follow {
         for (label, lines) in self.files.values_mut().flatten() {
             label.write(&mut self.console, &lines.picture())?;
         }
-        Ok(())
+        self.console.tick()
     }
 
     fn close(&mut self, key: &Key) -> Result<(), Error> {

@@ -1,5 +1,6 @@
 //! `trainyard job logs`: prints a job's stdout and stderr, for all ranks or from one file.
 
+mod execution;
 mod order;
 pub(crate) mod path;
 pub(crate) mod since;
@@ -40,7 +41,7 @@ pub(crate) struct LogsArgs {
     #[command(flatten)]
     pub(super) name: NameArg,
     /// Print only this file of the stdouterr directory, such as stdout-1.txt or execution.log
-    /// (execution-NODE.log in a multi-node job)
+    /// (of all nodes, or execution-NODE.log of one)
     #[arg(long, value_name = "NAME")]
     file: Option<String>,
     /// Keep printing new output until the job finishes, or with --file until the attempt does
@@ -113,19 +114,19 @@ async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
         mention_earlier_attempts(&job, &mut console);
     }
     if let Some(file) = &args.file {
-        let mut request = StreamLogsRequest {
-            name: name.to_string(),
-            file: file.clone(),
-            follow: args.follow,
-            attempt: args.attempt.unwrap_or(0),
-            ..StreamLogsRequest::default()
-        };
-        request.offset = args.start().offset(&api, &request).await?;
-        let most = args.tail.filter(|_| !args.follow);
-        match (args.grep.as_deref(), most) {
-            (None, None) => file::stream(&api, request, &mut console).await?,
-            (text, most) => print_some(&api, request, text, most, &mut console).await?,
+        let files = execution::files(&api, &mut job, file, args.attempt, args.follow).await?;
+        let mut result = Ok(());
+        for file in &files {
+            if files.len() > 1 {
+                console.line(&format!("==> {file} <=="));
+            }
+            // A lost node must not hide the logs of the others.
+            match print_file(&api, &name, file, args, &mut console).await {
+                Err(error @ Error::Remote(_)) => result = result.and(Err(error)),
+                other => other?,
+            }
         }
+        result?;
         let number = args.attempt.or(job.attempts.last().map(|last| last.number));
         if args.follow {
             job = api.get_job(name.as_str()).await.unwrap_or(job);
@@ -144,6 +145,28 @@ async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
     }
     print_present(&api, &job, &name, args, &mut console).await?;
     Ok(0)
+}
+
+async fn print_file(
+    api: &Api,
+    name: &JobName,
+    file: &str,
+    args: &LogsArgs,
+    console: &mut Console,
+) -> Result<(), Error> {
+    let mut request = StreamLogsRequest {
+        name: name.to_string(),
+        file: file.to_owned(),
+        follow: args.follow,
+        attempt: args.attempt.unwrap_or(0),
+        ..StreamLogsRequest::default()
+    };
+    request.offset = args.start().offset(api, &request).await?;
+    let most = args.tail.filter(|_| !args.follow);
+    match (args.grep.as_deref(), most) {
+        (None, None) => file::stream(api, request, console).await,
+        (text, most) => print_some(api, request, text, most, console).await,
+    }
 }
 
 /// Prints the lines of one file that contain `text`, of its `most` next lines. The file may grow

@@ -145,6 +145,8 @@ fn warnings() -> Vec<String> {
 }
 
 fn serve(config: Config, options: Options) -> ExitCode {
+    // Jobs must be able to enter the agent's directories, however the agent was started.
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     // One thread does all: the agent's work is waiting. Blocking calls on the local disk get
     // threads of their own.
     let runtime = tokio::runtime::Builder::new_current_thread()

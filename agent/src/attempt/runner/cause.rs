@@ -11,6 +11,7 @@
 use std::path::Path;
 
 use tokio::io::AsyncReadExt;
+use trainyard_shared::job::inherited::has_environment;
 use trainyard_shared::text::{escape, shorten};
 
 use super::{Runner, task_user};
@@ -211,6 +212,11 @@ impl Runner {
                     path
                 );
             }
+        }
+        let has_own_programs = self.assignment.spec.as_ref().is_some_and(has_environment)
+            || !self.assignment.image.is_empty();
+        if said.contains(": command not found") && !has_own_programs {
+            return " If your own shell finds the program, submit the job with `--here`, which passes your environment.".to_owned();
         }
         String::new()
     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use trainyard_proto::v1::JobSpec;
 use trainyard_shared::job::expansion;
+use trainyard_shared::job::hardware::takes_whole_nodes;
 use trainyard_shared::text::duration;
 
 use super::args::RunArgs;
@@ -66,6 +67,7 @@ pub(super) fn command(
         )));
     }
     let mut warnings = Vec::from_iter(misspelt_program(program));
+    warnings.extend(misplaced_gpus(&words, spec));
     warnings.extend(unexpanded_variable(&args.command));
     let Some(script) = script(&words, args.torchrun) else {
         return Ok(warnings);
@@ -138,6 +140,15 @@ fn script<'a>(words: &'a [&'a str], torchrun: bool) -> Option<&'a str> {
         _ => None,
     };
     found.filter(|script| !script.contains('$'))
+}
+
+fn misplaced_gpus(words: &[&str], spec: &JobSpec) -> Option<String> {
+    let has_flag = words
+        .iter()
+        .any(|it| it.split('=').next() == Some("--gpus"));
+    (has_flag && takes_whole_nodes(spec)).then(|| {
+        "--gpus is an argument of your command, so the job takes whole nodes; to request fewer GPUs, put --gpus before the command".to_owned()
+    })
 }
 
 fn misspelt_program(program: &str) -> Option<String> {
@@ -247,6 +258,7 @@ mod tests {
     fn doubtful_commands_get_a_warning_and_others_none() {
         for (words, advice) in [
             (&["pyhton", "train.py"][..], "did you mean python?"),
+            (&["python", "train.py", "--gpus", "1"], "takes whole nodes"),
             (
                 &["--dry-run", "python", "trian.py"],
                 "did you mean train.py?",

@@ -91,7 +91,7 @@ impl State {
             let node = self.largest_node(cluster).unwrap_or_default();
             let request = Request::of(job, capacity::gpus_of(spec, node.gpus));
             found.extend(request.impossible(self).map(|over| {
-                let remedy = limits::remedy(&over);
+                let remedy = limits::remedy_for(spec, &over);
                 blocker(Reason::OverQuota(over), remedy)
             }));
         }

@@ -1,6 +1,7 @@
 //! Describes the quota that blocks a job, and how to raise it.
 
-use trainyard_proto::v1::OverQuota;
+use trainyard_proto::v1::{JobSpec, OverQuota};
+use trainyard_shared::job::hardware::takes_whole_nodes;
 use trainyard_shared::names::last_segment;
 
 /// Whether the limit would not admit the job even if nothing else ran.
@@ -42,6 +43,17 @@ pub(super) fn summary(over: &OverQuota) -> String {
         "" => format!("{quota}: {used} used, {kept} reserved for a job of another workspace"),
         job => format!("{quota}: {used} used, {kept} reserved for {job}"),
     }
+}
+
+/// As [`remedy`], for a job that is too large. Its user may not have meant to take whole nodes.
+pub(super) fn remedy_for(spec: &JobSpec, over: &OverQuota) -> String {
+    let remedy = remedy(over);
+    if takes_whole_nodes(spec) && over.limit_name == "gpus" && over.limit > 0.0 {
+        return format!(
+            "{remedy}; it takes whole nodes, so you can instead submit it with fewer GPUs (`-g N`)"
+        );
+    }
+    remedy
 }
 
 /// What lets the job start, and who can change the limit.

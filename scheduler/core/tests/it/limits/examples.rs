@@ -53,6 +53,17 @@ fn quota_is_kept_across_clusters_until_the_job_has_its_nodes() {
 }
 
 #[test]
+fn whole_nodes_above_a_quota_are_told_to_request_gpus() {
+    let mut site = Site::new();
+    site.set_quota(QUOTAS[0], gpus(1));
+    site.submit("whole", "ann", spec("d", 1, None)).unwrap();
+    site.submit("part", "ann", spec("d", 1, Some(2))).unwrap();
+    site.settle();
+    let has_hint = |id| format!("{:?}", site.w.explain(id)).contains("`-g N`");
+    assert!(has_hint("whole") && !has_hint("part"));
+}
+
+#[test]
 fn a_job_that_waits_for_a_drained_node_keeps_no_quota() {
     let mut site = Site::new();
     site.set_quota(QUOTAS[0], gpus(8));

@@ -28,6 +28,7 @@ mod detached;
 mod documented;
 mod durability;
 mod elastic_logs;
+mod everyday;
 mod failover;
 mod fault_matrix;
 mod file_server;

@@ -149,9 +149,14 @@ fn jobs_in_use(assignment: &Assignment, found: Option<&Progress>) -> BTreeSet<St
     }
     let local = (assignment.inputs.iter()).filter(|input| is_on_node(&input.path_prefix));
     let inputs = local.flat_map(inputs::outputs).map(|output| output.uid);
-    let is_new = found.is_none_or(|progress| progress.directories.is_empty());
+    let mut outputs = assignment
+        .spec
+        .iter()
+        .flat_map(|spec| &spec.output_directories);
+    let needs_own = found.is_none_or(|progress| progress.directories.is_empty())
+        && outputs.any(|output| is_on_node(&output.path_prefix));
     inputs
-        .chain(is_new.then(|| assignment.uid.clone()))
+        .chain(needs_own.then(|| assignment.uid.clone()))
         .collect()
 }
 

@@ -96,6 +96,7 @@ impl Supervisor {
             false
         });
         let mut deleted = Surplus::default();
+        let has_shrunk = due.iter().any(|it| matches!(it, KeptChange::Shrunk(_)));
         for change in due {
             match (self.ended.epoch(change.key()), change) {
                 (None, _) => {}
@@ -104,6 +105,11 @@ impl Supervisor {
             }
         }
         self.remove(&deleted, false, Some("its job was deleted with its files"));
+        if has_shrunk {
+            // The attempt that took the output had kept the rest from being removed at its start.
+            let short = retention::is_short(&self.host.dirs.data, self.keep);
+            self.drop_surplus(Trigger::Begin { short });
+        }
     }
 
     /// The files in a scratch directory count only for the last attempt that had it.

@@ -1,7 +1,6 @@
 //! Pure rules about job specifications that clients, schedulers and agents all apply.
 
 pub mod accessors;
-
 pub mod arguments;
 pub mod array_indexes;
 pub mod array_uids;

@@ -87,7 +87,9 @@ async fn last_number(api: &Api, stem: &str, parent: &str) -> Result<u32, Status>
         }
         request.page_token = page.next_page_token;
     };
-    let numbers = jobs.iter().filter_map(|job| {
+    // A name that was used again ends with the number of its job instead.
+    let counted = (jobs.iter()).filter(|job| job.spec.iter().all(|spec| spec.if_exists == 0));
+    let numbers = counted.filter_map(|job| {
         let number = last_segment(&job.name).strip_prefix(stem)?;
         // The jobs of an array have their index after the number.
         let number = number.strip_prefix('-')?.split('-').next()?;

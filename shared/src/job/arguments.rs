@@ -19,6 +19,8 @@ use super::words::{Word, split};
 
 /// Characters of a value that are shown.
 const MAX_CHARACTERS: usize = 40;
+/// Parameters that are looked for among the arguments. A job file can have thousands.
+const MAX_PARAMETERS: usize = 32;
 /// Starts the name of a word without a name, as in `$1`.
 const POSITION: char = '$';
 
@@ -64,22 +66,28 @@ impl fmt::Display for Argument {
 pub fn differences<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> Vec<Vec<Argument>> {
     let of_job = |job: &Job| job.spec.as_ref().map(of).unwrap_or_default();
     let (parameters, others): (Vec<_>, Vec<_>) = jobs.into_iter().map(of_job).unzip();
-    // An argument that only passes a parameter on would show its values twice.
-    let swept: BTreeSet<Column<'_>> = columns(&parameters).into_values().collect();
     let mut differing = columns(&others);
-    differing.retain(|_, column| {
-        let is_constant =
-            column.len() == others.len() && column.windows(2).all(|it| it[0].1 == it[1].1);
-        !is_constant && !swept.contains(column)
-    });
-    let rows = parameters.iter().zip(&others).map(|(parameters, others)| {
-        let others = others.iter().filter(|it| differing.contains_key(&*it.name));
-        let is_new = |other: &&Argument| parameters.iter().all(|it| it.name != other.name);
-        parameters
-            .iter()
-            .chain(others.filter(is_new))
-            .cloned()
-            .collect()
+    differing.retain(|_, column| column.len() < others.len() || varies(column));
+    // An argument that only passes a parameter on would show its value twice.
+    let swept = columns(&parameters).into_values().filter(varies);
+    for parameter in swept.take(MAX_PARAMETERS) {
+        for column in differing.values_mut() {
+            if parameter
+                .iter()
+                .all(|(job, it)| column.get(job) == Some(it))
+            {
+                column.retain(|job, _| !parameter.contains_key(job));
+            }
+        }
+    }
+    let rows = parameters.iter().zip(&others).enumerate();
+    let rows = rows.map(|(job, (parameters, others))| {
+        let taken: BTreeSet<&String> = parameters.iter().map(|it| &it.name).collect();
+        let others = others.iter().filter(|Argument { name, .. }| {
+            let column = differing.get(name.as_str());
+            column.is_some_and(|it| it.contains_key(&job)) && !taken.contains(name)
+        });
+        parameters.iter().chain(others).cloned().collect()
     });
     rows.collect()
 }
@@ -93,13 +101,17 @@ pub fn masked_command(spec: &JobSpec) -> String {
 }
 
 /// The index of each job that has an argument, and its value there.
-type Column<'a> = Vec<(usize, &'a str)>;
+type Column<'a> = BTreeMap<usize, &'a str>;
+
+fn varies(column: &Column<'_>) -> bool {
+    column.values().min() != column.values().max()
+}
 
 fn columns(jobs: &[Vec<Argument>]) -> BTreeMap<&str, Column<'_>> {
     let mut columns: BTreeMap<&str, Column<'_>> = BTreeMap::new();
     for (index, arguments) in jobs.iter().enumerate() {
         for Argument { name, value } in arguments {
-            columns.entry(name).or_default().push((index, value));
+            columns.entry(name).or_default().insert(index, value);
         }
     }
     columns
@@ -266,6 +278,8 @@ mod tests {
             "PARAM_LR=2 PARAM_SEED=7 :: a --lr 2 --out $PARAM_LR",
         ];
         assert_eq!(shown(jobs), ["LR=1 SEED=7", "LR=2 SEED=7"]);
+        let mixed = shown([jobs[0], jobs[1], "a --lr 3 --out $PARAM_LR"]);
+        assert_eq!(mixed, ["LR=1 SEED=7", "LR=2 SEED=7", "--lr=3"]);
     }
 
     #[test]

@@ -36,7 +36,7 @@ impl State {
         arrivals: &mut PendingInserts,
     ) {
         let model = job.model();
-        if is_startable(model) && model.attempts.is_empty() {
+        if is_startable(model) && model.attempts.is_empty() && model.continuation.is_none() {
             let name = self.jobs.insert_unordered(job.clone(), variables);
             self.indexes.namesakes.insert(model, job.order_key(), &name);
             let amount = Amount::submitted(1, model.size);

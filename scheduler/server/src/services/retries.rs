@@ -114,9 +114,10 @@ pub(super) async fn failed_dependents(context: &Context, jobs: Vec<String>) -> O
     };
     names.truncate(MAX_NAMES);
     let jobs = plural::count(count as u64, "dependent job");
+    let them = if count == 1 { "it" } else { "them" };
     (count > 0).then(|| {
         format!(
-            "{jobs} failed without running, and will not start again automatically; retry {first}them with: trainyard job retry {}",
+            "{jobs} could not run, and will not start automatically; retry {first}{them} with: trainyard job retry {}",
             names.join(" ")
         )
     })

@@ -14,7 +14,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 
-use nix::sys::signal::{Signal, killpg};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo, pause};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
@@ -27,16 +27,17 @@ use crate::isolation::container::Container;
 use crate::os::removal::remove_tree;
 use crate::os::{processes, sys};
 
+/// The record of the runtime's process, which leads the process group of the container.
+const RUNTIME_PROCESS: &str = "process.json";
+/// The record of the container's first process.
+const FIRST_PROCESS: &str = "first.json";
+
 /// What is kept of a container.
 pub(super) struct ContainerDir(pub(super) PathBuf);
 
 impl ContainerDir {
     fn pipe(&self) -> PathBuf {
         self.0.join("said")
-    }
-
-    fn process(&self) -> PathBuf {
-        self.0.join("process.json")
     }
 
     /// What of the container is the job's user's.
@@ -74,13 +75,12 @@ impl ContainerDir {
         File::options().read(true).write(true).open(self.pipe())
     }
 
-    fn store(&self, process: Container) -> io::Result<()> {
-        fs::write(self.process(), serde_json::to_vec(&process)?)
+    fn store(&self, record: &str, process: Container) -> io::Result<()> {
+        fs::write(self.0.join(record), serde_json::to_vec(&process)?)
     }
 
-    /// The process that is to be ended.
-    fn stored(&self) -> Option<Container> {
-        serde_json::from_slice(&fs::read(self.process()).ok()?).ok()
+    fn stored(&self, record: &str) -> Option<Container> {
+        serde_json::from_slice(&fs::read(self.0.join(record)).ok()?).ok()
     }
 
     fn listen(&self) -> io::Result<pipe::Receiver> {
@@ -206,6 +206,7 @@ impl Runtime {
         let Some(container) = process else {
             return Err(self.failed(&work));
         };
+        dir.store(FIRST_PROCESS, container).map_err(cannot)?;
         let mut stdin = stdin.ok_or_else(no_answer)?;
         stdin.write_all(b"\n").await.map_err(cannot)?;
         Ok(container)
@@ -264,7 +265,7 @@ impl Runtime {
             .id()
             .and_then(|id| Container::of(id.cast_signed()).ok());
         if let Some(process) = process {
-            dir.store(process).map_err(cannot)?;
+            dir.store(RUNTIME_PROCESS, process).map_err(cannot)?;
         }
         Ok(RuntimeProcess {
             child,
@@ -290,14 +291,19 @@ impl Runtime {
         if !dir.is_own() && !dir.is_empty() {
             return Err(cannot(io::Error::other("it was not created by an agent")));
         }
-        let process = dir.stored().and_then(|process| {
+        let [runtime, first] = [RUNTIME_PROCESS, FIRST_PROCESS].map(|record| {
+            let process = dir.stored(record)?;
             let pidfd = sys::watch(sys::pidfd_open(process.pid).ok()?).ok()?;
             // Only now is it certain whose it is.
             process.is_running().then_some((process.pid, pidfd))
         });
-        if let Some((pid, _)) = process {
+        if let Some((pid, _)) = runtime {
             // With what it started: nothing of that is left but files in the directory.
             let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
+        }
+        if let Some((pid, _)) = first {
+            // It may have left the group.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         if let Ok(mut pipe) = dir.listen() {
             // A reader sees the end of a pipe only after a writer has opened it.
@@ -305,7 +311,7 @@ impl Runtime {
             let mut block = [0; 4_096];
             while let Ok(1..) = pipe.read(&mut block).await {}
         }
-        if let Some((_, process)) = process {
+        for (_, process) in runtime.into_iter().chain(first) {
             // It gives its mounts back a little after its files.
             drop(process.readable().await.map_err(cannot)?);
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::data_dir;
-use crate::attempt::record::Scan;
+use crate::attempt::record::{Found, Scan};
 use crate::attempt::runner::container::name_of as container_name;
 use crate::container::steps;
 use crate::layout::{AttemptKey, Layout, attempt_of, cluster_volumes};
@@ -43,7 +43,8 @@ pub async fn discard(host: &Host, dir: &Path, scan: &Scan) {
     }
     let scratch = host.dirs.scratch_dir(uid, attempt);
     // A job that continues this one has started only after this attempt was cleaned up.
-    if used_scratches(host, scan).contains(&scratch) {
+    let others = scan.found.iter().filter(|it| it.assignment.uid != uid);
+    if used_scratches(host, others).contains(&scratch) {
         return remove(host, dir).await;
     }
     if let (Some(runtime), true) = (&host.containers, host.dirs.containers().exists()) {
@@ -92,8 +93,7 @@ async fn kill(task: &Path) -> bool {
 
 /// The scratch directories of unfinished attempts, and those that have files. Several attempts have
 /// the same one if a job continues another.
-fn used_scratches(host: &Host, scan: &Scan) -> BTreeSet<PathBuf> {
-    let found = scan.found.iter();
+fn used_scratches<'a>(host: &Host, found: impl Iterator<Item = &'a Found>) -> BTreeSet<PathBuf> {
     let used = found.filter(|found| !found.is_cleaned() || found.progress.left.is_some());
     used.map(|found| host.dirs.scratch_of(&found.assignment))
         .collect()
@@ -109,7 +109,7 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
     let mut scratches: BTreeSet<PathBuf> = damaged
         .map(|(uid, attempt)| host.dirs.scratch_dir(uid, attempt))
         .collect();
-    let with_files = used_scratches(host, scan);
+    let with_files = used_scratches(host, scan.found.iter());
     for found in &scan.found {
         let scratch = host.dirs.scratch_of(&found.assignment);
         scratches.insert(scratch.clone());

@@ -13,7 +13,11 @@ use trainyard_store::v1::Command;
 
 /// New fields that do not raise the level of a command, such as those that only `apply` writes.
 /// Each has the feature that the code asks for before it sets the field.
-const GUARDED: &[(&str, Feature)] = &[];
+const GUARDED: &[(&str, Feature)] = &[
+    (".trainyard.v1.Job.continuation", Feature::JOB_SEQUENCES),
+    (".trainyard.v1.Job.inputs", Feature::JOB_SEQUENCES),
+    (".trainyard.v1.JobSpec.arguments", Feature::JOB_SEQUENCES),
+];
 
 const STORE: &str = ".trainyard.store.v1.";
 

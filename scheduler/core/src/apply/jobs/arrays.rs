@@ -201,9 +201,13 @@ impl State {
         {
             return Ok(());
         }
-        let message = format!(
-            "an earlier array named {name} still has jobs; choose another name, delete them first, or pass --new (ifExists: new) to use the name again"
-        );
+        let way_out = if self.has_feature(Feature::JOB_SEQUENCES) {
+            "delete them first, or pass --new (ifExists: new) to use the name again"
+        } else {
+            "or delete them first"
+        };
+        let message =
+            format!("an earlier array named {name} still has jobs; choose another name, {way_out}");
         Err(Refusal::new(RefusalKind::AlreadyExists, name, message))
     }
 

@@ -233,8 +233,13 @@ impl State {
             ));
         }
         if has_secrets(&spec) && secrets.is_empty() {
+            let way_out = if self.has_feature(Feature::JOB_SEQUENCES) {
+                "pass them again, as in `trainyard job retry --secret NAME`"
+            } else {
+                "create the job again with its secrets"
+            };
             return refuse(format!(
-                "the secrets of {name} were deleted when it finished; pass them again, as in `trainyard job retry --secret NAME`"
+                "the secrets of {name} were deleted when it finished; {way_out}"
             ));
         }
         if spec.slurm_settings.is_some() && !is_batch_job(&job) {

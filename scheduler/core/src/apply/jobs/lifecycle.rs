@@ -134,7 +134,9 @@ impl State {
         if let Some(existing) = self.jobs.lean(&name) {
             alive(&name, existing.provisioning_state())?;
             let mut refusal = Refusal::already_exists(&name);
-            refusal.message.push_str(REUSE_HINT);
+            if self.has_feature(Feature::JOB_SEQUENCES) {
+                refusal.message.push_str(REUSE_HINT);
+            }
             return Err(refusal);
         }
         let written = spec.depends_on.clone();

@@ -69,7 +69,7 @@ def path(text: str) -> str:
 
 def split(line: str) -> list[str]:
     """Splits a command line that needs no shell."""
-    unquoted = re.sub(r"""\\.|'[^']*'|"[^"$`]*"""", "", VARIABLE.sub("", line))
+    unquoted = re.sub(r"""\\.|"[^"$`]*"|'[^']*'""", "", VARIABLE.sub("", line))
     try:
         if not re.search(r"[$`|&;<>()\n]", unquoted.strip()):
             return shlex.split(line)

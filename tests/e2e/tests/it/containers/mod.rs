@@ -36,12 +36,23 @@ fn data(name: &str) -> PathBuf {
 }
 
 /// As the agent calls it, on a host without systemd too.
-pub(crate) fn podman(arguments: &[&str]) -> String {
+fn podman_command(arguments: &[&str]) -> Command {
     let mut command = Command::new("podman");
     if !Path::new("/run/systemd/system").exists() {
         command.arg("--cgroup-manager=cgroupfs");
     }
-    output(command.args(arguments)).unwrap()
+    command.args(arguments);
+    command
+}
+
+pub(crate) fn podman(arguments: &[&str]) -> String {
+    output(&mut podman_command(arguments)).unwrap()
+}
+
+/// podman's listings fail if another test removes an image or a container meanwhile.
+fn podman_list(arguments: &[&str]) -> String {
+    let listed = (0..10).find_map(|_| output(&mut podman_command(arguments)).ok());
+    listed.unwrap_or_else(|| podman(arguments))
 }
 
 /// An image in podman's store, for one test.
@@ -78,7 +89,7 @@ impl Image {
     /// The names of the images that agents have prepared from this one.
     fn prepared(&self) -> Vec<String> {
         let format = "{{.Id}} {{.Repository}}:{{.Tag}}";
-        let listed = podman(&["images", "--no-trunc", "--format", format]);
+        let listed = podman_list(&["images", "--no-trunc", "--format", format]);
         let images = listed.lines().filter_map(|line| line.split_once(' '));
         let own = images.clone().find(|(_, name)| *name == self.0);
         let id = own.map_or("", |(id, _)| id.trim_start_matches("sha256:"));
@@ -90,7 +101,7 @@ impl Image {
     /// How many containers podman has of it.
     pub(crate) fn containers(&self) -> usize {
         let names = [self.prepared(), vec![self.0.clone()]].concat();
-        let all = podman(&["ps", "--all", "--format", "{{.Image}}"]);
+        let all = podman_list(&["ps", "--all", "--format", "{{.Image}}"]);
         all.lines()
             .filter(|line| names.iter().any(|it| it == line))
             .count()

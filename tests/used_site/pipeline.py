@@ -68,7 +68,8 @@ def pipeline(site: Site, user: str, label: str) -> None:
     site.run(user, "echo CRASH_AT = None >pipeline/settings.py")
     continued = site.run(user, f"{RUN} --continue {TRAIN} 2>&1")
     expect(continued, *(f"rank {rank} has {label} and starts from checkpoint-50" for rank in (0, 1)), "trainyard job retry")
-    expect(site.run(user, "trainyard job retry evaluate; trainyard job wait evaluate; trainyard logs evaluate"), f"of {label} has learnt: True")
+    again = site.run(user, "trainyard job retry evaluate; trainyard job wait evaluate; trainyard logs evaluate")
+    expect(again, f"of {label} has learnt: True")
     print("passed", label, flush=True)
 
 
@@ -82,7 +83,8 @@ def check(site: Site) -> int:
     for turn in (1, 2):
         for user in ("ann", "carl"):
             pipeline(site, user, f"{user}-{turn}")
-    expect(site.run("ann", "trainyard job delete -y --files --filter 'name >= train AND name < traio AND user = ann' 2>&1"), "deletes 4 jobs")
+    deleted = site.run("ann", "trainyard job delete -y --files --filter 'name >= train AND name < traio AND user = ann' 2>&1")
+    expect(deleted, "deletes 4 jobs")
     models = site.run("admin", "find /srv/storage/workspaces/lab/experiments/runs/jobs -path '*/results/model' -printf '%u\\n'")
     if models.split() != ["carl", "carl"]:
         raise Failure(f"only the two models of carl should be left, but there are models of: {models.split()}")

@@ -157,12 +157,13 @@ const TABLE: &[(&str, Try)] = &[
       CaffeSettings.command_line_args Caffe2Settings.command_line_args ChainerSettings.command_line_args HorovodSettings.command_line_args \
       PyTorchSettings.command_line_args TorchrunSettings.command_line_args TensorFlowSettings.master_command_line_args \
       TensorFlowSettings.worker_command_line_args TensorFlowSettings.parameter_server_command_line_args \
-      TorchrunSettings.python_module TorchrunSettings.python_interpreter_args",
+      TorchrunSettings.python_module TorchrunSettings.python_interpreter_args JobSpec.arguments",
         Not("only the user's own process reads it")),
     ("InputDirectory.id OutputDirectory.id EnvironmentVariable.name EnvironmentVariableWithSecretValue.name",
         Not("it is the name of an environment variable")),
     ("CntkSettings.language_type PyTorchSettings.communication_backend TorchrunSettings.rendezvous_backend JobConstraints.stop_signal \
-      JobConstraints.warning_signal ContainerSettings.shm_size AzureFileShareReference.file_mode AzureFileShareReference.directory_mode",
+      JobConstraints.warning_signal ContainerSettings.shm_size AzureFileShareReference.file_mode AzureFileShareReference.directory_mode \
+      JobSpec.umask",
         Not("it is a number or one of a few words")),
     ("FileServerReference.mount_options ImageBinding.other_image",
         Not("it is parsed by its grammar; anything beyond that takes an operator")),

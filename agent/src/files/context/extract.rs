@@ -4,7 +4,6 @@
 //! costs several times more than writing a small file. Regular files are therefore written here,
 //! through directories that are opened without following links. All other entries go to the crate.
 
-use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
@@ -17,14 +16,15 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, mkdirat};
 
 use super::manifest::{self, Kind, Record};
+use super::replace::Kept;
 
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// The paths in the archive must be relative and without `..`. The `kept` ones are only recorded.
+/// The paths in the archive must be relative and without `..`.
 pub(super) fn extract(
     archive: impl Read,
     directory: &Path,
-    kept: &BTreeSet<PathBuf>,
+    kept: &Kept,
     manifest: &mut impl Write,
 ) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
@@ -40,7 +40,10 @@ pub(super) fn extract(
             entry.unpack_in(directory)?;
             continue;
         };
-        if kept.contains(&record.path) {
+        if kept.created.contains(&record.path) {
+            continue;
+        }
+        if kept.changed.contains(&record.path) {
             manifest::record_of(entry)?
                 .unwrap_or(record)
                 .write(manifest)?;

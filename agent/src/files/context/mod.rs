@@ -103,7 +103,17 @@ impl Unpack {
         if unpacked.exists() {
             fs::remove_file(&unpacked)?;
         }
-        let kept = replace::kept(&copy, &replace::clear(directory, &manifest)?)?;
+        let kept = replace::prepare(&copy, directory, &manifest)?;
+        if let Some(first) = kept.differing.first() {
+            let more = match kept.differing.len() - 1 {
+                0 => String::new(),
+                count => format!(" and {count} more"),
+            };
+            eprintln!(
+                "warning: an earlier job created {first:?}{more}, so the context's version is not used; to use it, \
+                 give it another name, or pass --new"
+            );
+        }
         copy.rewind()?;
         let mut records = Vec::new();
         extract::extract(copy, directory, &kept, &mut records)?;
@@ -267,26 +277,74 @@ mod tests {
         }
     }
 
+    fn continued(root: &Path, files: &[(&str, &str)]) -> Unpack {
+        let mut builder = tar::Builder::new(Vec::new());
+        for (name, text) in files {
+            let mut header = tar::Header::new_gnu();
+            header.set_mode(0o644);
+            header.set_size(text.len() as u64);
+            builder
+                .append_data(&mut header, name, text.as_bytes())
+                .unwrap();
+        }
+        let (bytes, mut unpack) = (builder.into_inner().unwrap(), packed(root, &[]));
+        fs::write(&unpack.archive, &bytes).unwrap();
+        unpack.sha256 = hex::encode(ring::digest::digest(&SHA256, &bytes).as_ref());
+        unpack.continues = true;
+        unpack
+    }
+
+    #[test]
+    fn what_a_job_created_outlasts_contexts_that_have_the_same_paths() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name: &str| root.path().join("context").join(name);
+        let unpack = |files: &[(&str, &str)]| continued(root.path(), files).run().unwrap();
+        unpack(&[("code", "1"), ("linked/file", "1")]);
+        fs::remove_dir_all(at("linked")).unwrap();
+        fs::create_dir(at("directory")).unwrap();
+        symlink("directory", at("linked")).unwrap();
+        let own = ["older", "same", "linked/file"];
+        for name in own {
+            fs::write(at(name), "job").unwrap();
+        }
+        let downloaded = [
+            ("older", "1"),
+            ("same", "job"),
+            ("linked/file", "2"),
+            ("directory", "2"),
+            ("code", "2"),
+        ];
+        for files in [&downloaded[..], &[("code", "3")]] {
+            unpack(files);
+            assert_eq!(
+                own.map(|name| fs::read_to_string(at(name)).unwrap()),
+                ["job"; 3]
+            );
+            assert_eq!(
+                fs::read_to_string(at("code")).unwrap(),
+                files.last().unwrap().1
+            );
+        }
+    }
+
+    #[test]
+    fn a_file_of_an_interrupted_unpacking_is_not_taken_for_the_jobs() {
+        let root = tempfile::tempdir().unwrap();
+        continued(root.path(), &[("code", "1")]).run().unwrap();
+        let second = continued(root.path(), &[("code", "22"), ("new", "22")]);
+        let manifest = root.path().join(manifest::STATE).join(manifest::MANIFEST);
+        let archive = File::open(&second.archive).unwrap();
+        replace::prepare(&archive, &second.place, &manifest).unwrap();
+        fs::write(second.place.join("new"), "2").unwrap();
+        second.run().unwrap();
+        assert_eq!(fs::read(second.place.join("new")).unwrap(), b"22");
+    }
+
     #[test]
     fn a_new_context_replaces_the_earlier_one_and_keeps_what_the_job_wrote() {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join("context").join(name);
-        let unpack = |files: &[(&str, &str)]| {
-            let mut builder = tar::Builder::new(Vec::new());
-            for (name, text) in files {
-                let mut header = tar::Header::new_gnu();
-                header.set_mode(0o644);
-                header.set_size(text.len() as u64);
-                builder
-                    .append_data(&mut header, name, text.as_bytes())
-                    .unwrap();
-            }
-            let (bytes, mut unpack) = (builder.into_inner().unwrap(), packed(root.path(), &[]));
-            fs::write(&unpack.archive, &bytes).unwrap();
-            unpack.sha256 = hex::encode(ring::digest::digest(&SHA256, &bytes).as_ref());
-            unpack.continues = true;
-            unpack.run().unwrap();
-        };
+        let unpack = |files: &[(&str, &str)]| continued(root.path(), files).run().unwrap();
         let first = ["code", "state", "both", "dropped", "old/module", "became"];
         unpack(&first.map(|name| (name, "1")));
         for name in ["state", "both", "dropped", "checkpoint"] {

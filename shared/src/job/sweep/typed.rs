@@ -30,7 +30,11 @@ pub fn as_typed(template: &mut JobSpec, sweep: &mut ParameterSweep) {
     for parameter in &mut sweep.parameters {
         keep_digits(parameter, is_random);
     }
-    let special = |parameter: &&SweepParameter| !parameter.values.iter().all(|v| is_plain(v));
+    let lines = command_lines(template);
+    let special = |parameter: &&SweepParameter| {
+        !parameter.values.iter().all(|v| is_plain(v))
+            || (lines.iter()).any(|line| precedes_redirection(line, &parameter.name))
+    };
     let special: BTreeSet<&str> = sweep
         .parameters
         .iter()
@@ -59,6 +63,14 @@ fn is_plain(value: &str) -> bool {
     value
         .chars()
         .all(|c| c.is_alphanumeric() || "_-+.,:/=@%".contains(c))
+}
+
+/// A number that is pasted before `>` or `<` would become a file descriptor.
+fn precedes_redirection(line: &str, parameter: &str) -> bool {
+    let mut references = (line.match_indices('$')).filter_map(|(at, _)| reference(&line[at..]));
+    references.any(|(name, rest)| {
+        name.strip_prefix(PREFIX) == Some(parameter) && rest.starts_with(['>', '<'])
+    })
 }
 
 /// Texts of a job that bash reads.

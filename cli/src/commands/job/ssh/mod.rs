@@ -65,7 +65,10 @@ pub(crate) async fn config(context: &Context, args: &ConfigArgs) -> Result<u8, E
     let api = context.api()?;
     let mut jobs = Vec::new();
     for name in &args.names {
-        jobs.push(find_anywhere(context, &args.experiment, name).await?);
+        let job = find_anywhere(context, &args.experiment, name).await?;
+        // A name that was used again has a number in the job's record.
+        let is_reused = job.id().starts_with(&format!("{name}-"));
+        jobs.push((job, is_reused.then_some(name.as_str())));
     }
     if jobs.is_empty() {
         let query = own_jobs(context, &args.experiment, "state = running").await?;
@@ -73,14 +76,14 @@ pub(crate) async fn config(context: &Context, args: &ConfigArgs) -> Result<u8, E
         jobs.extend(
             found
                 .iter()
-                .filter_map(|job| job.name.parse::<JobName>().ok()),
+                .filter_map(|job| Some((job.name.parse::<JobName>().ok()?, None))),
         );
     }
     let identity = identity(args.identity_file.as_deref())?;
     let program = std::env::current_exe()
         .map_err(|error| Error::failure(format!("cannot find this program's path: {error}")))?;
     let mut text = String::new();
-    for job in &jobs {
+    for (job, alias) in &jobs {
         let login = async {
             running::wait(&api, job, &mut Console::standard()).await?;
             let start = server(job, &args.part, "check", &identity.public_key);
@@ -90,7 +93,7 @@ pub(crate) async fn config(context: &Context, args: &ConfigArgs) -> Result<u8, E
             Ok(login) => {
                 let proxy = proxy_words(&program, context.global(), job, &args.part, &identity);
                 text.push_str(&entry(
-                    job,
+                    (job, *alias),
                     &args.part,
                     login.trim(),
                     &identity.file,
@@ -217,7 +220,7 @@ fn proxy_words(
 
 /// One `Host` entry of ssh_config(5).
 fn entry(
-    job: &JobName,
+    (job, alias): (&JobName, Option<&str>),
     part: &JobNodeArgs,
     login: &str,
     key: &Path,
@@ -230,18 +233,24 @@ fn entry(
             "{job} runs as an account whose name ssh cannot use; use `trainyard job shell`"
         )));
     }
-    let host = match (&part.node, part.rank) {
-        (Some(node), _) => format!("{}-{}", job.id(), node.trim_start_matches("nodes/")),
-        (None, Some(rank)) => format!("{}-rank{rank}", job.id()),
-        (None, None) => job.id().to_owned(),
+    let suffix = match (&part.node, part.rank) {
+        (Some(node), _) => format!("-{}", node.trim_start_matches("nodes/")),
+        (None, Some(rank)) => format!("-rank{rank}"),
+        (None, None) => String::new(),
     };
+    let host = format!("{}{suffix}", job.id());
+    let alias = alias.map_or_else(String::new, |alias| format!("{alias}{suffix} "));
     let (experiment, workspace) = (job.experiment(), job.workspace());
     let proxy: Vec<String> = proxy.iter().map(|word| quote(word)).collect();
     let key = key.display().to_string().replace('\\', r"\\");
     // Each connection has a new host key. The schedulers' certificates prove where the connection
     // ends.
     let lines = [
-        format!("Host {host} {host}.{}.{}", experiment.id(), workspace.id()),
+        format!(
+            "Host {alias}{host} {host}.{}.{}",
+            experiment.id(),
+            workspace.id()
+        ),
         format!("  User {login}"),
         format!("  ProxyCommand {}", proxy.join(" ")),
         format!("  IdentityFile \"{}\"", key.replace('"', "\\\"")),
@@ -267,8 +276,16 @@ mod tests {
             wait: false,
         };
         let proxy = ["/my 100%/trainyard".to_owned(), "ssh-proxy".to_owned()];
-        let entry = |login| entry(&job, &part, login, Path::new("/my keys/k"), &proxy);
-        let expected = "\nHost j-rank2 j-rank2.e.w\n  User ann\n  ProxyCommand '/my 100%%/trainyard' ssh-proxy\n  IdentityFile \"/my keys/k\"\n";
+        let entry = |login| {
+            entry(
+                (&job, Some("i")),
+                &part,
+                login,
+                Path::new("/my keys/k"),
+                &proxy,
+            )
+        };
+        let expected = "\nHost i-rank2 j-rank2 j-rank2.e.w\n  User ann\n  ProxyCommand '/my 100%%/trainyard' ssh-proxy\n  IdentityFile \"/my keys/k\"\n";
         assert!(entry("ann").unwrap().starts_with(expected));
         assert!(entry("ann\n  ForwardAgent yes").is_err());
     }

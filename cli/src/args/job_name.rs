@@ -14,7 +14,7 @@ use trainyard_proto::v1::{
     WhoAmIRequest,
 };
 use trainyard_shared::job::accessors::array_name;
-use trainyard_shared::names::JobName;
+use trainyard_shared::names::{ExperimentName, JobName};
 
 use crate::api::{Api, Query};
 use crate::args::ExperimentArg;
@@ -179,11 +179,38 @@ async fn numbered(
     Ok(Some(found))
 }
 
-/// Replaces the numbers of jobs in the dependencies with those jobs' names.
-pub(crate) async fn name_dependencies(context: &Context, spec: &mut JobSpec) -> Result<(), Error> {
+/// The caller's job that a new job with this name would continue.
+pub(crate) async fn to_continue(api: &Api, experiment: &ExperimentName, id: &str) -> Option<Job> {
+    let found = meant(api, experiment.as_str(), id, None).await.ok()??;
+    let job = api.get_job(found.first()?.as_str()).await.ok()?;
+    (caller(api).await.ok()?? == job.user).then_some(job)
+}
+
+/// Gives full names to the dependencies of a new job in `experiment` that are numbers, or jobs of
+/// the calling job's experiment.
+pub(crate) async fn name_dependencies(
+    context: &Context,
+    (within, experiment): (&ExperimentArg, &ExperimentName),
+    spec: &mut JobSpec,
+) -> Result<(), Error> {
+    let calling =
+        calling_job(within).filter(|job| job.starts_with(&format!("{}/", experiment.parent())));
     for job in spec.depends_on.iter_mut().flat_map(|on| &mut on.job) {
         if let Some(found) = numbered(context, &ExperimentArg::default(), &job.id).await? {
             job.id = found.to_string();
+        } else if calling.is_some() && !job.id.contains('/') {
+            let found = meant(
+                &context.api()?,
+                experiment.as_str(),
+                &job.id,
+                calling.clone(),
+            )
+            .await?;
+            if let Some([name]) = found.as_deref()
+                && !name.starts_with(&format!("{experiment}/"))
+            {
+                job.id.clone_from(name);
+            }
         }
     }
     Ok(())

@@ -22,7 +22,7 @@ use trainyard_shared::text::json;
 
 use super::job::create::{Submission, literal, slurm_directives, use_venv};
 use crate::args::Format;
-use crate::args::job_name::name_dependencies;
+use crate::args::job_name::{name_dependencies, to_continue};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::Output;
@@ -33,11 +33,12 @@ use submit::{Plan, refusal};
 use working_dir::WorkingDir;
 
 pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> {
-    let mut plan = plan(args)?;
+    let (mut plan, place) = plan(args)?;
     let (Submission { spec, sweep }, remarks) = (&mut plan.wanted, &mut plan.remarks);
     let secret_files = args.job.secret_files();
     if args.dry_run {
         set_clusters(spec, scope::known_clusters(args)?);
+        remarks.extend(place.remark());
         // The file names the directory, which `job create` packs again.
         remarks.extend(
             args.brought
@@ -57,7 +58,16 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
         .map_err(ask_for_contributor)?;
     set_clusters(spec, scope::clusters(args, &workspace)?);
     let experiment = scope::experiment(&api, args, &workspace).await?;
-    name_dependencies(context, spec).await?;
+    name_dependencies(context, (&args.experiment, &experiment), spec).await?;
+    // The command refers to a file of the earlier job's context, not to the one in this directory.
+    if let (WorkingDir::Here(..), true, Some(id)) = (&place, args.job.continues, &args.name)
+        && let Some(earlier) = to_continue(&api, &experiment, id).await
+        && earlier.spec.is_some_and(|spec| spec.context.is_some())
+    {
+        spec.working_directory.clear();
+    } else {
+        remarks.extend(place.remark());
+    }
     remarks.extend(
         args.brought
             .send(spec, &secret_files, Some((&api, &workspace)))
@@ -68,7 +78,7 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
 
 /// Builds and checks the job as far as that is possible without a scheduler, and prints the
 /// warnings.
-fn plan(args: &RunArgs) -> Result<Plan, Error> {
+fn plan(args: &RunArgs) -> Result<(Plan, WorkingDir), Error> {
     let here = std::env::current_dir().unwrap_or_default();
     let place = match &args.directory {
         Some(directory) => WorkingDir::given(directory),
@@ -109,12 +119,12 @@ fn plan(args: &RunArgs) -> Result<Plan, Error> {
             venv.display()
         )
     });
-    let remarks = venv.into_iter().chain(place.remark()).collect();
-    Ok(Plan {
+    let plan = Plan {
         wanted,
         given: applied.given,
-        remarks,
-    })
+        remarks: Vec::from_iter(venv),
+    };
+    Ok((plan, place))
 }
 
 /// Prints the job file, without the values of secrets. People get YAML, since that is what they

@@ -3,13 +3,18 @@
 use tonic::Status;
 use trainyard_proto::v1::{IfExists, Job, JobContinuation, JobSpec, UnpackPlace};
 use trainyard_shared::job::storage::{self, OUTPUT};
+use trainyard_shared::job::sweep::PREFIX;
 use trainyard_shared::names::{JobName, ids};
 
 use crate::context::Context;
 use crate::rpc::status;
 
 /// The job whose files a new job takes over.
-pub(super) struct Earlier(Job);
+pub(super) struct Earlier {
+    job: Job,
+    /// Whether the name is that of a sweep's job, whose parameters the user has never typed.
+    is_of_sweep: bool,
+}
 
 impl Earlier {
     /// `None` if the new job continues none.
@@ -32,16 +37,42 @@ impl Earlier {
             );
             return Err(status::invalid_field("ifExists", text));
         }
-        Ok(job.map(|job| Self(job.into_owned())))
+        let is_of_sweep = (state.job(name.as_str())).is_some_and(|first| first.array.is_some());
+        let job = job.and_then(|job| state.job(&job.name));
+        Ok(job.map(|job| Self {
+            job: job.into_owned(),
+            is_of_sweep,
+        }))
     }
 
     /// Fills in what the new job leaves open, before the defaults do. Returns a warning.
     pub(super) fn complete(&self, spec: &mut JobSpec) -> Option<String> {
-        let earlier = self.0.spec.as_ref()?;
+        let earlier = self.job.spec.as_ref()?;
         storage::hide_directories(spec);
         if storage::has_default_output(spec) && !earlier.output_storage.is_empty() {
             spec.output_storage.clone_from(&earlier.output_storage);
         }
+        for variable in &earlier.environment_variables {
+            let is_set = (spec.environment_variables.iter()).any(|it| it.name == variable.name);
+            if self.is_of_sweep && variable.name.starts_with(PREFIX) && !is_set {
+                spec.environment_variables.push(variable.clone());
+            }
+        }
+        let warning = self.complete_context(earlier, spec);
+        let is_own =
+            |spec: &JobSpec| spec.working_directory.is_empty() && spec.slurm_settings.is_none();
+        let is_elsewhere = !is_own(spec) || earlier.context.is_some() != spec.context.is_some();
+        warning.or_else(|| {
+            (is_own(earlier) && is_elsewhere).then(|| {
+                format!(
+                    "the job has the output of {0}, but another working directory; `trainyard job file get -n {0} -d workdir` copies the earlier one",
+                    ids(&self.job.name)
+                )
+            })
+        })
+    }
+
+    fn complete_context(&self, earlier: &JobSpec, spec: &mut JobSpec) -> Option<String> {
         let before = earlier.context.as_ref()?;
         match &mut spec.context {
             Some(context) if context.unpack_on() == UnpackPlace::Unspecified => {
@@ -54,7 +85,7 @@ impl Earlier {
                 spec.context = Some(before.clone());
                 Some(format!(
                     "the job runs the earlier code of {}; pass --context to send changed code",
-                    ids(&self.0.name)
+                    ids(&self.job.name)
                 ))
             }
             Some(_) | None => None,
@@ -71,16 +102,16 @@ impl Earlier {
                 None => format!("on the storage `{}`", spec.output_storage),
             }
         };
-        let before = self.0.spec.as_ref().map(place).unwrap_or_default();
+        let before = self.job.spec.as_ref().map(place).unwrap_or_default();
         if !before.is_empty() && before != place(spec) {
             let text = format!(
                 "{} has its output {before}, where this job would not find it; use the same place, or pass --new",
-                ids(&self.0.name)
+                ids(&self.job.name)
             );
             return Err(status::invalid_field("ifExists", text));
         }
         Ok(Box::new(JobContinuation {
-            uid: self.0.uid.clone(),
+            uid: self.job.uid.clone(),
             ..JobContinuation::default()
         }))
     }

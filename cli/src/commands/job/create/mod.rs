@@ -19,7 +19,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_proto::v1::{
-    CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, Job, JobSpec, ParameterSweep,
+    CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, IfExists, Job, JobSpec,
+    ParameterSweep,
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::file::SWEEP;
@@ -138,7 +139,9 @@ impl Submission {
     ) -> Result<Created, tonic::Status> {
         // Older schedulers know neither `arguments` nor `umask`.
         let mut spec = self.spec.clone();
-        expansion::append(&mut spec);
+        if spec.if_exists() == IfExists::Unspecified {
+            expansion::append(&mut spec);
+        }
         let target = (experiment, id, validate_only);
         match self.send(api, spec.clone(), target).await {
             Err(status) if has_newer_field(&status) && !spec.umask.is_empty() => {
@@ -209,7 +212,12 @@ pub(super) async fn run(context: &Context, mut args: CreateArgs) -> Result<u8, E
     {
         note(&format!("trainyard: {remark}"));
     }
-    name_dependencies(context, &mut wanted.spec).await?;
+    name_dependencies(
+        context,
+        (&args.name.experiment, &name.parent()),
+        &mut wanted.spec,
+    )
+    .await?;
     submit(context, api, name, wanted, &parsed, &args).await
 }
 

@@ -90,7 +90,22 @@ impl State {
                 summary.any_unfinished |= !is_final(state);
                 summary.any_failed |= state == ExecutionState::Failed;
             }
+            if summary.any_failed && !self.indexes.continuing.is_empty() {
+                summary.any_failed = self.has_lasting_failure(array);
+            }
             summary
+        })
+    }
+
+    /// Whether a member has failed, and no job has continued it to a success.
+    fn has_lasting_failure(&self, array: &str) -> bool {
+        let named = self.named_like_members(array, false);
+        let failed = named.filter(|(_, slot)| slot.state() == ExecutionState::Failed);
+        let jobs = failed.filter_map(|(name, slot)| slot.job(name));
+        jobs.filter(|job| job.array.is_some()).any(|job| {
+            let later = self.continued_by(&job);
+            let later = later.and_then(|name| self.jobs.lean(&name));
+            later.is_none_or(|later| later.execution_state() != ExecutionState::Succeeded)
         })
     }
 

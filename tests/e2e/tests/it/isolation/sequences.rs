@@ -122,6 +122,26 @@ fn a_job_continues_with_new_code_and_the_earlier_files_at_the_same_paths() {
 }
 
 #[test]
+fn a_job_of_a_sweep_continues_with_its_parameters_and_frees_the_dependents() {
+    let site = Site::start("");
+    let save = [r#"echo $PARAM_X>"$TRAINYARD_OUTPUT/x"; exit $PARAM_X"#];
+    assert_ne!(site.launch("ann", "-n rate --param X=0,3", &save).status, 0);
+    let read = [r#"cat "$TRAINYARD_INPUTS"/*/x"#];
+    assert_ne!(
+        site.launch("ann", "-n best --depends-on rate", &read)
+            .status,
+        0
+    );
+    for _ in 0..2 {
+        let again = site.launch("ann", "-n rate-1 --continue", &["echo", "$PARAM_X"]);
+        assert_eq!(again.success().unwrap(), "3\n");
+    }
+    site.job("ann", "retry", "-n best").success().unwrap();
+    site.job("ann", "wait", "-n best").success().unwrap();
+    assert_eq!(site.job("ann", "logs", "-n best").stdout, "0\n3\n");
+}
+
+#[test]
 fn a_name_refers_to_each_users_own_newest_job() {
     let site = Site::start("");
     let write = |user: &str, flags: &str| {

@@ -140,11 +140,11 @@ fn check(row: &Row) {
     site.run(&format!("{run} --nodes 2 --each-node -- {command} run"));
     site.submit("-N2 --gpus-per-node=1", &format!("srun {command} step"));
     // A command waits for a directory that hangs, and fails like any program in one that returns
-    // errors.
+    // errors. FUSE aborts a call that is in progress when its server dies.
     let commands = format!(
         "touch {work}/started-commands
         until [ -e {work}/finish ]; do
-            said=$(trainyard-run --all true 2>&1) || echo $said | grep 'not connected' || exit
+            said=$(trainyard-run --all true 2>&1) || echo $said | grep -E 'not connected|connection abort' || exit
             sleep 1
         done"
     );

@@ -213,6 +213,9 @@ impl Runner {
                 );
             }
         }
+        if said.contains("TRAINYARD_INPUTS: parameter null or not set") {
+            return " Only a job with `--depends-on` has $TRAINYARD_INPUTS.".to_owned();
+        }
         let has_own_programs = self.assignment.spec.as_ref().is_some_and(has_environment)
             || !self.assignment.image.is_empty();
         if said.contains(": command not found") && !has_own_programs {

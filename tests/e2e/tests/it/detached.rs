@@ -101,7 +101,6 @@ fn detached_processes_end_only_with_their_job() {
 }
 
 #[test]
-#[ignore = "repeats a test in containers"]
 fn nightly_detached_processes_in_containers_end_only_with_their_job() {
     let tools = [TOOLS, &["/usr/bin/nohup", "/usr/bin/setsid"]].concat();
     let image = Image::make("detached", &tools, &[]);

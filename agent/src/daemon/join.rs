@@ -40,7 +40,7 @@ pub struct JoinArgs {
         hide_env_values = true
     )]
     token: JoinToken,
-    /// Name of the node. Default: the host name.
+    /// Name of the node. Default: the name in this host's expired certificate, or the host name.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Join as a login node: the agent identifies the host's users, and accepts no jobs.
@@ -60,17 +60,12 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
         // Before the token is used up.
         super::platform::check().map_err(|error| error.to_string())?;
     }
-    let node = match &args.node {
-        Some(node) => node.clone(),
-        None => host_name().map_err(|error| error.to_string())?,
-    };
-    let request = JoinGroupRequest {
-        node: node.clone(),
-        ..JoinGroupRequest::default()
-    };
     let (tls, is_new) = (args.dir.join("tls"), !args.dir.exists());
-    let joined = join::join(&args.schedulers, &args.token, &tls, request).await;
-    let (_, answer) = joined.map_err(|error| error.to_string())?;
+    let returned = join::return_as_node(&args.schedulers, &args.token, &tls, args.node.as_deref());
+    let (node, answer) = match returned.await.map_err(|error| error.to_string())? {
+        Some(returned) => returned,
+        None => join_as_new(args, &tls).await?,
+    };
     let file = args.dir.join("agent.toml");
     if file.exists() {
         outln!(
@@ -130,6 +125,19 @@ pub async fn run(args: &JoinArgs) -> Result<(), String> {
         );
     }
     Ok(())
+}
+
+async fn join_as_new(args: &JoinArgs, tls: &Path) -> Result<(String, JoinGroupResponse), String> {
+    let node = match &args.node {
+        Some(node) => node.clone(),
+        None => host_name().map_err(|error| error.to_string())?,
+    };
+    let request = JoinGroupRequest {
+        node: node.clone(),
+        ..JoinGroupRequest::default()
+    };
+    let joined = join::join(&args.schedulers, &args.token, tls, request).await;
+    Ok((node, joined.map_err(|error| error.to_string())?.1))
 }
 
 async fn check_reachable(data_dir: &Path) -> Result<(), String> {

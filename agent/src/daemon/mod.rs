@@ -5,6 +5,7 @@
 //! before recovery has finished. No step before the session may wait longer than the lease of
 //! running tasks.
 
+mod address;
 mod checks;
 mod data_dir;
 mod data_path;
@@ -97,6 +98,11 @@ pub async fn run(config: Config, read: reload::Read) -> Result<StopSignal, Daemo
     let node = prepare(&config).await?;
     let (tls, host) = (node.tls.clone(), Arc::clone(&node.host));
     spawn::spawn(reload::follow(changed, config.clone(), read, tls, host));
+    spawn::spawn(address::follow(
+        config.clone(),
+        Arc::clone(&node.host),
+        node.address.clone(),
+    ));
     health::start(&node.host, &config.checks, node.tls.clone());
     let (tls, dir) = (node.tls.clone(), config.tls_dir.clone());
     let (servers, wanted) = (config.schedulers.clone(), node.trusted.renewal());
@@ -242,6 +248,8 @@ async fn serve(
         },
         class: config.node_class.clone(),
         may_export: config.file_server.enabled,
+        new_address: host.new_address.subscribe(),
+        port: listen.port(),
     };
     let mut stop = Stop::listen()?;
     let lease_left = recovered

@@ -13,7 +13,6 @@ use tracing::{info, warn};
 use trainyard_proto::v1::Inventory;
 use trainyard_runtime::daemon::known_hosts::KnownHosts;
 use trainyard_runtime::daemon::spawn;
-use trainyard_runtime::rpc::addresses;
 use trainyard_runtime::tls::{Identity, Live};
 
 use super::checks::{absolute, closed, identity, warnings};
@@ -56,8 +55,6 @@ use crate::storage::volumes::{ClusterMounts, MountRecord};
 
 /// This program, whatever an upgrade does to its file.
 pub(crate) const SELF: &str = "/proc/self/exe";
-/// Pause between searches for a route to the schedulers.
-const ADDRESS_PAUSE: Duration = Duration::from_secs(1);
 /// Longest that a helper may take to touch the directories of a job.
 const SHARE_MAX: Duration = Duration::from_secs(10);
 
@@ -139,7 +136,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     };
     let gpu_filter = GpuFilter::detect(config, controllers.as_ref(), &confinement);
     let known_hosts = KnownHosts::load(&dirs.data);
-    let address = own_address(config).await;
+    let address = super::address::first(config).await;
     let traces = traces::start(config).map_err(DaemonError::Traces)?;
     let (isolation, mut isolation_gaps) =
         isolation::decide(config, &support(&dirs, &helper, &users.default).await);
@@ -217,6 +214,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let trusted = TrustState::open(heard, tls.clone(), config.tls_dir.clone());
     let host = Arc::new(Host {
         kept: Default::default(),
+        new_address: Default::default(),
         node: config.node.clone(),
         lease_file: dirs.lease_file(),
         facts,
@@ -297,27 +295,6 @@ async fn support(dirs: &Dirs, helper: &Helper, task_user: &TaskUser) -> HostSupp
         shared_uid: task_user.credentials.uid,
         sandbox: helper.ask(probe).await.map_err(|error| error.to_string()),
         has_acls: File::open(dirs.jobs()).is_ok_and(|jobs| sys::has_acls(jobs.as_fd())),
-    }
-}
-
-/// The configured address, or else the one from which this host reaches the schedulers. Waits while
-/// there is no route, as during the boot.
-async fn own_address(config: &Config) -> String {
-    if let Some(address) = &config.address {
-        return address.clone();
-    }
-    let mut said = false;
-    loop {
-        let schedulers = addresses::system().resolve_all(&config.schedulers).await;
-        let schedulers: Vec<String> = schedulers.iter().map(ToString::to_string).collect();
-        if let Some(address) = network::own_address(&schedulers, config.listen.ip()) {
-            return address.to_string();
-        }
-        if !std::mem::replace(&mut said, true) {
-            let error = DaemonError::NoAddress(config.schedulers.join(", "));
-            warn!("{error}; retrying every second");
-        }
-        tokio::time::sleep(ADDRESS_PAUSE).await;
     }
 }
 

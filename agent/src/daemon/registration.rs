@@ -1,5 +1,5 @@
-//! Describes the node to the schedulers, and does so again when the GPU driver reports a change or
-//! the NFS server gets installed.
+//! Describes the node to the schedulers, and does so again when the GPU driver reports a change,
+//! the address changes, or the NFS server gets installed.
 
 use std::time::Duration;
 
@@ -8,10 +8,12 @@ use tracing::warn;
 use trainyard_proto::v1::{Hello, Inventory};
 use trainyard_runtime::daemon::spawn;
 
+use crate::node::host::NewAddress;
 use crate::node::inventory::filter::GpuFilter;
 use crate::node::inventory::gpus::{self, Offer};
 use crate::node::inventory::{self, Gpus, withheld};
 use crate::node::nfs_server;
+use crate::os::network;
 
 /// What the node offers of its GPUs; `None` until something is known.
 type Offered = watch::Receiver<Option<Offer>>;
@@ -30,6 +32,9 @@ pub(super) struct Registration {
     pub(super) gpu_replicas: u32,
     /// Whether the settings allow managed file servers.
     pub(super) may_export: bool,
+    pub(super) new_address: watch::Receiver<Option<NewAddress>>,
+    /// Where the agent listens.
+    pub(super) port: u16,
 }
 
 impl Registration {
@@ -82,6 +87,13 @@ impl Registration {
                     .send_modify(|hello| hello.inventory.get_or_insert_default().can_export = true);
             });
         }
+        let (moved, mut address, port) = (sender.clone(), self.new_address.clone(), self.port);
+        spawn::spawn(async move {
+            while address.changed().await.is_ok() {
+                let new = address.borrow_and_update().clone();
+                moved.send_modify(|hello| set_address(hello, new, port));
+            }
+        });
         sender
     }
 
@@ -108,10 +120,23 @@ impl Registration {
             Gpus::Declared(_) => &[],
         };
         inventory::kinds::expand(&mut collected.inventory, cards, self.gpu_replicas);
-        Hello {
+        let mut hello = Hello {
             inventory: Some(collected.inventory),
             node_class: collected.node_class,
             ..self.hello.clone()
-        }
+        };
+        set_address(&mut hello, self.new_address.borrow().clone(), self.port);
+        hello
+    }
+}
+
+fn set_address(hello: &mut Hello, new: Option<NewAddress>, port: u16) {
+    if let Some(NewAddress { ip, interface }) = new {
+        let inventory = hello.inventory.get_or_insert_default();
+        inventory.address = ip.to_string();
+        inventory.mac = interface
+            .and_then(|name| network::hardware_address(&name))
+            .unwrap_or_default();
+        hello.agent_address = network::host_port(&inventory.address, port);
     }
 }

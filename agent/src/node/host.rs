@@ -27,6 +27,15 @@ use crate::storage::kept::Kept;
 use crate::storage::on_demand::{Access, Mounter, OnDemand};
 use crate::storage::volumes::{ClusterMounts, MountRecord};
 
+/// An address that the host got while the agent ran.
+#[derive(Debug, Clone)]
+pub struct NewAddress {
+    /// Where other hosts reach this node.
+    pub ip: std::net::IpAddr,
+    /// The network interface that holds it.
+    pub interface: Option<String>,
+}
+
 /// Everything that work on this node needs. Made once, when the agent starts.
 #[derive(Debug)]
 pub struct Host {
@@ -36,6 +45,8 @@ pub struct Host {
     pub dirs: Dirs,
     /// The facts that tasks depend on.
     pub facts: NodeFacts,
+    /// Set once the host's address differs from the one that it had at the start.
+    pub new_address: tokio::sync::watch::Sender<Option<NewAddress>>,
     /// How the processes of a task are tracked.
     pub confinement: Confinement,
     /// `None`: each task starts with its own guard.

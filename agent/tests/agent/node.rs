@@ -162,6 +162,7 @@ pub(crate) fn host(place: &Place) -> Host {
         ..TaskUser::root_or_self().unwrap()
     };
     Host {
+        new_address: Default::default(),
         kept: Default::default(),
         node: "n1".to_owned(),
         lease_file: dirs.lease_file(),

@@ -10,6 +10,7 @@ use crate::args::YesArg;
 use crate::commands::user::{ROLES, parse_grant, shown};
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::changes::between;
 use crate::output::console::confirm;
 use crate::output::table::{Details, Table};
 
@@ -67,10 +68,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     let output = context.output();
     match command {
         Command::Update(args) => {
+            let before = find(&api, &args.name.name).await.unwrap_or_default();
             let changed = change(&api, &args.name.name, args.grants, args.revoked).await?;
             let changed = changed
                 .ok_or_else(|| Error::usage("nothing to change: pass --grant or --revoke"))?;
-            output.done("updated", &changed)?;
+            output.updated(&changed, &between(&before, &changed, |key| key == "grants"))?;
         }
         Command::List => {
             let groups = api.list(ListGroupsRequest::default()).await?;

@@ -3,7 +3,7 @@
 //! [`crate::args`].
 //!
 //! Some modules are not nouns: `goodput`, `join_token` and `top` each serve two nouns,
-//! `usage_history` has verbs of `usage`, and `scheduler_addresses` runs after every command.
+//! `quota` and `usage_history` have verbs of `usage`, and `scheduler_addresses` runs after every command.
 
 mod audit;
 mod backup;
@@ -27,6 +27,7 @@ mod node_class;
 mod notification;
 mod pause;
 mod private;
+mod quota;
 mod run;
 mod scheduler_addresses;
 mod site;

@@ -1,29 +1,25 @@
-//! `trainyard usage`: shows usage against quotas and accounting reports, and sets quotas.
+//! `trainyard usage`: shows usage against quotas and accounting reports. `quota` sets the quotas.
 
 use clap::{Args, Subcommand, ValueEnum};
-use prost_types::{FieldMask, Timestamp};
+use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    ListUsagesRequest, Quota, ReportUsageRequest, ReportUsageResponse, SchedulingPriority,
-    UpdateQuotaRequest, Usage, UsageGrouping, UsageRow, UserLimits,
+    ListUsagesRequest, ReportUsageRequest, ReportUsageResponse, Usage, UsageGrouping, UsageRow,
 };
 use trainyard_shared::job::goodput::{Part, PerPart, parts};
-use trainyard_shared::names::QuotaName;
-use trainyard_shared::text::duration;
 use trainyard_shared::text::json::to_json;
 use trainyard_shared::text::time::from_seconds;
-use trainyard_shared::validate;
 
 use super::goodput::{self, number};
+use super::quota;
 use super::usage_history::{self, HistoryArgs};
 use crate::api::errors::{describe, missing_reader};
-use crate::args::limit::{Limit, limit};
 use crate::args::scope::workspace_name;
 use crate::args::{Format, WorkspaceArg};
 use crate::context::Context;
-use crate::error::{Error, refuse};
+use crate::error::Error;
 use crate::output::console::note;
-use crate::output::table::{Details, Table};
-use crate::output::text::{count, time};
+use crate::output::table::Table;
+use crate::output::text::time;
 use crate::output::{write, write_lines};
 
 #[derive(Debug, Subcommand)]
@@ -39,16 +35,7 @@ pub(crate) enum Command {
     Gpus(WorkspaceArg),
     /// Show or set quotas (limits)
     #[command(subcommand)]
-    Quota(QuotaCommand),
-}
-
-/// Verbs of limits.
-#[derive(Debug, Subcommand)]
-pub(crate) enum QuotaCommand {
-    /// Show the quotas of a workspace, or of the whole installation
-    Show(WorkspaceArg),
-    /// Set quotas for a workspace, or for the whole installation; `none` removes a limit
-    Set(SetArgs),
+    Quota(quota::Command),
 }
 
 #[derive(Debug, Args)]
@@ -94,61 +81,6 @@ pub(crate) enum GroupBy {
     Day,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct SetArgs {
-    #[command(flatten)]
-    workspace: WorkspaceArg,
-    /// Maximum number of clusters
-    #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
-    clusters: Option<Limit<u32>>,
-    /// Maximum number of nodes, counted by the target or maximum size of each cluster
-    #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
-    nodes: Option<Limit<u32>>,
-    /// Maximum number of GPUs that jobs use at the same time
-    #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
-    gpus: Option<Limit<u32>>,
-    /// Maximum number of running jobs
-    #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
-    running_jobs: Option<Limit<u32>>,
-    /// Maximum number of queued jobs
-    #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
-    queued_jobs: Option<Limit<u32>>,
-    /// Maximum size of a user's jobs, with their scripts and variables, in MiB; for each user
-    /// unless --user is given
-    #[arg(long, value_name = "MIB|none", value_parser = limit::<u32>)]
-    stored_mib: Option<Limit<u32>>,
-    /// Maximum GPU-hours per period
-    #[arg(long, value_name = "HOURS|none", value_parser = limit::<f64>)]
-    gpu_hours: Option<Limit<f64>>,
-    /// Length of the period for --gpu-hours, such as 30d
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    period: Option<prost_types::Duration>,
-    /// Apply --gpus, --running-jobs and --queued-jobs to each user separately
-    #[arg(long, conflicts_with_all = SHARED_ONLY)]
-    each_user: bool,
-    /// Apply --gpus, --running-jobs, --queued-jobs, --stored-mib and --max-priority to this user;
-    /// `none` restores the --each-user limit
-    #[arg(long, value_name = "USER", conflicts_with = "each_user", conflicts_with_all = SHARED_ONLY)]
-    user: Option<String>,
-    /// Highest priority that users may request; operators are exempt [default: high]
-    #[arg(long, value_enum, value_name = "PRIORITY")]
-    max_priority: Option<MaxPriority>,
-}
-
-/// Flags whose limits cannot be set for users.
-const SHARED_ONLY: [&str; 4] = ["clusters", "nodes", "gpu_hours", "period"];
-
-/// See [`SetArgs`].
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum MaxPriority {
-    // High priority is refused.
-    Normal,
-    // High priority is allowed, even if a wider limit refuses it.
-    High,
-    // Removes the setting.
-    None,
-}
-
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     let is_site_wide = |status: &tonic::Status| {
         missing_reader(status).is_some_and(|(_, workspace)| workspace.is_empty())
@@ -190,99 +122,9 @@ async fn execute(context: &Context, command: Command) -> Result<u8, Error> {
         Command::Report(args) => report(context, args).await?,
         Command::History(args) => usage_history::history(context, args).await?,
         Command::Gpus(args) => usage_history::gpus(context, &args).await?,
-        Command::Quota(QuotaCommand::Show(args)) => {
-            let name = quota_name(&args)?.to_string();
-            let quota = context.api()?.get_quota(&name).await?;
-            context.output().one(&quota, quota_details)?;
-        }
-        Command::Quota(QuotaCommand::Set(args)) => {
-            let (quota, paths) = wanted(&args)?;
-            refuse(&validate::quota(&quota))?;
-            let request = UpdateQuotaRequest {
-                quota: Some(quota),
-                update_mask: Some(FieldMask { paths }),
-            };
-            let updated = context.api()?.update_quota(request).await?;
-            context.output().one(&updated, quota_details)?;
-        }
+        Command::Quota(command) => quota::run(context, command).await?,
     }
     Ok(0)
-}
-
-fn quota_name(arg: &WorkspaceArg) -> Result<QuotaName, Error> {
-    match arg.workspace.as_deref() {
-        None => Ok(QuotaName::total()),
-        Some(name) => format!("{}/quota", workspace_name(name)?)
-            .parse()
-            .map_err(Error::usage),
-    }
-}
-
-/// The limits that flags name, and their paths.
-fn wanted(args: &SetArgs) -> Result<(Quota, Vec<String>), Error> {
-    let mut quota = Quota {
-        name: quota_name(&args.workspace)?.to_string(),
-        ..Quota::default()
-    };
-    let mut paths = Vec::new();
-    let mut named = |path: &str, is_set: bool| {
-        if is_set {
-            paths.push(path.to_owned());
-        }
-    };
-    named("clusters", args.clusters.is_some());
-    named("nodes", args.nodes.is_some());
-    let users = if args.user.is_some() {
-        "users."
-    } else {
-        "each_user."
-    };
-    let is_for_users = args.each_user || args.user.is_some();
-    let scope = if is_for_users { users } else { "" };
-    named(&format!("{scope}gpus"), args.gpus.is_some());
-    named(&format!("{scope}running_jobs"), args.running_jobs.is_some());
-    named(&format!("{users}max_priority"), args.max_priority.is_some());
-    named(&format!("{scope}queued_jobs"), args.queued_jobs.is_some());
-    named(&format!("{users}stored_mib"), args.stored_mib.is_some());
-    named("gpu_hours", args.gpu_hours.is_some());
-    named("gpu_hours_period", args.period.is_some());
-    if paths.is_empty() {
-        return Err(Error::usage(
-            "nothing to set: pass --clusters, --nodes, --gpus, --running-jobs, --queued-jobs, --stored-mib, --gpu-hours, --period or --max-priority",
-        ));
-    }
-    quota.clusters = args.clusters.and_then(|limit| limit.0);
-    quota.nodes = args.nodes.and_then(|limit| limit.0);
-    let mut limits = UserLimits::default();
-    let (gpus, running_jobs, queued_jobs) = if is_for_users {
-        (
-            &mut limits.gpus,
-            &mut limits.running_jobs,
-            &mut limits.queued_jobs,
-        )
-    } else {
-        (
-            &mut quota.gpus,
-            &mut quota.running_jobs,
-            &mut quota.queued_jobs,
-        )
-    };
-    *gpus = args.gpus.and_then(|limit| limit.0);
-    *running_jobs = args.running_jobs.and_then(|limit| limit.0);
-    *queued_jobs = args.queued_jobs.and_then(|limit| limit.0);
-    limits.stored_mib = args.stored_mib.and_then(|limit| limit.0);
-    limits.set_max_priority(match args.max_priority {
-        Some(MaxPriority::Normal) => SchedulingPriority::Normal,
-        Some(MaxPriority::High) => SchedulingPriority::High,
-        Some(MaxPriority::None) | None => SchedulingPriority::Unspecified,
-    });
-    match &args.user {
-        Some(user) => quota.users.extend([(user.clone(), limits)]),
-        None => quota.each_user = (limits != UserLimits::default()).then_some(limits),
-    }
-    quota.gpu_hours = args.gpu_hours.and_then(|limit| limit.0);
-    quota.gpu_hours_period = args.period;
-    Ok((quota, paths))
 }
 
 async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
@@ -402,117 +244,11 @@ fn csv(report: &ReportUsageResponse) -> String {
     text
 }
 
-fn quota_details(quota: &Quota) -> String {
-    let count = |limit: Option<u32>| limit.map_or_else(|| "no limit".to_owned(), |n| n.to_string());
-    let mut details = Details::default();
-    details
-        .add("Name", &quota.name)
-        .add("Clusters", count(quota.clusters))
-        .add("Nodes", count(quota.nodes))
-        .add("GPUs", count(quota.gpus))
-        .add("Running jobs", count(quota.running_jobs))
-        .add("Queued jobs", count(quota.queued_jobs))
-        .add(
-            "GPU-hours",
-            quota
-                .gpu_hours
-                .map_or_else(|| "no limit".to_owned(), number),
-        )
-        .add(
-            "Period",
-            quota
-                .gpu_hours_period
-                .as_ref()
-                .map_or_else(|| "30d".to_owned(), duration::exact),
-        )
-        .add(
-            "Each user",
-            quota.each_user.as_ref().map(user_text).unwrap_or_default(),
-        );
-    for (user, limits) in &quota.users {
-        details.add(&format!("User {user}"), user_text(limits));
-    }
-    details.render()
-}
-
-fn user_text(limits: &UserLimits) -> String {
-    let priority = match limits.max_priority() {
-        SchedulingPriority::Unspecified => None,
-        SchedulingPriority::High => Some("priority up to high".to_owned()),
-        SchedulingPriority::Normal | SchedulingPriority::Low => {
-            Some("priority up to normal".to_owned())
-        }
-    };
-    let parts = [
-        limits.gpus.map(|gpus| count(gpus.into(), "GPU")),
-        limits
-            .running_jobs
-            .map(|jobs| count(jobs.into(), "running job")),
-        limits
-            .queued_jobs
-            .map(|jobs| count(jobs.into(), "queued job")),
-        limits.stored_mib.map(|mib| format!("{mib} MiB of jobs")),
-        priority,
-    ];
-    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
-}
-
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
     use trainyard_proto::v1::Goodput;
 
     use super::*;
-    use crate::commands::{Arguments, Noun};
-
-    fn set_args(line: &str) -> SetArgs {
-        let line = format!("trainyard usage quota set {line}");
-        match Arguments::try_parse_from(line.split_whitespace())
-            .unwrap()
-            .noun
-        {
-            Noun::Usage(Command::Quota(QuotaCommand::Set(args))) => args,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn only_named_limits_change_and_none_removes_a_limit() {
-        let (quota, paths) = wanted(&set_args("-w w --gpus 8 --nodes none")).unwrap();
-        assert_eq!(quota.name, "workspaces/w/quota");
-        assert_eq!(paths, ["nodes", "gpus"]);
-        assert_eq!((quota.gpus, quota.nodes), (Some(8), None));
-        assert!(wanted(&set_args("")).is_err(), "nothing to set");
-        assert_eq!(wanted(&set_args("--gpus 1")).unwrap().0.name, "quota");
-    }
-
-    #[test]
-    fn limits_for_users_leave_the_shared_ones_alone() {
-        let (quota, paths) = wanted(&set_args("--each-user --gpus 8 --running-jobs none")).unwrap();
-        assert_eq!(paths, ["each_user.gpus", "each_user.running_jobs"]);
-        assert_eq!((quota.gpus, quota.each_user.unwrap().gpus), (None, Some(8)));
-        let (quota, paths) = wanted(&set_args("--user ann --gpus 2 --max-priority high")).unwrap();
-        assert_eq!(paths, ["users.gpus", "users.max_priority"]);
-        assert_eq!(
-            user_text(&quota.users["ann"]),
-            "2 GPUs, priority up to high"
-        );
-        let (quota, paths) = wanted(&set_args("--gpus 2 --max-priority normal")).unwrap();
-        assert_eq!(paths, ["gpus", "each_user.max_priority"]);
-        assert_eq!((quota.gpus, quota.each_user.unwrap().gpus), (Some(2), None));
-        let (quota, paths) =
-            wanted(&set_args("--each-user --queued-jobs 5 --stored-mib 2")).unwrap();
-        assert_eq!(paths, ["each_user.queued_jobs", "each_user.stored_mib"]);
-        let limits = quota.each_user.unwrap();
-        assert_eq!(
-            (quota.queued_jobs, limits.queued_jobs, limits.stored_mib),
-            (None, Some(5), Some(2))
-        );
-        for scope in ["--each-user", "--user=ann"] {
-            let line = ["trainyard", "usage", "quota", "set", scope, "--nodes=1"];
-            assert!(Arguments::try_parse_from(line).is_err(), "{scope}");
-        }
-    }
 
     #[test]
     fn reports_print_as_table_and_csv() {

@@ -19,6 +19,7 @@ use crate::args::YesArg;
 use crate::commands::login::invite;
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::changes::between;
 use crate::output::console::{confirm, confirm_delete, note};
 use crate::output::table::{Details, Table};
 use crate::output::text::{age, id_list, last_segment, now, short, time};
@@ -196,7 +197,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             if (args.revoked.iter()).any(|grant| grant.role() == Role::Administrator) {
                 name_dependents(&api, &args.name.name).await;
             }
-            output.done("updated", &update(&api, args).await?)?;
+            // An owner can grant roles to users whom they cannot read.
+            let before = api.get_user(args.name.name.as_str()).await.ok();
+            let after = update(&api, args).await?;
+            let is_setting = |key: &str| ["description", "unixUid", "grants"].contains(&key);
+            match before {
+                Some(before) => output.updated(&after, &between(&before, &after, is_setting))?,
+                None => output.done("updated", &after)?,
+            }
         }
         Command::Enforce(args) => {
             let question = match args.off {

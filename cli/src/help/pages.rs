@@ -219,7 +219,7 @@ pub(super) const PAGES: &[Page] = &[
             ("Daily use", "list show node"),
             (
                 "Administration",
-                "create resize auto-scale policy share unshare delete",
+                "create update resize auto-scale policy share unshare delete",
             ),
         ],
         options: &[],
@@ -241,10 +241,10 @@ pub(super) const PAGES: &[Page] = &[
         ],
     },
     Page {
-        path: "trainyard cluster policy",
+        path: "trainyard cluster update",
         examples: &[
-            "trainyard cluster policy gpu --default-time 12h --max-time 3d",
-            "trainyard cluster policy gpu --idle-timeout 2h",
+            "trainyard cluster update gpu --default-time 12h --max-time 3d",
+            "trainyard cluster update gpu --idle-timeout 2h",
         ],
         commands: &[],
         options: &[],

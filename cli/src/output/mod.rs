@@ -1,6 +1,7 @@
 //! Writes results to stdout in the format that `-o` selects. It must never panic on a closed pipe,
 //! or mix anything else into stdout.
 
+pub(crate) mod changes;
 pub(crate) mod console;
 pub(crate) mod merged;
 pub(crate) mod table;

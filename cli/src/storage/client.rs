@@ -197,17 +197,7 @@ impl Storage {
 
     /// Whether the path exists.
     pub(crate) async fn has(&self, path: &str) -> Result<bool, Error> {
-        let first = async {
-            let (_, mut answers) = self
-                .call(path, Operation::ReadFiles(ReadFiles::default()))
-                .await?;
-            Ok(answers.message().await.map(drop)?)
-        };
-        let found = match first.await {
-            Err(error) if is_unknown_operation(&error) => self.list(path, false).await.map(drop),
-            found => found,
-        };
-        match found {
+        match self.open(path).await {
             Ok(()) => Ok(true),
             // FAILED_PRECONDITION means that a parent of the path is a file.
             Err(Error::Remote(status))
@@ -216,6 +206,20 @@ impl Storage {
                 Ok(false)
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Fails if the path cannot be read.
+    pub(crate) async fn open(&self, path: &str) -> Result<(), Error> {
+        let first = async {
+            let (_, mut answers) = self
+                .call(path, Operation::ReadFiles(ReadFiles::default()))
+                .await?;
+            Ok(answers.message().await.map(drop)?)
+        };
+        match first.await {
+            Err(error) if is_unknown_operation(&error) => self.list(path, false).await.map(drop),
+            found => found,
         }
     }
 

@@ -117,7 +117,7 @@ pub(crate) async fn drain(Path(id): Path<String>, action: Action) -> Result<Redi
     let request = ReserveNodeRequest {
         name,
         reservation: Some(reservation),
-        deadline_after: None,
+        ..ReserveNodeRequest::default()
     };
     action.visitor.calls().nodes().reserve_node(request).await?;
     Ok(back)

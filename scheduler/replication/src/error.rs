@@ -94,8 +94,9 @@ pub enum StoreError {
     /// A record is corrupt or missing.
     #[error(
         "the data in {place} is damaged: {record}: {why}. This scheduler does not start with damaged data, and must not start with an \
-         empty directory. While a majority of the other schedulers is running, `trainyard-scheduler rejoin --config FILE` moves this \
-         data aside and fetches a new copy from them"
+         empty directory. If it is the site's only scheduler, restore its latest backup (see /var/backups/trainyard) with \
+         `trainyard-scheduler restore BACKUP --here --replace`. Otherwise, while a majority of the other schedulers is running, \
+         `trainyard-scheduler rejoin --config FILE` moves this data aside and fetches a new copy from them"
     )]
     Damaged {
         /// Directory or file.

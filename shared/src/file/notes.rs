@@ -118,7 +118,7 @@ const LEGACY: &[(&str, &[&str], &str)] = &[
     ),
     (
         "ResourcesPerNode",
-        &["cpusLeftPerGpu", "memoryGBLeftPerGpu"],
+        &["cpusLeftPerGpu", "memoryGBLeftPerGpu", "chargedGpus"],
         BY_SCHEDULER,
     ),
     (

@@ -273,6 +273,18 @@ fn blocks(condition: &NodeCondition) -> bool {
 
 /// The problem that follows from the node's state rather than from a condition.
 fn of_state(node: &Node, now: &Timestamp) -> Option<Problem> {
+    let is_absent = node.silent_since.is_some() || node.state() == NodeState::Lost;
+    if let Some(end) = node
+        .certificate_expire_time
+        .filter(|end| is_absent && end.seconds < now.seconds)
+    {
+        let message = format!(
+            "it does not respond, and its certificate expired at {}",
+            crate::text::time::readable(&end)
+        );
+        let remedy = "run `trainyard node token create`, and then the `trainyard-agent join` command that it prints on the host";
+        return Some(Problem::new(Severity::Error, Kind::Lost, &message, remedy).since(Some(end)));
+    }
     if let Some(message) = silence(node, now) {
         let remedy =
             "check the host and its network; if the host is off, run `trainyard node lost -n NODE`";

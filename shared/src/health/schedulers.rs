@@ -78,6 +78,14 @@ about());
             );
         }
     }
+    if members.len() == 2 {
+        add(
+            Severity::Warning,
+            "there are two schedulers, so the site stops when either of them does".into(),
+            "add a third with `trainyard member token create`, or remove one with `trainyard member remove`".into(),
+            Vec::new(),
+        );
+    }
     let mut releases: Vec<&str> = members.iter().map(|m| m.version.as_str()).collect();
     releases.retain(|release| !release.is_empty());
     releases.sort_unstable();

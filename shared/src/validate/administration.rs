@@ -12,6 +12,8 @@ use crate::violation::FieldViolation;
 const MAX_ALIASES: usize = 32;
 /// Most users with limits of their own in one quota.
 const MAX_USERS: usize = 1_000;
+/// Most GPU models with limits in one quota.
+const MAX_MODELS: usize = 32;
 /// Most hours that a limit can name: ten thousand GPUs for a thousand years.
 const MAX_GPU_HOURS: f64 = 1e11;
 /// Longest period of a limit: a hundred years.
@@ -104,6 +106,31 @@ pub fn quota(quota: &Quota) -> Vec<FieldViolation> {
     for (user, limits) in quota.users.iter().take(MAX_USERS) {
         c.parsed("users", format!("users/{user}").parse::<UserName>());
         c.within("users", |c| user_limits(c, limits));
+    }
+    if quota.gpu_models.len() > MAX_MODELS {
+        c.wrong(
+            "gpuModels",
+            format!("at most {MAX_MODELS} models can have limits"),
+        );
+    }
+    for (model, limits) in quota.gpu_models.iter().take(MAX_MODELS) {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || " -_.".contains(c);
+        if !(1..=64).contains(&model.len()) || model.trim() != model || !model.chars().all(is_plain)
+        {
+            c.wrong(
+                "gpuModels",
+                "a model is 1 to 64 letters, digits, spaces, '-', '_' and '.', such as H100",
+            );
+        }
+        if limits.users.len() > MAX_USERS {
+            c.wrong(
+                "gpuModels",
+                format!("at most {MAX_USERS} users can have individual limits for a model"),
+            );
+        }
+        for user in limits.users.keys().take(MAX_USERS) {
+            c.parsed("gpuModels", format!("users/{user}").parse::<UserName>());
+        }
     }
     c.finish()
 }

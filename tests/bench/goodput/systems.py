@@ -40,7 +40,7 @@ class Trainyard:
         self.call("workspace create -n lab")
         self.call(f"cluster create -n gpu --target {len(NODES)}")
         if self.configured:
-            self.call(f"cluster policy -n gpu --stall-timeout {self.stall_minutes}m --idle-timeout {IDLE_MINUTES}m")
+            self.call(f"cluster update -n gpu --stall-timeout {self.stall_minutes}m --idle-timeout {IDLE_MINUTES}m")
 
     def submit(self, name: str, user: str, command: str) -> None:
         options = f"--max-retries {RETRIES} --stop-grace-time {self.grace_seconds}s" if self.configured else ""

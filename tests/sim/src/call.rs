@@ -226,6 +226,7 @@ impl Care {
                     deadline: deadline.map(|seconds| Timestamp { seconds, nanos: 0 }),
                     ..NodeReservation::default()
                 }),
+                clear_deadline: false,
             }),
             Care::Open(host) => Kind::UnreserveNode(store::UnreserveNode {
                 node: name(host),

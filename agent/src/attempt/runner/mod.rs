@@ -506,6 +506,9 @@ fn facts_of(host: &Host, progress: &Progress) -> NodeFacts {
             .or_else(|| progress.gpu_access.order.clone()),
         ..host.facts.clone()
     };
+    if let Some(new) = &*host.new_address.borrow() {
+        facts.interface.clone_from(&new.interface);
+    }
     let nccl = std::fs::read_to_string("/etc/nccl.conf").unwrap_or_default();
     facts.site.has_nccl_interface = nccl
         .lines()

@@ -101,7 +101,11 @@ impl Reconciler {
     }
 
     pub(super) async fn run(mut self) {
+        let mut address = self.host.new_address.subscribe();
         loop {
+            if let Some(new) = &*address.borrow_and_update() {
+                self.settings.bind = Some(new.ip);
+            }
             let wanted = self.wanted.borrow_and_update().clone();
             self.bring_about(&wanted).await;
             let next = match self.not_before {
@@ -116,6 +120,7 @@ impl Reconciler {
                         return;
                     }
                 }
+                Ok(()) = address.changed() => {}
                 () = ended(self.server.as_ref()) => self.note_end(),
                 () = tokio::time::sleep_until(next) => {}
             }

@@ -109,8 +109,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     Ok(0)
 }
 
-/// Renews the client certificate if less than a third of its lifetime is left, or if the schedulers
-/// report different CAs. With an API token, only the CAs are updated.
+/// Renews the client certificate once it is a week old, or if the schedulers report
+/// different CAs. With an API token, only the CAs are updated.
 pub(crate) async fn renew_if_due(context: &Context) {
     let heard = context
         .client()

@@ -1,13 +1,13 @@
-//! The options of `trainyard cluster policy` for jobs whose GPUs are idle. Each changes only its
-//! own value.
+//! The options of `trainyard cluster update` for jobs whose GPUs are idle.
 
 use clap::Args;
 use prost_types::Duration;
-use trainyard_proto::v1::{Cluster, IdleExemption, IdleGpuPolicy, ListUsersRequest};
+use trainyard_proto::v1::{IdleExemption, IdleGpuPolicy, ListUsersRequest};
 use trainyard_shared::job::idle_gpus::warning_seconds;
 use trainyard_shared::names::{JobName, UserName, WorkspaceName};
 use trainyard_shared::text::duration;
 
+use super::update::Update;
 use crate::api::errors::is_not_found;
 use crate::args::limit::{Limit, time_limit};
 use crate::context::Context;
@@ -16,9 +16,7 @@ use crate::output::console::warn;
 use crate::output::table::Details;
 
 #[derive(Debug, Args)]
-#[command(
-    next_help_heading = "Idle GPUs (for operators; each keeps its value until you set it again)"
-)]
+#[command(next_help_heading = "Idle GPUs (for operators)")]
 pub(super) struct IdleArgs {
     /// Stop a job whose GPUs have all been idle for this long, such as 2h, if a queued job needs
     /// them [default: never]
@@ -40,12 +38,7 @@ pub(super) struct IdleArgs {
 }
 
 impl IdleArgs {
-    /// Sets the given values in `cluster`, and returns their paths in an update.
-    pub(super) async fn apply(
-        &self,
-        context: &Context,
-        cluster: &mut Cluster,
-    ) -> Result<Vec<String>, Error> {
+    pub(super) async fn apply(&self, context: &Context, update: &mut Update) -> Result<(), Error> {
         let mut policy = IdleGpuPolicy {
             timeout: self.idle_timeout.and_then(|it| it.0),
             warning: self.idle_warning.and_then(|it| it.0),
@@ -54,23 +47,23 @@ impl IdleArgs {
         };
         let changes_exemptions = !self.idle_exempt.is_empty() || !self.idle_unexempt.is_empty();
         if changes_exemptions {
-            let current = context.api()?.get_cluster(&cluster.name).await?;
             // The list is replaced as a whole, so a concurrent change must not be overwritten.
-            cluster.etag = current.etag;
-            let exemptions = current.idle_gpu_policy.unwrap_or_default().exemptions;
-            policy.exemptions = self.changed(exemptions)?;
+            update.wanted.etag.clone_from(&update.current.etag);
+            let current = update.current.idle_gpu_policy.clone().unwrap_or_default();
+            policy.exemptions = self.changed(current.exemptions)?;
             self.warn_of_unknown_names(context).await?;
         }
-        let fields = [
-            self.idle_timeout.map(|_| "timeout"),
-            self.idle_warning.map(|_| "warning"),
-            self.idle_dry_run.map(|_| "dry_run"),
-            changes_exemptions.then_some("exemptions"),
-        ];
-        let fields = fields.into_iter().flatten();
-        let paths: Vec<String> = fields.map(|it| format!("idle_gpu_policy.{it}")).collect();
-        cluster.idle_gpu_policy = (!paths.is_empty()).then_some(policy);
-        Ok(paths)
+        update.wanted.idle_gpu_policy = Some(policy).filter(|it| *it != IdleGpuPolicy::default());
+        update.name(
+            "idle_gpu_policy",
+            &[
+                ("timeout", self.idle_timeout.is_some()),
+                ("warning", self.idle_warning.is_some()),
+                ("dry_run", self.idle_dry_run.is_some()),
+                ("exemptions", changes_exemptions),
+            ],
+        );
+        Ok(())
     }
 
     /// Such an exemption is kept, because the user or workspace may be created later.

@@ -1,15 +1,15 @@
-//! The options of `trainyard cluster policy` that set defaults and limits for jobs. Each changes
-//! only its own value.
+//! The options of `trainyard cluster update` that set defaults and limits for jobs.
 
 use clap::Args;
 use prost_types::Duration;
 use trainyard_proto::v1::JobLimits;
 
+use super::update::Update;
 use crate::args::limit::{Limit, limit, size_limit, time_limit};
 use crate::output::table::Details;
 
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Job limits (each keeps its value until you set it again)")]
+#[command(next_help_heading = "Job limits")]
 pub(super) struct LimitArgs {
     /// Time limit (timeout) for jobs that do not set one, such as 12h [default: 7 days, or
     /// --max-time if that is shorter]
@@ -19,7 +19,7 @@ pub(super) struct LimitArgs {
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     max_time: Option<Limit<Duration>>,
     /// CPUs per GPU for jobs that do not request CPUs. Jobs without GPUs must leave this many CPUs
-    /// for each free GPU
+    /// for each free GPU, and other jobs are charged for the GPUs that they block
     #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
     cpus_per_gpu: Option<Limit<u32>>,
     /// Gigabytes of memory per GPU for jobs that do not request memory. Jobs without GPUs must
@@ -36,8 +36,7 @@ pub(super) struct LimitArgs {
 }
 
 impl LimitArgs {
-    /// The values that the options give, and their paths in an update.
-    pub(super) fn wanted(&self) -> (JobLimits, Vec<String>) {
+    pub(super) fn apply(&self, update: &mut Update) {
         let limits = JobLimits {
             default_time: self.default_time.and_then(|it| it.0),
             max_time: self.max_time.and_then(|it| it.0),
@@ -46,19 +45,18 @@ impl LimitArgs {
             stall_timeout: self.stall_timeout.and_then(|it| it.0),
             stall_warning_time: self.stall_warning_time.and_then(|it| it.0),
         };
-        let fields = [
-            self.default_time.map(|_| "default_time"),
-            self.max_time.map(|_| "max_time"),
-            self.cpus_per_gpu.map(|_| "cpus_per_gpu"),
-            self.memory_per_gpu.map(|_| "memory_gb_per_gpu"),
-            self.stall_timeout.map(|_| "stall_timeout"),
-            self.stall_warning_time.map(|_| "stall_warning_time"),
-        ];
-        let paths = fields
-            .into_iter()
-            .flatten()
-            .map(|field| format!("job_limits.{field}"));
-        (limits, paths.collect())
+        update.wanted.job_limits = Some(limits).filter(|it| *it != JobLimits::default());
+        update.name(
+            "job_limits",
+            &[
+                ("default_time", self.default_time.is_some()),
+                ("max_time", self.max_time.is_some()),
+                ("cpus_per_gpu", self.cpus_per_gpu.is_some()),
+                ("memory_gb_per_gpu", self.memory_per_gpu.is_some()),
+                ("stall_timeout", self.stall_timeout.is_some()),
+                ("stall_warning_time", self.stall_warning_time.is_some()),
+            ],
+        );
     }
 }
 

@@ -1,5 +1,5 @@
-//! `trainyard cluster`: create, show, list, resize, auto-scale, policy, share, unshare, node,
-//! delete.
+//! `trainyard cluster`: create, show, list, update, resize, auto-scale, policy, share, unshare,
+//! node, delete.
 
 mod create;
 mod idle_gpus;
@@ -10,6 +10,7 @@ mod queue;
 mod scale;
 mod share;
 mod show;
+mod update;
 
 use clap::{Args, Subcommand};
 use trainyard_proto::v1::{
@@ -34,12 +35,15 @@ pub(crate) enum Command {
     Show(NameArg),
     /// List the clusters that a workspace owns or that are shared with it, or all clusters
     List(WorkspaceArg),
+    /// Change a cluster's size, queue order, preemption, or defaults and limits for jobs. Settings
+    /// that you do not name stay as they are
+    Update(Box<update::UpdateArgs>),
     /// Give a cluster a fixed number of nodes, or all
     Resize(scale::ResizeArgs),
     /// Scale a cluster automatically with its jobs
     AutoScale(scale::AutoScaleArgs),
-    /// Set the queue order, preemption, and defaults and limits for jobs. Without options, resets
-    /// the scheduling policy and keeps the limits
+    /// Replace the scheduling policy: queue options that you omit are reset, unless you pass only
+    /// limits. To change single settings, use `cluster update`
     Policy(Box<policy::PolicyArgs>),
     /// Allow other workspaces to run jobs on a cluster
     Share(share::ShareArgs),
@@ -86,6 +90,7 @@ pub(crate) struct DeleteArgs {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error> {
     match command {
         Command::Create(args) => create::run(context, *args).await?,
+        Command::Update(args) => update::run(context, &args).await?,
         Command::Resize(args) => scale::resize(context, &args).await?,
         Command::AutoScale(args) => scale::auto_scale(context, &args).await?,
         Command::Policy(args) => policy::run(context, &args).await?,
@@ -140,9 +145,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 force: args.force,
                 ..DeleteClusterRequest::default()
             };
+            let users = share::defaults_to(&api, name.as_str()).await;
             if let Some(answer) = api.delete_cluster(request).await? {
                 tell(&answer);
             }
+            share::name_new_defaults(&api, &users).await;
             if args.wait.no_wait {
                 return Ok(0);
             }

@@ -1,18 +1,18 @@
-//! `trainyard cluster policy`: sets the order in which a cluster's queued jobs start.
+//! The options for the order in which a cluster's queued jobs start, and `trainyard cluster policy`,
+//! which replaces them all.
 
 use clap::{Args, ValueEnum};
-use prost_types::{Duration, FieldMask};
-use trainyard_proto::v1::{
-    Cluster, PreemptionSettings, QueueOrder, SchedulingPolicy, UpdateClusterRequest,
-};
-use trainyard_shared::text::duration;
+use prost_types::Duration;
+use trainyard_proto::v1::{Cluster, PreemptionSettings, QueueOrder, SchedulingPolicy};
 
 use super::idle_gpus::IdleArgs;
 use super::limits::LimitArgs;
 use super::name::NameArg;
+use super::update::Update;
+use crate::args::limit::{Limit, limit, time_limit};
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::console::note;
+use crate::output::console::warn;
 use crate::output::table::Details;
 use crate::output::text::{length, short};
 
@@ -20,34 +20,41 @@ use crate::output::text::{length, short};
 pub(crate) struct PolicyArgs {
     #[command(flatten)]
     name: NameArg,
-    /// Queue order among jobs of the same priority [default: fairshare]
-    #[arg(long, value_enum)]
-    order: Option<Order>,
-    /// Number of blocked jobs that get a reservation, which backfilled jobs must not delay; 0 turns
-    /// backfill off [default: 4]
-    #[arg(long, value_name = "COUNT")]
-    backfill_depth: Option<u32>,
-    /// Fair-share half-life: the time after which a user's past GPU time counts half, such as 7d
-    /// [default: 7 days]
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    half_life: Option<Duration>,
-    /// How much later than a longer job a short job can be submitted and still start first, such as
-    /// 14d [default: 90 days]
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    max_set_back: Option<Duration>,
-    /// Allow jobs with a higher priority to preempt running jobs
-    #[arg(long)]
-    preempt: bool,
-    /// How long a job is protected from preemption after it starts [default: 10 minutes]
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    minimum_run_time: Option<Duration>,
+    #[command(flatten)]
+    queue: QueueArgs,
     #[command(flatten)]
     limits: LimitArgs,
     #[command(flatten)]
     idle: IdleArgs,
 }
 
-/// See [`PolicyArgs`].
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Queue (`none` restores the default)")]
+pub(super) struct QueueArgs {
+    /// Queue order among jobs of the same priority [default: fairshare]
+    #[arg(long, value_enum)]
+    order: Option<Order>,
+    /// Number of blocked jobs that get a reservation, which backfilled jobs must not delay; 0 turns
+    /// backfill off [default: 4]
+    #[arg(long, value_name = "COUNT|none", value_parser = limit::<u32>)]
+    backfill_depth: Option<Limit<u32>>,
+    /// Fair-share half-life: the time after which a user's past GPU time counts half, such as 7d
+    /// [default: 7 days]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    half_life: Option<Limit<Duration>>,
+    /// How much later than a longer job a short job can be submitted and still start first, such as
+    /// 14d [default: 90 days]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    max_set_back: Option<Limit<Duration>>,
+    /// Allow jobs with a higher priority to preempt running jobs; turn it off with --preempt=false
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    preempt: Option<bool>,
+    /// How long a job is protected from preemption after it starts [default: 10 minutes]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    minimum_run_time: Option<Limit<Duration>>,
+}
+
+/// See [`QueueArgs`].
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum Order {
     // Short jobs and light users.
@@ -60,72 +67,76 @@ pub(crate) enum Order {
     Multifactor,
 }
 
+impl QueueArgs {
+    pub(super) fn apply(&self, update: &mut Update) {
+        let order = match self.order {
+            None => QueueOrder::Unspecified,
+            Some(Order::Fairshare) => QueueOrder::Fairshare,
+            Some(Order::Fifo) => QueueOrder::Fifo,
+            Some(Order::Leastattained) => QueueOrder::Leastattained,
+            Some(Order::Multifactor) => QueueOrder::Multifactor,
+        };
+        let preemption = PreemptionSettings {
+            by_priority: self.preempt.unwrap_or(false),
+            minimum_run_time: self.minimum_run_time.and_then(|it| it.0),
+        };
+        let policy = SchedulingPolicy {
+            order: order.into(),
+            backfill_depth: self.backfill_depth.and_then(|it| it.0),
+            half_life: self.half_life.and_then(|it| it.0),
+            max_set_back: self.max_set_back.and_then(|it| it.0),
+            preemption: Some(preemption).filter(|it| *it != PreemptionSettings::default()),
+        };
+        update.wanted.scheduling_policy =
+            Some(policy).filter(|it| *it != SchedulingPolicy::default());
+        update.name(
+            "scheduling_policy",
+            &[
+                ("order", self.order.is_some()),
+                ("backfill_depth", self.backfill_depth.is_some()),
+                ("half_life", self.half_life.is_some()),
+                ("max_set_back", self.max_set_back.is_some()),
+                ("preemption.by_priority", self.preempt.is_some()),
+                (
+                    "preemption.minimum_run_time",
+                    self.minimum_run_time.is_some(),
+                ),
+            ],
+        );
+    }
+}
+
 /// Replaces the whole policy, with the schedulers' defaults for omitted options. Options for limits
 /// or idle GPUs alone leave the policy unchanged.
 pub(super) async fn run(context: &Context, args: &PolicyArgs) -> Result<(), Error> {
-    let order = args
-        .order
-        .map_or(QueueOrder::Unspecified, |order| match order {
-            Order::Fairshare => QueueOrder::Fairshare,
-            Order::Fifo => QueueOrder::Fifo,
-            Order::Leastattained => QueueOrder::Leastattained,
-            Order::Multifactor => QueueOrder::Multifactor,
-        });
-    let policy = SchedulingPolicy {
-        order: order.into(),
-        backfill_depth: args.backfill_depth,
-        half_life: args.half_life,
-        max_set_back: args.max_set_back,
-        preemption: (args.preempt || args.minimum_run_time.is_some()).then_some(
-            PreemptionSettings {
-                by_priority: args.preempt,
-                minimum_run_time: args.minimum_run_time,
-            },
-        ),
-    };
-    let name = args.name.find(context).await?;
-    let (limits, mut paths) = args.limits.wanted();
-    let job_limits = (!paths.is_empty()).then_some(limits);
-    let mut cluster = Cluster {
-        name: name.to_string(),
-        ..Cluster::default()
-    };
-    let idle_paths = args.idle.apply(context, &mut cluster).await?;
-    let needs_operator = !idle_paths.is_empty();
-    paths.extend(idle_paths);
-    let mut previous = Details::default();
-    let is_reset = paths.is_empty() && policy == SchedulingPolicy::default();
-    if is_reset {
-        describe(
-            &mut previous,
-            &context.api()?.get_cluster(name.as_str()).await?,
-        );
+    let mut update = Update::of(context, &args.name).await?;
+    args.queue.apply(&mut update);
+    let has_queue_options = !std::mem::take(&mut update.paths).is_empty();
+    args.limits.apply(&mut update);
+    args.idle.apply(context, &mut update).await?;
+    if has_queue_options || update.paths.is_empty() {
+        update.paths.push("scheduling_policy".to_owned());
     }
-    if is_reset || policy != SchedulingPolicy::default() {
-        paths.push("scheduling_policy".to_owned());
+    let changes = update.send(context).await?;
+    let reset = changes
+        .iter()
+        .filter(|it| it.top() == "schedulingPolicy" && it.to.is_none());
+    let reset: Vec<String> = reset
+        .filter_map(|it| {
+            Some(format!(
+                "{} (was {})",
+                it.key.rsplit('.').next()?,
+                it.from.as_ref()?
+            ))
+        })
+        .collect();
+    if !reset.is_empty() {
+        warn(&[format!(
+            "this command has reset {}; to change single settings, use `trainyard cluster update`",
+            reset.join(", ")
+        )]);
     }
-    let request = UpdateClusterRequest {
-        cluster: Some(Cluster {
-            scheduling_policy: (policy != SchedulingPolicy::default()).then_some(policy),
-            job_limits,
-            ..cluster
-        }),
-        update_mask: Some(FieldMask { paths }),
-    };
-    let updated = match context.api()?.update_cluster(request).await {
-        // The role owner, which the scheduler asks for first, would not be enough.
-        Err(status) if needs_operator && status.message().contains("the role owner") => {
-            let text = "changing the idle-GPU policy needs the role operator; an administrator can grant it with `trainyard user update`";
-            return Err(tonic::Status::new(status.code(), text).into());
-        }
-        updated => updated?,
-    };
-    if is_reset {
-        // A user who only wanted to see the policy can then restore it.
-        note("warning: without options, this command resets the scheduling policy, which was:");
-        note(previous.render().trim_end());
-    }
-    context.output().done("updated", &updated)
+    Ok(())
 }
 
 /// Adds the queue order, preemption, and the other parts of the policy that are set to the details

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use tonic::Code;
-use trainyard_proto::v1::{Cluster, ShareClusterRequest};
+use trainyard_proto::v1::{Cluster, ListWorkspacesRequest, ShareClusterRequest, Workspace};
 use trainyard_shared::job::default_cluster::preferred;
 use trainyard_shared::names::ClusterName;
 
@@ -60,7 +60,9 @@ pub(super) async fn unshare(context: &Context, args: &ShareArgs) -> Result<(), E
     if request.remove == [name.workspace().as_str()] {
         request.name = find(&api, &name).await?.name;
     }
+    let users = defaults_to(&api, &request.name).await;
     let cluster = api.share_cluster(request).await?;
+    name_new_defaults(&api, &users).await;
     if !cluster.unshared_from.is_empty() {
         let workspaces = id_list(&cluster.unshared_from, ",");
         note(&format!(
@@ -68,6 +70,29 @@ pub(super) async fn unshare(context: &Context, args: &ShareArgs) -> Result<(), E
         ));
     }
     context.output().done("unshared", &cluster)
+}
+
+/// The workspaces whose default cluster this is, as far as the caller can see them.
+pub(super) async fn defaults_to(api: &Api, cluster: &str) -> Vec<Workspace> {
+    let mut workspaces = api
+        .list(ListWorkspacesRequest::default())
+        .await
+        .unwrap_or_default();
+    workspaces.retain(|workspace| workspace.default_cluster() == cluster);
+    workspaces
+}
+
+/// Says where the jobs of these workspaces now go, if that has changed.
+pub(super) async fn name_new_defaults(api: &Api, workspaces: &[Workspace]) {
+    for before in workspaces {
+        let now = api.get_workspace(&before.name).await.unwrap_or_default();
+        if !["", before.default_cluster()].contains(&now.default_cluster()) {
+            let (id, cluster) = (last_segment(&now.name), ids(now.default_cluster()));
+            note(&format!(
+                "the default cluster of {id} is now {cluster}; choose another with `trainyard workspace update {id} --default-cluster`"
+            ));
+        }
+    }
 }
 
 /// The cluster with this name or, if its workspace has none, the cluster with the same short name

@@ -358,6 +358,7 @@ fn over_quota(it: &OverQuota) -> String {
         user => format!("user {user} in {whose}"),
     };
     let name = match it.limit_name.as_str() {
+        "gpus" if !it.gpu_model.is_empty() => &format!("{} GPU", it.gpu_model),
         "gpus" => "GPU",
         "runningJobs" => "running job",
         "gpuHours" => "GPU-hour",
@@ -522,7 +523,7 @@ mod tests {
                     user: "ann".into(),
                     kept: 4.0,
                     kept_for: "workspaces/w/experiments/e/jobs/big".into(),
-                    next_period: None,
+                    ..OverQuota::default()
                 }),
                 "GPU limit of user ann in workspace w: 2 used, 1 more requested, 4 allowed; 4 reserved for w/e/big",
             ),

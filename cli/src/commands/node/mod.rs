@@ -75,7 +75,7 @@ pub(crate) enum Command {
     /// Reserve a node for a period, for maintenance or for one workspace. Other jobs do not start
     /// if they would run into the reservation
     Reserve(ReserveArgs),
-    /// Remove reservations from a node
+    /// Remove reservations from a node; a drain stays
     Release(ReleaseArgs),
     /// Retry the setup of an unusable node, try again to power it on, offer its GPUs again after a
     /// reset, or dismiss the failed checks of earlier tests
@@ -297,6 +297,11 @@ fn free_gpus(node: &Node) -> String {
     }
 }
 
+fn blocked_gpus(node: &Node) -> Option<String> {
+    let gpus = crate::output::text::count(node.blocked_gpus.into(), "idle GPU");
+    (node.blocked_gpus > 0).then(|| format!("jobs hold the CPUs or memory of {gpus}"))
+}
+
 /// The node table. `FREE` counts GPUs. `NETWORK` and `LABELS` appear only if some node has a value.
 pub(crate) fn table(nodes: &[Node]) -> String {
     listed(nodes, false).render()
@@ -342,7 +347,8 @@ fn listed(nodes: &[Node], is_wide: bool) -> Table {
                 inventory.kernel,
             ]);
         }
-        cells.push(health::reason(node, &now));
+        let reason = Some(health::reason(node, &now)).filter(|reason| !reason.is_empty());
+        cells.push(reason.or_else(|| blocked_gpus(node)).unwrap_or_default());
         table.row(cells);
     }
     table
@@ -413,6 +419,7 @@ fn details(node: &Node, now: &Timestamp) -> String {
         )
         .add("GPUs", gpus(&inventory))
         .add("Free GPUs", free_gpus(node))
+        .add_all("Blocked GPUs", blocked_gpus(node))
         .add_all(
             "GPU",
             inventory.gpus.iter().map(|gpu| {

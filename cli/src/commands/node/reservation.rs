@@ -6,7 +6,7 @@ use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{
     HardwareAction, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
 };
-use trainyard_shared::health::effective_start;
+use trainyard_shared::health::{self, effective_start};
 use trainyard_shared::text::duration;
 use trainyard_shared::text::time::from_seconds;
 
@@ -14,15 +14,18 @@ use super::drain_wait;
 use super::hardware::change_gpus;
 use super::targets::{NodesArg, done};
 use crate::api::Api;
+use crate::args::limit::{Limit, time_limit};
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::changes;
 use crate::output::text::{last_segment, now, time};
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     #[command(flatten)]
     nodes: NodesArg,
-    /// Reason, which is shown to users who ask why their job is queued
+    /// Reason, which is shown to users who ask why their job is queued. It is added to the reason
+    /// of an earlier drain
     #[arg(
         long,
         value_name = "TEXT",
@@ -30,10 +33,10 @@ pub(crate) struct DrainArgs {
         hide_default_value = true
     )]
     reason: String,
-    /// Timeout after which running jobs are stopped and requeued, such as 2h [default: running jobs
-    /// finish]
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    deadline: Option<Duration>,
+    /// Timeout after which running jobs are stopped and requeued, such as 2h [default: that of an
+    /// earlier drain, or else running jobs finish]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    deadline: Option<Limit<Duration>>,
     /// Drain only these GPUs, by index or UUID. Running jobs finish
     #[arg(
         long,
@@ -93,7 +96,7 @@ pub(crate) struct ReserveArgs {
 pub(crate) struct ReleaseArgs {
     #[command(flatten)]
     nodes: NodesArg,
-    /// Start time of the reservation to remove [default: remove all]
+    /// Start time of the reservation to remove [default: remove all, but not a drain]
     #[arg(long, value_name = "TIME", value_parser = crate::args::time::parse)]
     from: Option<Timestamp>,
 }
@@ -102,16 +105,31 @@ pub(crate) struct ReleaseArgs {
 pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<u8, Error> {
     let targets = args.nodes.targets(context).await?;
     // For older schedulers, which ignore `deadline_after`.
-    let deadline = args
-        .deadline
-        .map(|after| from_seconds(now().seconds.saturating_add(after.seconds)));
+    let deadline_after = args.deadline.and_then(|it| it.0);
+    let deadline =
+        deadline_after.map(|after| from_seconds(now().seconds.saturating_add(after.seconds)));
     let reservation = NodeReservation {
         reason: args.reason.clone(),
         deadline,
         ..NodeReservation::default()
     };
+    let request = ReserveNodeRequest {
+        reservation: Some(reservation),
+        deadline_after,
+        clear_deadline: args.deadline == Some(Limit(None)),
+        ..ReserveNodeRequest::default()
+    };
     let drain = async |api: &Api, name: String| match args.gpu.is_empty() {
-        true => reserve_node(api, name, &reservation, args.deadline, "draining").await,
+        true => {
+            drain_node(
+                api,
+                ReserveNodeRequest {
+                    name,
+                    ..request.clone()
+                },
+            )
+            .await
+        }
         false => {
             change_gpus(
                 api,
@@ -143,7 +161,8 @@ pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<u8,
         if let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) {
             let start_time = drain.start_time;
             let request = UnreserveNodeRequest { name, start_time };
-            return Ok(done("undrained", api.unreserve_node(request).await?));
+            let (node, text) = done("undrained", api.unreserve_node(request).await?);
+            return Ok((node, text + &differences(Some(drain), None)));
         }
         let text = match node.gpu_drains.is_empty() {
             true => format!("{name} is not drained"),
@@ -169,49 +188,88 @@ pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<u8,
     let reservation = NodeReservation {
         start_time: args.from,
         end_time: args.to,
+        ends_on_release: args.to.is_none() && workspace.is_empty(),
         workspace,
         reason: args.reason.clone(),
         ..NodeReservation::default()
     };
     let reserve = async |api: &Api, name: String| {
-        reserve_node(api, name, &reservation, None, "reserved").await
+        let request = ReserveNodeRequest {
+            name,
+            reservation: Some(reservation.clone()),
+            ..ReserveNodeRequest::default()
+        };
+        Ok(done("reserved", api.reserve_node(request).await?))
     };
     args.nodes.each(context, reserve).await
 }
 
-/// Removes reservations.
+/// Removes reservations. A drain has its own reason, so only `undrain` ends it.
 pub(crate) async fn release(context: &Context, args: &ReleaseArgs) -> Result<u8, Error> {
     let release = async |api: &Api, name: String| {
-        let start_time = args.from;
-        let request = UnreserveNodeRequest { name, start_time };
-        Ok(done("released", api.unreserve_node(request).await?))
+        let mut node = api.get_node(&name).await?;
+        let stays = |kept: &&NodeReservation| {
+            is_drain(kept)
+                && !kept.ends_on_release
+                && effective_start(kept).seconds <= now().seconds
+        };
+        let mut starts = vec![args.from];
+        let mut remark = "";
+        if args.from.is_none() && node.reservations.iter().any(|kept| stays(&kept)) {
+            let others = node.reservations.iter().filter(|kept| !stays(kept));
+            starts = others.map(|kept| kept.start_time).collect();
+            starts.dedup();
+            remark = "; it stays drained until `trainyard node undrain`";
+        }
+        if starts.is_empty() {
+            return Err(Error::failure(format!("{name} has no reservation{remark}")));
+        }
+        for start_time in starts {
+            let name = name.clone();
+            node = api
+                .unreserve_node(UnreserveNodeRequest { name, start_time })
+                .await?;
+        }
+        Ok((node, format!("released {name}{remark}\n")))
     };
     args.nodes.each(context, release).await
 }
 
-async fn reserve_node(
-    api: &Api,
-    name: String,
-    reservation: &NodeReservation,
-    deadline_after: Option<Duration>,
-    done: &str,
-) -> Result<(Node, String), Error> {
-    let request = ReserveNodeRequest {
-        name,
-        reservation: Some(reservation.clone()),
-        deadline_after,
-    };
+async fn drain_node(api: &Api, request: ReserveNodeRequest) -> Result<(Node, String), Error> {
+    let before = api.get_node(&request.name).await?;
     let node = api.reserve_node(request).await?;
-    let deadline = current(&node, &now()).and_then(|kept| kept.deadline);
-    let eviction = match deadline_after.and(deadline) {
-        Some(at) => format!(
+    let (earlier, drain) = (health::drain(&before, &now()), health::drain(&node, &now()));
+    let mut text = format!("draining {}", node.name);
+    if let Some(at) = drain.and_then(|drain| drain.deadline) {
+        text += &format!(
             "; jobs still running at {} will be requeued",
             time(Some(&at))
-        ),
-        None => String::new(),
-    };
-    let text = format!("{done} {}{eviction}\n", node.name);
+        );
+    }
+    text += "\n";
+    if earlier.is_some() {
+        text += &differences(earlier, drain);
+    }
     Ok((node, text))
+}
+
+/// The old and new reason and deadline of a drain.
+fn differences(before: Option<&NodeReservation>, after: Option<&NodeReservation>) -> String {
+    let settings = |drain: Option<&NodeReservation>| {
+        let drain = drain.cloned().unwrap_or_default();
+        let deadline = drain.deadline.map(|at| time(Some(&at))).unwrap_or_default();
+        let both = [("reason", drain.reason), ("deadline", deadline)].into_iter();
+        both.filter(|(_, value)| !value.is_empty())
+            .collect::<serde_json::Value>()
+    };
+    let mut found = Vec::new();
+    changes::compare(
+        "",
+        Some(&settings(before)),
+        Some(&settings(after)),
+        &mut found,
+    );
+    changes::lines(&found)
 }
 
 /// A drain is a reservation with no workspace and no end.

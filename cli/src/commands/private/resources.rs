@@ -73,6 +73,7 @@ pub(super) async fn drain(api: &Api, reason: &str, stop_s: u64) -> Result<(), St
                 ..NodeReservation::default()
             }),
             deadline_after: Duration::from_secs(stop_s.max(1)).try_into().ok(),
+            clear_deadline: false,
         };
         except(Code::NotFound, api.reserve_node(request).await)?;
     }

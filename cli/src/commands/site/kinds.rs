@@ -4,8 +4,8 @@
 use prost::{Message, Name};
 use serde_json::{Map, Value};
 use trainyard_proto::v1::{
-    Cluster, FileServer, IdleExemption, IdleGpuPolicy, NodeClass, Quota, SetupTask, SiteGroup,
-    SiteUser, UserLimits, VmPriority, Workspace, file_server,
+    Cluster, FileServer, IdleExemption, IdleGpuPolicy, NodeClass, Quota, SchedulingPolicy,
+    SetupTask, SiteGroup, SiteUser, UserLimits, VmPriority, Workspace, file_server,
 };
 use trainyard_shared::job::remote_storage;
 use trainyard_shared::names::{
@@ -179,7 +179,7 @@ impl Kind for NodeClass {
 impl Kind for Workspace {
     const LIST: &'static str = "workspaces";
     // The schedulers choose their defaults.
-    const KEPT: &'static [&'static str] = &["retention", "defaultStorage"];
+    const KEPT: &'static [&'static str] = &["retention", "defaultStorage", "defaultCluster"];
 
     fn is_mutable(key: &str) -> bool {
         key != "location"
@@ -189,7 +189,15 @@ impl Kind for Workspace {
     }
     fn shorten(&mut self) -> Result<(), String> {
         strip(&mut self.name, "workspaces/");
-        checked(&self.name, WorkspaceName::new)
+        checked(&self.name, WorkspaceName::new)?;
+        let Some(cluster) = self.default_cluster.as_mut().filter(|it| !it.is_empty()) else {
+            return Ok(());
+        };
+        if !cluster.contains('/') {
+            *cluster = format!("{}/{cluster}", self.name);
+        }
+        shorten_child(cluster, "clusters", "cluster")
+            .map_err(|why| format!("defaultCluster: {why}"))
     }
     fn violations(&self, _is_new: bool) -> Vec<FieldViolation> {
         validate::workspace(self)
@@ -202,6 +210,7 @@ impl Kind for Workspace {
             storage_bindings: self.storage_bindings.clone(),
             image_bindings: self.image_bindings.clone(),
             default_storage: self.default_storage.clone().filter(|name| !name.is_empty()),
+            default_cluster: self.default_cluster.clone().filter(|name| !name.is_empty()),
             allow_root: self.allow_root,
             retention: self.retention,
             weight: self.weight,
@@ -323,7 +332,10 @@ impl Kind for Cluster {
             user_account_settings: non_empty(self.user_account_settings.clone()),
             subnet: self.subnet.clone(),
             interconnect: non_empty(self.interconnect.clone()),
-            scheduling_policy: non_empty(self.scheduling_policy),
+            scheduling_policy: non_empty(self.scheduling_policy.map(|policy| SchedulingPolicy {
+                preemption: non_empty(policy.preemption),
+                ..policy
+            })),
             job_limits: non_empty(self.job_limits),
             idle_gpu_policy: non_empty(idle_gpu_policy),
             annotations: self.annotations.clone(),

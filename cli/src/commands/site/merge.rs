@@ -274,7 +274,7 @@ impl Merger<'_> {
             for (place, _) in exemptions.enumerate().filter(|(_, it)| is_for_job(it)) {
                 self.report.errors.push(violation(
                     format!("clusters[{index}].idleGpuPolicy.exemptions[{place}].name"),
-                    "a site file cannot exempt a single job; use `trainyard cluster policy --idle-exempt`",
+                    "a site file cannot exempt a single job; use `trainyard cluster update --idle-exempt`",
                 ));
             }
         }

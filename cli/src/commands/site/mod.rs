@@ -30,6 +30,7 @@ use trainyard_shared::file::site::ParsedSite;
 
 use crate::api::Api;
 use crate::args::{Format, YesArg};
+use crate::commands::workspace::host_paths;
 use crate::context::Context;
 use crate::error::Error;
 use crate::input::job_file::Source;
@@ -103,6 +104,14 @@ pub(crate) async fn apply(context: &Context, args: &ApplyArgs) -> Result<u8, Err
             confirm(args.yes.yes, &question, "nothing was changed")?;
         }
         execute(&api, output, &steps, &current).await?;
+        for step in &steps {
+            if let Request::CreateWorkspace(workspace) | Request::UpdateWorkspace(workspace) =
+                &step.request
+                && step.changes.iter().any(|it| it.top() == "storageBindings")
+            {
+                host_paths::check(&api, &step.resource, &workspace.storage_bindings).await;
+            }
+        }
     }
     let size = |steps: &[Step]| {
         steps
@@ -224,20 +233,8 @@ fn describe(step: &Step, format: Format, is_done: bool) -> String {
         (Format::Table, true) => format!("{action}d {resource}\n"),
         (Format::Table, false) => format!("would {action} {resource}\n"),
     };
-    let plain = |value: &Value| match value.as_str() {
-        Some(text) if !text.is_empty() && !text.contains(char::is_control) => text.to_owned(),
-        _ => value.to_string(),
-    };
-    for change in step
-        .changes
-        .iter()
-        .filter(|_| !is_done || action == "update")
-    {
-        for (sign, value) in [('-', &change.from), ('+', &change.to)] {
-            if let Some(value) = value {
-                text += &format!("  {sign} {}: {}\n", change.key, plain(value));
-            }
-        }
+    if !is_done || action == "update" {
+        text += &crate::output::changes::lines(&step.changes);
     }
     text
 }

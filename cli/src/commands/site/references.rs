@@ -54,8 +54,31 @@ pub(super) fn check(merged: &mut Merged, current: &Current, is_changed: impl Fn(
         }
     }
     check_aliases(merged, current);
+    check_default_clusters(merged, current);
     check_unique(merged);
     check_quotas(merged, current);
+}
+
+/// A new default cluster must be usable. The schedulers replace an existing one that goes away.
+fn check_default_clusters(merged: &mut Merged, current: &Current) {
+    for workspace in &merged.after.workspaces {
+        let (id, wanted) = (&workspace.name, workspace.default_cluster());
+        let is_known =
+            find(&current.site.workspaces, id).is_some_and(|it| it.default_cluster() == wanted);
+        let cluster = find(&merged.after.clusters, wanted);
+        let is_usable =
+            cluster.is_some_and(|it| workspace_of(&it.name) == id || it.shared_with.contains(id));
+        // The caller may not see the clusters of other workspaces.
+        let is_hidden = cluster.is_none() && !current.may(Role::Reader, workspace_of(wanted));
+        if !(wanted.is_empty() || is_known || is_usable || is_hidden) {
+            let message = format!(
+                "{wanted} is neither a cluster of the workspace nor shared with it; write WORKSPACE/CLUSTER"
+            );
+            merged
+                .report
+                .error(&workspace.resource(), "defaultCluster", message);
+        }
+    }
 }
 
 /// A new alias must name something. An existing one never prevents a deletion, since it only stops

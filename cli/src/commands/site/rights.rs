@@ -70,7 +70,7 @@ fn needed<'a>(step: &'a Step, key: &str, before: &SiteFile) -> (Role, &'a str) {
             return (Role::Administrator, "");
         }
         Request::UpdateWorkspace(new) => old.is_some_and(|old| match key {
-            "tags" | "retention" | "defaultStorage" => true,
+            "tags" | "retention" | "defaultStorage" | "defaultCluster" => true,
             "storageBindings" => {
                 !adds_operator_storage(old, new) && !redirects_setup(before, old, new)
             }

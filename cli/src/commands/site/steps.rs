@@ -6,15 +6,18 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 use trainyard_proto::v1::{
     Cluster, FileServer, NodeClass, Quota, RoleGrant, SiteFile, SiteUser, SlurmConfig, Workspace,
     storage_binding,
 };
 
+use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
+
 use super::kinds::{Kind, find, is_for_job};
 use super::references::most_nodes;
 use super::roles;
+use crate::output::changes::{Change, compare};
 
 /// One request.
 #[derive(Debug, Clone)]
@@ -23,15 +26,6 @@ pub(super) struct Step {
     pub(super) resource: String,
     pub(super) request: Request,
     pub(super) changes: Vec<Change>,
-}
-
-/// A value that changes. `None` is the default.
-#[derive(Debug, Clone)]
-pub(super) struct Change {
-    /// Its path in the entry, such as `jobLimits.maxTime`.
-    pub(super) key: String,
-    pub(super) from: Option<Value>,
-    pub(super) to: Option<Value>,
 }
 
 /// Resources have their short names. An update covers the keys in the step's changes.
@@ -102,60 +96,6 @@ impl Step {
     }
 }
 
-impl Change {
-    /// The first key of the path.
-    pub(super) fn top(&self) -> &str {
-        self.key.split('.').next().unwrap_or_default()
-    }
-}
-
-/// Objects are compared key by key, and lists entry by entry.
-fn compare(key: &str, from: Option<&Value>, to: Option<&Value>, found: &mut Vec<Change>) {
-    if from == to {
-        return;
-    }
-    let known = found.len();
-    let change = |from: Option<&Value>, to: Option<&Value>| Change {
-        key: key.to_owned(),
-        from: from.cloned(),
-        to: to.cloned(),
-    };
-    match from.or(to) {
-        Some(Value::Object(_)) => {
-            let none = Map::new();
-            let [from, to] = [from, to].map(|it| it.and_then(Value::as_object).unwrap_or(&none));
-            let added = to.keys().filter(|it| !from.contains_key(*it));
-            for inner in from.keys().chain(added) {
-                let path = format!("{key}.{inner}");
-                compare(
-                    path.trim_start_matches('.'),
-                    from.get(inner),
-                    to.get(inner),
-                    found,
-                );
-            }
-        }
-        Some(Value::Array(_)) => {
-            let none = Vec::new();
-            let [from, to] = [from, to].map(|it| it.and_then(Value::as_array).unwrap_or(&none));
-            found.extend(
-                from.iter()
-                    .filter(|it| !to.contains(it))
-                    .map(|it| change(Some(it), None)),
-            );
-            found.extend(
-                to.iter()
-                    .filter(|it| !from.contains(it))
-                    .map(|it| change(None, Some(it))),
-            );
-        }
-        _ => {}
-    }
-    if found.len() == known {
-        found.push(change(from, to));
-    }
-}
-
 fn changes<K: Kind>(from: Option<&K>, to: &K) -> Vec<Change> {
     let mut found = Vec::new();
     let from = from.map(|it| Value::Object(it.json()));
@@ -179,6 +119,7 @@ pub(super) fn between(before: &SiteFile, after: &SiteFile) -> Vec<Step> {
     steps.workspaces(before, after);
     let lowered = steps.quotas(before, after);
     steps.clusters(before, after);
+    steps.default_clusters(before, after);
     for (from, to) in &lowered {
         steps.quota(from, to);
     }
@@ -264,7 +205,8 @@ impl Steps {
     /// A file server needs its workspace, and a binding needs its file server.
     fn workspaces(&mut self, before: &SiteFile, after: &SiteFile) {
         for workspace in absent(&before.workspaces, &after.workspaces) {
-            let first = without_file_servers(workspace);
+            let mut first = without_file_servers(workspace);
+            first.default_cluster = None;
             self.create(&first, |it| Request::CreateWorkspace(it.into()));
         }
         for server in absent(&before.file_servers, &after.file_servers) {
@@ -273,7 +215,30 @@ impl Steps {
         for to in &after.workspaces {
             let first = without_file_servers(to);
             let from = find(&before.workspaces, &to.name).unwrap_or(&first);
-            self.update(from, to, |it| Request::UpdateWorkspace(it.into()));
+            let to = Workspace {
+                default_cluster: from.default_cluster.clone(),
+                ..to.clone()
+            };
+            self.update(from, &to, |it| Request::UpdateWorkspace(it.into()));
+        }
+    }
+
+    /// A default cluster must exist and be shared first.
+    fn default_clusters(&mut self, before: &SiteFile, after: &SiteFile) {
+        for to in after
+            .workspaces
+            .iter()
+            .filter(|it| !it.default_cluster().is_empty())
+        {
+            let from = Workspace {
+                default_cluster: find(&before.workspaces, &to.name)
+                    .and_then(|it| it.default_cluster.clone()),
+                ..to.clone()
+            };
+            self.update(&from, to, |mut workspace| {
+                workspace.default_cluster = Some(spelled_out(to.default_cluster(), CLUSTER));
+                Request::UpdateWorkspace(workspace.into())
+            });
         }
     }
 

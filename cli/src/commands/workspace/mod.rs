@@ -1,6 +1,7 @@
 //! `trainyard workspace`: create, show, list, update, binding, delete.
 
 mod first_use;
+pub(crate) mod host_paths;
 mod shares;
 mod update;
 
@@ -20,7 +21,7 @@ use crate::context::Context;
 use crate::error::{Error, refuse};
 use crate::output::console::{Console, confirm_delete};
 use crate::output::table::{Details, Table};
-use crate::output::text::{age, last_segment, now, time};
+use crate::output::text::{age, ids, last_segment, now, time};
 use crate::wait::deletion;
 use update::update;
 
@@ -36,8 +37,8 @@ pub(crate) enum Command {
     },
     /// List the workspaces
     List,
-    /// Change a workspace's tags, bindings, job retention, share of nodes, or whether jobs may run
-    /// as root
+    /// Change a workspace's defaults, tags, bindings, job retention, share of nodes, or whether
+    /// jobs may run as root
     Update(UpdateArgs),
     /// Manage bindings, which map the shares and images in job files to local storage and images
     #[command(subcommand)]
@@ -121,6 +122,10 @@ pub(crate) struct UpdateArgs {
     name: NameArg,
     #[command(flatten)]
     settings: SettingsArgs,
+    /// Cluster for jobs that name none: the workspace's own, or one that is shared with it
+    /// [default: the workspace's first cluster]
+    #[arg(long, value_name = "CLUSTER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    default_cluster: Option<String>,
     /// Remove the binding of a share; can be repeated
     #[arg(long, value_name = "SHARE")]
     unbind_storage: Vec<String>,
@@ -260,6 +265,7 @@ impl UpdateArgs {
                 name: workspace(workspace_arg)?.to_string(),
             },
             settings,
+            default_cluster: None,
             unbind_storage: Vec::new(),
             unbind_image: Vec::new(),
             untag: Vec::new(),
@@ -296,6 +302,7 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
     let created = context.api()?.add_workspace(name.id(), workspace).await?;
     shares::warn(&created);
     args.first_use.apply(&context.api()?, &created.name).await?;
+    host_paths::check(&context.api()?, &created.name, &created.storage_bindings).await;
     context.output().done("created", &created)
 }
 
@@ -369,6 +376,7 @@ fn details(workspace: &Workspace) -> String {
             workspace.storage_bindings.iter().map(storage_text),
         )
         .add("Default storage", workspace.default_storage())
+        .add("Default cluster", ids(workspace.default_cluster()))
         .add_all("Images", workspace.image_bindings.iter().map(image_text));
     details.render()
 }

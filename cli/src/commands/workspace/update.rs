@@ -3,16 +3,20 @@
 
 use prost_types::FieldMask;
 use tonic::Code;
-use trainyard_proto::v1::{StorageBinding, UpdateWorkspaceRequest, Workspace};
+use trainyard_proto::v1::{
+    GetSlurmConfigRequest, StorageBinding, UpdateWorkspaceRequest, Workspace,
+};
 use trainyard_shared::job::remote_storage;
+use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
 use trainyard_shared::validate;
 
-use super::{UpdateArgs, retention, shares};
+use super::{UpdateArgs, host_paths, retention, shares};
 use crate::api::Api;
 use crate::args::bindings;
 use crate::args::scope::workspace_name;
 use crate::context::Context;
 use crate::error::{Error, refuse};
+use crate::output::changes::between;
 use crate::output::console::note;
 use crate::output::console::warn;
 use crate::output::text::{id_list, last_segment};
@@ -45,13 +49,14 @@ pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<(), E
             return if tries == 1 && is_empty(args) {
                 Err(Error::usage(
                     "nothing to change: pass --bind-storage, --bind-image, --allow-root, --keep-jobs-for, --keep-jobs, --weight, \
-                     --default-storage, --guaranteed-nodes, --tag, --unbind-storage, --unbind-image or --untag",
+                     --default-storage, --default-cluster, --guaranteed-nodes, --tag, --unbind-storage, --unbind-image or --untag",
                 ))
             } else {
-                context.output().done("updated", &present)
+                context.output().updated(&present, &[])
             };
         }
         refuse(&validate::workspace(&wanted))?;
+        let has_new_keys = wanted.storage_bindings != present.storage_bindings;
         let request = UpdateWorkspaceRequest {
             workspace: Some(wanted),
             update_mask: Some(FieldMask { paths }),
@@ -59,23 +64,37 @@ pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<(), E
         match api.update_workspace(request).await {
             Ok(updated) => {
                 shares::warn(&updated);
-                if updated.default_storage != present.default_storage {
-                    let name = Some(updated.default_storage()).filter(|name| !name.is_empty());
-                    note(&format!(
-                        "the default storage is now {}",
-                        name.unwrap_or("none")
-                    ));
+                host_paths::check(&api, &name, &args.settings.bind_storage).await;
+                if args.default_cluster.is_some() {
+                    mention_default_partition(&api).await;
                 }
                 if updated.allow_root && !present.allow_root {
                     name_exposed_teams(&api, &name).await;
                 }
-                return context.output().done("updated", &updated);
+                let changes = between(&present, &updated, |key| !["etag", "shares"].contains(&key));
+                if changes.is_empty() && has_new_keys {
+                    return context.output().done("updated", &updated);
+                }
+                return context.output().updated(&updated, &changes);
             }
             Err(status)
                 if matches!(status.code(), Code::Aborted | Code::FailedPrecondition)
                     && tries < UPDATE_TRIES => {}
             Err(status) => return Err(status.into()),
         }
+    }
+}
+
+async fn mention_default_partition(api: &Api) {
+    let slurm = api
+        .get_slurm_config(GetSlurmConfigRequest {})
+        .await
+        .unwrap_or_default();
+    if !slurm.default_partition.is_empty() {
+        note(&format!(
+            "Slurm's commands still prefer {}, the site's `slurm.defaultPartition`",
+            slurm.default_partition
+        ));
     }
 }
 
@@ -105,6 +124,7 @@ fn is_empty(args: &UpdateArgs) -> bool {
         && settings.keep_jobs_for.is_none()
         && settings.weight.is_none()
         && settings.guaranteed_nodes.is_none()
+        && args.default_cluster.is_none()
         && args.unbind_storage.is_empty()
         && args.unbind_image.is_empty()
         && args.untag.is_empty()
@@ -148,6 +168,9 @@ pub(super) fn change(workspace: &mut Workspace, args: &UpdateArgs) -> Result<(),
         &args.settings.bind_image,
         |binding| &binding.image,
     );
+    if let Some(cluster) = &args.default_cluster {
+        workspace.default_cluster = Some(spelled_out(cluster, CLUSTER));
+    }
     workspace.tags.extend(args.settings.tags.iter().cloned());
     workspace.retention = retention(workspace.retention, &args.settings);
     if let Some(allow_root) = args.settings.allow_root {
@@ -198,6 +221,10 @@ pub(super) fn changed_paths(present: &Workspace, wanted: &Workspace) -> Vec<Stri
     differ(
         "image_bindings",
         present.image_bindings != wanted.image_bindings,
+    );
+    differ(
+        "default_cluster",
+        present.default_cluster != wanted.default_cluster,
     );
     differ("retention", present.retention != wanted.retention);
     differ("allow_root", present.allow_root != wanted.allow_root);

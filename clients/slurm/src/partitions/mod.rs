@@ -434,9 +434,17 @@ impl Partitions {
         }
         let any = |workspace: &str| {
             let usable = self.names_in(workspace).into_iter();
+            let account = self.accounts.iter().find(|it| it.workspace == workspace);
             Some(vec![usable.min_by_key(|it| {
+                let is_default = account.is_some_and(|own| own.default_cluster == it.1.cluster);
+                // Below feature level 21, no cluster is the default.
                 let since = it.1.shared_since.get(workspace);
-                (since, it.1.max_nodes == 0, owner(it.1) != workspace)
+                (
+                    !is_default,
+                    since,
+                    it.1.max_nodes == 0,
+                    owner(it.1) != workspace,
+                )
             })?])
         };
         search(&|workspace| named(workspace, &[&self.config.default_partition]).or_else(|| any(workspace))).ok_or_else(|| {

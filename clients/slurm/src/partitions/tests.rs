@@ -34,6 +34,7 @@ pub(crate) fn site() -> Partitions {
         workspace: format!("workspaces/{name}"),
         can_submit,
         weight: 1,
+        default_cluster: String::new(),
     };
     let big = Partition {
         shared_with: vec!["workspaces/speech".to_owned()],

@@ -11,10 +11,11 @@ use trainyard_shared::validate;
 use trainyard_store::v1::{CreateCluster, Delete, TerminateCause, UpdateCluster};
 
 use crate::apply::context::{Applied, Context, Prepared, check_etag, parse, paths_of, required};
+use crate::model::job::workspace_of;
 use crate::model::levels::POLICY;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::quota::most_nodes;
-use crate::rules::{idle_gpus, job_limits, node_class, resolve, scaling};
+use crate::rules::{idle_gpus, job_limits, node_class, resolve, scaling, teams};
 use crate::state::State;
 
 /// Jobs that the answer to a forced deletion names.
@@ -89,6 +90,7 @@ impl State {
             .remember(&command.request_id, &name, &cluster.uid);
         self.keep_secrets(&name, &command.secrets.as_slice().into());
         self.clusters.insert(name.clone(), (*cluster).clone());
+        self.settle_default_cluster(context, workspace_of(&name));
         self.settle_cluster(context, &name);
         Ok(Reply::Cluster(
             self.cluster(&name).map_or(cluster, Box::new),
@@ -213,6 +215,9 @@ impl State {
         };
         cluster.set_provisioning_state(ProvisioningState::Deleting);
         cluster.etag = context.etag();
+        for workspace in teams::of(cluster).map(str::to_owned).collect::<Vec<_>>() {
+            self.settle_default_cluster(context, &workspace);
+        }
         let jobs = self.indexes.unfinished.get(name).cloned();
         for job in jobs.unwrap_or_default() {
             let runs = self.indexes.runs.contains(&job);

@@ -11,6 +11,7 @@
 pub(crate) mod access;
 mod clusters;
 mod context;
+mod default_cluster;
 mod default_storage;
 mod deletion;
 mod dry_run;
@@ -212,6 +213,7 @@ impl State {
                     .map(|workspace| workspace.name.clone());
                 for name in workspaces.collect::<Vec<_>>() {
                     self.settle_default_storage(context, &name);
+                    self.settle_default_cluster(context, &name);
                 }
                 Ok(Reply::None)
             }

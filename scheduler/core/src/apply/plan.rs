@@ -16,7 +16,9 @@ use trainyard_store::v1::{
 
 use crate::apply::context::{Applied, Context, set_state};
 use crate::model::attempt::{keep_history, may_take, replaceable, vacancy};
-use crate::model::job::{cluster_of, clusters_of, is_early, is_startable, queue_key, workspace_of};
+use crate::model::job::{
+    charged_on, cluster_of, clusters_of, gpus_held, is_early, is_startable, queue_key, workspace_of,
+};
 use crate::model::joins;
 use crate::model::levels::Feature;
 use crate::model::outcome::Reply;
@@ -85,7 +87,9 @@ impl State {
             if self.start_fits(context, start, &mut admission) {
                 self.start_attempt(context, start);
                 if let (Some(admission), Some(job)) = (&mut admission, self.jobs.open(&start.job)) {
-                    admission.take(job, gpus_of(start));
+                    admission.take(job, gpus_held(job) as u32);
+                    let parts = start.nodes.iter().map(|part| (&part.node, &part.gpus));
+                    admission.models.take_parts(self, job, parts);
                 }
             }
         }
@@ -252,16 +256,18 @@ impl State {
     fn is_admitted(
         &self,
         context: &Context,
-        job: &Job,
-        gpus: u32,
+        (job, spec): (&Job, &JobSpec),
+        start: &Start,
         admission: &mut Option<Admission>,
     ) -> bool {
         let in_array = job.array.as_ref().is_some_and(|a| a.max_running_jobs > 0);
-        (self.quotas.is_empty() && !in_array)
-            || admission
-                .get_or_insert_with(|| Admission::new(self, &context.now))
-                .admits(self, job, gpus)
-                .is_ok()
+        if self.quotas.is_empty() && !in_array {
+            return true;
+        }
+        let admission = admission.get_or_insert_with(|| Admission::new(self, &context.now));
+        let gpus = start.nodes.iter().map(|part| charged_on(spec, &part.gpus));
+        admission.admits(self, job, gpus.sum()).is_ok()
+            && admission.models.admits(self, (job, spec), &start.nodes)
     }
 
     /// Whether the job still waits and every part of the allocation is free.
@@ -290,7 +296,7 @@ impl State {
         job.uid == start.uid
             && clusters_of(job).any(|named| named == cluster)
             && is_startable(job)
-            && self.is_admitted(context, job, gpus_of(start), admission)
+            && self.is_admitted(context, (job, spec), start, admission)
             && distinct.len() == start.nodes.len()
             && self.is_gang(spec, start.nodes.iter().map(|part| &*part.node))
             && u32::try_from(start.nodes.len())
@@ -435,10 +441,4 @@ impl State {
             self.job_changed(context, &dependent);
         }
     }
-}
-
-/// GPUs that the start takes.
-fn gpus_of(start: &Start) -> u32 {
-    let gpus = start.nodes.iter().map(|n| n.gpus.len()).sum::<usize>();
-    u32::try_from(gpus).unwrap_or(u32::MAX)
 }

@@ -17,12 +17,15 @@ impl State {
         if !self.level.has(Feature::SUBMISSION_LIMITS) {
             return;
         }
-        let with_user = self
-            .quotas
-            .values()
-            .filter(|quota| quota.users.contains_key(user));
+        let with_user = self.quotas.values().filter(|quota| {
+            let mut models = quota.gpu_models.values();
+            quota.users.contains_key(user) || models.any(|limits| limits.users.contains_key(user))
+        });
         for mut quota in with_user.cloned().collect::<Vec<_>>() {
             quota.users.remove(user);
+            for limits in quota.gpu_models.values_mut() {
+                limits.users.remove(user);
+            }
             quota.etag = context.etag();
             self.quotas.insert(quota.name.clone(), quota);
             self.follow_quotas();
@@ -49,6 +52,9 @@ impl State {
                 "clusters" => quota.clusters = wanted.clusters,
                 "nodes" => quota.nodes = wanted.nodes,
                 "gpus" => quota.gpus = wanted.gpus,
+                "gpu_models" if self.level.has(Feature::MODEL_QUOTAS) => {
+                    quota.gpu_models.clone_from(&wanted.gpu_models);
+                }
                 "running_jobs" | "runningJobs" => quota.running_jobs = wanted.running_jobs,
                 "queued_jobs" | "queuedJobs" => quota.queued_jobs = wanted.queued_jobs,
                 "gpu_hours" | "gpuHours" => quota.gpu_hours = wanted.gpu_hours,

@@ -44,6 +44,9 @@ impl State {
                 cluster.shared_with = guests.into_iter().collect();
                 cluster.unshared_from = unshared_from;
             });
+            for guest in command.add.iter().chain(&command.remove) {
+                self.settle_default_cluster(context, guest);
+            }
             if !command.remove.is_empty() {
                 self.hold_jobs_of_former_guests(context, name, &command.remove);
             }

@@ -23,6 +23,9 @@ impl State {
             let message = format!("must be one line of at most {MAX_REASON_BYTES} bytes");
             return Err(Refusal::invalid_field("site", "reason", message));
         }
+        if self.level.has(Feature::LASTING_DRAINS) && self.pause.is_some() && reason.is_empty() {
+            return Ok(Reply::None);
+        }
         let earlier = self.pause.take();
         self.pause = Some(SitePause {
             user: context.user.clone(),

@@ -8,6 +8,7 @@ use trainyard_store::v1::{CreateWorkspace, Delete, UpdateWorkspace};
 use crate::apply::context::{
     Applied, Context, Prepared, alive, check_etag, parse, paths_of, required,
 };
+use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::resolve;
 use crate::state::State;
@@ -36,6 +37,10 @@ impl State {
         let mut workspace = wanted.clone();
         self.check_bindings(&workspace)?;
         self.set_default_storage(&mut workspace, wanted.default_storage.as_deref())?;
+        if self.level.has(Feature::DEFAULT_CLUSTER) {
+            let default = self.default_cluster_for(&name, wanted.default_cluster())?;
+            workspace.default_cluster = Some(default);
+        }
         check_retention(&name, workspace.retention.as_ref())?;
         check_weight(&name, workspace.weight)?;
         workspace.shares.clear();
@@ -83,6 +88,11 @@ impl State {
         for path in paths {
             match path.as_str() {
                 "default_storage" => default_storage = wanted.default_storage.as_deref(),
+                "default_cluster" if self.level.has(Feature::DEFAULT_CLUSTER) => {
+                    if let Some(named) = &wanted.default_cluster {
+                        updated.default_cluster = Some(self.default_cluster_for(name, named)?);
+                    }
+                }
                 "tags" => updated.tags = wanted.tags.clone(),
                 "storage_bindings" | "storageBindings" => {
                     updated.storage_bindings = wanted.storage_bindings.clone();

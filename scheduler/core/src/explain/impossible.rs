@@ -2,9 +2,11 @@
 //! warnings at submission share these.
 
 use trainyard_proto::v1::{
-    Blocker, Cluster, Job, JobSpec, LargerThanCluster, LargerThanNode, ResourceId, blocker::Reason,
+    Blocker, Cluster, Job, JobSpec, LargerThanCluster, LargerThanNode, OverQuota, ResourceId,
+    ResourcesPerNode, blocker::Reason,
 };
 use trainyard_shared::job::accessors::{clusters, set_clusters};
+use trainyard_shared::job::hardware::Requirements;
 use trainyard_shared::names::{JobName, last_segment};
 
 use super::{blocker, limits, summary};
@@ -12,35 +14,40 @@ use crate::explain::phrases::{amount, count};
 use crate::model::capacity::{self, Part};
 use crate::model::job::workspace_of;
 use crate::placement::nodes::cluster_size::ClusterSize;
+use crate::placement::nodes::selection::Selection;
 use crate::rules::admission::Request;
+use crate::rules::admission::models::{ModelUsage, has_model};
 use crate::rules::scaling;
 use crate::state::State;
 
 impl State {
-    /// Why a job that is submitted cannot start until a limit or its cluster is changed: one
-    /// sentence for each reason. Only the job's name, user and spec are read, so it may be the
-    /// template of an array.
+    /// What a job that is submitted is charged beyond its GPUs, and why it cannot start until a
+    /// limit or its cluster is changed: one sentence for each reason. Only the job's name, user and
+    /// spec are read, so it may be the template of an array.
     pub fn warnings(&self, job: &Job) -> Vec<String> {
-        let mut all = Vec::new();
+        let (mut all, mut can_start) = (Vec::new(), false);
+        let mut charged = ResourcesPerNode::default();
         for cluster in job.spec.iter().flat_map(clusters) {
-            match self.warnings_for(job, &cluster.id) {
-                none if none.is_empty() => return none,
-                more => all.extend(more),
-            }
+            let (part, reasons) = self.warnings_for(job, &cluster.id);
+            charged = std::cmp::max_by_key(charged, part, |part| part.charged_gpus);
+            can_start |= reasons.is_empty();
+            all.extend(reasons);
         }
+        all.retain(|_| !can_start);
         all.dedup();
+        all.extend(limits::charge(charged));
         all
     }
 
-    /// The warnings for one of the job's clusters.
-    fn warnings_for(&self, job: &Job, cluster: &str) -> Vec<String> {
+    /// What the job takes of each node of one of its clusters, and why it cannot start there.
+    fn warnings_for(&self, job: &Job, cluster: &str) -> (ResourcesPerNode, Vec<String>) {
         let resolved = || {
             let (name, spec) = (job.name.parse::<JobName>().ok()?, job.spec.as_ref()?);
             let id = self.cluster_meant(&name.workspace(), cluster).ok()?;
             Some((spec, self.clusters.get(id.as_str())?))
         };
         let Some((spec, cluster)) = resolved() else {
-            return Vec::new();
+            return Default::default();
         };
         let mut spec = spec.clone();
         if job.creation_time.is_none() {
@@ -73,10 +80,13 @@ impl State {
         if reasons.is_empty() {
             reasons.extend(self.too_few_hosts(&spec, cluster));
         }
-        reasons
+        let reasons = reasons
             .iter()
-            .map(|reason| format!("the job cannot start: {reason}"))
-            .collect()
+            .map(|it| format!("the job cannot start: {it}"));
+        (
+            spec.resources_per_node.unwrap_or_default(),
+            reasons.collect(),
+        )
     }
 
     /// Everything that keeps the job from ever starting on this cluster.
@@ -90,12 +100,36 @@ impl State {
         if !self.quotas.is_empty() {
             let node = self.largest_node(cluster).unwrap_or_default();
             let request = Request::of(job, capacity::gpus_of(spec, node.gpus));
-            found.extend(request.impossible(self).map(|over| {
+            let of_model = self.too_low_for_models(job, spec, cluster, request.gpus);
+            found.extend(request.impossible(self).chain(of_model).map(|over| {
                 let remedy = limits::remedy_for(spec, &over);
                 blocker(Reason::OverQuota(over), remedy)
             }));
         }
         found
+    }
+
+    /// A limit on a GPU model, if such limits keep the job from every node that suits it.
+    fn too_low_for_models(
+        &self,
+        job: &Job,
+        spec: &JobSpec,
+        cluster: &Cluster,
+        gpus: u32,
+    ) -> Option<OverQuota> {
+        let too_low = ModelUsage::idle(self).exceeded(self, job, gpus);
+        too_low.first()?;
+        let (requirements, selection) = (Requirements::of(spec), Selection::new(self, cluster));
+        let nodes = self.staying(&cluster.name).chain(selection.obtainable());
+        let suitable = nodes.filter(|node| {
+            requirements.allow(node) && Part::of(spec).is_within(capacity::size(node))
+        });
+        let limits = suitable.map(|node| too_low.iter().find(|it| has_model(node, &it.gpu_model)));
+        limits
+            .collect::<Option<Vec<_>>>()?
+            .first()
+            .copied()
+            .cloned()
     }
 
     pub(super) fn larger_than_node(&self, spec: &JobSpec, cluster: &Cluster) -> Option<Blocker> {
@@ -130,7 +164,7 @@ impl State {
         if largest < all {
             let kept = amount(all - largest, resource);
             remedy = format!(
-                "the cluster keeps another {kept} for GPU jobs, which an owner of the cluster can change with `trainyard cluster policy`; {remedy}"
+                "the cluster keeps another {kept} for GPU jobs, which an owner of the cluster can change with `trainyard cluster update`; {remedy}"
             );
         }
         if let Some(lacking) = self

@@ -1,6 +1,6 @@
 //! Describes the quota that blocks a job, and how to raise it.
 
-use trainyard_proto::v1::{JobSpec, OverQuota};
+use trainyard_proto::v1::{JobSpec, OverQuota, ResourcesPerNode};
 use trainyard_shared::job::hardware::takes_whole_nodes;
 use trainyard_shared::names::last_segment;
 
@@ -13,6 +13,18 @@ fn workspace(over: &OverQuota) -> Option<&str> {
     over.quota.strip_suffix("/quota").map(last_segment)
 }
 
+/// Tells the user that a job counts as more GPUs than it has.
+pub(super) fn charge(part: ResourcesPerNode) -> Option<String> {
+    (part.charged_gpus > 0).then(|| {
+        format!(
+            "the job gets {} per node but counts as {} in quotas and fair share, because it takes the CPUs or memory of that many; to \
+             avoid that, request less",
+            trainyard_shared::text::plural::count(part.gpus().into(), "GPU"),
+            part.charged_gpus
+        )
+    })
+}
+
 /// Which limit it is, with the numbers.
 pub(super) fn summary(over: &OverQuota) -> String {
     let whose = match (over.user.as_str(), workspace(over)) {
@@ -22,6 +34,7 @@ pub(super) fn summary(over: &OverQuota) -> String {
         (user, None) => format!("user {user}"),
     };
     let unit = match over.limit_name.as_str() {
+        "gpus" if !over.gpu_model.is_empty() => &format!("{} GPUs", over.gpu_model),
         "gpus" => "GPUs",
         "runningJobs" => "running jobs",
         _ => "GPU-hours",
@@ -48,6 +61,15 @@ pub(super) fn summary(over: &OverQuota) -> String {
 /// As [`remedy`], for a job that is too large. Its user may not have meant to take whole nodes.
 pub(super) fn remedy_for(spec: &JobSpec, over: &OverQuota) -> String {
     let remedy = remedy(over);
+    if spec
+        .resources_per_node
+        .is_some_and(|it| it.charged_gpus > 0)
+        && over.limit > 0.0
+    {
+        return format!(
+            "{remedy}; it is charged for the GPUs that it blocks, so you can instead request fewer CPUs or less memory"
+        );
+    }
     if takes_whole_nodes(spec) && over.limit_name == "gpus" && over.limit > 0.0 {
         return format!(
             "{remedy}; it takes whole nodes, so you can instead submit it with fewer GPUs (`-g N`)"
@@ -64,6 +86,9 @@ pub(super) fn remedy(over: &OverQuota) -> String {
     }
     if !over.user.is_empty() {
         command.push_str(&format!(" --user {}", over.user));
+    }
+    if !over.gpu_model.is_empty() {
+        command.push_str(&format!(" --gpu-model '{}'", over.gpu_model));
     }
     let flag = match over.limit_name.as_str() {
         "gpus" => "--gpus N",

@@ -11,7 +11,7 @@ use trainyard_shared::job::memory::GB;
 use trainyard_store::v1::StartNode;
 
 use crate::model::gpu_choice;
-use crate::model::job::node_is_involved;
+use crate::model::job::{charged_on, node_is_involved};
 use crate::model::memory::Memory;
 use crate::model::run_time::Run;
 
@@ -24,6 +24,8 @@ pub(crate) struct Holding {
     pub(crate) gpus: Vec<u32>,
     /// As the job asked for it.
     pub(crate) part: Part,
+    /// Its GPUs and those that it blocks.
+    pub(crate) charged_gpus: u32,
     /// Until when.
     pub(crate) run: Run,
 }
@@ -49,6 +51,7 @@ impl Holding {
                 gpus: u32::try_from(node.gpus.len()).unwrap_or(u32::MAX),
                 ..part
             },
+            charged_gpus: charged_on(spec, &node.gpus),
             run: run.clone(),
         })
     }
@@ -315,6 +318,8 @@ fn gpu_indexes(node: &Node) -> Vec<u32> {
 pub(crate) struct Shape {
     /// Of each node.
     pub(crate) part: Part,
+    /// See `ResourcesPerNode.charged_gpus`.
+    pub(crate) charged_gpus: u32,
     /// All of its nodes.
     pub(crate) nodes: u32,
     /// Nodes with which it can start.
@@ -328,6 +333,7 @@ impl Shape {
     pub(crate) fn of(spec: &JobSpec) -> Self {
         Self {
             part: Part::of(spec),
+            charged_gpus: charged_on(spec, &[]),
             nodes: spec.node_count,
             fewest: fewest_nodes(spec),
             segment: spec.segment.max(1),
@@ -338,9 +344,10 @@ impl Shape {
     pub(crate) fn choices(spec: &JobSpec) -> impl Iterator<Item = Self> {
         spec.shapes.iter().map(|shape| {
             let resources = shape.resources_per_node.or(spec.resources_per_node);
-            let part = Part::requested(resources.unwrap_or_default());
+            let resources = resources.unwrap_or_default();
             Self {
-                part,
+                part: Part::requested(resources),
+                charged_gpus: resources.charged_gpus,
                 ..Self::of(spec).with_nodes(shape.node_count)
             }
         })
@@ -350,6 +357,7 @@ impl Shape {
     pub(crate) fn new(part: Part, nodes: u32) -> Self {
         Self {
             part,
+            charged_gpus: 0,
             nodes,
             fewest: nodes,
             segment: 1,
@@ -367,14 +375,14 @@ impl Shape {
 
     /// The GPUs that quotas must allow for a start: an elastic job can start with fewer nodes.
     pub(crate) fn fewest_gpus(self, gpus_of_a_node: u32) -> u32 {
-        Self::new(self.part, self.fewest).gpus(gpus_of_a_node)
+        self.with_nodes(self.fewest).gpus(gpus_of_a_node)
     }
 
-    /// GPUs in all on nodes of this size.
+    /// GPUs that the job is charged for on nodes of this size.
     pub(crate) fn gpus(self, gpus_of_a_node: u32) -> u32 {
         let each = match self.part {
             part if part.whole_node => gpus_of_a_node,
-            part => part.gpus,
+            part => part.gpus.max(self.charged_gpus),
         };
         each.saturating_mul(self.nodes)
     }

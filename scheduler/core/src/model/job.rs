@@ -187,11 +187,29 @@ pub(crate) fn limit_s(job: &Job) -> u64 {
     u64::try_from(limit.map_or(DEFAULT_WALL_CLOCK_S, |limit| limit.seconds)).unwrap_or(0)
 }
 
-/// GPUs that the live attempt of a job holds.
-pub(crate) fn gpus_held(job: &trainyard_proto::v1::Job) -> u64 {
-    job.attempts
-        .last()
-        .map_or(0, |a| a.nodes.iter().map(|n| n.gpus.len() as u64).sum())
+/// GPUs that a job is charged for on a node where it has these.
+pub(crate) fn charged_on(spec: &JobSpec, gpus: &[u32]) -> u32 {
+    let charged = spec.resources_per_node.map_or(0, |part| part.charged_gpus);
+    charged.max(gpus.len() as u32)
+}
+
+/// GPUs that the live attempt of a job holds or blocks.
+pub(crate) fn gpus_held(job: &Job) -> u64 {
+    let Some((spec, attempt)) = job.spec.as_ref().zip(job.attempts.last()) else {
+        return 0;
+    };
+    let parts = attempt.nodes.iter().filter(|part| !part.node.is_empty());
+    parts
+        .map(|part| u64::from(charged_on(spec, &part.gpus)))
+        .sum()
+}
+
+/// GPUs that an elastic job blocks while it holds so many.
+pub(crate) fn gpus_blocked(job: &Job, held: u32) -> u32 {
+    let part = job.spec.as_ref().and_then(|spec| spec.resources_per_node);
+    let part = part.unwrap_or_default();
+    let nodes = held.checked_div(part.gpus()).unwrap_or(0);
+    nodes.saturating_mul(part.charged_gpus.saturating_sub(part.gpus()))
 }
 
 pub(crate) fn is_queued(job: &Job) -> bool {

@@ -9,8 +9,8 @@ use trainyard_shared::job::hardware::Requirements;
 use trainyard_store::v1::Replacement;
 
 use crate::model::attempt::{is_vacant, may_take, replaceable};
-use crate::model::capacity::{Part, Shape, count};
-use crate::model::job::cluster_of;
+use crate::model::capacity::{Part, Shape};
+use crate::model::job::{charged_on, cluster_of};
 use crate::model::{joins, time};
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::nodes::fit::FreeCapacity;
@@ -113,13 +113,13 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
         let room = (self.rooms.entry(cluster))
             .or_insert_with(|| FreeCapacity::new(state, cluster, now, self.absent));
         // The GPUs of a lost node still count against the quotas, so only a vacancy needs more.
-        let no_vacancy =
-            if admission.nodes_to_join(state, job, one.gpus(room.gpus_of_a_node())) == 0 {
-                Some(Obstacle::Quota)
-            } else {
-                let has_vacancy = places.iter().any(|place| is_vacant(place));
-                (has_vacancy && someone_waits(state, cluster)).then_some(Obstacle::Queue)
-            };
+        let charged = Shape::of(spec).with_nodes(1).gpus(room.gpus_of_a_node());
+        let no_vacancy = if admission.nodes_to_join(state, job, charged) == 0 {
+            Some(Obstacle::Quota)
+        } else {
+            let has_vacancy = places.iter().any(|place| is_vacant(place));
+            (has_vacancy && someone_waits(state, cluster)).then_some(Obstacle::Queue)
+        };
         if let Some(obstacle) = no_vacancy {
             places.retain(|place| !is_vacant(place));
             if places.is_empty() {
@@ -132,9 +132,17 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
         let requirements = Requirements::of(spec);
         let gpus = WantedGpus::of(spec);
         let lacking = room.without_usable_gpus(gpus);
-        let suits = |node: &str| {
-            let node = state.nodes.get(node);
-            node.is_some_and(|node| requirements.allow(node))
+        let suits = |node: &str, lost: &str| {
+            let (node, lost) = (state.nodes.get(node), state.nodes.get(lost));
+            node.is_some_and(|node| {
+                let is_counted = lost.is_some_and(|lost| lost.node_class == node.node_class);
+                requirements.allow(node)
+                    && (is_counted
+                        || admission
+                            .models
+                            .exceeded_on(state, job, node, charged)
+                            .is_none())
+            })
         };
         let found = places.into_iter().find_map(|lost| {
             let allowed = |node: &str| {
@@ -143,7 +151,7 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
                     && !closed.contains(&node)
                     && !suspected.contains(&node)
                     && reserved.allows(&job.name, length.limit, node)
-                    && suits(node)
+                    && suits(node, &lost.node)
                     && attempt
                         .nodes
                         .first()
@@ -155,7 +163,16 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
             Some((lost, nodes.into_iter().next()?))
         });
         let (lost, node) = found.ok_or(Obstacle::NoNode(closed))?;
-        admission.join(job, count(node.gpus.len().saturating_sub(lost.gpus.len())));
+        let freed = if is_vacant(lost) {
+            0
+        } else {
+            charged_on(spec, &lost.gpus)
+        };
+        let added = charged_on(spec, &node.gpus).saturating_sub(freed);
+        admission.join(job, added);
+        if let Some(node) = state.nodes.get(&node.node) {
+            admission.models.take(state, job, node, added);
+        }
         self.taken.insert(node.node.clone());
         Ok(Replacement {
             job: job.name.clone(),

@@ -109,6 +109,7 @@ impl State {
                 workspace: it.name.clone(),
                 can_submit: rights.include(Role::Contributor, &it.name),
                 weight: it.weight.unwrap_or(1),
+                default_cluster: it.default_cluster().to_owned(),
             })
             .collect();
         let is_account = |name: &str| {

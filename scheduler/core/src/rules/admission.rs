@@ -17,6 +17,7 @@
 )]
 
 mod elastic;
+pub(crate) mod models;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -49,6 +50,8 @@ pub(crate) struct Admission {
     /// Cache of `placement::queue::quota_claims`, by cluster: the GPUs that a job of a shape
     /// claims, or `None` if it cannot run there.
     pub(crate) sizes: BTreeMap<String, BTreeMap<Shape, Option<u32>>>,
+    /// Checked and counted by whatever chooses the nodes.
+    pub(crate) models: models::ModelUsage,
 }
 
 /// Usage of a workspace or of the site.
@@ -239,6 +242,7 @@ impl Admission {
             now: *now,
             has_claims: counts_users || state.quotas.values().any(limits_all),
             counts_users,
+            models: models::ModelUsage::new(state),
             ..Self::default()
         };
         if counts_users {

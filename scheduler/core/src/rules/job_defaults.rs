@@ -10,7 +10,8 @@ use trainyard_shared::job::storage::{self, NONE};
 use trainyard_shared::names::last_segment;
 use trainyard_shared::validate::{FieldViolation, MAX_CLUSTERS, violation};
 
-use crate::model::job::workspace_of;
+use crate::model::job::{DEFAULT_WALL_CLOCK_S, workspace_of};
+use crate::rules::job_limits::time_of;
 use crate::rules::teams::is_team;
 use crate::state::State;
 
@@ -46,7 +47,7 @@ impl State {
         storage::expand(job.spec.clone()?, workspace).mount_volumes
     }
 
-    /// Gives a job the only cluster, or all that have its hardware according to `suits`.
+    /// Gives a job the default cluster, or all that have its hardware according to `suits`.
     ///
     /// # Errors
     /// There is no cluster, or the user must choose.
@@ -57,10 +58,12 @@ impl State {
         suits: impl Fn(&JobSpec) -> bool,
     ) -> Result<(), FieldViolation> {
         let usable = self.clusters.values().filter(|it| is_team(it, workspace));
+        let settings = self.workspaces.get(workspace);
+        let default = settings.and_then(|it| self.clusters.get(it.default_cluster()));
         let candidates = if is_selective(spec) {
             usable.collect()
         } else {
-            preferred(usable, workspace)
+            default.map_or_else(|| preferred(usable, workspace), |default| vec![default])
         };
         let mut ids: Vec<_> = candidates
             .iter()
@@ -71,14 +74,18 @@ impl State {
         if ids.is_empty() || ids.len() > 1 && !is_selective(spec) {
             return Err(violation("cluster", no_default_cluster(workspace, &ids)));
         }
-        let fits = |cluster: &ResourceId| {
+        // The job's time limit on a cluster, if it fits there.
+        let seconds_on = |id: &String| {
             let mut trial = spec.clone();
-            set_clusters(&mut trial, vec![cluster.clone()]);
-            suits(&trial) && self.apply_job_limits(&mut trial).is_ok()
+            set_clusters(&mut trial, vec![ResourceId { id: id.clone() }]);
+            let fits = suits(&trial) && self.apply_job_limits(&mut trial).is_ok();
+            fits.then(|| time_of(&trial).map_or(DEFAULT_WALL_CLOCK_S, |time| time.seconds))
         };
         // If none fits, the job's rejection describes them all.
-        if ids.len() > 1 && ids.iter().any(fits) {
-            ids.retain(fits);
+        if ids.len() > 1 && ids.iter().any(|it| seconds_on(&it.id).is_some()) {
+            // The strictest cluster sets the limit, and a cluster for short tests must not.
+            let least = default.and_then(|default| seconds_on(&default.name));
+            ids.retain(|it| seconds_on(&it.id) >= least.or(Some(0)));
         }
         ids.truncate(MAX_CLUSTERS);
         set_clusters(spec, ids);

@@ -4,9 +4,12 @@
 //! agents read the spec alone. A later change of the cluster's limits does not affect jobs that are
 //! already queued or running.
 
+use std::collections::BTreeMap;
+
 use prost_types::Duration;
 use trainyard_proto::v1::{
-    Attempt, AttemptNode, AttemptNodePhase, Cluster, Job, JobLimits, JobSpec, ResourcesPerNode,
+    Attempt, AttemptNode, AttemptNodePhase, Cluster, Job, JobLimits, JobSpec, Node,
+    ResourcesPerNode,
 };
 use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::{memory, shapes};
@@ -16,7 +19,9 @@ use trainyard_shared::text::duration;
 use trainyard_shared::validate::{FieldViolation, violation};
 
 use crate::model::attempt::phase_of;
+use crate::model::capacity::{self, Holding, Part};
 use crate::model::job::{DEFAULT_WALL_CLOCK_S, limit_s, workspace_of};
+use crate::model::levels::{Feature, Level};
 use crate::state::State;
 
 pub use crate::model::levels::JOB_LIMIT_PATHS as PATHS;
@@ -44,14 +49,24 @@ pub fn updated(
 }
 
 /// Refuses a time limit that is longer than the cluster's maximum.
-pub(crate) fn check_time(cluster: &Cluster, time: &Duration) -> Result<(), FieldViolation> {
+pub(crate) fn check_time(
+    cluster: &Cluster,
+    time: &Duration,
+    level: Level,
+) -> Result<(), FieldViolation> {
     let max = cluster.job_limits.and_then(|limits| limits.max_time);
     let Some(max) = max.filter(|max| (time.seconds, time.nanos) > (max.seconds, max.nanos)) else {
         return Ok(());
     };
+    // The audit trail stores this text.
+    let verb = if level.has(Feature::DEFAULT_CLUSTER) {
+        "update"
+    } else {
+        "policy"
+    };
     let message = format!(
         "{} is longer than the maximum time of cluster {}, {}; ask for less, or ask an owner of workspace {} to raise the maximum with \
-         `trainyard cluster policy --max-time`",
+         `trainyard cluster {verb} --max-time`",
         duration::exact(time),
         last_segment(&cluster.name),
         duration::exact(&max),
@@ -99,6 +114,7 @@ impl State {
                 part.cpus_left_per_gpu = part.cpus_left_per_gpu.max(most.cpus_left_per_gpu);
                 part.memory_gb_left_per_gpu =
                     part.memory_gb_left_per_gpu.max(most.memory_gb_left_per_gpu);
+                part.charged_gpus = part.charged_gpus.max(most.charged_gpus);
             }
             most = spec.resources_per_node;
         }
@@ -153,9 +169,11 @@ impl State {
         let Some((strictest, others)) = named.split_first() else {
             return Ok(());
         };
-        limit_time(strictest, spec)?;
+        limit_time(strictest, spec, self.level)?;
         match time_of(spec) {
-            Some(time) => others.iter().try_for_each(|it| check_time(it, &time)),
+            Some(time) => others
+                .iter()
+                .try_for_each(|it| check_time(it, &time, self.level)),
             None => Ok(()),
         }
     }
@@ -195,7 +213,57 @@ impl State {
             }
             Some(_) | None => {}
         }
+        let is_charged = self.level.has(Feature::BLOCKED_GPUS)
+            && (limits.cpus_per_gpu > 0 || limits.memory_gb_per_gpu > 0);
+        let node = is_charged.then(|| self.largest_node(cluster)).flatten();
+        part.charged_gpus = node.map_or(0, |node| charged_gpus(part, &limits, node));
     }
+}
+
+/// The job's largest share of a node in GPUs, if that is more than it has asked for; else 0. What
+/// the cluster grants for the job's own GPUs is never charged.
+fn charged_gpus(part: &ResourcesPerNode, limits: &JobLimits, node: Part) -> u32 {
+    let share = |taken: u64, all: u64, granted: u64| {
+        let gpus = (taken.min(all) * u64::from(node.gpus)).checked_div(all);
+        gpus.filter(|_| taken > granted).unwrap_or(0) as u32
+    };
+    let (all, each) = (node.memory.bytes(), u64::from(limits.memory_gb_per_gpu));
+    let charged = match part.gpus.map(u64::from) {
+        None => 0,
+        // It leaves what free GPUs need, unless it takes all memory.
+        Some(0) => node.gpus * u32::from(part.all_memory && each > 0),
+        Some(gpus) => {
+            let cpus = gpus * u64::from(limits.cpus_per_gpu.max(1));
+            let bytes = if part.all_memory {
+                u64::MAX
+            } else {
+                memory::limit_bytes(part)
+            };
+            let granted = gpus.saturating_mul(each * memory::GB);
+            share(part.cpus.into(), node.cpus.into(), cpus).max(share(bytes, all, granted))
+        }
+    };
+    if charged > part.gpus() { charged } else { 0 }
+}
+
+/// How many unallocated GPUs of a node lack the CPUs or memory that the cluster gives to each GPU.
+pub(crate) fn blocked_gpus(
+    cluster: &Cluster,
+    node: &Node,
+    held: &BTreeMap<String, Holding>,
+) -> u32 {
+    let (limits, free) = (
+        cluster.job_limits.unwrap_or_default(),
+        capacity::free(node, Some(held)).left(),
+    );
+    let charged = held.values().map(|it| it.charged_gpus - it.part.gpus);
+    let by_cpus = free.cpus.checked_div(limits.cpus_per_gpu);
+    let by_memory = (free.memory.gigabytes()).checked_div(limits.memory_gb_per_gpu);
+    let usable = by_cpus
+        .into_iter()
+        .chain(by_memory)
+        .fold(free.gpus, u32::min);
+    (free.gpus - usable).max(charged.sum()).min(free.gpus)
 }
 
 /// The time limit that the cluster gives to a job without one.
@@ -208,9 +276,9 @@ fn default_time(cluster: &Cluster) -> Option<Duration> {
 }
 
 /// Checks the job's time limit, or gives it the cluster's default.
-fn limit_time(cluster: &Cluster, spec: &mut JobSpec) -> Result<(), FieldViolation> {
+fn limit_time(cluster: &Cluster, spec: &mut JobSpec, level: Level) -> Result<(), FieldViolation> {
     if let Some(time) = time_of(spec) {
-        return check_time(cluster, &time);
+        return check_time(cluster, &time, level);
     }
     let Some(default) = default_time(cluster) else {
         return Ok(());

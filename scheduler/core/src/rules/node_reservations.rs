@@ -88,6 +88,20 @@ pub(crate) fn is_drain(kept: &NodeReservation) -> bool {
     kept.workspace.is_empty() && kept.end_time.is_none()
 }
 
+/// The reason of a drain that is ordered a second time, as when a rack with one broken node is
+/// drained. A reason that would make it too long is left out.
+pub(crate) fn both_reasons(earlier: &str, later: &str) -> String {
+    const MAX_BYTES: usize = 2_000;
+    let is_known = format!("; {earlier}; ").contains(&format!("; {later}; "));
+    if earlier.is_empty() {
+        later.to_owned()
+    } else if later.is_empty() || is_known || earlier.len() + later.len() > MAX_BYTES {
+        earlier.to_owned()
+    } else {
+        format!("{earlier}; {later}")
+    }
+}
+
 /// Whether the node is drained or in a maintenance window now.
 pub(crate) fn is_in_maintenance(node: &Node, now: &Timestamp) -> bool {
     let is_over = |kept: &NodeReservation| kept.end_time.is_some_and(|end| time::passed(&end, now));

@@ -12,6 +12,7 @@ use trainyard_shared::text::time;
 
 use crate::model::job::{period, start_of, workspace_of};
 use crate::model::outcome::{Refusal, RefusalKind};
+use crate::rules::admission::models::ModelUsage;
 use crate::state::State;
 use crate::state::ledger::Record;
 
@@ -30,19 +31,24 @@ impl State {
     /// What is used and what is the limit: of `workspaces/{w}`, of each (`workspaces/-`), or in
     /// total (empty).
     pub fn usages(&self, parent: &str, now: &Timestamp) -> Vec<Usage> {
-        let mut hours = Hours::new(self, now);
+        let (mut hours, models) = (Hours::new(self, now), ModelUsage::new(self));
         match parent {
-            "" => self.usages_of(None, &mut hours),
+            "" => self.usages_of(None, &mut hours, &models),
             "workspaces/-" => self
                 .workspaces
                 .keys()
-                .flat_map(|workspace| self.usages_of(Some(workspace), &mut hours))
+                .flat_map(|workspace| self.usages_of(Some(workspace), &mut hours, &models))
                 .collect(),
-            workspace => self.usages_of(Some(workspace), &mut hours),
+            workspace => self.usages_of(Some(workspace), &mut hours, &models),
         }
     }
 
-    fn usages_of(&self, workspace: Option<&str>, hours: &mut Hours<'_>) -> Vec<Usage> {
+    fn usages_of(
+        &self,
+        workspace: Option<&str>,
+        hours: &mut Hours<'_>,
+        models: &ModelUsage,
+    ) -> Vec<Usage> {
         let quota = self.quota(&quota_name(workspace));
         let running = self.running(workspace);
         let start = period_start(&quota, hours.now);
@@ -55,11 +61,12 @@ impl State {
             workspace: workspace.unwrap_or_default().to_owned(),
             period_start: None,
         };
-        let count =
-            |name, used: u64, limit: Option<u32>| usage(name, used as f64, limit.map(f64::from));
+        let count = |name: &str, used: u64, limit: Option<u32>| {
+            usage(name, used as f64, limit.map(f64::from))
+        };
         let clusters = self.clusters_of(workspace).count() as u64;
         let queued = self.waiting_jobs(workspace);
-        vec![
+        let mut all = vec![
             count("clusters", clusters, quota.clusters),
             count("nodes", self.nodes_promised(workspace), quota.nodes),
             count("gpus", running.gpus, quota.gpus),
@@ -70,7 +77,12 @@ impl State {
                 period_start: Some(start),
                 ..usage("gpuHours", hours, quota.gpu_hours)
             },
-        ]
+        ];
+        for (model, limits) in quota.gpu_models.iter().filter(|(_, it)| it.gpus.is_some()) {
+            let used = models.used(&quota.name, model);
+            all.push(count(&format!("gpus:{model}"), used, limits.gpus));
+        }
+        all
     }
 
     /// Refuses a cluster of `nodes` nodes (target or maximum) that a limit forbids. `name` is the

@@ -15,9 +15,11 @@ use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::text::plural;
 
 use crate::model::capacity;
+use crate::rules::job_limits;
 use crate::rules::node_class::{self, Mismatch};
 use crate::rules::scaling;
 use crate::state::{State, nodes_of};
+use trainyard_shared::names::last_segment;
 
 impl State {
     /// The cluster with everything that its nodes say of it.
@@ -163,8 +165,14 @@ impl State {
             .flatten()
             .map(|(job, holding)| format!("{job}#{}", holding.attempt))
             .collect();
-        let free = capacity::free(&node, held).gpus.len();
-        node.free_gpus = Some(u32::try_from(free).unwrap_or(u32::MAX));
+        let free = capacity::count(capacity::free(&node, held).gpus.len());
+        if let Some((cluster, held)) = self.clusters.get(&node.cluster).zip(held) {
+            node.blocked_gpus = job_limits::blocked_gpus(cluster, &node, held);
+        }
+        node.free_gpus = Some(free - node.blocked_gpus);
+        let holder = format!("node/{}", last_segment(&node.name));
+        let certificate = self.certificates.issued.get(&holder);
+        node.certificate_expire_time = certificate.and_then(|newest| newest.expire_time);
         if node.state_reason.is_empty() {
             // It takes work, but not all is well.
             let worst = health::of_conditions(&node.conditions).into_iter().next();

@@ -14,7 +14,7 @@ use crate::model::attempt::is_vacant;
 use crate::model::capacity;
 use crate::model::goodput;
 use crate::model::job::period;
-use crate::model::job::{is_node_test, is_underway};
+use crate::model::job::{gpus_blocked, gpus_held, is_node_test, is_underway};
 use crate::model::levels::Feature;
 use crate::model::samples::Samples;
 use crate::model::time;
@@ -33,7 +33,7 @@ fn model_of(inventory: &Inventory, index: u32) -> Option<&String> {
 }
 
 /// Splits the record of an elastic attempt where its allocation changed.
-fn split(whole: &Record, attempt: &Attempt) -> Vec<Record> {
+fn split(whole: &Record, job: &Job, attempt: &Attempt) -> Vec<Record> {
     let start = attempt.start_time.unwrap_or_default();
     let at = |ms: u64| moment(Some(&time::after_ms(&start, ms))).min(whole.end);
     let periods: Vec<_> = allocation_periods::of(attempt)
@@ -68,6 +68,7 @@ fn split(whole: &Record, attempt: &Attempt) -> Vec<Record> {
             start,
             end,
             gpus: allocation_periods::gpus(period),
+            blocked_gpus: gpus_blocked(job, allocation_periods::gpus(period)),
             milli_nodes: period.milli_nodes,
             interrupted: whole.interrupted || periods.len() > 1,
             continued: start > whole.start,
@@ -201,6 +202,7 @@ impl State {
             start,
             end: moment(Some(end)).max(start),
             gpus,
+            blocked_gpus: gpus_held(job).saturating_sub(gpus.into()) as u32,
             milli_nodes,
             interrupted: self.has_feature(Feature::INTERRUPTED_RUNS)
                 && matches!(
@@ -211,7 +213,7 @@ impl State {
             detail,
         };
         if attempt.elastic.is_some() {
-            records.extend(split(&whole, attempt));
+            records.extend(split(&whole, job, attempt));
         } else {
             records.push(whole);
         }

@@ -332,6 +332,7 @@ fn a_directory_of_the_hosts_is_reached_where_jobs_of_the_workspace_may_run() {
             end_time: Some(end),
             ..NodeReservation::default()
         }),
+        clear_deadline: false,
     }));
     let reached = |now| {
         let places = w.state.storage_places(W, "data", false, &now).unwrap();

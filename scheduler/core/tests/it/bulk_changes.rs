@@ -171,6 +171,7 @@ fn an_extension_does_not_reach_into_a_reservation_of_the_node() {
             start_time: Some(start),
             ..Default::default()
         }),
+        clear_deadline: false,
     }));
     refused(
         &mut w,

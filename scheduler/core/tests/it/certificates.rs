@@ -44,6 +44,7 @@ fn join(w: &mut World, name: &str, hash: u8, key: u8) -> Result<Reply, Refusal> 
         join_token: TOKEN.into(),
         token_hash: vec![hash],
         key_hash: vec![key],
+        expired: None,
     }))
     .reply
 }
@@ -213,4 +214,57 @@ fn an_authority_takes_the_place_of_another_one_at_a_time() {
     assert_eq!(restored, w.state);
     restored.forget_authorities();
     assert!(restored.trusts("a"));
+}
+
+#[test]
+fn a_node_returns_with_its_expired_certificate_unless_that_was_revoked_or_replaced() {
+    let mut w = World::new(1, 4);
+    w.rise();
+    let name = "node/n1";
+    let certificate = |w: &World| Certificate {
+        name: name.into(),
+        serial: w.now.to_string(),
+        issue_time: Some(w.time()),
+        expire_time: Some(Timestamp {
+            seconds: w.now + 5_000,
+            nanos: 0,
+        }),
+        ..Certificate::default()
+    };
+    let come_back = |w: &mut World, expired: &Certificate| {
+        w.apply(Kind::IssueCertificate(store::IssueCertificate {
+            certificate: Some(certificate(w)),
+            join_token: TOKEN.into(),
+            token_hash: vec![7],
+            key_hash: vec![1],
+            expired: Some(expired.clone()),
+        }))
+        .reply
+    };
+    w.ok(Kind::TrustHost(store::TrustHost {
+        name: "trustedHosts/n1".into(),
+        revoke: false,
+    }));
+    token(&mut w, JoinTokenKind::Node, 2, 1 << 40);
+    let first = certificate(&w);
+    refused(come_back(&mut w, &first), "has not expired");
+    w.now += 6_000;
+    refused(join(&mut w, name, 7, 2), "already exists");
+    come_back(&mut w, &first).unwrap();
+    let second = certificate(&w);
+    come_back(&mut w, &first).unwrap();
+    w.now += 2_000;
+    refused(come_back(&mut w, &first), "was replaced");
+    w.now += 6_000;
+    assert_eq!(
+        w.state.node("nodes/n1").unwrap().certificate_expire_time,
+        second.expire_time
+    );
+    for revoked in [format!("serial/{}", second.serial), name.to_owned()] {
+        w.ok(Kind::RevokeCertificate(store::RevokeCertificate {
+            name: revoked,
+        }));
+        refused(come_back(&mut w, &first), "was revoked");
+        refused(come_back(&mut w, &second), "was revoked");
+    }
 }

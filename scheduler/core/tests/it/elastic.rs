@@ -83,6 +83,7 @@ fn an_elastic_job_takes_no_node_that_it_would_have_to_leave() {
     w.ok(Kind::ReserveNode(store::ReserveNode {
         node: "nodes/n4".into(),
         reservation: Some(reservation),
+        clear_deadline: false,
     }));
     w.lose("n2");
     w.plan();

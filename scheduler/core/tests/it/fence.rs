@@ -67,6 +67,7 @@ impl Leader {
         self.w.ok(Kind::ReserveNode(ReserveNode {
             node: format!("nodes/n{node}"),
             reservation: Some(NodeReservation::default()),
+            clear_deadline: false,
         }));
     }
 

@@ -17,6 +17,16 @@ const GUARDED: &[(&str, Feature)] = &[
     (".trainyard.v1.Job.continuation", Feature::JOB_SEQUENCES),
     (".trainyard.v1.Job.inputs", Feature::JOB_SEQUENCES),
     (".trainyard.v1.JobSpec.arguments", Feature::JOB_SEQUENCES),
+    (
+        ".trainyard.store.v1.UsageRecord.blocked_gpus",
+        Feature::BLOCKED_GPUS,
+    ),
+    // Only responses have these two.
+    (".trainyard.v1.Node.blocked_gpus", Feature::BLOCKED_GPUS),
+    (
+        ".trainyard.v1.Node.certificate_expire_time",
+        Feature::RETURNING_NODES,
+    ),
 ];
 
 const STORE: &str = ".trainyard.store.v1.";

@@ -44,6 +44,7 @@ fn a_running_job_hears_of_its_own_node_and_a_waiting_one_of_those_it_lacks() {
             reason: "new disks".into(),
             ..NodeReservation::default()
         }),
+        clear_deadline: false,
     }));
     w.submit("both", 2);
     assert_eq!(

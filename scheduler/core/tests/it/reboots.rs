@@ -127,6 +127,7 @@ impl Site {
                 reason: "disks".into(),
                 ..NodeReservation::default()
             }),
+            clear_deadline: false,
         }));
     }
 

@@ -173,6 +173,7 @@ impl Site {
         self.w.ok(Kind::ReserveNode(store::ReserveNode {
             node: format!("nodes/{id}"),
             reservation: Some(NodeReservation::default()),
+            clear_deadline: false,
         }));
     }
 

@@ -23,6 +23,7 @@ fn reserve(
             workspace: workspace.into(),
             ..NodeReservation::default()
         }),
+        clear_deadline: false,
     });
     let reply = w.apply(command).reply;
     reply.map(|_| ()).map_err(|refusal| refusal.to_string())
@@ -106,6 +107,7 @@ fn a_drain_made_by_a_clock_that_is_ahead_holds_and_keeps_its_deadline() {
             }),
             ..NodeReservation::default()
         }),
+        clear_deadline: false,
     }));
     w.now = 10_010;
     w.submit_gpus("waits", 1, 1);
@@ -132,4 +134,49 @@ fn neither_a_scheduled_drain_nor_one_of_an_old_log_is_immediate() {
     let kept = w.state.node("nodes/n1").unwrap().reservations;
     let immediate: Vec<bool> = kept.iter().map(|it| it.immediate).collect();
     assert_eq!(immediate, [false, false]);
+}
+
+#[test]
+fn a_second_drain_keeps_what_the_first_has_set() {
+    let mut w = World::new(1, 4);
+    w.rise();
+    let mut drain = |reason: &str, deadline: Option<i64>, clear_deadline| {
+        w.now += 10;
+        w.ok(Kind::ReserveNode(store::ReserveNode {
+            node: "nodes/n1".into(),
+            reservation: Some(NodeReservation {
+                reason: reason.into(),
+                deadline: deadline.map(|seconds| Timestamp { seconds, nanos: 0 }),
+                ..NodeReservation::default()
+            }),
+            clear_deadline,
+        }));
+        let [only] = w
+            .state
+            .node("nodes/n1")
+            .unwrap()
+            .reservations
+            .try_into()
+            .unwrap();
+        only
+    };
+    let first = drain("disks", Some(9_000), false);
+    assert_eq!(drain("", None, false), first);
+    assert_eq!(drain("disks", None, false), first);
+    let both = NodeReservation {
+        reason: "disks; rack".into(),
+        ..first
+    };
+    assert_eq!(drain("rack", None, false), both);
+    assert_eq!(
+        drain("rack", Some(8_000), false).deadline.unwrap().seconds,
+        8_000
+    );
+    assert_eq!(
+        drain("", None, true),
+        NodeReservation {
+            deadline: None,
+            ..both
+        }
+    );
 }

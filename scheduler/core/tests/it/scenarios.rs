@@ -301,6 +301,7 @@ fn outcome(lines: &[&str]) -> String {
                 deadline: at("deadline"),
                 ..NodeReservation::default()
             }),
+            clear_deadline: false,
         }));
     }
     for words in named("waits") {

@@ -118,6 +118,7 @@ fn the_event_of_a_drain_says_so() {
             reason: "new disks".into(),
             ..NodeReservation::default()
         }),
+        clear_deadline: false,
     };
     let events = world.apply(Kind::ReserveNode(drain)).events;
     let event = events.iter().find(|it| it.name == "nodes/n1").unwrap();

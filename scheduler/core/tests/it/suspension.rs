@@ -136,6 +136,7 @@ fn a_pause_suspends_preemption_but_not_the_deadline_of_a_drain() {
             deadline: Some(w.time()),
             ..NodeReservation::default()
         }),
+        clear_deadline: false,
     }));
     w.plan();
     assert_eq!(w.attempt("low").errors[0].code, "NodeReserved");

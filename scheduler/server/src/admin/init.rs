@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_runtime::client::join::{agent_toml, client_toml, list};
+use trainyard_runtime::client::renewal::LOCAL_AUTHORITY;
 use trainyard_runtime::tls::{Authority, Role, Site, TlsError, read_key, write_key};
 use trainyard_runtime::{outln, private_dir};
 use trainyard_shared::names::{self, NodeName};
@@ -18,9 +19,6 @@ use trainyard_replication::MAX_MEMBER_ID;
 
 use crate::config::{check_address, listen_at};
 use crate::secrets::{KEY_FILE, new_key};
-
-/// Where the scheduler of this host has the authority.
-const LOCAL_AUTHORITY: &str = "/etc/trainyard/scheduler/tls";
 
 /// Arguments of `init`.
 #[derive(Debug)]

@@ -293,6 +293,9 @@ pub async fn join(args: &JoinArgs) -> Result<(), InitError> {
         "this host is scheduler {id} at {address}; {}\nit votes as soon as it has caught up: `trainyard member list` shows the progress\n{client}",
         place.start()
     );
+    if others.len() == 1 {
+        outln!("note: with two schedulers, the site stops when either of them does; add a third");
+    }
     for note in notes {
         outln!("note: {note}");
     }

@@ -39,7 +39,8 @@ pub enum JoinError {
     Refused(String),
     /// There is no one to ask.
     #[error(
-        "there is no scheduler to contact: list other schedulers in `join`, such as join = [\"s1:7400\"]"
+        "there is no scheduler to contact: list other schedulers in `join`, such as join = [\"s1:7400\"]; if this is the \
+         site's only scheduler, restore its latest backup with `trainyard-scheduler restore BACKUP --here --replace`"
     )]
     NoAddress,
     /// The data directory cannot be filled, or is in use.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use trainyard_core::access::{Credential, Need};
 use trainyard_grpc::certificate_service_server::CertificateService;
@@ -159,8 +160,26 @@ impl CertificateService for Certificates {
         })?;
         let authority = certificates::authority(&self.0)?;
         let from = client_address(&request).to_owned();
-        let request = request.into_inner().certificate_request;
-        let issued = self.issue(&authority, &role, &request, None, &from);
+        let request = request.into_inner();
+        // One of a removed CA cannot be read, and counts as older than every revocation.
+        let identity = self.0.identity.identity();
+        let expired = identity.examine(&request.expired_certificate).ok();
+        let issued = expired.map(|(expired, _)| (expired.serial, expired.issued_s));
+        if !request.expired_certificate.is_empty() {
+            let (serial, issued_s) = issued.unwrap_or_default();
+            self.0.catch_up(&MetadataMap::new()).await?;
+            if self
+                .0
+                .state()
+                .revoked(&role.to_string(), &serial, issued_s)
+                .is_some()
+            {
+                let text =
+                    "that certificate was revoked; create another with `trainyard-scheduler issue`";
+                return Err(status::unauthenticated(text));
+            }
+        }
+        let issued = self.issue(&authority, &role, &request.certificate_request, None, &from);
         let certificate = issued.await?;
         Ok(Response::new(RenewCertificateResponse {
             certificate,
@@ -270,7 +289,7 @@ impl Certificates {
                     &authority,
                     &role,
                     &request.certificate_request,
-                    Some(&token),
+                    Some((&token, &request.expired_certificate)),
                     from,
                 )
                 .await?;
@@ -313,7 +332,7 @@ impl Certificates {
             let role = Role::Member(id);
             tried += 1;
             let csr = &request.certificate_request;
-            let signed = self.issue(authority, &role, csr, Some(token), from);
+            let signed = self.issue(authority, &role, csr, Some((token, "")), from);
             match signed.await {
                 Err(status) if status.code() == tonic::Code::Aborted && tried < TRIES => {}
                 admitted => return Ok((id, admitted?)),
@@ -350,13 +369,31 @@ impl Certificates {
         state.knows_join_token(&token.name(), &token.hash())
     }
 
-    /// Signs a certificate and notes it. Who has none yet needs the token.
+    /// The expired certificate of a returning node, which must be for the same name and key.
+    fn earlier(&self, pem: &str, role: &Role, key_hash: [u8; 32]) -> Result<Certificate, Status> {
+        let wrong = |why: String| status::invalid_field("expired_certificate", why);
+        let examined = self.0.identity.identity().examine(pem);
+        let (earlier, key) = examined.map_err(|error| wrong(error.to_string()))?;
+        if earlier.role != *role || key != key_hash {
+            return Err(wrong("is for another node or key; omit it".to_owned()));
+        }
+        Ok(Certificate {
+            name: role.to_string(),
+            serial: earlier.serial,
+            issue_time: Some(time::from_seconds(earlier.issued_s)),
+            expire_time: Some(time::from_seconds(earlier.expires_s)),
+            ..Certificate::default()
+        })
+    }
+
+    /// Signs a certificate and notes it. A holder without a valid one needs `joining`: a token, and
+    /// its expired certificate if it has one.
     async fn issue(
         &self,
         authority: &Authority,
         role: &Role,
         request: &str,
-        token: Option<&JoinToken>,
+        joining: Option<(&JoinToken, &str)>,
         from: &str,
     ) -> Result<String, Status> {
         let name = role.to_string();
@@ -368,7 +405,12 @@ impl Certificates {
         let signed = authority
             .sign(role, request)
             .map_err(|error| status::invalid_field("certificate_request", error.to_string()))?;
+        let (token, expired) = joining.unzip();
+        let expired = expired.filter(|pem| !pem.is_empty());
         let command = store::IssueCertificate {
+            expired: expired
+                .map(|pem| self.earlier(pem, role, signed.key_hash))
+                .transpose()?,
             certificate: Some(Certificate {
                 name: name.clone(),
                 serial: signed.serial,

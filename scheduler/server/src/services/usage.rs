@@ -70,6 +70,8 @@ impl UsageService for Usages {
         let are_given = limits.any(|limits| limits.queued_jobs.or(limits.stored_mib).is_some());
         let newest = &user_limits::SUBMISSION_LIMIT_PATHS;
         let mutable = update_mask::with_newer(mask, &mutable, newest, are_given);
+        let has_models = !quota.gpu_models.is_empty();
+        let mutable = update_mask::with_newer(mask, &mutable, &["gpu_models"], has_models);
         let Some((_, mask)) = update_mask::named(mask, &mutable) else {
             let mut paths = mask.iter().flat_map(|mask| &mask.paths);
             if let Some(path) =

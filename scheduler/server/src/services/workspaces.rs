@@ -187,6 +187,8 @@ impl WorkspaceService for Workspaces {
             given.default_storage.is_some(),
         );
         let mutable = update_mask::with_newer(mask, &MUTABLE, &["default_storage"], names_default);
+        let names_cluster = given.default_cluster.is_some();
+        let mutable = update_mask::with_newer(mask, &mutable, &["default_cluster"], names_cluster);
         let Some((paths, mask)) = update_mask::named(mask, &mutable) else {
             let stored = || self.0.state().workspace(&given.name).cloned();
             let update = |workspace, update_mask| {
@@ -224,6 +226,9 @@ impl WorkspaceService for Workspaces {
         }
         if paths.contains("default_storage") {
             workspace.default_storage = given.default_storage;
+        }
+        if paths.contains("default_cluster") {
+            workspace.default_cluster = given.default_cluster;
         }
         if paths.contains("allow_root") {
             workspace.allow_root = given.allow_root;

@@ -210,6 +210,7 @@ async fn a_drained_node_that_is_silent_and_holds_a_job_is_a_problem() {
         name: "nodes/node-1".to_owned(),
         reservation: Some(NodeReservation::default()),
         deadline_after: None,
+        clear_deadline: false,
     };
     NodeServiceClient::new(admin)
         .reserve_node(drain)

@@ -137,6 +137,7 @@ async fn prometheus_knows_every_metric_that_we_name_and_tells_of_a_lost_node() {
         name: "nodes/node-1".to_owned(),
         reservation: Some(NodeReservation::default()),
         deadline_after: None,
+        clear_deadline: false,
     };
     let mut nodes = NodeServiceClient::new(admin.clone());
     nodes.reserve_node(drain).await.unwrap();

@@ -49,6 +49,7 @@ fn reserve(reservation: NodeReservation) -> ReserveNodeRequest {
         name: NODE.into(),
         reservation: Some(reservation),
         deadline_after: None,
+        clear_deadline: false,
     }
 }
 

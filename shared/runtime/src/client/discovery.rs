@@ -12,7 +12,7 @@ use super::config::{ClientConfig, ConfigFile, DEFAULT_TIMEOUT, parse_toml};
 use super::config_error::ConfigError;
 use super::credentials::{ApiToken, Credentials};
 use super::local::{self, AgentCredential};
-use super::site_file;
+use super::{renewal, site_file};
 
 /// The client configuration of `trainyard dev`, relative to its data directory.
 const DEV_CONFIG: &str = "clients/admin/config.toml";
@@ -89,11 +89,23 @@ impl Overrides {
             }
         }
         let tls_dir = tls_dir.unwrap_or_else(|| PathBuf::from("."));
+        let uses_certificate = token.is_none();
+        let credentials = match Credentials::load(&tls_dir, token) {
+            Err(error) if uses_certificate => {
+                let renewed = renewal::renew_expired(&tls_dir, &servers).ok_or(error)?;
+                renewed.map_err(|error| ConfigError::Content {
+                    path: tls_dir.join("cert.pem"),
+                    what: format!("it has expired and was not renewed: {error}"),
+                })?;
+                Credentials::load(&tls_dir, None)
+            }
+            loaded => loaded,
+        };
         Ok(Discovered {
-            uses_certificate: token.is_none(),
+            uses_certificate,
             config: ClientConfig {
                 servers,
-                credentials: Credentials::load(&tls_dir, token)?,
+                credentials: credentials?,
                 timeout: DEFAULT_TIMEOUT,
             },
             tls_dir: Some(tls_dir),

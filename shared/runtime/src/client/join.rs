@@ -18,7 +18,7 @@ use trainyard_proto::v1::{JoinGroupRequest, JoinGroupResponse};
 use crate::causes::{causes, is_refused_by_tls};
 use crate::client::check_address;
 use crate::rpc::overload::is_refused_for;
-use crate::tls::{self, Identity, JoinToken, PendingKey, TlsError};
+use crate::tls::{self, Identity, JoinToken, PendingKey, Role, TlsError};
 use trainyard_shared::rpc::reason::MEMBER_JOINING;
 
 /// Where an agent keeps its data and the directories of jobs.
@@ -74,6 +74,42 @@ pub async fn join(
     join_in_turn(schedulers, token, tls_dir, request, |_| {}).await
 }
 
+/// Renews the expired certificate in `tls_dir` of the node `wanted`, or of any node. The node keeps
+/// its key and its place. `None`: there is no such certificate, or the schedulers do not accept it,
+/// so the host must [`join`] as a new one.
+pub async fn return_as_node(
+    schedulers: &[String],
+    token: &JoinToken,
+    tls_dir: &Path,
+    wanted: Option<&str>,
+) -> Result<Option<(String, JoinGroupResponse)>, JoinError> {
+    let Some(expired) = Identity::load_any(tls_dir)
+        .ok()
+        .filter(Identity::has_expired)
+    else {
+        return Ok(None);
+    };
+    check_addresses(schedulers)?;
+    let node = match expired.role() {
+        Role::Node(node) if wanted.is_none_or(|wanted| wanted == node) => node.clone(),
+        _ => return Ok(None),
+    };
+    let request = JoinGroupRequest {
+        token: token.value(),
+        certificate_request: expired.request()?,
+        expired_certificate: expired.certificate().to_owned(),
+        node: node.clone(),
+        ..JoinGroupRequest::default()
+    };
+    let answer = match ask(schedulers, token, &request).await {
+        Err(JoinError::Refused(_)) => return Ok(None),
+        answer => answer?,
+    };
+    let renewed = expired.renewed(answer.authority.clone(), answer.certificate.clone())?;
+    renewed.save(tls_dir)?;
+    Ok(Some((node, answer)))
+}
+
 /// Like [`join`], but calls `say` once for each reason to wait.
 pub async fn join_in_turn(
     schedulers: &[String],
@@ -82,9 +118,7 @@ pub async fn join_in_turn(
     mut request: JoinGroupRequest,
     mut say: impl FnMut(&str),
 ) -> Result<(Identity, JoinGroupResponse), JoinError> {
-    for address in schedulers {
-        check_address(address).map_err(|_| JoinError::Address(address.clone()))?;
-    }
+    check_addresses(schedulers)?;
     let key = PendingKey::open(tls_dir)?;
     request.token = token.value();
     request.certificate_request = key.request()?;
@@ -104,6 +138,11 @@ pub async fn join_in_turn(
     };
     let identity = key.finish(answer.authority.clone(), answer.certificate.clone())?;
     Ok((identity, answer))
+}
+
+fn check_addresses(schedulers: &[String]) -> Result<(), JoinError> {
+    let wrong = schedulers.iter().find(|it| check_address(it).is_err());
+    wrong.map_or(Ok(()), |address| Err(JoinError::Address(address.clone())))
 }
 
 /// Asks one scheduler after the other until one gives an answer.

@@ -1,8 +1,8 @@
 //! Renews certificates before they expire, by requesting a new certificate for the same key from
 //! the schedulers.
 //!
-//! Every failure is retried. There is time for that, because renewal starts when a third of the
-//! certificate's lifetime is left.
+//! Every failure is retried. There is time for that, because renewal starts when the certificate is
+//! a week old.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,8 +13,10 @@ use trainyard_grpc::certificate_service_client::CertificateServiceClient;
 use trainyard_proto::v1::RenewCertificateRequest;
 
 use crate::client::{Client, ClientConfig, DEFAULT_TIMEOUT};
-use crate::tls::{Identity, Live, TlsError};
+use crate::tls::{Authority, Identity, Live, TlsError};
 
+/// Where the scheduler of this host has the CA.
+pub const LOCAL_AUTHORITY: &str = "/etc/trainyard/scheduler/tls";
 /// Time between checks. Jitter is added, so that hosts that joined together do not renew together.
 const INTERVAL: Duration = Duration::from_secs(3_600);
 /// First delay before retrying to get a certificate from a new CA. It doubles with each retry.
@@ -38,13 +40,50 @@ pub enum RenewalError {
 
 /// Requests a new certificate for the same holder and key.
 pub async fn renew(identity: &Identity, servers: &[String]) -> Result<Identity, RenewalError> {
+    renew_as(identity, identity, servers).await
+}
+
+/// Renews the expired certificate in `tls_dir` if this user can read the key of its CA, as root on
+/// a scheduler's host can. The schedulers decide, so a revoked certificate stays revoked. Blocks.
+/// `None`: the certificate has not expired, or the key is not here.
+pub(super) fn renew_expired(
+    tls_dir: &Path,
+    servers: &[String],
+) -> Option<Result<(), RenewalError>> {
+    let expired = Identity::load_any(tls_dir)
+        .ok()
+        .filter(Identity::has_expired)?;
+    // Where `init` puts the key: by default, with `--dir`, and with `--out`.
+    let places = [LOCAL_AUTHORITY, "../../tls", "../../../authority"].into_iter();
+    let mut authorities = places.filter_map(|place| Authority::load(&tls_dir.join(place)).ok());
+    let authority = authorities.find(|it| it.cluster_id() == expired.cluster_id())?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .ok()?;
+    let renew = move || {
+        let caller = authority.issue(expired.role())?;
+        let renewed = runtime.block_on(renew_as(&caller, &expired, servers))?;
+        Ok(renewed.save(tls_dir)?)
+    };
+    // The calling thread may belong to a runtime.
+    std::thread::scope(|scope| scope.spawn(renew).join().ok())
+}
+
+async fn renew_as(
+    caller: &Identity,
+    identity: &Identity,
+    servers: &[String],
+) -> Result<Identity, RenewalError> {
     let client = Client::new(ClientConfig {
         servers: servers.to_vec(),
-        credentials: identity.clone().into(),
+        credentials: caller.clone().into(),
         timeout: DEFAULT_TIMEOUT,
     })?;
+    let expired = (caller != identity).then(|| identity.certificate().to_owned());
     let request = RenewCertificateRequest {
         certificate_request: identity.request()?,
+        expired_certificate: expired.unwrap_or_default(),
     };
     let answer = client.unary_in_turns(TURN, |channel| {
         let request = request.clone();
@@ -169,7 +208,7 @@ pub fn take_new(live: &Live, dir: &Path) -> Result<(), TlsError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::{Authority, Role};
+    use crate::tls::Role;
 
     #[test]
     fn renewal_keeps_a_ca_that_was_added_during_the_request() {

@@ -22,7 +22,7 @@ use super::token::fingerprint;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Lifetime of certificates that the schedulers renew.
-const RENEWED: Duration = DAY.saturating_mul(90);
+pub(super) const RENEWED: Duration = DAY.saturating_mul(90);
 /// Lifetime of the CA and of certificates that are never renewed: longer than the hardware's.
 const LASTING: Duration = DAY.saturating_mul(3_652);
 /// The path length constraint that marks a CA whose key the schedulers hold. The offline CAs of
@@ -291,6 +291,12 @@ impl Authority {
         hosts: &[String],
     ) -> Result<Signed, TlsError> {
         role.check()?;
+        if self.end_s <= jiff::Timestamp::now().as_second() {
+            return Err(TlsError::Certificate(format!(
+                "the certificate authority expired at {}; restore a backup with `trainyard-scheduler restore --out`, which creates a new one",
+                trainyard_shared::text::time::readable_seconds(self.end_s)
+            )));
+        }
         let mut params = self.params(&format!("Trainyard {role}"), life);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

@@ -12,12 +12,16 @@ use tokio_rustls::rustls::server::ParsedCertificate;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity, ServerTlsConfig};
 use trainyard_shared::text::time::readable_seconds;
 
+use super::authority::RENEWED;
 use super::error::TlsError;
 use super::files::{self, PRIVATE, PUBLIC};
 use super::role::{self, Certified, Role, Server};
+use super::token::fingerprint;
 
 /// Longest time that a handshake may take.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The age at which a certificate is renewed.
+const RENEWAL_AGE_S: i64 = 7 * 86_400;
 const HINT: &str =
     "create a new TLS directory with `trainyard-scheduler issue`, or join the host again";
 
@@ -48,28 +52,8 @@ impl fmt::Debug for Identity {
 impl Identity {
     /// Parses the three PEM texts, and checks that they belong together.
     pub fn new(authority: String, certificate: String, key: String) -> Result<Self, TlsError> {
-        let unreadable = |what: &str, error: &dyn fmt::Display| {
-            TlsError::Certificate(format!("cannot parse {what}: {error}"))
-        };
-        let authorities = CertificateDer::pem_slice_iter(authority.as_bytes())
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| unreadable("the CA certificate", &error))?;
-        let der = CertificateDer::from_pem_slice(certificate.as_bytes())
-            .map_err(|error| unreadable("the certificate", &error))?;
-        let certified = Certified::read(std::slice::from_ref(&der))?;
+        let (certified, der) = verify(&authority, &certificate)?;
         let parsed = role::parse(&der)?;
-        let mut issued_by_one = false;
-        for authority in &authorities {
-            let trusted = role::parse(authority)?;
-            issued_by_one |= role::authority_cluster_id(authority)? == certified.cluster_id
-                && parsed.issuer() == trusted.subject()
-                && parsed.verify_signature(Some(trusted.public_key())).is_ok();
-        }
-        if !issued_by_one {
-            return Err(TlsError::Certificate(
-                "it was not issued by the certificate authority in ca.pem".to_owned(),
-            ));
-        }
         let pair = KeyPair::from_pem(&key).map_err(|error| unreadable("the key", &error))?;
         if parsed.public_key().subject_public_key.data.as_ref() != pair.public_key_raw() {
             return Err(TlsError::Certificate("key.pem is not its key".to_owned()));
@@ -125,7 +109,16 @@ impl Identity {
                 readable_seconds(self.expires.as_second()),
                 readable_seconds(now.as_second())
             ),
-            hint: HINT,
+            hint: match self.role {
+                Role::Node(_) => {
+                    "run `trainyard node token create`, and then the `trainyard-agent join` command that it prints on this host; the node \
+                     keeps its place"
+                }
+                Role::Client(_) => {
+                    "ask an administrator for an invitation (`trainyard user invite`) or a new certificate (`trainyard-scheduler issue`)"
+                }
+                Role::Member(_) => HINT,
+            },
         })
     }
 
@@ -137,6 +130,23 @@ impl Identity {
         // Write the CAs first, because a new CA may have issued the certificate.
         files::write(&dir.join("ca.pem"), &self.authority, PUBLIC)?;
         files::write(&dir.join("cert.pem"), &self.certificate, PUBLIC)
+    }
+
+    /// Reads another's certificate in PEM, which may have expired. Also returns the hash of its
+    /// key, as in [`Signed::key_hash`](super::Signed::key_hash).
+    ///
+    /// # Errors
+    /// No CA that this identity trusts has issued it.
+    pub fn examine(&self, certificate: &str) -> Result<(Certified, [u8; 32]), TlsError> {
+        let (certified, der) = verify(&self.authority, certificate)?;
+        let key = fingerprint(&role::parse(&der)?.public_key().subject_public_key.data);
+        Ok((certified, key))
+    }
+
+    /// Whether the certificate has expired by this host's clock.
+    #[must_use]
+    pub fn has_expired(&self) -> bool {
+        self.expires <= jiff::Timestamp::now()
     }
 
     /// Id of the group of schedulers that it belongs to.
@@ -187,15 +197,17 @@ impl Identity {
         &self.key
     }
 
-    /// Whether renewal is due: less than a third of the lifetime is left. `now_s` is in seconds
-    /// since 1970.
+    /// Whether renewal is due: after a week, so that a holder can stay away for eleven, or when
+    /// less than a third of the lifetime is left. `now_s` is in seconds since 1970.
     #[must_use]
     pub fn is_due(&self, now_s: i64) -> bool {
         let (from_s, end_s) = (self.issued.as_second(), self.expires.as_second());
         // A certificate issued while the clock was far ahead is not yet valid once the clock is
         // corrected.
         let is_early = now_s < from_s.saturating_sub(role::BACKDATED_S);
-        is_early || (end_s - now_s).saturating_mul(3) < end_s - from_s
+        // An installation whose schedulers lack the CA's key has certificates that last for years.
+        let is_old = now_s - from_s > RENEWAL_AGE_S && end_s - now_s < RENEWED.as_secs() as i64;
+        is_early || is_old || (end_s - now_s).saturating_mul(3) < end_s - from_s
     }
 
     /// Whether a client that expects this host name or address would refuse the certificate.
@@ -245,6 +257,37 @@ impl Identity {
     }
 }
 
+fn unreadable(what: &str, error: &dyn fmt::Display) -> TlsError {
+    TlsError::Certificate(format!("cannot parse {what}: {error}"))
+}
+
+/// Checks that one of the CAs has signed the certificate. Ignores the time.
+fn verify(
+    authorities: &str,
+    certificate: &str,
+) -> Result<(Certified, CertificateDer<'static>), TlsError> {
+    let authorities = CertificateDer::pem_slice_iter(authorities.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| unreadable("the CA certificate", &error))?;
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes())
+        .map_err(|error| unreadable("the certificate", &error))?;
+    let certified = Certified::read(std::slice::from_ref(&der))?;
+    let parsed = role::parse(&der)?;
+    let mut issued_by_one = false;
+    for authority in &authorities {
+        let trusted = role::parse(authority)?;
+        issued_by_one |= role::authority_cluster_id(authority)? == certified.cluster_id
+            && parsed.issuer() == trusted.subject()
+            && parsed.verify_signature(Some(trusted.public_key())).is_ok();
+    }
+    if !issued_by_one {
+        return Err(TlsError::Certificate(
+            "it was not issued by the certificate authority in ca.pem".to_owned(),
+        ));
+    }
+    Ok((certified, der))
+}
+
 /// Creates a PKCS#10 request in PEM for this key.
 pub(super) fn request(key: &KeyPair) -> Result<String, TlsError> {
     Ok(CertificateParams::default().serialize_request(key)?.pem()?)
@@ -256,13 +299,13 @@ mod tests {
     use crate::tls::Authority;
 
     #[test]
-    fn a_certificate_is_renewed_before_a_third_of_its_life_is_left() {
+    fn a_certificate_is_renewed_after_a_week() {
         let authority = Authority::create("c").unwrap();
         let identity = authority.issue(&Role::Client("a".to_owned())).unwrap();
         let day = |days: i64| identity.issued.as_second() + days * 86_400;
         assert_eq!(identity.expires.as_second(), day(90));
-        assert!(!identity.is_due(day(59)));
-        assert!(identity.is_due(day(61)));
+        assert!(!identity.is_due(day(7)));
+        assert!(identity.is_due(day(8)));
         let signed = authority.sign(identity.role(), &identity.request().unwrap());
         let newer = identity.renewed(identity.authority.clone(), signed.unwrap().certificate);
         assert_eq!(newer.unwrap().key, identity.key);

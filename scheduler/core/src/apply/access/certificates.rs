@@ -78,13 +78,19 @@ impl State {
         let certificate = required(&command.certificate, "certificate")?;
         if !command.join_token.is_empty() {
             self.use_join_token(&certificate.name, command, &context.now)?;
-            if let Some(issued) = certificate.issue_time {
+            if let Some(issued) = certificate.issue_time.filter(|_| command.expired.is_none()) {
                 self.revoke_earlier(context, &certificate.name, issued.seconds);
             }
         }
+        // That of an absent node tells the administrator why the node does not return.
+        let (nodes, keeps_nodes) = (&self.nodes, self.level.has(Feature::RETURNING_NODES));
+        let is_kept = |holder: &str| {
+            let node = holder.strip_prefix("node/").filter(|_| keeps_nodes);
+            node.is_some_and(|id| nodes.get(&format!("nodes/{id}")).is_some())
+        };
         let issued = &mut self.certificates.issued;
         forget(issued, |old| {
-            has_expired(old.expire_time.as_ref(), &context.now)
+            has_expired(old.expire_time.as_ref(), &context.now) && !is_kept(&old.name)
         });
         issued.insert(certificate.name.clone(), certificate.clone());
         Ok(Reply::None)
@@ -210,11 +216,16 @@ impl State {
             )));
         }
         let is_strict = self.level.has(Feature::REVOCATION);
+        // Joins below this level have no time of their own.
+        let created_s = token.creation_time.unwrap_or_default().seconds;
         if is_strict {
-            // Joins below this level have no time of their own.
-            let created_s = token.creation_time.unwrap_or_default().seconds;
             kept.join_times.resize(kept.keys.len(), created_s);
-            let last_s = known.and_then(|place| kept.join_times.get(place).copied());
+        }
+        let last_s = known.and_then(|place| kept.join_times.get(place).copied());
+        if let Some(expired) = &command.expired {
+            let is_repeat = last_s.is_some_and(|last_s| now.seconds - last_s <= REPEAT_S);
+            self.check_return(expired, is_repeat, now)?;
+        } else if is_strict {
             let has_admitted = token.joined.iter().any(|name| name == holder);
             // The second finds a host whose name another host has taken.
             let revoked = self.newest_revoked(holder).filter(|_| has_admitted);
@@ -239,8 +250,10 @@ impl State {
                     brief(&token.joined)
                 )));
             }
-            self.check_newcomer(holder)?;
-            self.check_trusted_name(holder, &token.user)?;
+            if command.expired.is_none() {
+                self.check_newcomer(holder)?;
+                self.check_trusted_name(holder, &token.user)?;
+            }
             token.joined.push(holder.to_owned());
             kept.keys.push(command.key_hash.clone());
         }
@@ -257,6 +270,37 @@ impl State {
             .tokens
             .insert(command.join_token.clone(), kept);
         Ok(())
+    }
+
+    /// Refuses a node that returns with this certificate, unless it is still the holder of its name.
+    /// `is_repeat`: it has just returned, and the response may have been lost.
+    fn check_return(
+        &self,
+        expired: &Certificate,
+        is_repeat: bool,
+        now: &Timestamp,
+    ) -> Result<(), Refusal> {
+        let (holder, issued_s) = (
+            &expired.name,
+            expired.issue_time.unwrap_or_default().seconds,
+        );
+        let newest = self.certificates.issued.get(holder);
+        let is_revoked =
+            |it: &Certificate, issued_s| self.revoked(holder, &it.serial, issued_s).is_some();
+        let why = if is_revoked(expired, issued_s)
+            || newest.is_some_and(|it| is_revoked(it, i64::MAX))
+        {
+            "was revoked"
+        } else if !has_expired(expired.expire_time.as_ref(), now) {
+            "has not expired"
+        } else if !is_repeat && newest.is_some_and(|it| !has_expired(it.expire_time.as_ref(), now))
+        {
+            "was replaced by a newer one"
+        } else {
+            return Ok(());
+        };
+        let text = format!("the earlier certificate of {holder} {why}; join with a new key");
+        Err(Refusal::precondition(holder, text))
     }
 
     /// Refuses to let a token claim a name that is in use.

@@ -15,7 +15,9 @@ use trainyard_shared::job::gpu_sharing::card_of;
 use trainyard_store::v1::ChangeNodeHardware;
 
 use crate::apply::context::{Applied, Context, incomplete};
+use crate::model::levels::{Feature, Level};
 use crate::model::outcome::{Change, Refusal, Reply};
+use crate::rules::node_reservations::both_reasons;
 use crate::state::State;
 
 /// Most drains of one node. Those of removed GPUs stay until the node's hardware is accepted.
@@ -141,6 +143,7 @@ fn drains_after(
     node: &Node,
     command: &ChangeNodeHardware,
     context: &Context,
+    level: Level,
 ) -> Result<Vec<GpuDrain>, Refusal> {
     let refuse = |why: &str| {
         Err(Refusal::precondition(
@@ -154,6 +157,12 @@ fn drains_after(
         HardwareAction::DrainGpus => {
             for name in &command.gpus {
                 let uuid = uuid_of(node, name)?;
+                if level.has(Feature::LASTING_DRAINS)
+                    && let Some(earlier) = drains.iter_mut().find(|drain| drain.uuid == uuid)
+                {
+                    earlier.reason = both_reasons(&earlier.reason, &command.reason);
+                    continue;
+                }
                 drains.retain(|drain| drain.uuid != uuid);
                 drains.push(GpuDrain {
                     uuid,
@@ -196,7 +205,7 @@ impl State {
     ) -> Applied {
         let name = &command.name;
         let node = Refusal::if_missing(self.nodes.get(name), name)?;
-        let drains = drains_after(node, command, context)?;
+        let drains = drains_after(node, command, context, self.level)?;
         if let Some(node) = self.nodes.get_mut(name) {
             node.gpu_drains = drains;
             withhold_gpus(node);

@@ -1,7 +1,7 @@
 //! Creates and releases node reservations: drains, maintenance windows, and nodes for one
 //! workspace. [`crate::rules::node_reservations`] defines their effect on jobs.
 
-use trainyard_proto::v1::{NodeRepairPhase, NodeReservation};
+use trainyard_proto::v1::{Node, NodeRepairPhase, NodeReservation};
 use trainyard_shared::health::{reboot, repair};
 use trainyard_store::v1::{ReserveNode, UnreserveNode};
 
@@ -16,6 +16,22 @@ use crate::state::State;
 /// Most reservations of a node.
 const MAX_RESERVATIONS: usize = 100;
 
+/// The drain of a node that gets a `later` one.
+fn continued(node: &Node, earlier: NodeReservation, later: NodeReservation) -> NodeReservation {
+    let of_reboot = node.reboot.as_ref().and_then(|reboot| reboot.drain_time);
+    let is_automatic = repair::owns(node, &earlier) || of_reboot == earlier.start_time;
+    if is_automatic && (reboot::is_active(node) || repair::is_active(repair::phase(node))) {
+        return later;
+    }
+    NodeReservation {
+        reason: node_reservations::both_reasons(&earlier.reason, &later.reason),
+        deadline: later.deadline.or(earlier.deadline),
+        ends_on_release: earlier.ends_on_release && later.ends_on_release,
+        // Repairs and reboots know their drains by the start time, and remove them when they end.
+        ..if is_automatic { later } else { earlier }
+    }
+}
+
 impl State {
     /// Adds a reservation. Without a start time, it starts now.
     pub(in crate::apply) fn reserve_node(
@@ -27,7 +43,7 @@ impl State {
         let node = Refusal::if_missing(self.nodes.get(name), name)?;
         let wanted = required(&command.reservation, "reservation")?;
         let start = wanted.start_time.unwrap_or(context.now);
-        let kept = NodeReservation {
+        let mut kept = NodeReservation {
             start_time: Some(start),
             immediate: wanted.start_time.is_none()
                 && self.level.has(Feature::IMMEDIATE_RESERVATIONS),
@@ -69,11 +85,20 @@ impl State {
         // Each change removes the expired reservations.
         all.retain(|other| other.end_time.as_ref().is_none_or(|end| !past(end)));
         let apart = self.level.has(Feature::DRAINS_APART);
-        if apart && is_drain(&kept) && wanted.start_time.is_none() {
-            // The newest drain has the reason and the deadline that count.
-            all.retain(|other| {
-                !(is_drain(other) && node_reservations::has_begun(other, &context.now))
-            });
+        let is_lasting = self.level.has(Feature::LASTING_DRAINS);
+        if apart && is_drain(&kept) {
+            let is_replaced = |other: &mut NodeReservation| {
+                is_drain(other)
+                    && match wanted.start_time {
+                        None => node_reservations::has_begun(other, &context.now),
+                        Some(_) => is_lasting && other.start_time == wanted.start_time,
+                    }
+            };
+            let earlier: Vec<NodeReservation> = all.extract_if(.., is_replaced).collect();
+            for mut earlier in earlier.into_iter().rev().filter(|_| is_lasting) {
+                earlier.deadline.take_if(|_| command.clear_deadline);
+                kept = continued(node, earlier, kept);
+            }
         }
         let in_the_way = |other: &&NodeReservation| {
             let beside = apart && (is_drain(other) || is_drain(&kept));

@@ -215,4 +215,14 @@ impl Feature {
     /// A job can use a name again, continue an earlier job and have a umask. It gets the outputs of
     /// its dependencies, and its secrets again for a retry.
     pub const JOB_SEQUENCES: Self = Self(21);
+    /// A second drain or pause keeps what the first one has set.
+    pub const LASTING_DRAINS: Self = Self(21);
+    /// A workspace names its default cluster.
+    pub const DEFAULT_CLUSTER: Self = Self(21);
+    /// A job is charged for the GPUs that its CPUs or memory block.
+    pub const BLOCKED_GPUS: Self = Self(21);
+    /// A quota can limit the GPUs of one model.
+    pub const MODEL_QUOTAS: Self = Self(21);
+    /// A node whose certificate has expired can join again with the same key.
+    pub const RETURNING_NODES: Self = Self(21);
 }

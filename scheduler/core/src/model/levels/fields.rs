@@ -1,6 +1,7 @@
 //! The features that a command needs because it sets fields that are newer than its kind. Those of
 //! released levels are in `replay`.
 
+use prost_types::FieldMask;
 use trainyard_proto::v1::{Inventory, ObservedAttempt};
 use trainyard_store::v1::command::Kind;
 
@@ -62,7 +63,36 @@ const RULES: &[Rule] = &[
             || inventory(kind).is_some_and(|agent| agent.continues_jobs)
             || matches!(kind, Kind::ChangeJobs(change) if !change.secrets.is_empty())
     }),
+    (Feature::LASTING_DRAINS, |kind| match kind {
+        Kind::ReserveNode(reserve) => {
+            reserve.clear_deadline || reserve.reservation.iter().any(|new| new.ends_on_release)
+        }
+        _ => false,
+    }),
+    (Feature::DEFAULT_CLUSTER, |kind| match kind {
+        Kind::CreateWorkspace(create) => {
+            (create.workspace.iter()).any(|new| new.default_cluster.is_some())
+        }
+        Kind::UpdateWorkspace(update) => names(&update.update_mask, "default_cluster"),
+        _ => false,
+    }),
+    (Feature::MODEL_QUOTAS, |kind| match kind {
+        Kind::UpdateQuota(update) => {
+            names(&update.update_mask, "gpu_models")
+                || update.quota.iter().any(|new| !new.gpu_models.is_empty())
+        }
+        _ => false,
+    }),
+    (
+        Feature::RETURNING_NODES,
+        |kind| matches!(kind, Kind::IssueCertificate(issue) if issue.expired.is_some()),
+    ),
 ];
+
+fn names(mask: &Option<FieldMask>, field: &str) -> bool {
+    let mut paths = mask.iter().flat_map(|mask| &mask.paths);
+    paths.any(|path| path == field)
+}
 
 fn reported(kind: &Kind) -> Option<&[ObservedAttempt]> {
     match kind {
@@ -89,10 +119,7 @@ pub(super) fn features_of(kind: &Kind) -> impl Iterator<Item = Feature> {
 fn names_default(kind: &Kind) -> bool {
     let workspace = match kind {
         Kind::CreateWorkspace(create) => &create.workspace,
-        Kind::UpdateWorkspace(update) => {
-            let mut paths = update.update_mask.iter().flat_map(|mask| &mask.paths);
-            return paths.any(|path| path == "default_storage");
-        }
+        Kind::UpdateWorkspace(update) => return names(&update.update_mask, "default_storage"),
         _ => return false,
     };
     workspace.iter().any(|new| new.default_storage.is_some())

@@ -16,6 +16,9 @@ const RULES: &[Rule] = &[
     (Feature::JOB_SEQUENCES, |spec| {
         spec.if_exists != 0 || !spec.umask.is_empty()
     }),
+    (Feature::BLOCKED_GPUS, |spec| {
+        (spec.resources_per_node).is_some_and(|part| part.charged_gpus > 0)
+    }),
 ];
 
 pub(super) fn features_of(spec: &JobSpec) -> impl Iterator<Item = Feature> {

@@ -178,6 +178,12 @@ pub(super) fn needed(
     let mut widest = 0_u32;
     let mut queued_parts = 0_u32;
     let mut admission = admission.clone();
+    // All nodes of the cluster have one class, and so one model.
+    let mut nodes = state.nodes.values();
+    let has_models = !admission.models.is_empty();
+    let sample = has_models
+        .then(|| nodes.find(|node| state.fit(cluster, node).is_ok()))
+        .flatten();
     let mut budgets = Budgets::new(state, cluster, offered);
     let queue = state.indexes.queues.get(&cluster.name);
     let queued = queue.into_iter().flat_map(|queue| queue.values());
@@ -193,6 +199,16 @@ pub(super) fn needed(
                 .is_err()
         {
             continue;
+        }
+        if let Some(node) = sample.filter(|_| gpus > 0) {
+            if admission
+                .models
+                .exceeded_on(state, job.model(), node, gpus)
+                .is_some()
+            {
+                continue;
+            }
+            admission.models.take(state, job.model(), node, gpus);
         }
         let shape = Shape::of(spec);
         let each = gpus / shape.fewest.max(1);
@@ -244,7 +260,7 @@ fn joining(state: &State, job: &Job, gpus_of_a_node: u32, admission: &Admission)
     let Some((spec, attempt)) = job.spec.as_ref().zip(job.attempts.last()) else {
         return 0;
     };
-    let each = Shape::new(Part::of(spec), 1).gpus(gpus_of_a_node);
+    let each = Shape::of(spec).with_nodes(1).gpus(gpus_of_a_node);
     let vacant = capacity::count(attempt.nodes.iter().filter(|part| is_vacant(part)).count());
     let forbidden = vacant.saturating_sub(admission.nodes_to_join(state, job, each));
     missing_nodes(attempt).saturating_sub(forbidden)

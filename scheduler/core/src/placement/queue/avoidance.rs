@@ -15,7 +15,7 @@ use crate::placement::nodes::waits::{Wait, WaitCause};
 
 impl<'a> Walk<'a> {
     /// Nodes on which the job does not start, even if it has to wait for others. If too few others
-    /// could take it, only its hardware requirements, quarantines and reservations count.
+    /// could take it, only its hardware requirements, quotas, quarantines and reservations count.
     pub(crate) fn avoided(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
         self.avoided_with(waits, &self.suspects.waits(waits.job.model()))
     }
@@ -25,6 +25,7 @@ impl<'a> Walk<'a> {
         let job = waits.job.model();
         let mut avoided = self.selection.unsuitable(job.spec.as_ref());
         avoided.extend(self.room.without_usable_gpus(wanted_gpus(waits)));
+        avoided.extend(self.nodes_over_quota(waits));
         avoided.extend(quarantines(self.state, job).map(|wait| wait.place.0));
         let reserved = self.reserved.against(waits.job.name(), waits.length.limit);
         avoided.extend(reserved.map(|(node, _)| node));

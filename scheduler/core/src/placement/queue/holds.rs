@@ -10,7 +10,7 @@ use super::order::Waiting;
 use super::restarts::{Held, Restart};
 use super::walk::Walk;
 use crate::model::capacity::{Part, Shape, count};
-use crate::model::job::is_startable;
+use crate::model::job::{charged_on, is_startable};
 use crate::placement::nodes::waits::{Wait, WaitCause, delay, held};
 use crate::placement::run_time::ExpectedRunTime;
 use crate::rules::admission::Admission;
@@ -48,7 +48,7 @@ impl<'a> Walk<'a> {
             ..Part::of(spec)
         };
         let nodes: Vec<&str> = restart.parts.iter().map(|part| &*part.node).collect();
-        let gpus = part.gpus.saturating_mul(count(nodes.len()));
+        let gpus = charged_on(spec, &first.gpus).saturating_mul(count(nodes.len()));
         let waits = Waiting {
             job: restart.job,
             shape: Shape::of(spec),

@@ -7,6 +7,7 @@ mod estimate;
 pub(crate) mod forecast;
 mod holds;
 pub(crate) mod idle_gpus;
+mod model_quotas;
 pub(crate) mod order;
 pub(crate) mod position;
 pub(crate) mod preemption;

@@ -116,7 +116,7 @@ impl<'a> Walk<'a> {
         }
         let mut gpus: BTreeMap<&str, i64> = BTreeMap::new();
         for held in self.room.nodes().flat_map(|(node, _)| &node.held) {
-            *gpus.entry(&held.run.job).or_default() += i64::from(held.part.gpus.max(1));
+            *gpus.entry(&held.run.job).or_default() += i64::from(held.charged_gpus.max(1));
         }
         let minimum = self.policy.minimum_run_time;
         let mut found: Vec<(Victim<'a>, i64)> = gpus

@@ -46,7 +46,7 @@ impl<'a> Teams<'a> {
         let nodes = fleet.into_iter().flat_map(Fleet::fleet_nodes);
         for part in nodes.flat_map(|node| &node.held) {
             *held.entry(workspace_of(&part.run.job)).or_default() +=
-                i64::from(part.part.gpus.max(1));
+                i64::from(part.charged_gpus.max(1));
         }
         let shared = fleet.filter(|_| is_shared(cluster));
         Self {

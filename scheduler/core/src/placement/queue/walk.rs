@@ -26,12 +26,14 @@ use crate::placement::nodes::suspects::Suspects;
 use crate::placement::nodes::team_nodes::TeamNodes;
 use crate::placement::nodes::waits::delay;
 use crate::placement::policy::Policy;
+use crate::placement::queue::model_quotas::ModelNodes;
 use crate::placement::queue::order::{Hardware, QueueIter, Waiting};
 use crate::placement::queue::quota_claim::claim;
 use crate::placement::queue::reservations::NewReservation;
 use crate::placement::queue::restarts::Restarts;
 use crate::placement::run_time::ExpectedRunTime;
 use crate::rules::admission::Admission;
+use crate::rules::admission::models::ModelUsage;
 use crate::state::State;
 use crate::state::index::queue::QueueIndex;
 use crate::verdicts::retries::{delay_end, storage_pause};
@@ -54,6 +56,9 @@ pub(crate) struct Walk<'a> {
     pub(super) restarts: Restarts<'a>,
     pub(crate) reserved: TeamNodes<'a>,
     pub(crate) selection: Selection<'a>,
+    /// The usage of GPU models when the walk came to its latest job.
+    pub(super) models: ModelUsage,
+    pub(super) model_nodes: ModelNodes<'a>,
     /// The first jobs that do not fit: they hold, or are to get, a reservation.
     pub(crate) blocked: Vec<Waiting<'a>>,
     /// GPU-seconds that the others will take.
@@ -119,6 +124,8 @@ impl<'a> Walk<'a> {
             restarts: Restarts::of(state, cluster, now),
             reserved: TeamNodes::new(state, &cluster.name, now),
             selection: Selection::new(state, cluster),
+            models: ModelUsage::default(),
+            model_nodes: ModelNodes::default(),
             blocked: Vec::new(),
             beyond: 0,
             kept: 0,
@@ -229,6 +236,9 @@ impl<'a> Walk<'a> {
 
     /// Looks at the next job of the queue.
     pub(crate) fn next(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Decision {
+        if !admission.models.is_empty() {
+            self.models = admission.models.clone();
+        }
         let held = self.hold_restarts(waits, admission);
         self.room.own_spots = held.iter().flat_map(|it| it.spots.clone()).collect();
         let wait = held.and_then(|held| held.wait);
@@ -238,6 +248,11 @@ impl<'a> Walk<'a> {
             self.restarts.forget(waits.job);
         } else if wait.is_some() {
             admission.take_queued(waits.job, waits.fewest_gpus());
+        } else if let Decision::Limited(Reason::OverQuota(over)) = &found
+            && !over.gpu_model.is_empty()
+        {
+            // It must not also keep the GPUs of other models from its workspace.
+            admission.models.keep(waits.job.name(), over);
         } else if found != Decision::NeverFits {
             claim(self.state, &self.cluster.name, waits, admission);
         }
@@ -275,6 +290,8 @@ impl<'a> Walk<'a> {
         match placed {
             Some((started, nodes)) => {
                 admission.take_queued(started.job, started.gpus);
+                let parts = nodes.iter().map(|part| (&part.node, &part.gpus));
+                (admission.models).take_parts(self.state, started.job.model(), parts);
                 self.suspects.note_start(started.job.model(), &nodes);
                 self.started.push(started);
                 Decision::Starts(nodes)
@@ -301,6 +318,7 @@ impl<'a> Walk<'a> {
         let (shape, each) = (waits.shape, waits.gpus_per_node());
         let nodes =
             admission.nodes_at_start(self.state, &self.cluster.name, waits.job, shape, each);
+        let nodes = nodes.min(self.nodes_within_models(waits));
         Waiting {
             shape: Shape { nodes, ..shape },
             gpus: each.saturating_mul(nodes),
@@ -321,6 +339,7 @@ impl<'a> Walk<'a> {
         );
         admitted
             .err()
+            .or_else(|| self.model_limit(waits).map(Reason::OverQuota))
             .or_else(|| storage_pause(waits.job.model(), self.now).map(Reason::WaitingForStorage))
             .or_else(|| delay_end(waits.job.model(), self.now).map(delay))
     }

@@ -61,6 +61,7 @@ impl<'a> Located<'a> for &'a FleetNode {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Held {
     pub(crate) part: Part,
+    pub(crate) charged_gpus: u32,
     pub(crate) run: Run,
 }
 
@@ -113,6 +114,7 @@ impl Fleet {
             held: held
                 .map(|held| Held {
                     part: held.part,
+                    charged_gpus: held.charged_gpus,
                     run: held.run.clone(),
                 })
                 .collect(),

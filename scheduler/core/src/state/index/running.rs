@@ -11,7 +11,7 @@ use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::accessors::has_ended;
 
 use crate::model::allocation_periods;
-use crate::model::job::{cluster_of, gpus_held, open_attempt, workspace_of};
+use crate::model::job::{cluster_of, gpus_blocked, gpus_held, open_attempt, workspace_of};
 use crate::model::maps::edit_nested;
 use crate::model::outcome::AttemptTurn;
 
@@ -111,7 +111,8 @@ impl Counted {
         let mut charged_gpus = gpus.max(1);
         let mut since = i128::from(charged_gpus) * start;
         for (ms, period) in allocation_periods::of(attempt) {
-            let held = allocation_periods::gpus(period).max(1);
+            let held = allocation_periods::gpus(period);
+            let held = held.saturating_add(gpus_blocked(job, held)).max(1);
             let added = i128::from(held) - i128::from(charged_gpus);
             since += added * (start + i128::from(ms.start / 1_000));
             charged_gpus = held.into();

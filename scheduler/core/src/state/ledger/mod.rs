@@ -38,6 +38,8 @@ pub(crate) struct Record {
     pub(crate) start: Moment,
     pub(crate) end: Moment,
     pub(crate) gpus: u32,
+    /// Further GPUs that count in quotas and fair share.
+    pub(crate) blocked_gpus: u32,
     pub(crate) milli_nodes: u32,
     /// The attempt was cut short or resized, so this length says nothing about the job's run time.
     pub(crate) interrupted: bool,
@@ -112,6 +114,7 @@ impl Ledger {
                 start: moment(record.start_time.as_ref()),
                 end: moment(record.end_time.as_ref()),
                 gpus: record.gpus,
+                blocked_gpus: record.blocked_gpus,
                 milli_nodes: record.milli_nodes,
                 interrupted: record.interrupted,
                 continued: record.continued,
@@ -197,12 +200,23 @@ impl Record {
             start_time: Some(timestamp(self.start)),
             end_time: Some(timestamp(self.end)),
             gpus: self.gpus,
+            blocked_gpus: self.blocked_gpus,
             milli_nodes: self.milli_nodes,
             interrupted: self.interrupted,
             continued: self.continued,
             goodput: self.detail.as_ref().and_then(|it| it.goodput),
             gpu_models: self.detail.as_ref().map(|it| GpuModels::clone(&it.models)),
         }
+    }
+
+    /// The GPUs that count in quotas and fair share.
+    pub(crate) fn charged_gpus(&self) -> u32 {
+        self.gpus.saturating_add(self.blocked_gpus)
+    }
+
+    /// Charged GPUs × ns within the period.
+    pub(crate) fn charged_ns(&self, from: Moment, to: Moment) -> u128 {
+        nanoseconds(self.start.max(from), self.end.min(to)) * u128::from(self.charged_gpus())
     }
 
     /// Whether it ran within the period at all.

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Ledger, Moment, Record, Sum, hours};
+use super::{Ledger, Moment, Record, hours};
 use crate::model::job::{PERIOD_S, start_of, workspace_of};
 
 /// GPU × ns by workspace, by length of the period in seconds.
@@ -46,13 +46,12 @@ impl Period {
         if record.end < from {
             return;
         }
-        let mut sum = Sum::default();
-        record.add_to(&mut sum, from, record.end);
+        let gpu_ns = record.charged_ns(from, record.end);
         let workspace = workspace_of(&record.job);
         match self.gpu_ns.get_mut(workspace) {
-            Some(known) => *known += sum.gpu_ns,
+            Some(known) => *known += gpu_ns,
             None => {
-                self.gpu_ns.insert(workspace.to_owned(), sum.gpu_ns);
+                self.gpu_ns.insert(workspace.to_owned(), gpu_ns);
             }
         }
     }
@@ -120,13 +119,12 @@ fn add_all<'a>(
     to: Moment,
 ) {
     for record in records.filter(|record| record.touches(from, to)) {
-        let mut sum = Sum::default();
-        record.add_to(&mut sum, from, to);
+        let gpu_ns = record.charged_ns(from, to);
         let workspace = workspace_of(&record.job);
         match sums.get_mut(workspace) {
-            Some(known) => *known += sum.gpu_ns,
+            Some(known) => *known += gpu_ns,
             None => {
-                sums.insert(workspace.to_owned(), sum.gpu_ns);
+                sums.insert(workspace.to_owned(), gpu_ns);
             }
         }
     }

@@ -82,7 +82,8 @@ impl UserHistories {
             return;
         };
         let history = users.entry(Arc::clone(&record.user)).or_default();
-        let charged = nanoseconds(record.start, record.end) * u128::from(record.gpus.max(1));
+        let gpus = record.charged_gpus();
+        let charged = nanoseconds(record.start, record.end) * u128::from(gpus.max(1));
         *history
             .had
             .entry(record.end.0.div_euclid(HOUR_S))
@@ -91,7 +92,7 @@ impl UserHistories {
             return;
         }
         let seconds = record.end.0.saturating_sub(record.start.0);
-        let latest = history.took.entry(record.gpus).or_default();
+        let latest = history.took.entry(gpus).or_default();
         latest.add(record.end, seconds);
     }
 

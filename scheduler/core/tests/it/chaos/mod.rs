@@ -213,6 +213,7 @@ impl Chaos {
                     weight: Some(u32::from(c % 4)),
                     guaranteed_nodes: u32::from(b % 3),
                     default_storage: Some(["", "s", "f0", "none"][usize::from(b % 4)].to_owned()),
+                    default_cluster: Some(["", "c0", "c1"][usize::from(b % 3)].to_owned()),
                     retention: Some(RetentionPolicy {
                         max_age: Some(Duration {
                             seconds: b.into(),
@@ -236,6 +237,7 @@ impl Chaos {
                     0 => &["retention", "allow_root"],
                     1 => &["storage_bindings"],
                     _ if c.is_multiple_of(2) => &["default_storage"],
+                    _ if c.is_multiple_of(3) => &["default_cluster"],
                     _ => &["tags"],
                 }),
             }),
@@ -431,6 +433,7 @@ impl Chaos {
                     deadline: (d % 3 == 0).then(|| self.after(i64::from(d))),
                     ..Default::default()
                 }),
+                clear_deadline: false,
             }),
             94 if a % 4 == 2 => Kind::UnreserveNode(store::UnreserveNode {
                 node: format!("nodes/{}", node(b)),

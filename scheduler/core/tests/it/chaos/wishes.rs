@@ -412,6 +412,7 @@ fn joining(s: &Step, now: &Timestamp) -> Kind {
             join_token: if s.d < 50 { String::new() } else { name },
             token_hash: vec![1],
             key_hash: vec![s.d % 7],
+            expired: None,
         }),
     }
 }

@@ -69,8 +69,11 @@ fn a_job_that_waits_for_a_drained_node_keeps_no_quota() {
     site.set_quota(QUOTAS[0], gpus(8));
     let node = site.w.state.cluster(world::C).unwrap().nodes.remove(0);
     let reservation = Some(NodeReservation::default());
-    site.w
-        .ok(Kind::ReserveNode(store::ReserveNode { node, reservation }));
+    site.w.ok(Kind::ReserveNode(store::ReserveNode {
+        node,
+        reservation,
+        clear_deadline: false,
+    }));
     site.submit("gang", "ann", spec("c", 2, None)).unwrap();
     site.submit("small", "bob", spec("c", 1, Some(1))).unwrap();
     site.settle();

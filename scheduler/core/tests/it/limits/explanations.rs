@@ -216,8 +216,11 @@ fn disturb(site: &mut Site, random: &mut Rng) {
         },
     };
     let reservation = Some(reservation);
-    site.w
-        .apply(Kind::ReserveNode(store::ReserveNode { node, reservation }));
+    site.w.apply(Kind::ReserveNode(store::ReserveNode {
+        node,
+        reservation,
+        clear_deadline: false,
+    }));
 }
 
 fn run(seed: u64, seen: &mut Seen) {

@@ -1,6 +1,7 @@
 //! Limits for users and clusters, quota that is kept for the first job, and the truth of
 //! explanations.
 
+mod charges;
 mod examples;
 mod explanations;
 mod kept;
@@ -48,11 +49,11 @@ fn with_time(mut spec: JobSpec, time: i64) -> JobSpec {
     spec
 }
 
-/// All GPUs that a job wants.
+/// All GPUs that a job is charged for.
 fn gpus_of(job: &Job) -> u32 {
     let spec = job.spec.as_ref().unwrap();
     spec.resources_per_node
-        .and_then(|part| part.gpus)
+        .and_then(|part| Some(part.gpus?.max(part.charged_gpus)))
         .unwrap_or(GPUS)
         * spec.node_count
 }
@@ -82,6 +83,12 @@ impl Site {
         for node in 1..=5 {
             let gpu = |index| Gpu {
                 index,
+                model: if node % 2 == 1 {
+                    "NVIDIA H100"
+                } else {
+                    "NVIDIA A10"
+                }
+                .into(),
                 ..Gpu::default()
             };
             let hello = Hello {
@@ -116,7 +123,11 @@ impl Site {
     }
 
     fn set_quota(&mut self, name: &str, quota: Quota) {
-        let paths = [&["gpus", "running_jobs"][..], &user_limits::PATHS].concat();
+        let paths = [
+            &["gpus", "running_jobs", "gpu_models"][..],
+            &user_limits::PATHS,
+        ]
+        .concat();
         self.w.ok(Kind::UpdateQuota(store::UpdateQuota {
             quota: Some(Quota {
                 name: name.into(),

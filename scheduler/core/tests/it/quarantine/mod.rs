@@ -404,6 +404,7 @@ fn a_job_does_not_wait_for_a_drained_node_to_try_again() {
     site.apply(Kind::ReserveNode(store::ReserveNode {
         node: "nodes/n2".into(),
         reservation: Some(NodeReservation::default()),
+        clear_deadline: false,
     }));
     site.submit("typo", "ann", 1, 0);
     assert_eq!(site.run(|_, _| End::NoStart("LaunchError")), 1);

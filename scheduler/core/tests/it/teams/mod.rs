@@ -1,5 +1,6 @@
 //! One cluster for several workspaces: `w` owns the cluster `c` and shares it with `a` and `b`.
 
+mod default_cluster;
 mod random;
 mod storage;
 
@@ -140,6 +141,7 @@ impl World {
                 workspace: workspace(team),
                 ..NodeReservation::default()
             }),
+            clear_deadline: false,
         };
         self.apply(Kind::ReserveNode(command)).reply
     }

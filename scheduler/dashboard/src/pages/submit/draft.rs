@@ -104,7 +104,8 @@ impl Draft {
             (
                 resources.cpus_left_per_gpu,
                 resources.memory_gb_left_per_gpu,
-            ) = (0, 0);
+                resources.charged_gpus,
+            ) = (0, 0, 0);
         }
         draft.set("place", &above(&job.name));
         draft.set("name", &next_name(last(&job.name)));

@@ -160,14 +160,11 @@ impl Form<'_> {
         let place = places
             .first()
             .map_or("workspace/experiment", String::as_str);
-        let cluster = clusters
-            .first()
-            .map_or("workspace/cluster", |(name, _)| name);
         html! {
             div.card { div.fields {
                 (self.input("name", "Name", "train-1", ""))
                 (self.input("place", "Workspace/experiment", place, ""))
-                (self.input("cluster", "Cluster", cluster, ""))
+                (self.input("cluster", "Cluster", "the workspace's default", ""))
                 label.check.full {
                     input type="checkbox" name="create" value="1" checked[!self.draft.get("create").is_empty()];
                     " Create the experiment if it does not exist"

@@ -1,0 +1,95 @@
+//! Applies the quotas for GPU models in the walk: a job avoids the nodes of a model whose limit it
+//! would exceed, and waits for the limit if it cannot do without them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use trainyard_proto::v1::OverQuota;
+
+use super::order::Waiting;
+use super::walk::Walk;
+use crate::model::capacity::Shape;
+use crate::rules::admission::models::{has_model, left};
+
+/// What a walk has found out about the models of its nodes. A long queue asks again for each job.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ModelNodes<'a> {
+    names: RefCell<BTreeMap<String, Vec<&'a str>>>,
+    /// The results of [`Walk::first_needed`].
+    needed: RefCell<BTreeMap<Question, Option<usize>>>,
+}
+
+/// A job's shape, its group of hardware requirements, and the models that it lacks.
+type Question = (Shape, usize, Vec<String>);
+
+impl<'a> Walk<'a> {
+    fn nodes_of_model(&self, model: &str) -> Vec<&'a str> {
+        let mut known = self.model_nodes.names.borrow_mut();
+        let nodes = known.entry(model.to_owned()).or_insert_with(|| {
+            let names = self.room.open_nodes().map(|node| &*node.name);
+            let has = |name: &&str| {
+                self.state
+                    .nodes
+                    .get(*name)
+                    .is_some_and(|it| has_model(it, model))
+            };
+            names.filter(has).collect()
+        });
+        nodes.clone()
+    }
+
+    fn exceeded_models(&self, waits: &Waiting<'a>) -> Vec<OverQuota> {
+        (self.models).exceeded(self.state, waits.job.model(), waits.fewest_gpus())
+    }
+
+    /// The nodes on which the job would exceed a limit.
+    pub(super) fn nodes_over_quota(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
+        let exceeded = self.exceeded_models(waits);
+        let models = exceeded.iter().map(|limit| &limit.gpu_model);
+        models
+            .flat_map(|model| self.nodes_of_model(model))
+            .collect()
+    }
+
+    /// The narrowest limit that leaves the job too few of the cluster's nodes.
+    pub(super) fn model_limit(&self, waits: &Waiting<'a>) -> Option<OverQuota> {
+        let exceeded = self.exceeded_models(waits);
+        exceeded.first()?;
+        let models: Vec<String> = exceeded.iter().map(|it| it.gpu_model.clone()).collect();
+        let (group, _) = self.selection.group(waits.job.model().spec.as_ref());
+        let mut known = self.model_nodes.needed.borrow_mut();
+        let needed = known.entry((waits.shape, group, models));
+        let place = needed.or_insert_with_key(|(.., models)| self.first_needed(waits, models));
+        exceeded.into_iter().nth((*place)?)
+    }
+
+    /// The first model that the job cannot do without if it also lacks the earlier ones.
+    fn first_needed(&self, waits: &Waiting<'a>, models: &[String]) -> Option<usize> {
+        let mut closed = self.selection.unsuitable(waits.job.model().spec.as_ref());
+        let has_others = |closed: &mut Vec<&str>| {
+            closed.sort_unstable();
+            let others = self.room.open_nodes().filter(|node| {
+                waits.shape.part.is_within(node.size) && closed.binary_search(&&*node.name).is_err()
+            });
+            waits.shape.fits_on(others)
+        };
+        if !has_others(&mut closed) {
+            return None;
+        }
+        models.iter().position(|model| {
+            closed.extend(self.nodes_of_model(model));
+            !has_others(&mut closed)
+        })
+    }
+
+    /// The most nodes with which an elastic job stays within the limits of the models that it may
+    /// use.
+    pub(super) fn nodes_within_models(&self, waits: &Waiting<'a>) -> u32 {
+        let limits = (self.models).of(self.state, waits.job.model(), waits.fewest_gpus());
+        let open = limits.iter().filter(|limit| {
+            left(limit) >= limit.wanted && !self.nodes_of_model(&limit.gpu_model).is_empty()
+        });
+        let nodes = open.map(|limit| left(limit) as u32 / waits.gpus_per_node().max(1));
+        nodes.min().unwrap_or(u32::MAX)
+    }
+}

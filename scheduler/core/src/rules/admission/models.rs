@@ -1,0 +1,196 @@
+//! The limits on GPUs of one model. Unlike the other limits, they depend on where a job starts: a
+//! job that would exceed one can still use the nodes of other models.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use trainyard_proto::v1::{Job, JobSpec, Node, OverQuota};
+use trainyard_shared::job::hardware::is_model;
+use trainyard_store::v1::StartNode;
+
+use crate::model::job::{charged_on, workspace_of};
+use crate::state::State;
+
+/// The quota's name, the model, and the user of a limit for users.
+type Key = (String, String, String);
+
+/// What counts against the limits. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ModelUsage {
+    is_limited: bool,
+    used: Arc<BTreeMap<Key, u64>>,
+    /// The first job that waits for a limit, and the GPUs that later jobs must leave for it.
+    kept: Arc<BTreeMap<Key, (String, u32)>>,
+}
+
+/// The limits of a job with their maximums, the narrowest first.
+fn limits(state: &State, job: &Job) -> Vec<(Key, u32)> {
+    let own = format!("{}/quota", workspace_of(&job.name));
+    let quotas = [own.as_str(), "quota"].map(|name| state.quotas.get(name));
+    let (mut of_user, mut of_all) = (Vec::new(), Vec::new());
+    for quota in quotas.into_iter().flatten() {
+        for (model, limits) in &quota.gpu_models {
+            let key = |user: &str| (quota.name.clone(), model.clone(), user.to_owned());
+            let own = limits.users.get(&job.user).copied().or(limits.each_user);
+            let own = own.filter(|_| !job.user.is_empty());
+            of_user.extend(own.map(|most| (key(&job.user), most)));
+            of_all.extend(limits.gpus.map(|most| (key(""), most)));
+        }
+    }
+    [of_user, of_all].concat()
+}
+
+/// Whether the node has a GPU of the model, in service or not.
+pub(crate) fn has_model(node: &Node, model: &str) -> bool {
+    node.inventory.iter().any(|inventory| {
+        let withheld = inventory.withheld_gpus.iter().flat_map(|it| &it.gpu);
+        let mut gpus = inventory.gpus.iter().chain(withheld);
+        gpus.any(|gpu| is_model(&gpu.model, model))
+    })
+}
+
+impl ModelUsage {
+    /// What runs now.
+    pub(crate) fn new(state: &State) -> Self {
+        let mut usage = Self::idle(state);
+        if !usage.is_limited {
+            return usage;
+        }
+        let names = state.indexes.runs.names();
+        for job in names.filter_map(|name| state.jobs.open(name)) {
+            let parts = job.attempts.last().into_iter().flat_map(|it| &it.nodes);
+            usage.take_parts(state, job, parts.map(|part| (&part.node, &part.gpus)));
+        }
+        usage
+    }
+
+    /// As if nothing ran.
+    pub(crate) fn idle(state: &State) -> Self {
+        Self {
+            is_limited: state.quotas.values().any(|it| !it.gpu_models.is_empty()),
+            ..Self::default()
+        }
+    }
+
+    /// Whether no quota names a model.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.is_limited
+    }
+
+    /// The GPUs that count against a quota's limit for all jobs together.
+    pub(crate) fn used(&self, quota: &str, model: &str) -> u64 {
+        let key = (quota.to_owned(), model.to_owned(), String::new());
+        self.used.get(&key).copied().unwrap_or(0)
+    }
+
+    /// Each limit of the job, as if it asked for `gpus` of that model.
+    pub(crate) fn of(&self, state: &State, job: &Job, gpus: u32) -> Vec<OverQuota> {
+        if !self.is_limited || gpus == 0 {
+            return Vec::new();
+        }
+        let describe = |(key, most): (Key, u32)| {
+            let kept = self.kept.get(&key).filter(|(first, _)| *first != job.name);
+            // The names of jobs are not shown outside their workspace.
+            let first = kept.filter(|(first, _)| workspace_of(first) == workspace_of(&job.name));
+            OverQuota {
+                limit_name: "gpus".to_owned(),
+                wanted: gpus.into(),
+                used: self.used.get(&key).copied().unwrap_or(0) as f64,
+                limit: most.into(),
+                kept: kept.map_or(0.0, |(_, gpus)| f64::from(*gpus)),
+                kept_for: first.map(|(name, _)| name.clone()).unwrap_or_default(),
+                next_period: None,
+                quota: key.0,
+                gpu_model: key.1,
+                user: key.2,
+            }
+        };
+        limits(state, job).into_iter().map(describe).collect()
+    }
+
+    /// The limits that do not allow the job `gpus` more, the narrowest first.
+    pub(crate) fn exceeded(&self, state: &State, job: &Job, gpus: u32) -> Vec<OverQuota> {
+        let mut all = self.of(state, job, gpus);
+        all.retain(|limit| left(limit) < limit.wanted);
+        all
+    }
+
+    /// The narrowest of those limits that applies to this node.
+    pub(crate) fn exceeded_on(
+        &self,
+        state: &State,
+        job: &Job,
+        node: &Node,
+        gpus: u32,
+    ) -> Option<OverQuota> {
+        let mut exceeded = self.exceeded(state, job, gpus).into_iter();
+        exceeded.find(|limit| has_model(node, &limit.gpu_model))
+    }
+
+    /// Whether the job may start on these nodes.
+    pub(crate) fn admits(
+        &self,
+        state: &State,
+        (job, spec): (&Job, &JobSpec),
+        parts: &[StartNode],
+    ) -> bool {
+        self.of(state, job, 1).iter().all(|limit| {
+            let counts = |part: &&StartNode| {
+                let node = state.nodes.get(&part.node);
+                node.is_some_and(|node| has_model(node, &limit.gpu_model))
+            };
+            let gpus = parts
+                .iter()
+                .filter(counts)
+                .map(|it| charged_on(spec, &it.gpus));
+            f64::from(gpus.sum::<u32>()) <= left(limit)
+        })
+    }
+
+    /// Makes later jobs leave room for a job that waits for this limit, unless an earlier job does
+    /// or the limit can never admit it.
+    pub(crate) fn keep(&mut self, job: &str, over: &OverQuota) {
+        let key = (
+            over.quota.clone(),
+            over.gpu_model.clone(),
+            over.user.clone(),
+        );
+        if over.wanted <= over.limit && !self.kept.contains_key(&key) {
+            Arc::make_mut(&mut self.kept).insert(key, (job.to_owned(), over.wanted as u32));
+        }
+    }
+
+    /// Counts a job's GPUs on these nodes.
+    pub(crate) fn take_parts<'a>(
+        &mut self,
+        state: &State,
+        job: &Job,
+        parts: impl Iterator<Item = (&'a String, &'a Vec<u32>)>,
+    ) {
+        let Some(spec) = job.spec.as_ref().filter(|_| self.is_limited) else {
+            return;
+        };
+        for (node, gpus) in parts {
+            if let Some(node) = state.nodes.get(node) {
+                self.take(state, job, node, charged_on(spec, gpus));
+            }
+        }
+    }
+
+    /// Counts `gpus` of a job on one node.
+    pub(crate) fn take(&mut self, state: &State, job: &Job, node: &Node, gpus: u32) {
+        if !self.is_limited {
+            return;
+        }
+        for (key, _) in limits(state, job) {
+            if has_model(node, &key.1) {
+                *Arc::make_mut(&mut self.used).entry(key).or_default() += u64::from(gpus);
+            }
+        }
+    }
+}
+
+/// The GPUs that a limit has left.
+pub(crate) fn left(limit: &OverQuota) -> f64 {
+    (limit.limit - limit.used - limit.kept).max(0.0)
+}

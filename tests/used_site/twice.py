@@ -11,20 +11,22 @@ from typing import Any
 from .site import ADMIN, Site
 
 PAGES = Path(__file__).resolve().parents[2] / "docs/admin"
-READS = re.compile(r"trainyard (run|status|export|audit|events|logs|file |support-bundle|backup|.*\b(list|show|top|test|report|history|gpus)( |$))")
+READS = re.compile(
+    r"trainyard (run|status|export|audit|events|logs|file |support-bundle|backup|.* (list|show|top|test|report|history|explain|gpus)( |$))"
+)
 NOT_HERE = {
     r"member (add|remove)": "changes the schedulers",
     r"node (reboot '|lost)": "needs a host to reboot or power off",
     r"cert authority remove|cert revoke node": "would lock out the site's hosts",
-    r"job retry": "needs a job that a node has failed",
+    r"(job|node) retry": "needs a faulty node",
     r"user link|notification create": "needs an identity provider or a mail server",
     r"token delete ID|user enforce|--managed": "needs a token's ID, a site without roles, or an NFS server",
 }
 # Each run creates something new, and prints it.
 CREATES = re.compile(r"token create|user invite|cert authority replace")
-ASKS = re.compile(r"cert (revoke|authority)|user (delete|suspend)|--prune")
+ASKS = re.compile(r"cert revoke|user (delete|suspend)|--prune")
 # The pages' names on this site. Other workspaces and clusters are created.
-NAMES = {"gpu01": "node-3", "gpu02": "node-4", "gpu07": "node-4", r"\bann\b": "anna", "alice": "alicia", r"(update) gpu\b": r"\1 gpu -w lab"}
+NAMES = {"gpu01": "node-3", "gpu02": "node-4", "gpu07": "node-4", r"\bann\b": "anna", "alice": "alicia", r"update gpu\b": "update lab/gpu"}
 PREPARATION = """
 for name in demo vision speech production site; do trainyard workspace create $name; done
 for name in demo site; do trainyard cluster create all -w $name -t 0; done
@@ -50,7 +52,7 @@ def state(site: Site) -> Any:
             # It counts from now, and the command prints it.
             reservation["deadline"] = "deadline" in reservation
     kept = [[node.get(key) for key in ("name", "reservations", "gpuDrains")] for node in nodes]
-    paused = re.findall(r"paused.*: (.*)", site.attempt(ADMIN, "trainyard status").stdout)
+    paused = re.findall(r"paused.*?(new switches)", site.attempt(ADMIN, "trainyard status").stdout)
     return site.run(ADMIN, "trainyard export; trainyard token list --all -o name; trainyard node token list -o name"), kept, paused
 
 

@@ -3,7 +3,8 @@
 //! [`crate::args`].
 //!
 //! Some modules are not nouns: `goodput`, `join_token` and `top` each serve two nouns,
-//! `quota` and `usage_history` have verbs of `usage`, and `scheduler_addresses` runs after every command.
+//! `quota` and `usage_history` have verbs of `usage`, and `scheduler_addresses` runs after every
+//! command.
 
 mod audit;
 mod backup;

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use trainyard_proto::v1::{Job, JobSpec};
+use trainyard_shared::job::expansion;
 use trainyard_shared::job::shell::{for_shell, quote};
 use trainyard_shared::job::storage::{IMPORT_HOOK, expanded};
 
@@ -56,6 +57,7 @@ pub(super) fn line(spec: &JobSpec) -> String {
         );
     }
     let mut spec = spec.clone();
+    expansion::append(&mut spec);
     let (paths, lines) = fields(&mut spec);
     words.extend(paths.into_iter().map(|path| for_shell(path)));
     words.extend(lines.into_iter().map(std::mem::take));
@@ -116,6 +118,18 @@ pub(super) fn redirect(
         if let Some(name) = copy_of(&variable.name, &variable.value) {
             variable.value = format!("${CONTEXT}/{name}");
         }
+    }
+    let mut before = String::new();
+    for word in &mut spec.arguments {
+        let text = word.clone();
+        let (key, value) = key_and_value(&before, &text);
+        let start = text.strip_suffix(value).unwrap_or_default();
+        if has_hook && start == "PYTHONPATH=" && !keeps_hook(value) {
+            *word = format!("{start}${CONTEXT}/../{IMPORT_HOOK}:{value}");
+        } else if let Some(name) = copy_of(key, value) {
+            *word = format!("{start}${CONTEXT}/{name}");
+        }
+        before = text;
     }
     let (paths, lines) = fields(spec);
     for path in paths {

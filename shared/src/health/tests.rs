@@ -49,8 +49,10 @@ fn a_healthy_group_has_no_findings() {
     let members = [
         member(1, MemberRole::Leader),
         member(2, MemberRole::Follower),
+        member(3, MemberRole::Follower),
     ];
     assert_eq!(of_schedulers(&members, &NOW), []);
+    assert_eq!(of_schedulers(&members[..1], &NOW), []);
 }
 
 #[test]
@@ -73,6 +75,7 @@ fn schedulers_are_judged() {
         [
             "scheduler 1 at s1:7400: its disk is small",
             "scheduler 2 at s2:7400 does not respond",
+            "there are two schedulers, so the site stops when either of them does",
             "the schedulers run different releases: 0.1.0 and 0.2.0",
             "the clocks of the schedulers differ by 8640000 seconds",
             "there is no backup",

@@ -4,6 +4,8 @@
 //! expands them on the node, so a value is never parsed as shell code, and older agents need to
 //! know nothing. The parameters of a sweep stay in the text: see [`super::sweep`].
 
+use std::collections::HashSet;
+
 use trainyard_proto::v1::JobSpec;
 
 use super::programs::is_script;
@@ -12,7 +14,7 @@ use super::sweep::PREFIX;
 use super::variables::reference;
 
 /// The variables that name directories. An empty value would turn `$TRAINYARD_OUTPUT/x` into `/x`.
-const DIRECTORIES: [&str; 2] = ["TRAINYARD_OUTPUT", "TRAINYARD_INPUTS"];
+const DIRECTORIES: [&str; 3] = ["TRAINYARD_OUTPUT", "TRAINYARD_INPUTS", "TRAINYARD_CONTEXT"];
 
 /// Whether arguments can refer to this variable.
 #[must_use]
@@ -37,19 +39,34 @@ fn references(word: &str) -> impl Iterator<Item = (usize, &str, usize)> {
 /// The words as a bash command line for this job.
 #[must_use]
 pub fn line(words: &[String], spec: &JobSpec) -> String {
-    let quoted = words.iter().enumerate().map(|(index, word)| {
-        if has_variable(word) && !is_script(&words[..index]) {
-            with_variables(word, spec)
-        } else {
-            quote(word)
-        }
-    });
+    line_after(&[], words, spec)
+}
+
+/// The same for words that continue a command.
+fn line_after(before: &[String], words: &[String], spec: &JobSpec) -> String {
+    let words = [before, words].concat();
+    let variables = spec
+        .environment_variables
+        .iter()
+        .map(|it| &*it.name)
+        .collect();
+    let quoted = words
+        .iter()
+        .enumerate()
+        .skip(before.len())
+        .map(|(index, word)| {
+            if has_variable(word) && !is_script(&words[..index]) {
+                with_variables(word, &variables)
+            } else {
+                quote(word)
+            }
+        });
     quoted.collect::<Vec<_>>().join(" ")
 }
 
-fn with_variables(word: &str, spec: &JobSpec) -> String {
+fn with_variables(word: &str, variables: &HashSet<&str>) -> String {
     let (mut quoted, mut copied) = (String::new(), 0);
-    let is_set = |name: &str| spec.environment_variables.iter().any(|it| it.name == name);
+    let is_set = |name: &str| variables.contains(name);
     let text = |text: &str| Some(quote(text)).filter(|_| !text.is_empty());
     for (start, name, end) in references(word) {
         let before = &word[copied..start];
@@ -85,7 +102,21 @@ pub fn append(spec: &mut JobSpec) {
     if spec.arguments.is_empty() {
         return;
     }
-    let words = line(&spec.arguments, spec);
+    let custom = spec
+        .custom_toolkit_settings
+        .as_ref()
+        .map(|it| &it.command_line);
+    let custom = custom.or(spec.custom_mpi_settings.as_ref().map(|it| &it.command_line));
+    // The other toolkits run a program that has no script among its arguments.
+    let command = custom.map_or(Some("python"), |line| {
+        line.rsplit([';', '|', '&', '\n']).next()
+    });
+    let before: Vec<String> = command
+        .unwrap_or_default()
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect();
+    let words = line_after(&before, &spec.arguments, spec);
     let mut lines: Vec<&mut String> = Vec::new();
     macro_rules! add {
         ($field:ident of $($settings:ident),*) => {
@@ -186,5 +217,39 @@ mod tests {
             path(r"$TRAINYARD_INPUTS/$A/\$PARAM_X"),
             r"$TRAINYARD_INPUTS/\$A/\$PARAM_X"
         );
+    }
+
+    #[test]
+    fn only_a_program_makes_its_arguments_a_script() {
+        for (line, words, is_expanded) in [
+            (None, "eval --out", true),
+            (Some(""), "python t.py --transport ssh --out", true),
+            (Some(""), "rsync -e ssh", true),
+            (Some(""), "timeout 5 ssh host", false),
+            (Some(""), "bash -O extglob -c", false),
+            (Some("cd /; bash -c"), "", false),
+            (Some("ssh host"), "ls", false),
+            (Some("ssh host true && ls"), "", true),
+        ] {
+            let words = words.split_whitespace().chain(["$TRAINYARD_OUTPUT"]);
+            let mut spec = JobSpec {
+                arguments: words.map(str::to_owned).collect(),
+                ..JobSpec::default()
+            };
+            match line {
+                Some(line) => {
+                    spec.custom_toolkit_settings
+                        .get_or_insert_default()
+                        .command_line = line.into()
+                }
+                None => spec.torchrun_settings = Some(Default::default()),
+            }
+            append(&mut spec);
+            assert_eq!(
+                format!("{spec:?}").contains("{TRAINYARD_OUTPUT:?}"),
+                is_expanded,
+                "{spec:?}"
+            );
+        }
     }
 }

@@ -65,17 +65,30 @@ pub fn is_script(before: &[String]) -> bool {
     const KEYWORDS: [&str; 10] = [
         "!", "{", "command", "do", "elif", "else", "if", "then", "until", "while",
     ];
-    let mut words = before.iter().map(String::as_str);
+    // Callers ask for each word of a command, which can have thousands.
+    const LOOKED_AT: usize = 64;
+    let start = before.iter().take(LOOKED_AT).map(String::as_str);
+    let mut words = start.clone();
     let first = words.find(|word| !word.contains('=') && !KEYWORDS.contains(word));
-    let is_remote = |word: &String| matches!(last_segment(word), "ssh" | "trainyard-run");
-    if matches!(first, Some("eval" | "trap")) || before.iter().any(is_remote) {
+    // In `rsync -e ssh`, it is the value of an option.
+    let is_remote = |(previous, word): (&str, &str)| {
+        matches!(last_segment(word), "ssh" | "trainyard-run")
+            && (!previous.starts_with('-') || previous == "--" || first == Some("sudo"))
+    };
+    if matches!(first, Some("eval" | "trap"))
+        || [""]
+            .into_iter()
+            .chain(start.clone())
+            .zip(start)
+            .any(is_remote)
+    {
         return true;
     }
-    let (mut back, mut has_script) = (before.iter().rev().peekable(), false);
+    let (mut back, mut has_script) = (before.iter().rev().take(LOOKED_AT).peekable(), false);
     while let Some(word) = back.next() {
         let is_option = |word: &str| word.starts_with(['-', '+']);
         let is_value =
-            (back.peek()).is_some_and(|option| is_option(option) && option.ends_with('o'));
+            (back.peek()).is_some_and(|option| is_option(option) && option.ends_with(['o', 'O']));
         if !is_option(word) && !is_value {
             return has_script && is_shell(last_segment(word));
         }

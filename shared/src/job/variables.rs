@@ -14,14 +14,13 @@ pub const MAX_VARIABLES_BYTES: usize = 1 << 20;
 #[must_use]
 pub fn reference(text: &str) -> Option<(&str, &str)> {
     let after_dollar = text.strip_prefix('$')?;
-    if let Some(braced) = after_dollar.strip_prefix('{') {
-        let (name, after) = braced.split_once('}')?;
-        return is_name(name).then_some((name, after));
+    let braced = after_dollar.strip_prefix('{');
+    let start = braced.unwrap_or(after_dollar);
+    let end = start.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
+    let (name, mut after) = start.split_at(end.unwrap_or(start.len()));
+    if braced.is_some() {
+        after = after.strip_prefix('}')?;
     }
-    let end = after_dollar
-        .find(|c: char| !(c.is_ascii_alphanumeric() || c == '_'))
-        .unwrap_or(after_dollar.len());
-    let (name, after) = after_dollar.split_at(end);
     is_name(name).then_some((name, after))
 }
 

@@ -7,7 +7,7 @@ use trainyard_shared::job::idle_gpus::warning_seconds;
 use trainyard_shared::names::{JobName, UserName, WorkspaceName};
 use trainyard_shared::text::duration;
 
-use super::update::Update;
+use super::request::Update;
 use crate::api::errors::is_not_found;
 use crate::args::limit::{Limit, time_limit};
 use crate::context::Context;

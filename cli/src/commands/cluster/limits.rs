@@ -4,7 +4,7 @@ use clap::Args;
 use prost_types::Duration;
 use trainyard_proto::v1::JobLimits;
 
-use super::update::Update;
+use super::request::Update;
 use crate::args::limit::{Limit, limit, size_limit, time_limit};
 use crate::output::table::Details;
 

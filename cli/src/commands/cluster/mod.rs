@@ -7,6 +7,7 @@ mod limits;
 mod name;
 mod policy;
 mod queue;
+mod request;
 mod scale;
 mod share;
 mod show;

@@ -1,5 +1,5 @@
-//! The options for the order in which a cluster's queued jobs start, and `trainyard cluster policy`,
-//! which replaces them all.
+//! The options for the order in which a cluster's queued jobs start, and
+//! `trainyard cluster policy`, which replaces them all.
 
 use clap::{Args, ValueEnum};
 use prost_types::Duration;
@@ -8,7 +8,7 @@ use trainyard_proto::v1::{Cluster, PreemptionSettings, QueueOrder, SchedulingPol
 use super::idle_gpus::IdleArgs;
 use super::limits::LimitArgs;
 use super::name::NameArg;
-use super::update::Update;
+use super::request::Update;
 use crate::args::limit::{Limit, limit, time_limit};
 use crate::context::Context;
 use crate::error::Error;

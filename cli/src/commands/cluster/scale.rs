@@ -7,7 +7,7 @@ use trainyard_proto::v1::{ManualScaleSettings, NodeDeallocationOption, ScaleSett
 
 use super::create::auto;
 use super::name::NameArg;
-use super::update::Update;
+use super::request::Update;
 use crate::args::limit::{Limit, time_limit};
 use crate::context::Context;
 use crate::error::Error;

@@ -199,7 +199,11 @@ pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<u8,
             reservation: Some(reservation.clone()),
             ..ReserveNodeRequest::default()
         };
-        Ok(done("reserved", api.reserve_node(request).await?))
+        let (node, mut text) = done("reserved", api.reserve_node(request).await?);
+        if reservation.ends_on_release && !node.reservations.iter().any(|it| it.ends_on_release) {
+            text += "  it is drained, which only `trainyard node undrain` ends\n";
+        }
+        Ok((node, text))
     };
     args.nodes.each(context, reserve).await
 }

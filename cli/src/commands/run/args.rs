@@ -20,15 +20,15 @@ use crate::remote_exec::StreamArgs;
         succeeded. Otherwise it is the job's exit code, or 1 if the job has none (for example because it was cancelled). Ctrl-C asks \
         whether to detach from the job, cancel it, or keep following it.\n\nWithout --here, if the command refers to files in the current directory, \
         it runs at the same path on the nodes, so that path must be on shared storage. Any other command starts in a new directory for \
-        the job. `--context .` uploads the current directory instead.\n\nWithout -w, the only workspace is used; without -c, its only \
-        cluster; and without -e, the experiment `runs`. Use `trainyard config set` to choose other defaults. On a site \
+        the job. `--context .` uploads the current directory instead.\n\nWithout -w, the only workspace is used; without -c, its \
+        default cluster; and without -e, the experiment `runs`. Use `trainyard config set` to choose other defaults. On a site \
         without a workspace, an operator's first run creates a workspace and a cluster."
 )]
 pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(super) experiment: ExperimentArg,
     /// Cluster to run on. With a list (a,b), the first that has capacity [default: the cluster from
-    /// `trainyard config`, the only cluster, or all clusters with the requested hardware]
+    /// `trainyard config`, the workspace's default, or all clusters with the requested hardware]
     #[arg(
         short,
         long,

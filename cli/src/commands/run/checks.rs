@@ -187,8 +187,8 @@ fn unexpanded_variable(command: &[String]) -> Option<String> {
     let is_of_job = |name: &str| JOB_VARIABLES.iter().any(|it| name.starts_with(it));
     let name = names.find(|name| is_of_job(name) && !expansion::is_expanded(name))?;
     Some(format!(
-        "${name} reaches the program as text, because only $TRAINYARD_OUTPUT, $TRAINYARD_INPUTS and $PARAM_ variables are \
-         expanded in separate words; to use its value, read it in the program, or \
+        "${name} reaches the program as text, because only $TRAINYARD_OUTPUT, $TRAINYARD_INPUTS, $TRAINYARD_CONTEXT and $PARAM_ \
+         variables are expanded in separate words; to use its value, read it in the program, or \
          quote the whole command as one argument"
     ))
 }

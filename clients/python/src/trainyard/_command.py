@@ -24,7 +24,7 @@ NOT_FOR_TORCHRUN = re.compile(
     r"torchrun|torch\.distributed\.(run|launch)|accelerate(\.commands\.launch)?|deepspeed|horovodrun|mpirun|mpiexec|srun"
     r"|uv|poetry|pipenv|pixi|conda|(micro)?mamba|env|bash|(.*\.)?sh|\w+=.*"
 )
-EXPANDED = r"(?:TRAINYARD_OUTPUT|TRAINYARD_INPUTS|PARAM_\w*)"
+EXPANDED = r"(?:TRAINYARD_OUTPUT|TRAINYARD_INPUTS|TRAINYARD_CONTEXT|PARAM_\w*)"
 VARIABLE = re.compile(rf"\$(?:{EXPANDED}\b|\{{{EXPANDED}\}})", re.ASCII)
 """A reference to a variable that is expanded in arguments."""
 INTERPRETER_OPTION = re.compile(r"-(?=.)[bBdEiIOPqsSuvx]*([WX].+)?")

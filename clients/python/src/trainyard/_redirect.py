@@ -57,7 +57,8 @@ def command_line(spec: job_pb2.JobSpec) -> str:
     """Returns a command line that names the same files as the job's toolkit."""
     torchrun, is_custom = spec.torchrun_settings, spec.HasField("custom_toolkit_settings") or spec.HasField("custom_mpi_settings")
     words = [] if is_custom else ["python", torchrun.python_interpreter_args, torchrun.python_module and f"-m {torchrun.python_module}"]
-    return " ".join(words + [quote(path) for *_, path in fields(spec, "file_path")] + [line for *_, line in fields(spec, "command_line")])
+    words += [quote(path) for *_, path in fields(spec, "file_path")] + [line for *_, line in fields(spec, "command_line")]
+    return " ".join([*words, *map(quote, spec.arguments)])
 
 
 def needs_hook(spec: job_pb2.JobSpec) -> bool:
@@ -88,6 +89,13 @@ def redirect(spec: job_pb2.JobSpec, contents: Contents, *, has_hook: bool) -> No
     for variable in spec.environment_variables:
         if name := copy_of(variable.name, variable.value):
             variable.value = f"$TRAINYARD_CONTEXT/{name}"
+    for index, (before, text) in enumerate(zip(["", *spec.arguments], list(spec.arguments))):
+        key, value = Word(text, before, (0, 0), False).key_and_value()
+        start = text.removesuffix(value)
+        if has_hook and start == "PYTHONPATH=" and not keeps_hook(value):
+            spec.arguments[index] = f"{start}$TRAINYARD_CONTEXT/../{IMPORT_HOOK}:{value}"
+        elif name := copy_of(key, value):
+            spec.arguments[index] = f"{start}$TRAINYARD_CONTEXT/{name}"
     for settings, field, path in fields(spec, "file_path"):
         if name := copy_of("config", path):
             setattr(settings, field, f"$TRAINYARD_CONTEXT/{name}")

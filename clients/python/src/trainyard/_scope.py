@@ -42,9 +42,22 @@ class Scope:
             found.append(name if "/" in name else (yield from self._find(name, parent, workspace or experiment)))
         return (yield from send_change(change_request(action, found, parent, filter, **values)))
 
+    def name_dependencies(self, spec: job_pb2.JobSpec, parent: str, chosen: str | None) -> Steps[None]:
+        """Inside a job, points each short name in `dependsOn` at the experiment in which `get` would find it."""
+        for dependency in spec.depends_on if self._calling_job(parent, chosen) else []:
+            if "/" not in (name := dependency.job.id):
+                experiment = (yield from self._find(name, parent, chosen)).rpartition("/jobs/")[0]
+                dependency.job.id = name if experiment == parent else f"{experiment}/jobs/{name}"
+
+    def _calling_job(self, parent: str, chosen: str | None) -> str:
+        """Returns the job that this program runs in, unless the call or the configuration has chosen an experiment or another workspace."""
+        job = os.environ.get("TRAINYARD_JOB", "")
+        is_own_workspace = job.partition("/experiments/")[0] == parent.partition("/experiments/")[0]
+        return job if is_own_workspace and not (chosen or self._config.experiment) else ""
+
     def _find(self, name: str, parent: str, chosen: str | None) -> Steps[str]:
         """Returns the resource name that a short name refers to. Unless a scope was `chosen`, the calling job's experiment comes first."""
-        calling_job = "" if chosen else os.environ.get("TRAINYARD_JOB", "")
+        calling_job = self._calling_job(parent, chosen)
         try:
             found = (yield services_pb2.FindJobRequest(parent=parent, job_id=name, calling_job=calling_job)).names
         except UnavailableError:

@@ -84,6 +84,7 @@ def complete(config: Config, draft: Plan, options: Mapping[str, Any], *, dry_run
     workspace = experiment.partition("/experiments/")[0]
     if named := options.get("cluster") or not (spec.cluster.id or spec.clusters) and config.cluster:
         set_clusters(spec, [spelled_out(name, "workspaces", "clusters") for name in entries(named)])
+    yield from Scope(config).name_dependencies(spec, experiment, options.get("workspace") or options.get("experiment"))
     yield from send_context(workspace, spec, options, dry_run=dry_run)
     if not dry_run and "/" not in options.get("experiment", ""):
         # An existing experiment is left unchanged.

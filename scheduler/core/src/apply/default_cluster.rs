@@ -71,7 +71,7 @@ impl State {
         if let [only] = preferred(usable(), workspace)[..] {
             return Some(only.name.clone());
         }
-        let slurm = self.slurm_config();
+        let slurm = self.slurm_config.as_deref().cloned().unwrap_or_default();
         let named = |name: &String| {
             let matching = usable().filter(|cluster| {
                 let id = last_segment(&cluster.name);

@@ -117,7 +117,7 @@ impl State {
         cluster: &Cluster,
         gpus: u32,
     ) -> Option<OverQuota> {
-        let too_low = ModelUsage::idle(self).exceeded(self, job, gpus);
+        let too_low = ModelUsage::idle(self).exceeded(self, job, gpus, None);
         too_low.first()?;
         let (requirements, selection) = (Requirements::of(spec), Selection::new(self, cluster));
         let nodes = self.staying(&cluster.name).chain(selection.obtainable());

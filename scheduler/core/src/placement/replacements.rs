@@ -21,6 +21,7 @@ use crate::placement::queue::quota_claims::admission;
 use crate::placement::queue::reservations::claimed;
 use crate::placement::run_time::ExpectedRunTime;
 use crate::rules::admission::Admission;
+use crate::rules::admission::models::has_model;
 use crate::state::State;
 use crate::state::index::queue::QueueIndex;
 
@@ -132,16 +133,14 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
         let requirements = Requirements::of(spec);
         let gpus = WantedGpus::of(spec);
         let lacking = room.without_usable_gpus(gpus);
+        let exceeded = admission.models.exceeded(state, job, charged, None);
         let suits = |node: &str, lost: &str| {
             let (node, lost) = (state.nodes.get(node), state.nodes.get(lost));
             node.is_some_and(|node| {
-                let is_counted = lost.is_some_and(|lost| lost.node_class == node.node_class);
+                let mut models = exceeded.iter().map(|limit| &limit.gpu_model);
+                let is_counted = |model: &str| lost.is_some_and(|lost| has_model(lost, model));
                 requirements.allow(node)
-                    && (is_counted
-                        || admission
-                            .models
-                            .exceeded_on(state, job, node, charged)
-                            .is_none())
+                    && models.all(|model| !has_model(node, model) || is_counted(model))
             })
         };
         let found = places.into_iter().find_map(|lost| {
@@ -171,7 +170,7 @@ impl<'a, F: Fn(&str) -> bool + Copy> Search<'a, F> {
         let added = charged_on(spec, &node.gpus).saturating_sub(freed);
         admission.join(job, added);
         if let Some(node) = state.nodes.get(&node.node) {
-            admission.models.take(state, job, node, added);
+            admission.models.take(state, job, node, charged);
         }
         self.taken.insert(node.node.clone());
         Ok(Replacement {

@@ -84,7 +84,8 @@ impl State {
         // If none fits, the job's rejection describes them all.
         if ids.len() > 1 && ids.iter().any(|it| seconds_on(&it.id).is_some()) {
             // The strictest cluster sets the limit, and a cluster for short tests must not.
-            let least = default.and_then(|default| seconds_on(&default.name));
+            let longest = || ids.iter().filter_map(|it| seconds_on(&it.id)).max();
+            let least = default.and_then(|default| seconds_on(&default.name).or_else(longest));
             ids.retain(|it| seconds_on(&it.id) >= least.or(Some(0)));
         }
         ids.truncate(MAX_CLUSTERS);

@@ -227,21 +227,35 @@ fn charged_gpus(part: &ResourcesPerNode, limits: &JobLimits, node: Part) -> u32 
         let gpus = (taken.min(all) * u64::from(node.gpus)).checked_div(all);
         gpus.filter(|_| taken > granted).unwrap_or(0) as u32
     };
-    let (all, each) = (node.memory.bytes(), u64::from(limits.memory_gb_per_gpu));
-    let charged = match part.gpus.map(u64::from) {
-        None => 0,
-        // It leaves what free GPUs need, unless it takes all memory.
-        Some(0) => node.gpus * u32::from(part.all_memory && each > 0),
-        Some(gpus) => {
-            let cpus = gpus * u64::from(limits.cpus_per_gpu.max(1));
-            let bytes = if part.all_memory {
-                u64::MAX
-            } else {
-                memory::limit_bytes(part)
-            };
-            let granted = gpus.saturating_mul(each * memory::GB);
-            share(part.cpus.into(), node.cpus.into(), cpus).max(share(bytes, all, granted))
+    let Some(gpus) = part.gpus.map(u64::from) else {
+        return 0;
+    };
+    let (cpus_each, bytes_each) = (
+        u64::from(limits.cpus_per_gpu),
+        u64::from(limits.memory_gb_per_gpu) * memory::GB,
+    );
+    // A job without GPUs leaves what the cluster gives to the free ones.
+    let granted = |each: u64| {
+        if gpus == 0 && each > 0 {
+            u64::MAX
+        } else {
+            gpus.saturating_mul(each)
         }
+    };
+    let by_cpus = share(
+        part.cpus.into(),
+        node.cpus.into(),
+        granted(cpus_each).max(gpus).max(1),
+    );
+    let by_memory = share(
+        memory::limit_bytes(part),
+        node.memory.bytes(),
+        granted(bytes_each),
+    );
+    let charged = if part.all_memory {
+        node.gpus
+    } else {
+        by_cpus.max(by_memory)
     };
     if charged > part.gpus() { charged } else { 0 }
 }

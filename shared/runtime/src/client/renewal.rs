@@ -4,6 +4,7 @@
 //! Every failure is retried. There is time for that, because renewal starts when the certificate is
 //! a week old.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -45,11 +46,19 @@ pub async fn renew(identity: &Identity, servers: &[String]) -> Result<Identity, 
 
 /// Renews the expired certificate in `tls_dir` if this user can read the key of its CA, as root on
 /// a scheduler's host can. The schedulers decide, so a revoked certificate stays revoked. Blocks.
-/// `None`: the certificate has not expired, or the key is not here.
+/// `None`: the certificate has not expired or is not this user's, or the key is not here.
 pub(super) fn renew_expired(
     tls_dir: &Path,
     servers: &[String],
 ) -> Option<Result<(), RenewalError>> {
+    // Root may run a command with another user's configuration, whose files could name anyone.
+    let is_own = |path: &Path| {
+        path.metadata()
+            .is_ok_and(|it| it.uid() == nix::unistd::geteuid().as_raw())
+    };
+    if !(is_own(tls_dir) && is_own(&tls_dir.join("key.pem")) && is_own(&tls_dir.join("cert.pem"))) {
+        return None;
+    }
     let expired = Identity::load_any(tls_dir)
         .ok()
         .filter(Identity::has_expired)?;

@@ -96,7 +96,10 @@ fn histories_in_which_steps_lose_their_tasks_hold() {
         conditions.shared && conditions.hosts > 2
     };
     let mut lost = 0;
-    for seed in (1..).filter(has_steps).take(6) {
+    for (count, seed) in (1..).filter(has_steps).take(30).enumerate() {
+        if count >= 6 && lost > 0 {
+            break;
+        }
         let outcome = run_one(seed, true);
         assert_eq!(outcome.violation, None, "seed {seed}");
         let lines = outcome.trace.iter();

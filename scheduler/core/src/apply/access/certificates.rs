@@ -272,7 +272,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a node that returns with this certificate, unless it is still the holder of its name.
+    /// Refuses a node that returns with this certificate, unless it still holds its name.
     /// `is_repeat`: it has just returned, and the response may have been lost.
     fn check_return(
         &self,

@@ -42,14 +42,17 @@ impl State {
                 "{name} was continued by {later}, which has its files now; continue that job"
             ));
         }
+        let node = previous_node(&earlier, &earlier.attempts);
         let (scratch_uid, scratch_attempt) = match &earlier.continuation {
             Some(first) => (first.scratch_uid.clone(), first.scratch_attempt),
             None => {
-                let last = earlier.attempts.last();
+                // A later attempt on another node may have ended before it got the files.
+                let last = earlier.attempts.iter().rfind(|attempt| {
+                    node.is_none_or(|node| attempt.nodes.first().is_some_and(|it| it.node == node))
+                });
                 (earlier.uid.clone(), last.map_or(1, |last| last.number))
             }
         };
-        let node = previous_node(&earlier, &earlier.attempts);
         Ok(Some(Box::new(JobContinuation {
             job: name.clone(),
             uid: earlier.uid.clone(),

@@ -21,6 +21,7 @@ use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::nodes::selection::Selection;
 use crate::placement::pool::targets;
 use crate::rules::admission::Admission;
+use crate::rules::admission::models::{ModelUsage, has_model};
 use crate::rules::{node_reservations, scaling};
 use crate::state::State;
 use crate::state::jobs::shared_job::SharedJob;
@@ -37,6 +38,8 @@ pub(crate) struct SuitableNodes<'a> {
     wanted: Vec<Wanted<'a>>,
     /// Nodes that the deciding job lacks and the pool has.
     lacking: u32,
+    /// See [`forbidden_models`].
+    forbidden: Vec<String>,
 }
 
 /// The nodes that one job can use.
@@ -81,6 +84,35 @@ impl<'a> Wanted<'a> {
     }
 }
 
+/// The GPU models that quotas allow to none of the jobs for which a cluster scales.
+fn forbidden_models(state: &State, cluster: &Cluster) -> Vec<String> {
+    let usage = ModelUsage::idle(state);
+    let queue = state.indexes.queues.get(&cluster.name);
+    let Some(queue) = queue.filter(|_| !usage.is_empty() && scaling::auto(cluster).is_some())
+    else {
+        return Vec::new();
+    };
+    let gpus_of_a_node = state.largest_node(cluster).map_or(0, |node| node.gpus);
+    let jobs = queue
+        .values()
+        .take(targets::LOOK_AHEAD)
+        .map(SharedJob::model);
+    let of_job = jobs.filter_map(|job| {
+        let gpus = capacity::gpus_of(job.spec.as_ref()?, gpus_of_a_node);
+        let exceeded = usage.exceeded(state, job, gpus, None).into_iter();
+        Some(
+            exceeded
+                .map(|limit| limit.gpu_model)
+                .collect::<BTreeSet<_>>(),
+        )
+    });
+    of_job
+        .reduce(|all, one| &all & &one)
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
 impl<'a> SuitableNodes<'a> {
     pub(crate) fn of(state: &'a State, cluster: &'a Cluster, now: &Timestamp) -> Self {
         let mut intake = Self {
@@ -88,6 +120,7 @@ impl<'a> SuitableNodes<'a> {
             cluster,
             wanted: Vec::new(),
             lacking: 0,
+            forbidden: forbidden_models(state, cluster),
         };
         let indexes = &state.indexes;
         let is_any_node = !indexes.selective.contains_key(&cluster.name)
@@ -109,13 +142,16 @@ impl<'a> SuitableNodes<'a> {
             Selection::new(state, cluster),
         );
         let admission = Admission::new(state, now);
+        let samples = admission.models.samples(state, cluster);
         let queue = state.indexes.queues.get(&cluster.name).into_iter();
         let queued = queue.flat_map(|queue| queue.values().take(targets::LOOK_AHEAD));
         let waiting = queued.map(SharedJob::model).filter_map(|job| {
             let spec = job.spec.as_ref()?;
             let gpus = capacity::gpus_of(spec, bounds.largest.gpus);
             let can_run = !bounds.exclude(spec) && !selection.excludes(Some(spec));
-            (can_run && admission.admits(state, job, gpus).is_ok()).then_some((spec, None))
+            let is_admitted = admission.admits(state, job, gpus).is_ok()
+                && admission.models.first_open(state, job, gpus, &samples) != Some(None);
+            (can_run && is_admitted).then_some((spec, None))
         });
         let short = state.indexes.short.iter();
         let elastic = short
@@ -184,7 +220,9 @@ impl<'a> SuitableNodes<'a> {
 
     /// Whether the cluster may hold the node and has use for it.
     pub(crate) fn accepts(&self, node: &Node) -> bool {
-        self.is_useful(node) && self.state.fit(self.cluster, node).is_ok()
+        self.is_useful(node)
+            && self.state.fit(self.cluster, node).is_ok()
+            && !self.forbidden.iter().any(|model| has_model(node, model))
     }
 
     fn is_useful(&self, node: &Node) -> bool {

@@ -178,12 +178,7 @@ pub(super) fn needed(
     let mut widest = 0_u32;
     let mut queued_parts = 0_u32;
     let mut admission = admission.clone();
-    // All nodes of the cluster have one class, and so one model.
-    let mut nodes = state.nodes.values();
-    let has_models = !admission.models.is_empty();
-    let sample = has_models
-        .then(|| nodes.find(|node| state.fit(cluster, node).is_ok()))
-        .flatten();
+    let samples = admission.models.samples(state, cluster);
     let mut budgets = Budgets::new(state, cluster, offered);
     let queue = state.indexes.queues.get(&cluster.name);
     let queued = queue.into_iter().flat_map(|queue| queue.values());
@@ -200,15 +195,13 @@ pub(super) fn needed(
         {
             continue;
         }
-        if let Some(node) = sample.filter(|_| gpus > 0) {
-            if admission
-                .models
-                .exceeded_on(state, job.model(), node, gpus)
-                .is_some()
-            {
-                continue;
-            }
-            admission.models.take(state, job.model(), node, gpus);
+        match admission
+            .models
+            .first_open(state, job.model(), gpus, &samples)
+        {
+            Some(Some(node)) => admission.models.take(state, job.model(), node, gpus),
+            Some(None) => continue,
+            None => {}
         }
         let shape = Shape::of(spec);
         let each = gpus / shape.fewest.max(1);

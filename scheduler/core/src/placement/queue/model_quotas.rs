@@ -1,26 +1,15 @@
 //! Applies the quotas for GPU models in the walk: a job avoids the nodes of a model whose limit it
 //! would exceed, and waits for the limit if it cannot do without them.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-
 use trainyard_proto::v1::OverQuota;
 
 use super::order::Waiting;
 use super::walk::Walk;
-use crate::model::capacity::Shape;
-use crate::rules::admission::models::{has_model, left};
+use crate::rules::admission::Admission;
+use crate::rules::admission::models::{Turn, has_model, left};
 
-/// What a walk has found out about the models of its nodes. A long queue asks again for each job.
-#[derive(Debug, Clone, Default)]
-pub(super) struct ModelNodes<'a> {
-    names: RefCell<BTreeMap<String, Vec<&'a str>>>,
-    /// The results of [`Walk::first_needed`].
-    needed: RefCell<BTreeMap<Question, Option<usize>>>,
-}
-
-/// A job's shape, its group of hardware requirements, and the models that it lacks.
-type Question = (Shape, usize, Vec<String>);
+/// Jobs of one queue among which the first is sought that needs a model.
+const LOOKED_AT: usize = 256;
 
 impl<'a> Walk<'a> {
     fn nodes_of_model(&self, model: &str) -> Vec<&'a str> {
@@ -38,8 +27,33 @@ impl<'a> Walk<'a> {
         nodes.clone()
     }
 
+    fn turn(&self, waits: &Waiting<'a>) -> Turn<'a> {
+        Some((&self.cluster.name, waits.job.queue_key()))
+    }
+
     fn exceeded_models(&self, waits: &Waiting<'a>) -> Vec<OverQuota> {
-        (self.models).exceeded(self.state, waits.job.model(), waits.fewest_gpus())
+        let (job, gpus) = (waits.job.model(), waits.fewest_gpus());
+        self.models
+            .exceeded(self.state, job, gpus, self.turn(waits))
+    }
+
+    /// Before the plan: the first job that cannot do without a model claims its limits, from the
+    /// narrowest to the first that blocks it. Otherwise, small jobs could starve it.
+    pub(super) fn claim_models(&self, admission: &mut Admission) {
+        for waits in self.queue(admission.now()).take(LOOKED_AT) {
+            let mut limits =
+                (admission.models).of(self.state, waits.job.model(), waits.fewest_gpus(), None);
+            limits.retain(|limit| self.needed(&waits, std::slice::from_ref(limit)).is_some());
+            let is_possible = limits.iter().all(|limit| limit.wanted <= limit.limit);
+            if limits.is_empty() || !is_possible || !self.could_run(&waits, admission) {
+                continue;
+            }
+            let blocking = limits.iter().position(|limit| left(limit) < limit.wanted);
+            for limit in limits.iter().take(blocking.map_or(usize::MAX, |at| at + 1)) {
+                let turn = (&*self.cluster.name, waits.job.queue_key());
+                admission.models.claim(waits.job.name(), turn, limit);
+            }
+        }
     }
 
     /// The nodes on which the job would exceed a limit.
@@ -54,13 +68,18 @@ impl<'a> Walk<'a> {
     /// The narrowest limit that leaves the job too few of the cluster's nodes.
     pub(super) fn model_limit(&self, waits: &Waiting<'a>) -> Option<OverQuota> {
         let exceeded = self.exceeded_models(waits);
-        exceeded.first()?;
-        let models: Vec<String> = exceeded.iter().map(|it| it.gpu_model.clone()).collect();
+        let place = self.needed(waits, &exceeded)?;
+        exceeded.into_iter().nth(place)
+    }
+
+    /// [`Walk::first_needed`] for the models of these limits, computed once.
+    fn needed(&self, waits: &Waiting<'a>, limits: &[OverQuota]) -> Option<usize> {
+        limits.first()?;
+        let models: Vec<String> = limits.iter().map(|it| it.gpu_model.clone()).collect();
         let (group, _) = self.selection.group(waits.job.model().spec.as_ref());
         let mut known = self.model_nodes.needed.borrow_mut();
         let needed = known.entry((waits.shape, group, models));
-        let place = needed.or_insert_with_key(|(.., models)| self.first_needed(waits, models));
-        exceeded.into_iter().nth((*place)?)
+        *needed.or_insert_with_key(|(.., models)| self.first_needed(waits, models))
     }
 
     /// The first model that the job cannot do without if it also lacks the earlier ones.
@@ -85,7 +104,12 @@ impl<'a> Walk<'a> {
     /// The most nodes with which an elastic job stays within the limits of the models that it may
     /// use.
     pub(super) fn nodes_within_models(&self, waits: &Waiting<'a>) -> u32 {
-        let limits = (self.models).of(self.state, waits.job.model(), waits.fewest_gpus());
+        let limits = (self.models).of(
+            self.state,
+            waits.job.model(),
+            waits.fewest_gpus(),
+            self.turn(waits),
+        );
         let open = limits.iter().filter(|limit| {
             left(limit) >= limit.wanted && !self.nodes_of_model(&limit.gpu_model).is_empty()
         });

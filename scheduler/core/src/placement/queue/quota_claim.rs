@@ -8,6 +8,7 @@ use crate::model::job::{QueueKey, workspace_of};
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::queue::order::Waiting;
 use crate::rules::admission::Admission;
+use crate::rules::admission::models::has_model;
 use crate::rules::{node_reservations, scaling};
 use crate::state::State;
 use crate::verdicts::retries::storage_pause;
@@ -28,11 +29,22 @@ pub(crate) fn claim_at(
 ) {
     let (job, now) = (waits.job.model(), *admission.now());
     let gpus = claimed_gpus(state, cluster, &waits.shape, waits.fewest_gpus(), admission);
+    // A job that waits for the limit of a model must not keep the other models from its team.
+    let models = admission.models.clone();
     let is_ready = || {
+        let exceeded = models.exceeded(
+            state,
+            job,
+            waits.fewest_gpus(),
+            Some((cluster, waits.job.queue_key())),
+        );
         let requirements = job.spec.as_ref().map(Requirements::of).unwrap_or_default();
         let is_open = |node: &Node| {
             node_reservations::closed(node, workspace_of(&job.name), &now).is_none()
                 && requirements.allow(node)
+                && !exceeded
+                    .iter()
+                    .any(|limit| has_model(node, &limit.gpu_model))
         };
         let cluster = state.clusters.get(cluster);
         storage_pause(job, now.seconds).is_none()

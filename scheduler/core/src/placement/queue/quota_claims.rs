@@ -31,6 +31,12 @@ pub(crate) fn admission(
     now: &Timestamp,
 ) -> Admission {
     let mut admission = Admission::new(state, now);
+    if !admission.models.is_empty() {
+        let names = state.indexes.queues.keys();
+        for cluster in names.filter_map(|name| state.clusters.get(name)) {
+            Walk::new(state, cluster, now, &absent).claim_models(&mut admission);
+        }
+    }
     if !admission.has_claims() {
         return admission;
     }

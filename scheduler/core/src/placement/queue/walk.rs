@@ -10,6 +10,7 @@
 //! A job with several shapes starts in the first that fits now. Its reservation, quota claim and
 //! preemptions are for its smallest shape.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
@@ -26,7 +27,6 @@ use crate::placement::nodes::suspects::Suspects;
 use crate::placement::nodes::team_nodes::TeamNodes;
 use crate::placement::nodes::waits::delay;
 use crate::placement::policy::Policy;
-use crate::placement::queue::model_quotas::ModelNodes;
 use crate::placement::queue::order::{Hardware, QueueIter, Waiting};
 use crate::placement::queue::quota_claim::claim;
 use crate::placement::queue::reservations::NewReservation;
@@ -81,6 +81,17 @@ pub(crate) struct Walk<'a> {
     /// Jobs since the last that started.
     in_vain: u32,
 }
+
+/// What a walk has found out about the GPU models of its nodes. A long queue asks for each job.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ModelNodes<'a> {
+    pub(super) names: RefCell<BTreeMap<String, Vec<&'a str>>>,
+    /// The position of the first model that a job cannot do without.
+    pub(super) needed: RefCell<BTreeMap<LackedModels, Option<usize>>>,
+}
+
+/// A job's shape, its group of hardware requirements, and the models that it may lack.
+type LackedModels = (Shape, usize, Vec<String>);
 
 /// What the walk found for a job.
 #[derive(Debug, Clone, PartialEq)]
@@ -244,15 +255,11 @@ impl<'a> Walk<'a> {
         let wait = held.and_then(|held| held.wait);
         let found = self.find(waits, wait.clone(), admission);
         self.room.own_spots.clear();
+        (admission.models).pass(waits.job.queue_key(), matches!(found, Decision::Starts(_)));
         if matches!(found, Decision::Starts(_)) {
             self.restarts.forget(waits.job);
         } else if wait.is_some() {
             admission.take_queued(waits.job, waits.fewest_gpus());
-        } else if let Decision::Limited(Reason::OverQuota(over)) = &found
-            && !over.gpu_model.is_empty()
-        {
-            // It must not also keep the GPUs of other models from its workspace.
-            admission.models.keep(waits.job.name(), over);
         } else if found != Decision::NeverFits {
             claim(self.state, &self.cluster.name, waits, admission);
         }

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trainyard_proto::v1::{Job, JobSpec, Node, OverQuota};
-use trainyard_shared::job::hardware::is_model;
+use trainyard_proto::v1::{Cluster, Job, JobSpec, Node, OverQuota};
+use trainyard_shared::job::hardware::{Requirements, is_model};
 use trainyard_store::v1::StartNode;
 
-use crate::model::job::{charged_on, workspace_of};
+use crate::model::job::{QueueKey, charged_on, workspace_of};
 use crate::state::State;
 
 /// The quota's name, the model, and the user of a limit for users.
@@ -19,8 +19,34 @@ type Key = (String, String, String);
 pub(crate) struct ModelUsage {
     is_limited: bool,
     used: Arc<BTreeMap<Key, u64>>,
-    /// The first job that waits for a limit, and the GPUs that later jobs must leave for it.
-    kept: Arc<BTreeMap<Key, (String, u32)>>,
+    claims: Arc<BTreeMap<Key, Claim>>,
+}
+
+/// The GPUs that later jobs must leave for the first job that needs a model.
+#[derive(Debug, Clone)]
+struct Claim {
+    job: String,
+    cluster: String,
+    rank: QueueKey,
+    gpus: u32,
+    /// Whether the walk through its cluster's queue has come to it.
+    is_passed: bool,
+}
+
+/// The cluster and the rank of a queued job. `None` for a job that respects no claim.
+pub(crate) type Turn<'a> = Option<(&'a str, QueueKey)>;
+
+impl Claim {
+    fn binds(&self, turn: Turn<'_>) -> bool {
+        turn.is_some_and(|(cluster, rank)| {
+            rank != self.rank
+                && if cluster == self.cluster {
+                    self.is_passed
+                } else {
+                    self.rank < rank
+                }
+        })
+    }
 }
 
 /// The limits of a job with their maximums, the narrowest first.
@@ -77,6 +103,23 @@ impl ModelUsage {
         !self.is_limited
     }
 
+    /// One node of each model that the cluster may hold; none if no quota names a model.
+    pub(crate) fn samples<'a>(&self, state: &'a State, cluster: &Cluster) -> Vec<&'a Node> {
+        if !self.is_limited {
+            return Vec::new();
+        }
+        let nodes = state
+            .nodes
+            .values()
+            .filter(|node| state.fit(cluster, node).is_ok());
+        let with_model =
+            nodes.filter_map(|node| Some((&node.inventory.as_ref()?.gpus.first()?.model, node)));
+        with_model
+            .collect::<BTreeMap<_, _>>()
+            .into_values()
+            .collect()
+    }
+
     /// The GPUs that count against a quota's limit for all jobs together.
     pub(crate) fn used(&self, quota: &str, model: &str) -> u64 {
         let key = (quota.to_owned(), model.to_owned(), String::new());
@@ -84,21 +127,21 @@ impl ModelUsage {
     }
 
     /// Each limit of the job, as if it asked for `gpus` of that model.
-    pub(crate) fn of(&self, state: &State, job: &Job, gpus: u32) -> Vec<OverQuota> {
+    pub(crate) fn of(&self, state: &State, job: &Job, gpus: u32, turn: Turn<'_>) -> Vec<OverQuota> {
         if !self.is_limited || gpus == 0 {
             return Vec::new();
         }
         let describe = |(key, most): (Key, u32)| {
-            let kept = self.kept.get(&key).filter(|(first, _)| *first != job.name);
+            let kept = self.claims.get(&key).filter(|claim| claim.binds(turn));
             // The names of jobs are not shown outside their workspace.
-            let first = kept.filter(|(first, _)| workspace_of(first) == workspace_of(&job.name));
+            let first = kept.filter(|claim| workspace_of(&claim.job) == workspace_of(&job.name));
             OverQuota {
                 limit_name: "gpus".to_owned(),
                 wanted: gpus.into(),
                 used: self.used.get(&key).copied().unwrap_or(0) as f64,
                 limit: most.into(),
-                kept: kept.map_or(0.0, |(_, gpus)| f64::from(*gpus)),
-                kept_for: first.map(|(name, _)| name.clone()).unwrap_or_default(),
+                kept: kept.map_or(0.0, |claim| claim.gpus.into()),
+                kept_for: first.map(|claim| claim.job.clone()).unwrap_or_default(),
                 next_period: None,
                 quota: key.0,
                 gpu_model: key.1,
@@ -109,22 +152,43 @@ impl ModelUsage {
     }
 
     /// The limits that do not allow the job `gpus` more, the narrowest first.
-    pub(crate) fn exceeded(&self, state: &State, job: &Job, gpus: u32) -> Vec<OverQuota> {
-        let mut all = self.of(state, job, gpus);
+    pub(crate) fn exceeded(
+        &self,
+        state: &State,
+        job: &Job,
+        gpus: u32,
+        turn: Turn<'_>,
+    ) -> Vec<OverQuota> {
+        let mut all = self.of(state, job, gpus, turn);
         all.retain(|limit| left(limit) < limit.wanted);
         all
     }
 
-    /// The narrowest of those limits that applies to this node.
-    pub(crate) fn exceeded_on(
+    /// The first of the [`samples`](Self::samples) that suit the job on which it may have `gpus`
+    /// more. The outer `None`: no sample suits it, so they say nothing.
+    pub(crate) fn first_open<'a>(
         &self,
         state: &State,
         job: &Job,
-        node: &Node,
         gpus: u32,
-    ) -> Option<OverQuota> {
-        let mut exceeded = self.exceeded(state, job, gpus).into_iter();
-        exceeded.find(|limit| has_model(node, &limit.gpu_model))
+        samples: &[&'a Node],
+    ) -> Option<Option<&'a Node>> {
+        samples.first()?;
+        let (requirements, exceeded) = (
+            Requirements::of(job.spec.as_ref()?),
+            self.exceeded(state, job, gpus, None),
+        );
+        let mut suitable = samples
+            .iter()
+            .copied()
+            .filter(|node| requirements.allow(node))
+            .peekable();
+        suitable.peek()?;
+        Some(suitable.find(|node| {
+            !exceeded
+                .iter()
+                .any(|limit| has_model(node, &limit.gpu_model))
+        }))
     }
 
     /// Whether the job may start on these nodes.
@@ -134,7 +198,7 @@ impl ModelUsage {
         (job, spec): (&Job, &JobSpec),
         parts: &[StartNode],
     ) -> bool {
-        self.of(state, job, 1).iter().all(|limit| {
+        self.of(state, job, 1, None).iter().all(|limit| {
             let counts = |part: &&StartNode| {
                 let node = state.nodes.get(&part.node);
                 node.is_some_and(|node| has_model(node, &limit.gpu_model))
@@ -147,16 +211,42 @@ impl ModelUsage {
         })
     }
 
-    /// Makes later jobs leave room for a job that waits for this limit, unless an earlier job does
-    /// or the limit can never admit it.
-    pub(crate) fn keep(&mut self, job: &str, over: &OverQuota) {
+    /// Makes later jobs leave room for a job under this limit, unless they do so for an earlier job
+    /// of its cluster, or for a job of another cluster that ranks before it.
+    pub(crate) fn claim(
+        &mut self,
+        job: &str,
+        (cluster, rank): (&str, QueueKey),
+        limit: &OverQuota,
+    ) {
         let key = (
-            over.quota.clone(),
-            over.gpu_model.clone(),
-            over.user.clone(),
+            limit.quota.clone(),
+            limit.gpu_model.clone(),
+            limit.user.clone(),
         );
-        if over.wanted <= over.limit && !self.kept.contains_key(&key) {
-            Arc::make_mut(&mut self.kept).insert(key, (job.to_owned(), over.wanted as u32));
+        if self
+            .claims
+            .get(&key)
+            .is_none_or(|other| other.cluster != cluster && rank < other.rank)
+        {
+            let claim = Claim {
+                job: job.to_owned(),
+                cluster: cluster.to_owned(),
+                rank,
+                gpus: limit.wanted as u32,
+                is_passed: false,
+            };
+            Arc::make_mut(&mut self.claims).insert(key, claim);
+        }
+    }
+
+    /// Notes that the walk has come to the job with this rank. Its claims end if it starts.
+    pub(crate) fn pass(&mut self, rank: QueueKey, starts: bool) {
+        if self.claims.values().any(|claim| claim.rank == rank) {
+            Arc::make_mut(&mut self.claims).retain(|_, claim| {
+                claim.is_passed |= claim.rank == rank;
+                claim.rank != rank || !starts
+            });
         }
     }
 

@@ -252,3 +252,65 @@ fn random_jobs_stay_within_the_quotas_of_models_and_all_start() {
         }
     }
 }
+
+#[test]
+fn a_job_that_waits_for_a_model_leaves_the_other_models_to_its_team() {
+    let mut site = Site::new();
+    site.set_quota(
+        QUOTAS[0],
+        Quota {
+            gpus: Some(4),
+            ..h100(Some(2), None)
+        },
+    );
+    site.submit("never", "ann", only_h100(spec("c", 1, Some(4))))
+        .unwrap();
+    site.submit("other", "bob", spec("c", 1, Some(3))).unwrap();
+    site.settle();
+    assert!(site.runs("other"));
+}
+
+#[test]
+fn small_jobs_of_another_cluster_do_not_starve_a_job_that_needs_a_model() {
+    let mut site = Site::new();
+    site.set_quota(QUOTAS[0], h100(Some(4), None));
+    site.submit("runs", "bob", only_h100(spec("c", 1, Some(1))))
+        .unwrap();
+    site.submit("large", "ann", only_h100(spec("d", 1, Some(4))))
+        .unwrap();
+    site.submit("small", "bob", only_h100(spec("c", 1, Some(1))))
+        .unwrap();
+    site.settle();
+    assert!(!site.runs("small"));
+    site.end(&world::job("runs"));
+    site.settle();
+    assert!(site.runs("large") && !site.runs("small"));
+}
+
+#[test]
+fn a_cluster_scales_only_with_the_models_that_its_jobs_may_use() {
+    let mut site = Site::new();
+    site.set_quota(QUOTAS[0], h100(Some(0), None));
+    for cluster in [world::C, "workspaces/w/clusters/d"] {
+        site.w.delete(cluster).unwrap();
+    }
+    site.w.auto_cluster("workspaces/w/clusters/auto");
+    site.submit("never", "ann", only_h100(spec("auto", 1, Some(1))))
+        .unwrap();
+    site.settle();
+    let nodes = |site: &Site| {
+        site.w
+            .state
+            .cluster("workspaces/w/clusters/auto")
+            .unwrap()
+            .nodes
+    };
+    assert_eq!(nodes(&site), [""; 0]);
+    site.submit("any", "ann", spec("auto", 1, Some(1))).unwrap();
+    site.settle();
+    assert!(
+        site.runs("any") && nodes(&site).len() == 1,
+        "{:?}",
+        nodes(&site)
+    );
+}

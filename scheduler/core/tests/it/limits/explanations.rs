@@ -95,7 +95,12 @@ fn check_quota(site: &Site, job: &Job, over: &OverQuota, seen: &mut Seen) {
     let holder = site.w.state.job(&over.kept_for).unwrap().into_owned();
     assert_eq!(holder.execution_state(), ExecutionState::Queued);
     assert!(
-        site.w.state.warnings(&holder).is_empty(),
+        !site
+            .w
+            .state
+            .warnings(&holder)
+            .concat()
+            .contains("cannot start"),
         "kept for a job that can never start"
     );
     let theirs = site.limits_of(&holder);

@@ -144,7 +144,7 @@ impl Outlook {
     fn start(&self, preview: &JobPreview) -> Markup {
         html! {
             @if preview.starts_now { "The job would start now in " (ids(&preview.cluster)) "." }
-            @else if !self.obstacles.is_empty() { "The job cannot start as it is." }
+            @else if self.obstacles.iter().any(|it| !it.contains(" but counts as ")) { "The job cannot start as it is." }
             @else if !preview.blocker.is_empty() { "The job would wait: " (sentence(&preview.blocker)) }
             @else {
                 @match &preview.estimated_start {

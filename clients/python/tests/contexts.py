@@ -117,6 +117,18 @@ class Contexts(Project):
             self.assertRaisesRegex(InvalidArgumentError, text, self.client.run, line, context=".")
             self.assertRegex(command("run", "--context", ".", "--", line).stderr, f"error: .*{text}")
 
+    def test_arguments_with_a_variable_name_the_copy_too(self) -> None:
+        write({**PROJECT, "where.sh": 'echo "$0 $1"'})
+        words, name = ["bash", f"{self.root}/where.sh", "--lr=$PARAM_LR"], f"j{uuid.uuid4().hex}"
+        job = self.client.run(words, gpus=0, context=".", environment={"PARAM_LR": "a b"})
+        done = command("run", "-d", "-n", name, "-g", "0", "--context", ".", "--set", "LR=a b", "--", *words)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        for output in self.outputs([job, self.client.jobs.get(name)]):
+            self.assertRegex(output, f"^(?!{self.root})/.*/where.sh --lr=a b$")
+        ignored = ["python", "local.py", "$TRAINYARD_OUTPUT"]
+        self.assertRaisesRegex(InvalidArgumentError, "is ignored", self.client.run, ignored, context=".")
+        self.assertRegex(command("run", "--context", ".", "--", *ignored).stderr, "error: .*is ignored")
+
     def test_the_commit_and_content_that_was_not_fetched(self) -> None:
         write({"init.pt": "version https://git-lfs.github.com/spec/v1\n", ".gitignore": "*.log\n", "a.log": ""})
         shell(f"git init -q && git add . && mkdir vendor && git update-index --add --cacheinfo 160000,{'1' * 40},vendor")

@@ -6,6 +6,7 @@ import pickle
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from trainyard import AsyncClient, AsyncJob, Client, FailedPreconditionError, InvalidArgumentError, JobFailedError, NotFoundError
 from trainyard.v1 import services_pb2
@@ -31,6 +32,14 @@ class Site(unittest.TestCase):
         job.delete()
         with self.assertRaises(NotFoundError):
             self.client.jobs.get(job.name)
+
+    def test_inside_a_job_a_short_name_is_of_its_experiment_unless_one_is_configured(self) -> None:
+        own, other = (self.client.run("true", name="prepare", experiment=name, gpus=0).wait() for name in ("own", "other"))
+        with mock.patch.dict(os.environ, TRAINYARD_JOB=own.name):
+            later = self.client.run("true", depends_on="prepare", gpus=0).wait()
+            self.assertEqual(later.message.spec.depends_on[0].job.id, own.name)
+            with mock.patch.dict(os.environ, TRAINYARD_EXPERIMENT="other"), Client() as client:
+                self.assertEqual(client.jobs.get("prepare").name, other.name)
 
     def test_a_mistake_in_a_file_names_its_line_or_cause(self) -> None:
         causes = {

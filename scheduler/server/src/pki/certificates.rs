@@ -64,7 +64,9 @@ pub fn renew_own(config: &Config, identity: &Identity) -> Result<Option<Identity
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let now_s = i64::try_from(since.unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
     let hosts = hosts(config);
-    let is_due = identity.is_due(now_s) || hosts.iter().any(|host| identity.lacks_host(host));
+    // A scheduler that was away renews at its start, so it gains nothing by renewing early. With a
+    // clock that is ahead, it would get a certificate that all others refuse.
+    let is_due = identity.is_urgent(now_s) || hosts.iter().any(|host| identity.lacks_host(host));
     if !is_due || !config.tls_dir.join(AUTHORITY_KEY_FILE).exists() {
         return Ok(None);
     }

@@ -31,6 +31,9 @@ pub enum RenewalError {
     /// The schedulers rejected the request, or none responded.
     #[error("{}", .0.message())]
     Refused(Box<Status>),
+    /// The new certificate is not valid yet, and the current one can wait.
+    #[error("the scheduler's clock is days ahead of this host's; correct the one that is wrong")]
+    Clock,
     /// The client configuration is invalid.
     #[error(transparent)]
     Client(#[from] crate::client::ConfigError),
@@ -102,7 +105,13 @@ async fn renew_as(
     let answer = answer
         .await
         .map_err(|status| RenewalError::Refused(Box::new(status)))?;
-    Ok(identity.renewed(answer.authority, answer.certificate)?)
+    let renewed = identity.renewed(answer.authority, answer.certificate)?;
+    // The schedulers would refuse it once their clock is corrected.
+    let now_s = jiff::Timestamp::now().as_second();
+    if renewed.is_early(now_s) && !identity.is_urgent(now_s) {
+        return Err(RenewalError::Clock);
+    }
+    Ok(renewed)
 }
 
 /// Which certificate a daemon should have.

@@ -197,17 +197,28 @@ impl Identity {
         &self.key
     }
 
-    /// Whether renewal is due: after a week, so that a holder can stay away for eleven, or when
-    /// less than a third of the lifetime is left. `now_s` is in seconds since 1970.
+    /// Whether renewal is due: after a week, so that a holder can stay away for eleven. `now_s` is
+    /// in seconds since 1970.
     #[must_use]
     pub fn is_due(&self, now_s: i64) -> bool {
         let (from_s, end_s) = (self.issued.as_second(), self.expires.as_second());
-        // A certificate issued while the clock was far ahead is not yet valid once the clock is
-        // corrected.
-        let is_early = now_s < from_s.saturating_sub(role::BACKDATED_S);
         // An installation whose schedulers lack the CA's key has certificates that last for years.
         let is_old = now_s - from_s > RENEWAL_AGE_S && end_s - now_s < RENEWED.as_secs() as i64;
-        is_early || is_old || (end_s - now_s).saturating_mul(3) < end_s - from_s
+        is_old || self.is_urgent(now_s)
+    }
+
+    /// Whether renewal cannot wait: the certificate is not valid yet, or less than a third of its
+    /// lifetime is left.
+    #[must_use]
+    pub fn is_urgent(&self, now_s: i64) -> bool {
+        let (from_s, end_s) = (self.issued.as_second(), self.expires.as_second());
+        self.is_early(now_s) || (end_s - now_s).saturating_mul(3) < end_s - from_s
+    }
+
+    /// Whether the certificate was issued by a clock that is far ahead of `now_s`.
+    #[must_use]
+    pub fn is_early(&self, now_s: i64) -> bool {
+        now_s < self.issued.as_second().saturating_sub(role::BACKDATED_S)
     }
 
     /// Whether a client that expects this host name or address would refuse the certificate.
@@ -306,6 +317,8 @@ mod tests {
         assert_eq!(identity.expires.as_second(), day(90));
         assert!(!identity.is_due(day(7)));
         assert!(identity.is_due(day(8)));
+        assert!(!identity.is_urgent(day(59)));
+        assert!(identity.is_urgent(day(61)));
         let signed = authority.sign(identity.role(), &identity.request().unwrap());
         let newer = identity.renewed(identity.authority.clone(), signed.unwrap().certificate);
         assert_eq!(newer.unwrap().key, identity.key);

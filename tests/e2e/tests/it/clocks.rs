@@ -65,6 +65,9 @@ fn one_start_with_a_clock_that_is_ahead_removes_no_history() {
         "{said}"
     );
     assert_eq!(cluster.job_names().unwrap(), ["first", "second"]);
+    // A certificate from that time would lock its holder out after the correction.
+    let said = cluster.attempt(["cert", "renew"]).unwrap().stderr;
+    assert!(said.contains("clock is days ahead"), "{said}");
 
     // Nor does the next one, with the same clock or the right one.
     for clock in [AHEAD, "+0"] {

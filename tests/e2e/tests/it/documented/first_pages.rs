@@ -250,8 +250,8 @@ fn a_reset_prints_the_previous_scheduling_policy() {
         start a.log trainyard dev --schedulers 1 --nodes 0 --data a --no-http
         trainyard workspace create demo --all-nodes >/dev/null
         trainyard cluster policy all --order fifo >/dev/null
-        { trainyard cluster policy all 2>&1; trainyard cluster show all; } | sed -n 's/^Queue order: *//p'
+        { trainyard cluster policy all 2>&1; trainyard cluster show all; } | sed -n 's/^Queue order: *//p; s/.*has reset \(.*\);.*/\1/p'
     "#;
     let shown = on_terminal(&run_script(checkout().path(), script));
-    assert_eq!(shown, ["fifo", "fairshare"]);
+    assert_eq!(shown, [r#"order (was "fifo")"#, "fairshare"]);
 }

@@ -6,6 +6,7 @@ every setting has a value, and may change as many settings as its command line h
 
 import json
 import re
+import shlex
 import subprocess
 from collections.abc import Iterator
 from typing import Any
@@ -98,7 +99,7 @@ VALUES = {
 
 
 def attempt(site: dev_site.Site, line: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(["trainyard", *line.split()], env=site.variables, input="", capture_output=True, text=True, check=False)
+    return subprocess.run(["trainyard", *shlex.split(line)], env=site.variables, input="", capture_output=True, text=True, check=False)
 
 
 def commands(site: dev_site.Site, words: str) -> Iterator[tuple[str, str]]:
@@ -131,7 +132,8 @@ def options(text: str) -> dict[str, list[str]]:
 
 def state(site: dev_site.Site) -> dict[str, Any]:
     node = json.loads(attempt(site, "node show node-1 -o json").stdout)
-    reservations = {f"{it.get('workspace')} {it.get('endTime')} {it.get('immediate')}": it for it in node.get("reservations", [])}
+    kind = ["workspace", "endTime", "immediate", "endsOnRelease"]
+    reservations = {" ".join(str(it.get(key)) for key in kind): it for it in node.get("reservations", [])}
     pause = re.findall("switches|old", "".join(line for line in attempt(site, "status").stdout.splitlines() if "paused" in line))
     gpus = {it["uuid"]: it for it in node.get("gpuDrains", [])}
     return json.loads(attempt(site, "export -o json").stdout) | {"reservations": reservations, "gpus": gpus, "pause": pause}
@@ -172,6 +174,9 @@ def main() -> None:
         (site.directory / "site.yaml").write_text(SITE)
         site.run("trainyard apply -f site.yaml; trainyard export >site.yaml")
         restore(site)
+        # What an unset variable leaves.
+        for line in ["run -d -n '' -- true", "node reserve node-1 --for ''", "user update ann --grant reader:", "cancel --filter ''"]:
+            assert attempt(site, line).returncode == 2, line
         before, wrong, effective = state(site), [], set()
         for option, variants in lines(site):
             for line in variants:

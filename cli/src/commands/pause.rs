@@ -1,14 +1,14 @@
 //! `trainyard pause` and `trainyard resume`.
 
 use clap::Args;
-use trainyard_proto::v1::{PauseSiteRequest, ResumeSiteRequest};
+use trainyard_proto::v1::{GetSitePauseRequest, PauseSiteRequest, ResumeSiteRequest};
 use trainyard_shared::text::json::to_json;
 
 use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::table::one_line;
-use crate::output::write;
+use crate::output::{changes, write};
 
 /// The arguments of `pause`.
 #[derive(Debug, Args)]
@@ -26,10 +26,19 @@ pub(crate) struct PauseArgs {
 pub(crate) async fn pause(context: &Context, args: PauseArgs) -> Result<u8, Error> {
     let reason = args.reason.unwrap_or_default();
     let api = context.api()?;
+    let earlier = api.get_site_pause(GetSitePauseRequest {}).await?.pause;
     let pause = api.pause_site(PauseSiteRequest { reason }).await?;
-    let text =
-        "paused the site: no job starts or is stopped automatically until `trainyard resume`\n";
-    print(context, text, &to_json(&pause))
+    let mut text =
+        "paused the site: no job starts or is stopped automatically until `trainyard resume`\n"
+            .to_owned();
+    if let Some(earlier) = earlier {
+        text += &format!("  it was already paused by {}\n", one_line(&earlier.user));
+        let mut found = Vec::new();
+        let [old, new] = [&earlier, &pause].map(to_json);
+        changes::compare("", Some(&old), Some(&new), &mut found);
+        text += &changes::lines(&found);
+    }
+    print(context, &text, &to_json(&pause))
 }
 
 /// Ends the pause.

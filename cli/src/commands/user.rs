@@ -138,6 +138,12 @@ pub(crate) fn parse_grant(text: &str) -> Result<RoleGrant, String> {
             )
         })?;
     let workspace = match workspace.strip_prefix("workspaces/").unwrap_or(workspace) {
+        "" if text.contains(':') => {
+            return Err(
+                "the workspace after the colon is empty; name one, or omit the colon for the whole site"
+                    .to_owned(),
+            );
+        }
         "" => String::new(),
         id => WorkspaceName::new(id)
             .map_err(|error| error.to_string())?
@@ -404,6 +410,8 @@ mod tests {
             ("boss", "not a role"),
             ("", "not a role"),
             ("owner:a b", "use 1 to 64"),
+            ("reader:", "is empty"),
+            ("reader:workspaces/", "is empty"),
         ] {
             let error = parse_grant(wrong).unwrap_err();
             assert!(error.contains(words), "{error}");

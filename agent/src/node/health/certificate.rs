@@ -15,7 +15,8 @@ use crate::observed::ObservedState;
 use crate::observed::condition::warning;
 use crate::os::clock;
 
-const INTERVAL: Duration = Duration::from_secs(3_600);
+/// Short, so that the warning ends with the renewal.
+const INTERVAL: Duration = Duration::from_secs(10);
 /// Time to issue another one.
 const BEFORE_S: i64 = 14 * 86_400;
 

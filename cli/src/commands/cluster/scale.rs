@@ -11,6 +11,7 @@ use super::request::Update;
 use crate::args::limit::{Limit, time_limit};
 use crate::context::Context;
 use crate::error::Error;
+use crate::output::console::warn;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Size")]
@@ -150,6 +151,14 @@ impl AutoArgs {
             return Err(Error::usage(format!(
                 "--min {min} is greater than --max {max}; pass the smaller number as --min"
             )));
+        }
+        let manual = update.current.scale_settings.and_then(|it| it.manual);
+        if manual.unwrap_or_default().node_deallocation_option > 0 {
+            warn(&[
+                "an auto-scaling cluster releases only idle nodes, and has no --deallocation; pass that option again when you give the \
+                 cluster a fixed size"
+                    .to_owned(),
+            ]);
         }
         let initial = current.map_or(0, |it| it.initial_node_count);
         let idle_time = self.idle_time.and_then(|it| it.0);

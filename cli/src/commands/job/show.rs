@@ -155,10 +155,15 @@ pub(super) fn nodes(job: &Job) -> u32 {
 }
 
 fn requested_gpus(spec: &JobSpec) -> String {
-    match spec.resources_per_node.as_ref().and_then(|part| part.gpus) {
+    let part = spec.resources_per_node.unwrap_or_default();
+    let text = match part.gpus {
         None => "all of each node".to_owned(),
         Some(0) => "none".to_owned(),
         Some(count) => format!("{count} on each node"),
+    };
+    match part.charged_gpus {
+        0 => text,
+        count => format!("{text}; its CPUs or memory count as {count}"),
     }
 }
 

@@ -2,11 +2,12 @@
 //! jobs, or only those of one workspace.
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{
     HardwareAction, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
 };
-use trainyard_shared::health::{self, effective_start};
+use trainyard_shared::health::effective_start;
 use trainyard_shared::text::duration;
 use trainyard_shared::text::time::from_seconds;
 
@@ -18,6 +19,7 @@ use crate::args::limit::{Limit, time_limit};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::changes;
+use crate::output::table::one_line;
 use crate::output::text::{last_segment, now, time};
 
 #[derive(Debug, Args)]
@@ -75,13 +77,8 @@ pub(crate) struct ReserveArgs {
     #[arg(long, value_name = "TIME", value_parser = crate::args::time::parse)]
     to: Option<Timestamp>,
     /// Workspace whose jobs may run during the reservation [default: none]
-    #[arg(
-        long = "for",
-        value_name = "WORKSPACE",
-        default_value = "",
-        hide_default_value = true
-    )]
-    workspace: String,
+    #[arg(long = "for", value_name = "WORKSPACE", value_parser = NonEmptyStringValueParser::new())]
+    workspace: Option<String>,
     /// Reason, which is shown to users who ask why their job is queued
     #[arg(
         long,
@@ -158,11 +155,19 @@ pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<u8,
         }
         let node = api.get_node(&name).await?;
         let drains = node.reservations.iter().filter(|kept| is_drain(kept));
-        if let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) {
+        let order = |kept: &&NodeReservation| (kept.ends_on_release, effective_start(kept).seconds);
+        if let Some(drain) = drains.min_by_key(order) {
             let start_time = drain.start_time;
             let request = UnreserveNodeRequest { name, start_time };
-            let (node, text) = done("undrained", api.unreserve_node(request).await?);
-            return Ok((node, text + &differences(Some(drain), None)));
+            let (after, mut text) = done("undrained", api.unreserve_node(request).await?);
+            text += &differences(Some(drain), None);
+            if node.deletion_time.is_some() && after.deletion_time.is_none() {
+                text += "  its deletion is cancelled\n";
+            }
+            if current(&after, &now()).is_some() {
+                text += "  it stays reserved until `trainyard node release`\n";
+            }
+            return Ok((after, text));
         }
         let text = match node.gpu_drains.is_empty() {
             true => format!("{name} is not drained"),
@@ -180,10 +185,10 @@ pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<u8,
 
 /// Reserves the nodes for a period.
 pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<u8, Error> {
-    let workspace = match args.workspace.as_str() {
-        "" => String::new(),
-        full if full.contains('/') => full.to_owned(),
-        short => format!("workspaces/{short}"),
+    let workspace = match args.workspace.as_deref() {
+        None => String::new(),
+        Some(full) if full.contains('/') => full.to_owned(),
+        Some(short) => format!("workspaces/{short}"),
     };
     let reservation = NodeReservation {
         start_time: args.from,
@@ -212,15 +217,11 @@ pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<u8,
 pub(crate) async fn release(context: &Context, args: &ReleaseArgs) -> Result<u8, Error> {
     let release = async |api: &Api, name: String| {
         let mut node = api.get_node(&name).await?;
-        let stays = |kept: &&NodeReservation| {
-            is_drain(kept)
-                && !kept.ends_on_release
-                && effective_start(kept).seconds <= now().seconds
-        };
+        let before: Vec<String> = lines(&node).collect();
         let mut starts = vec![args.from];
         let mut remark = "";
-        if args.from.is_none() && node.reservations.iter().any(|kept| stays(&kept)) {
-            let others = node.reservations.iter().filter(|kept| !stays(kept));
+        if args.from.is_none() && node.reservations.iter().any(needs_undrain) {
+            let others = node.reservations.iter().filter(|kept| !needs_undrain(kept));
             starts = others.map(|kept| kept.start_time).collect();
             starts.dedup();
             remark = "; it stays drained until `trainyard node undrain`";
@@ -234,7 +235,12 @@ pub(crate) async fn release(context: &Context, args: &ReleaseArgs) -> Result<u8,
                 .unreserve_node(UnreserveNodeRequest { name, start_time })
                 .await?;
         }
-        Ok((node, format!("released {name}{remark}\n")))
+        let mut text = format!("released {name}{remark}\n");
+        let after: Vec<String> = lines(&node).collect();
+        for line in before.iter().filter(|line| !after.contains(line)) {
+            text += &format!("  - {}\n", one_line(line));
+        }
+        Ok((node, text))
     };
     args.nodes.each(context, release).await
 }
@@ -242,7 +248,8 @@ pub(crate) async fn release(context: &Context, args: &ReleaseArgs) -> Result<u8,
 async fn drain_node(api: &Api, request: ReserveNodeRequest) -> Result<(Node, String), Error> {
     let before = api.get_node(&request.name).await?;
     let node = api.reserve_node(request).await?;
-    let (earlier, drain) = (health::drain(&before, &now()), health::drain(&node, &now()));
+    let [earlier, drain] =
+        [&before, &node].map(|node| node.reservations.iter().find(|kept| needs_undrain(kept)));
     let mut text = format!("draining {}", node.name);
     if let Some(at) = drain.and_then(|drain| drain.deadline) {
         text += &format!(
@@ -279,6 +286,11 @@ fn differences(before: Option<&NodeReservation>, after: Option<&NodeReservation>
 /// A drain is a reservation with no workspace and no end.
 fn is_drain(kept: &NodeReservation) -> bool {
     kept.end_time.is_none() && kept.workspace.is_empty()
+}
+
+/// Whether the reservation is a drain that has begun, which `release` leaves.
+fn needs_undrain(kept: &NodeReservation) -> bool {
+    is_drain(kept) && !kept.ends_on_release && effective_start(kept).seconds <= now().seconds
 }
 
 /// The reservation in force now. A drain takes precedence.

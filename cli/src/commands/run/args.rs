@@ -1,5 +1,6 @@
 //! The command line of `trainyard run`.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 
 use crate::args::ExperimentArg;
@@ -38,7 +39,7 @@ pub(crate) struct RunArgs {
     )]
     pub(super) cluster: Option<String>,
     /// Name of the job [default: derived from the command, such as train-3]
-    #[arg(short, long, value_name = "JOB")]
+    #[arg(short, long, value_name = "JOB", value_parser = NonEmptyStringValueParser::new())]
     pub(super) name: Option<String>,
     #[command(flatten)]
     pub(super) job: JobArgs,

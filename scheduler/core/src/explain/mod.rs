@@ -219,6 +219,11 @@ impl State {
             Decision::NeverFits | Decision::Waits => blockers.extend(queue_position.wait.clone()),
         }
         if queue_position.free < fewest {
+            let limit = queue_position.model_limit.clone();
+            if let Some(limit) = limit.filter(|_| queue_position.found == Decision::Waits) {
+                let remedy = limits::remedy(&limit);
+                blockers.push(blocker(Reason::OverQuota(limit), remedy));
+            }
             blockers.extend(self.shared_nodes(held, fewest, unresponsive, now));
             blockers.push(self.not_enough(job, spec, queue_position, held, unresponsive, now));
         }

@@ -117,7 +117,12 @@ impl State {
         let is_short = in_service < found.wanted;
         let avoiding_matters = found.free + found.scattered + found.avoided >= found.wanted
             || is_short && in_service + found.avoided >= found.wanted;
-        if let Some(node) = look.avoided.first().filter(|_| avoiding_matters) {
+        if let Some(limit) = look.model_limit.as_ref().filter(|_| avoiding_matters) {
+            format!(
+                "it starts when the quota allows it {} GPUs, or when those of another model are free",
+                limit.gpu_model
+            )
+        } else if let Some(node) = look.avoided.first().filter(|_| avoiding_matters) {
             format!(
                 "it avoids {node}, where it or other jobs of its user failed; `trainyard job show` lists its attempts"
             )

@@ -180,3 +180,27 @@ fn a_second_drain_keeps_what_the_first_has_set() {
         }
     );
 }
+
+#[test]
+fn a_drain_and_a_reservation_without_an_end_stay_apart() {
+    let mut w = World::new(1, 4);
+    w.rise();
+    for (reason, ends_on_release) in [("visit", true), ("fan", false), ("visit", true)] {
+        w.now += 10;
+        w.ok(Kind::ReserveNode(store::ReserveNode {
+            node: "nodes/n1".into(),
+            reservation: Some(NodeReservation {
+                reason: reason.into(),
+                ends_on_release,
+                ..NodeReservation::default()
+            }),
+            clear_deadline: false,
+        }));
+    }
+    let kept = w.state.node("nodes/n1").unwrap().reservations;
+    let kept: Vec<_> = kept
+        .iter()
+        .map(|it| (&*it.reason, it.ends_on_release))
+        .collect();
+    assert_eq!(kept, [("visit", true), ("fan", false)]);
+}

@@ -103,7 +103,7 @@ pub fn admit(context: &Context, shown: &Certified, from: Option<IpAddr>) -> Resu
     let now = context.clock.now();
     let refused = match revoked.time_of(&name, &shown.serial, shown.issued_s) {
         Some(time) => status::unauthenticated(format!(
-            "this certificate of {name} was revoked at {}: to get a new certificate, join again with a new join token, or ask an administrator",
+            "this certificate of {name} was revoked at {}: to get a new certificate, join again with a new join token, or have an administrator run `trainyard-scheduler issue` on a scheduler's host",
             trainyard_shared::text::time::readable(&time)
         )),
         None if is_expired_client(shown, &now) => status::unauthenticated(format!(

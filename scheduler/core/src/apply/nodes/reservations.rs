@@ -26,7 +26,6 @@ fn continued(node: &Node, earlier: NodeReservation, later: NodeReservation) -> N
     NodeReservation {
         reason: node_reservations::both_reasons(&earlier.reason, &later.reason),
         deadline: later.deadline.or(earlier.deadline),
-        ends_on_release: earlier.ends_on_release && later.ends_on_release,
         // Repairs and reboots know their drains by the start time, and remove them when they end.
         ..if is_automatic { later } else { earlier }
     }
@@ -89,6 +88,7 @@ impl State {
         if apart && is_drain(&kept) {
             let is_replaced = |other: &mut NodeReservation| {
                 is_drain(other)
+                    && other.ends_on_release == kept.ends_on_release
                     && match wanted.start_time {
                         None => node_reservations::has_begun(other, &context.now),
                         Some(_) => is_lasting && other.start_time == wanted.start_time,

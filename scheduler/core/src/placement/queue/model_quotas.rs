@@ -27,6 +27,13 @@ impl<'a> Walk<'a> {
         nodes.clone()
     }
 
+    /// Takes over the usage of models as it is at the next job.
+    pub(super) fn note_models(&mut self, admission: &Admission) {
+        if !admission.models.is_empty() {
+            self.models = admission.models.clone();
+        }
+    }
+
     fn turn(&self, waits: &Waiting<'a>) -> Turn<'a> {
         Some((&self.cluster.name, waits.job.queue_key()))
     }
@@ -63,6 +70,14 @@ impl<'a> Walk<'a> {
         models
             .flat_map(|model| self.nodes_of_model(model))
             .collect()
+    }
+
+    /// The narrowest limit that closes one of these nodes to the job.
+    pub(super) fn limit_on(&self, waits: &Waiting<'a>, nodes: &[String]) -> Option<OverQuota> {
+        self.exceeded_models(waits).into_iter().find(|limit| {
+            let closed = self.nodes_of_model(&limit.gpu_model);
+            nodes.iter().any(|node| closed.contains(&node.as_str()))
+        })
     }
 
     /// The narrowest limit that leaves the job too few of the cluster's nodes.

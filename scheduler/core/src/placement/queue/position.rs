@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::start_option::Change;
-use trainyard_proto::v1::{Blocker, Cluster, ResourceId, StartEstimate, StartOption};
+use trainyard_proto::v1::{Blocker, Cluster, OverQuota, ResourceId, StartEstimate, StartOption};
 
 use crate::model::capacity::{Part, Shape};
 use crate::model::job::workspace_of;
@@ -39,6 +39,8 @@ pub(crate) struct QueuePosition {
     pub(crate) free: u32,
     /// Nodes that have room for it too, but which it avoids.
     pub(crate) avoided: Vec<String>,
+    /// The limit for a GPU model that makes it avoid some of them.
+    pub(crate) model_limit: Option<OverQuota>,
     /// The wait after failures, its own or another job's, without which it would have enough nodes.
     pub(crate) wait: Option<Blocker>,
     /// Otherwise the first wait for one of the avoided nodes.
@@ -77,6 +79,7 @@ pub(crate) fn queue_position(
         let (mut free, mut avoided, mut reserved) = (0, Vec::new(), Vec::new());
         let mut room = BTreeMap::new();
         if is_asked {
+            walk.note_models(&admission);
             let (part, mut all) = (waits.shape.part, walk.avoided(&waits));
             reserved.extend(walk.reserved.against(job, waits.length.limit));
             all.retain(|node| reserved.iter().all(|(other, _)| other != node));
@@ -107,6 +110,7 @@ pub(crate) fn queue_position(
             }
             continue;
         }
+        let model_limit = walk.limit_on(&waits, &avoided);
         let (mut estimate, mut options, mut kept_from) = (None, Vec::new(), None);
         let (mut starts_alone, mut wait, mut minor_wait) = (true, None, None);
         if found == Decision::Waits {
@@ -139,6 +143,7 @@ pub(crate) fn queue_position(
             length,
             found,
             free,
+            model_limit,
             avoided,
             wait,
             minor_wait,

@@ -247,9 +247,7 @@ impl<'a> Walk<'a> {
 
     /// Looks at the next job of the queue.
     pub(crate) fn next(&mut self, waits: &Waiting<'a>, admission: &mut Admission) -> Decision {
-        if !admission.models.is_empty() {
-            self.models = admission.models.clone();
-        }
+        self.note_models(admission);
         let held = self.hold_restarts(waits, admission);
         self.room.own_spots = held.iter().flat_map(|it| it.spots.clone()).collect();
         let wait = held.and_then(|held| held.wait);

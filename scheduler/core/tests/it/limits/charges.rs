@@ -197,6 +197,27 @@ fn a_job_over_the_quota_of_a_model_uses_other_nodes_or_waits() {
 }
 
 #[test]
+fn a_job_for_any_model_is_told_of_the_quota_that_closes_the_free_nodes() {
+    let mut site = Site::new();
+    site.set_quota(QUOTAS[0], h100(Some(2), None));
+    site.submit("one", "ann", only_h100(spec("c", 1, Some(1))))
+        .unwrap();
+    site.submit("others", "ann", spec("c", 1, Some(4))).unwrap();
+    site.settle();
+    for id in ["first", "second"] {
+        site.submit(id, "ann", spec("c", 1, Some(2))).unwrap();
+        site.settle();
+        let explanation = site.w.explain(id);
+        let text = format!("{explanation:?}");
+        assert!(
+            explanation.summary.contains("limits h100 GPUs to 2"),
+            "{text}"
+        );
+        assert!(!text.contains("of its user failed"), "{text}");
+    }
+}
+
+#[test]
 fn a_plan_from_before_another_start_does_not_exceed_the_quota_of_a_model() {
     let mut site = Site::new();
     site.set_quota(QUOTAS[0], h100(Some(2), None));

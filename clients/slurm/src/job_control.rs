@@ -255,7 +255,7 @@ impl<'a> Update<'a> {
                 "nodename" | "node" => {
                     return refused("use trainyard node drain, undrain or reboot");
                 }
-                "partitionname" => return refused("use trainyard cluster policy or resize"),
+                "partitionname" => return refused("use trainyard cluster update"),
                 "reservationname" | "reservation" => {
                     return refused("reserve nodes with trainyard node reserve");
                 }

@@ -131,7 +131,8 @@ pub(crate) async fn undrain(Path(id): Path<String>, action: Action) -> Result<Re
     let request = GetNodeRequest { name: name.clone() };
     let node = client.get_node(request).await?.into_inner();
     let drains = node.reservations.iter().filter(|kept| is_drain(kept));
-    let Some(drain) = drains.min_by_key(|kept| effective_start(kept).seconds) else {
+    let order = |kept: &&NodeReservation| (kept.ends_on_release, effective_start(kept).seconds);
+    let Some(drain) = drains.min_by_key(order) else {
         return Err(Failure::new(
             StatusCode::CONFLICT,
             format!("{name} is not drained."),

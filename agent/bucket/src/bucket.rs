@@ -1,18 +1,18 @@
 //! The state of a mount, and how its threads send requests.
 //!
-//! Locks are taken in this order: a file's `changing`, one path claim, the tree. The tree is never
-//! locked during a request.
+//! Locks are taken in this order: a file's `sending`, one path claim, its `frozen`, the tree, the
+//! cache. The last three are never locked during a request.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
+use crate::cache::Cache;
 use crate::locks::{Claim, Guard, Locks};
-use crate::messages::{PROBE, is_outage, last_message};
 use crate::record::Record;
 use crate::store::{self, Error, Retries, Store};
 use crate::tree::{Inode, Node, Tree, errno};
@@ -36,12 +36,15 @@ pub struct Settings {
     pub file_mode: u16,
     /// Whether changes are refused.
     pub read_only: bool,
-    /// Whether a new modification time is stored at once, which uploads the file again.
-    pub stores_times: bool,
-    /// The disk space for the copies of closed files.
+    /// Whether it serves `trainyard file` and the like. A new modification time is then stored at
+    /// once, which uploads the file again, and no `close` leaves its upload to the background.
+    pub is_for_requests: bool,
+    /// The disk space for data that the store has.
     pub cache_bytes: u64,
     /// How long directories, and files that are older than the mount, count as unchanged.
     pub refresh_old: Duration,
+    /// As `refresh_old`, for the files of a data set.
+    pub refresh_data_set: Duration,
     /// The name of the directory whose files never count as old, because the job rewrites them.
     pub own_directory: Option<String>,
     /// As `refresh_old`, for all other files, for missing names, and for a program's listings.
@@ -53,8 +56,21 @@ pub(crate) struct Bucket {
     pub(crate) record: Record,
     pub(crate) tree: Mutex<Tree>,
     pub(crate) locks: Locks,
+    pub(crate) cache: Mutex<Cache>,
+    /// Signals the end of a download.
+    pub(crate) arrived: Condvar,
+    /// How much one request downloads.
+    pub(crate) block_bytes: u64,
     store: Box<dyn Store>,
     has_failed: AtomicBool,
+}
+
+/// A small cache gets small blocks, so that several readers fit into it.
+fn block_bytes(cache_bytes: u64) -> u64 {
+    if cfg!(test) {
+        return 16;
+    }
+    1 << (cache_bytes / 16).clamp(128 << 10, 8 << 20).ilog2()
 }
 
 impl Bucket {
@@ -67,8 +83,11 @@ impl Bucket {
                 Instant::now(),
                 settings.own_directory.clone(),
             )),
+            block_bytes: block_bytes(settings.cache_bytes),
             settings,
             record,
+            cache: Mutex::default(),
+            arrived: Condvar::new(),
             locks: Locks::default(),
             store,
             has_failed: AtomicBool::new(false),
@@ -92,22 +111,23 @@ impl Bucket {
     }
 
     /// Sends a request until the store accepts or refuses it. `None`: there is no such object.
+    /// `ESTALE`: it is another version than the request names.
     pub(crate) fn request<T>(
         &self,
         send: impl Fn(&dyn Store) -> store::Result<T>,
     ) -> io::Result<Option<T>> {
         let (mut retries, mut pause) = (Retries::default(), Duration::ZERO);
         loop {
-            let message = match send(&*self.store) {
+            let error = match send(&*self.store) {
                 Ok(response) => return Ok(Some(response)),
                 Err(Error::NotFound) => return Ok(None),
+                Err(Error::Changed) => return Err(errno(libc::ESTALE)),
                 Err(Error::Local(error)) => return Err(error),
-                Err(Error::Failed(message)) => message,
+                Err(error) => error,
             };
-            let is_down =
-                matches!(self.store.list(PROBE), Err(Error::Failed(why)) if is_outage(&why));
-            if retries.is_refusal(&message, !is_down, Instant::now()) {
-                let message = last_message(&message);
+            let is_down = matches!(self.store.probe(), Err(Error::Temporary(_)));
+            if retries.is_refusal(&error, !is_down, Instant::now()) {
+                let message = error.to_string();
                 self.record.set_refusal(&message);
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
             }
@@ -132,17 +152,6 @@ impl Bucket {
             return Err(errno(libc::EIO));
         }
         Ok(())
-    }
-
-    /// Repeats work that has found the node's disk full, after emptying the cache.
-    pub(crate) fn with_space<T>(&self, work: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        match work() {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                self.tree.lock().evict(0);
-                work()
-            }
-            result => result,
-        }
     }
 }
 

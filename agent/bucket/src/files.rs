@@ -1,85 +1,112 @@
-//! Opens, reads, writes and uploads files.
+//! Opens, changes and closes files.
 
+use std::fs::File;
 use std::io;
-use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-use crate::bucket::{Bucket, PARALLEL_REQUESTS, in_parallel};
-use crate::content::{BLOCK_BYTES, Content};
-use crate::store::{Version, seconds};
-use crate::tree::{Inode, Kind, Node, Tree, errno};
+use parking_lot::MutexGuard;
+
+use crate::bucket::Bucket;
+use crate::cache::State;
+use crate::closer::Closing;
+use crate::draft::Gate;
+use crate::reading::set_size;
+use crate::store::seconds;
+use crate::tree::{Inode, Kind, Node, Tree, errno, is_stale};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,
     Write,
+    /// As with `O_APPEND`.
+    Append,
     /// As with `O_TRUNC`.
     Replace,
 }
 
+#[derive(Debug, Clone, Copy)]
+enum Change<'a> {
+    Write(u64, &'a [u8]),
+    Resize(u64),
+}
+
+impl Change<'_> {
+    /// The first byte that it affects.
+    fn start(self) -> u64 {
+        let (Change::Write(start, _) | Change::Resize(start)) = self;
+        start
+    }
+
+    fn apply(self, file: &File) -> io::Result<()> {
+        match self {
+            Change::Write(offset, data) => file.write_all_at(data, offset),
+            Change::Resize(size) => set_size(file, size),
+        }
+    }
+}
+
 impl Bucket {
+    /// Opens a file for reading, if that needs no waiting.
+    pub(crate) fn try_open(&self, inode: Inode) -> bool {
+        let mut tree = self.tree.lock();
+        let is_current = tree
+            .get(inode)
+            .is_some_and(|node| !self.is_overdue(&tree, node));
+        let is_cached = || self.cache.lock().state(inode, 0) == State::Present;
+        is_current && is_cached() && add_open(&mut tree, inode, Access::Read).is_ok()
+    }
+
     /// After `ESTALE`, the kernel looks the name up again and opens the new version.
     pub(crate) fn open(self: &Arc<Self>, inode: Inode, access: Access) -> io::Result<()> {
-        if access == Access::Write && !self.node(inode)?.is_recent {
-            // Appending to an outdated copy would lose another node's data.
+        let node = self.node(inode)?;
+        let is_overdue = self.is_overdue(&self.tree.lock(), &node);
+        if access != Access::Read && !node.is_recent {
+            // A change to an outdated version would be a conflict.
             self.check(inode)?;
+        } else if is_overdue {
+            self.revalidate(&node)?;
         }
-        let writes = access != Access::Read;
-        self.with_space(|| self.add_open(&mut self.tree.lock(), inode, writes))?;
-        let opened = match access {
-            Access::Read => self.download(inode, 0..1),
-            Access::Write => Ok(()),
-            Access::Replace => self.resize(inode, 0),
-        };
-        if opened.is_err() {
-            self.remove_open(inode, writes);
-            self.release(inode)?;
-            self.check(inode)?;
+        let added = add_open(&mut self.tree.lock(), inode, access);
+        let opened = added.and_then(|()| {
+            let opened = match access {
+                Access::Read => self.download_start(inode),
+                Access::Write => Ok(()),
+                // The first write may come when the store no longer has this version.
+                Access::Append => self.make_local(inode, u64::MAX),
+                Access::Replace => self.resize(inode, 0),
+            };
+            if opened.is_err() {
+                self.remove_open(inode, access != Access::Read);
+                self.release(inode)?;
+            }
+            opened
+        });
+        if opened.as_ref().is_err_and(is_stale) {
+            self.download_successor(inode)?;
         }
         opened
     }
 
-    pub(crate) fn add_open(&self, tree: &mut Tree, inode: Inode, writes: bool) -> io::Result<()> {
-        let (number, is_linked) = (tree.next_number(), tree.is_linked(inode));
-        let node = tree.node(inode)?;
-        // Data that is written to a replaced version would never be uploaded.
-        if !is_linked && (node.opens == 0 || writes && node.writers == 0) {
-            return Err(errno(libc::ESTALE));
-        }
-        if node.content.is_none() {
-            let content = Content::create(self.record.copy(number), node.size)?;
-            node.content = Some(Arc::new(content));
-        }
-        node.opens += 1;
-        node.writers += u32::from(writes);
-        tree.pin(inode);
-        Ok(())
-    }
-
-    /// Never blocks. [`Self::release`] must follow.
-    pub(crate) fn remove_open(&self, inode: Inode, writes: bool) {
-        if let Ok(node) = self.tree.lock().node(inode) {
+    /// Never blocks. Returns whether [`Self::release`] must follow.
+    pub(crate) fn remove_open(&self, inode: Inode, writes: bool) -> bool {
+        let mut tree = self.tree.lock();
+        if let Ok(node) = tree.node(inode) {
             node.opens = node.opens.saturating_sub(1);
             node.writers = node.writers.saturating_sub(writes.into());
         }
+        tree.forget(inode, 0);
+        writes || !tree.unreachable.is_empty()
     }
 
-    /// Uploads what `close` has not, such as the pages of a mapping, and trims the cache.
+    /// Uploads what `close` has not, such as the pages of a mapping.
     pub(crate) fn release(&self, inode: Inode) -> io::Result<()> {
-        let node = self.node(inode)?;
-        if node.writers == 0 {
+        self.sweep();
+        if self.node(inode).is_ok_and(|node| node.writers == 0) && !self.defer(inode) {
             self.upload(inode)?;
         }
-        let status = node
-            .content
-            .and_then(|content| content.path.metadata().ok());
-        let mut tree = self.tree.lock();
-        tree.unpin(inode, status.map_or(0, |status| status.blocks() * 512));
-        let _evicted = tree.evict(self.settings.cache_bytes);
-        // Deleting a large file takes time.
-        drop(tree);
+        self.cache_if_stored(inode);
         Ok(())
     }
 
@@ -96,61 +123,8 @@ impl Bucket {
         self.release(inode).and(result)
     }
 
-    fn content(&self, inode: Inode) -> io::Result<Arc<Content>> {
-        let content = self.tree.lock().node(inode)?.content.clone();
-        content.ok_or(errno(libc::ESTALE))
-    }
-
-    pub(crate) fn read(
-        self: &Arc<Self>,
-        inode: Inode,
-        offset: u64,
-        size: u32,
-    ) -> io::Result<Vec<u8>> {
-        self.download(inode, offset..offset.saturating_add(size.into()))?;
-        let mut data = vec![0; size as usize];
-        let length = self.content(inode)?.open()?.read_at(&mut data, offset)?;
-        data.truncate(length);
-        Ok(data)
-    }
-
-    /// Returns when the local copy has these bytes. Sequential reads also start the next blocks.
-    pub(crate) fn download(self: &Arc<Self>, inode: Inode, bytes: Range<u64>) -> io::Result<()> {
-        let content = self.content(inode)?;
-        let blocks = bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES);
-        for block in blocks.take_while(|_| !content.is_complete()) {
-            if block > 0 && content.has(block - 1) {
-                let ahead = (block + 1..).take(PARALLEL_REQUESTS);
-                for next in ahead.filter(|next| content.claim(*next)) {
-                    let (bucket, copy) = (Arc::clone(self), Arc::clone(&content));
-                    let download = move || bucket.download_block(inode, &copy, next);
-                    if std::thread::Builder::new().spawn(download).is_err() {
-                        content.finish(next, false);
-                    }
-                }
-            }
-            while !content.has(block) {
-                if content.claim(block) {
-                    self.download_block(inode, &content, block)?;
-                }
-                content.wait(block);
-            }
-        }
-        Ok(())
-    }
-
-    fn download_block(&self, inode: Inode, content: &Content, block: u64) -> io::Result<()> {
-        let result = self.with_space(|| {
-            let ((node, _guard), file) = (self.hold(inode)?, content.open()?);
-            let key = node.kind.key(&node.path);
-            let found = self.request(|store| store.get(&key, content.range(block), &file))?;
-            let mut source = content.source.lock();
-            let same = found.filter(|version| version.matches(&source));
-            *source = same.ok_or(errno(libc::ESTALE))?;
-            Ok(())
-        });
-        content.finish(block, result.is_ok());
-        result
+    fn gate(&self, inode: Inode) -> io::Result<Arc<Gate>> {
+        Ok(Arc::clone(&self.tree.lock().node(inode)?.draft().gate))
     }
 
     /// Writes only if that needs no waiting for the store.
@@ -160,9 +134,11 @@ impl Bucket {
         offset: u64,
         data: &[u8],
     ) -> Option<io::Result<()>> {
-        let content = self.content(inode).ok().filter(|copy| copy.is_complete())?;
-        let _changing = content.changing.try_lock()?;
-        Some(self.change(inode, &content, |file| file.write_all_at(data, offset)))
+        let gate = self.gate(inode).ok()?;
+        let is_local = self.cache.lock().is_local(inode);
+        let frozen = gate.frozen.try_lock();
+        let frozen = frozen.filter(|frozen| is_local && offset >= **frozen)?;
+        Some(self.apply(inode, Change::Write(offset, data), &frozen))
     }
 
     pub(crate) fn write(
@@ -171,23 +147,19 @@ impl Bucket {
         offset: u64,
         data: &[u8],
     ) -> io::Result<()> {
-        self.download(inode, 0..u64::MAX)?;
-        let content = self.content(inode)?;
-        let _changing = content.changing.lock();
-        self.change(inode, &content, |file| file.write_all_at(data, offset))
+        self.make_local(inode, u64::MAX)?;
+        self.change(inode, Change::Write(offset, data))
     }
 
     pub(crate) fn resize(self: &Arc<Self>, inode: Inode, size: u64) -> io::Result<()> {
-        self.download(inode, 0..size)?;
-        let content = self.content(inode)?;
-        let _changing = content.changing.lock();
-        self.change(inode, &content, |file| {
-            content.detach();
-            // ext4 writes a file to the disk when it is closed after a truncation to 0.
-            if file.metadata()?.len() == size {
-                return Ok(());
+        self.check_writable()?;
+        self.make_local(inode, size)?;
+        self.change(inode, Change::Resize(size)).inspect_err(|_| {
+            let tree = self.tree.lock();
+            // The copy is already cut short, and the store has the whole file.
+            if !tree.unsent.contains(&inode) && tree.is_linked(inode) {
+                self.cache.lock().reset(inode, false);
             }
-            file.set_len(size)
         })
     }
 
@@ -199,7 +171,7 @@ impl Bucket {
                 .node(inode)
                 .map(|node| node.modified = time)
         };
-        if !self.settings.stores_times
+        if !self.settings.is_for_requests
             || node.kind != Kind::File
             || seconds(node.modified) == seconds(time)
         {
@@ -210,90 +182,89 @@ impl Bucket {
         })
     }
 
-    /// The caller holds `content.changing`.
-    fn change(
-        &self,
-        inode: Inode,
-        content: &Content,
-        apply: impl Fn(&std::fs::File) -> io::Result<()>,
-    ) -> io::Result<()> {
+    fn change(&self, inode: Inode, change: Change<'_>) -> io::Result<()> {
+        let gate = self.gate(inode)?;
+        let mut frozen = gate.frozen.lock();
+        gate.thawed
+            .wait_while(&mut frozen, |frozen| change.start() < *frozen);
+        self.apply(inode, change, &frozen)
+    }
+
+    fn apply(&self, inode: Inode, change: Change<'_>, _: &MutexGuard<'_, u64>) -> io::Result<()> {
         self.check_writable()?;
-        let file = content.open()?;
-        let result = self.with_space(|| {
+        let file = self.open_copy(inode)?;
+        self.with_space(|| {
             let mut tree = self.tree.lock();
             if !tree.unsent.contains(&inode) && tree.is_linked(inode) {
-                self.record
-                    .add_unsent(&content.path, &tree.node(inode)?.path)?;
-                tree.unsent.insert(inode);
+                self.record.add_unsent(inode, &tree.node(inode)?.path)?;
+                tree.add_unsent(inode);
             }
-            drop(tree);
-            apply(&file)
-        });
+            Ok(())
+        })?;
+        let result = self.with_space(|| change.apply(&file));
         let (size, mut tree) = (file.metadata()?.len(), self.tree.lock());
         let node = tree.node(inode)?;
         (node.size, node.modified, node.is_recent) = (size, SystemTime::now(), true);
+        let draft = node.draft();
+        draft.changed.get_or_insert_with(Instant::now);
+        draft.is_written = !matches!(change, Change::Resize(0));
+        if !draft.is_written {
+            draft.is_rewritten = true;
+            draft.suffix.clear();
+        }
         result
     }
 
+    /// Leaves a rapid append to the background, and returns whether it has.
+    fn defer(&self, inode: Inode) -> bool {
+        let mut tree = self.tree.lock();
+        let may_wait = tree.unsent.contains(&inode) && !self.settings.is_for_requests;
+        may_wait
+            && tree.node(inode).is_ok_and(|node| {
+                let size = node.size;
+                node.draft().defer(size, Instant::now())
+            })
+    }
+
+    /// Whether a `close` has nothing to wait for.
+    pub(crate) fn try_flush(&self, inode: Inode, access: Access) -> bool {
+        let is_unsent = self.tree.lock().unsent.contains(&inode);
+        // After a failure, `close` reports it.
+        !is_unsent || access == Access::Append && self.check_writable().is_ok() && self.defer(inode)
+    }
+
     /// For each `close` of a descriptor that is open for writing.
-    pub(crate) fn flush(&self, inode: Inode) -> io::Result<()> {
+    pub(crate) fn flush(
+        &self,
+        inode: Inode,
+        closing: impl FnOnce(&Node) -> Closing,
+    ) -> io::Result<()> {
         let node = self.node(inode)?;
-        // For `>`, a shell truncates the file and closes a copy of the descriptor. That must not
-        // replace the object before its new contents exist.
-        if node.size == 0 && node.stored.is_some() {
-            return Ok(());
+        match closing(&node) {
+            Closing::Inherited | Closing::Duplicate => return Ok(()),
+            Closing::Killed if !self.is_log(&node) => self.keep_apart(inode)?,
+            Closing::Killed | Closing::Last => {}
         }
         self.upload(inode)
     }
+}
 
-    /// Returns when the store has everything that was written to the file.
-    pub(crate) fn upload(&self, inode: Inode) -> io::Result<()> {
-        let is_unsent = || self.tree.lock().unsent.contains(&inode);
-        let Some(content) = self.content(inode).ok().filter(|_| is_unsent()) else {
-            return Ok(());
-        };
-        let _changing = content.changing.lock();
-        // The file may have been uploaded or deleted meanwhile.
-        let Some((node, _guard)) = self.hold(inode).ok().filter(|_| is_unsent()) else {
-            return Ok(());
-        };
-        self.check_writable()?;
-        let key = node.kind.key(&node.path);
-        let put = || {
-            content.open()?.set_modified(node.modified)?;
-            let sent = self.request(|store| store.put(&key, &content.path))?;
-            sent.ok_or(io::Error::from(io::ErrorKind::NotFound))
-        };
-        put()
-            .map_err(|why| self.fail(&format!("the store refused the upload of {key} ({why})")))?;
-        self.adopt_version(&node);
-        self.record.remove_unsent(&content.path);
-        self.tree.lock().unsent.remove(&inode);
-        Ok(())
+pub(crate) fn add_open(tree: &mut Tree, inode: Inode, access: Access) -> io::Result<()> {
+    let (is_linked, is_unsent) = (tree.is_linked(inode), tree.unsent.contains(&inode));
+    let (node, writes) = (tree.node(inode)?, access != Access::Read);
+    // Data that is written to a replaced version would never be uploaded.
+    if !is_linked && (node.opens == 0 || writes && node.writers == 0) {
+        return Err(errno(libc::ESTALE));
     }
-
-    /// Uploads the unsent files that `is_due` selects.
-    pub(crate) fn upload_all(&self, is_due: impl Fn(&Node) -> bool) -> io::Result<()> {
-        let mut due: Vec<Inode> = self.tree.lock().unsent.iter().copied().collect();
-        due.retain(|inode| self.node(*inode).is_ok_and(|node| is_due(&node)));
-        in_parallel(&due, |inode| self.upload(*inode))?;
-        self.check_writable()
+    node.opens += 1;
+    if !writes {
+        tree.count_read(inode);
+        return Ok(());
     }
-
-    /// Asks for the version of an object that this mount has just written, to keep its copy valid.
-    pub(crate) fn adopt_version(&self, node: &Node) {
-        let found = self.request(|store| store.stat(&node.kind.key(&node.path)));
-        let version = found.ok().flatten().unwrap_or(Version {
-            // Matches no object, so that the file is downloaded again.
-            modified: Some(SystemTime::UNIX_EPOCH),
-            ..Version::default()
-        });
-        if let Some(content) = &node.content {
-            content.source.lock().modified = None;
-        }
-        let size = node.size;
-        if let Ok(node) = self.tree.lock().node(node.inode) {
-            (node.stored, node.checked) = (Some(Version { size, ..version }), Instant::now());
-        }
-    }
+    node.writers += 1;
+    let is_first = node.writers == 1;
+    let draft = node.draft();
+    draft.is_rewritten &= !is_first || is_unsent;
+    draft.is_appended = access == Access::Append || draft.is_appended && !is_first;
+    Ok(())
 }

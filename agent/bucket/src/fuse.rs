@@ -21,14 +21,10 @@ use tokio::runtime::{Builder, Handle};
 
 use crate::bucket::{Bucket, Settings};
 use crate::files::Access;
-use crate::rclone::Rclone;
+use crate::lookup::KERNEL_CACHE;
+use crate::store::Client;
 use crate::tree::{Inode, Kind, Node, errno};
-
-/// The longest time for which the kernel reuses a response.
-const KERNEL_CACHE: Duration = Duration::from_secs(1);
-/// A file's handle says only how it was opened.
-const READER: FileHandle = FileHandle(0);
-const WRITER: FileHandle = FileHandle(1);
+use crate::{background, closer};
 
 type Entries = Arc<Vec<(String, Inode, Kind)>>;
 
@@ -43,11 +39,11 @@ struct Mount {
 ///
 /// # Errors
 /// The mount fails.
-pub fn serve(settings: Settings, store: Rclone) -> io::Result<()> {
+pub fn serve(settings: Settings, store: Client) -> io::Result<()> {
     let mut config = Config::default();
     config.mount_options = vec![
-        MountOption::FSName(store.remote.trim_matches([':', '/']).to_owned()),
-        // The job preparation of `--context` recognises an object store by this type.
+        MountOption::FSName(store.name()),
+        // Stored job preparations and users' scripts recognise an object store by this type.
         MountOption::CUSTOM("subtype=rclone".to_owned()),
         MountOption::DefaultPermissions,
         MountOption::NoSuid,
@@ -63,8 +59,10 @@ pub fn serve(settings: Settings, store: Rclone) -> io::Result<()> {
         settings.target.clone(),
         Builder::new_current_thread().build()?,
     );
+    let bucket = Arc::new(Bucket::new(settings, Box::new(store))?);
+    background::start(&bucket)?;
     let mount = Mount {
-        bucket: Arc::new(Bucket::new(settings, Box::new(store))?),
+        bucket,
         pool: runtime.handle().clone(),
         listings: Arc::default(),
     };
@@ -80,6 +78,26 @@ fn code(error: &io::Error) -> Errno {
         None if error.kind() == io::ErrorKind::PermissionDenied => Errno::EACCES,
         None => Errno::EIO,
     }
+}
+
+fn access(flags: i32) -> Access {
+    match flags & libc::O_ACCMODE {
+        _ if flags & libc::O_TRUNC != 0 => Access::Replace,
+        libc::O_RDONLY => Access::Read,
+        _ if flags & libc::O_APPEND != 0 => Access::Append,
+        _ => Access::Write,
+    }
+}
+
+/// A file's handle says only how it was opened, and by which thread.
+fn handle(access: Access, request: &Request) -> FileHandle {
+    FileHandle((access as u64) << 32 | u64::from(request.pid()))
+}
+
+fn opened(FileHandle(handle): FileHandle) -> (Access, u32) {
+    let mut all = [Access::Write, Access::Append, Access::Replace].into_iter();
+    let access = all.find(|access| *access as u64 == handle >> 32);
+    (access.unwrap_or(Access::Read), handle as u32)
 }
 
 /// Keys are UTF-8.
@@ -121,6 +139,7 @@ fn attributes(bucket: &Bucket, node: &Node) -> FileAttr {
 
 /// An inode changes only through this kernel, so the kernel's cache stays valid.
 const OPENED: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE;
+const OPENED_FOR_READING: FopenFlags = OPENED.union(FopenFlags::FOPEN_NOFLUSH);
 
 impl Mount {
     fn spawn(&self, work: impl FnOnce(&Arc<Bucket>) + Send + 'static) {
@@ -160,9 +179,9 @@ impl Mount {
     ) {
         self.spawn(|bucket| match work(bucket) {
             Ok(node) => {
-                let valid = bucket.refresh_time(&node).min(KERNEL_CACHE);
+                let valid = bucket.kernel_cache_time(&node);
                 reply.entry_with_ttls(
-                    &KERNEL_CACHE,
+                    &valid.max(KERNEL_CACHE),
                     &valid,
                     &attributes(bucket, &node),
                     Generation(0),
@@ -176,6 +195,7 @@ impl Mount {
 impl Filesystem for Mount {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let _ = config.add_capabilities(InitFlags::FUSE_ATOMIC_O_TRUNC);
+        let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
         // A release must not queue behind read-ahead that waits for the store.
         let _ = config.set_max_background(256);
         Ok(())
@@ -192,7 +212,10 @@ impl Filesystem for Mount {
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.bucket.node(inode.0) {
-            Ok(node) => reply.attr(&KERNEL_CACHE, &attributes(&self.bucket, &node)),
+            Ok(node) => {
+                let valid = self.bucket.kernel_cache_time(&node).max(KERNEL_CACHE);
+                reply.attr(&valid, &attributes(&self.bucket, &node));
+            }
             Err(error) => reply.error(code(&error)),
         }
     }
@@ -303,20 +326,32 @@ impl Filesystem for Mount {
 
     fn create(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         _: u32,
         _: u32,
-        _: i32,
+        flags: i32,
         _: bool,
         _: Owner,
         reply: ReplyCreate,
     ) {
-        match text(name).and_then(|name| self.bucket.create(parent.0, &name, Kind::File)) {
+        let access = match access(flags) {
+            // The program relies on being the first.
+            Access::Replace if flags & libc::O_EXCL != 0 => Access::Write,
+            Access::Read => Access::Write,
+            access => access,
+        };
+        match text(name).and_then(|name| self.bucket.create(parent.0, &name, Kind::File, access)) {
             Ok(node) => {
                 let attributes = attributes(&self.bucket, &node);
-                reply.created(&Duration::ZERO, &attributes, Generation(0), WRITER, OPENED);
+                reply.created(
+                    &Duration::ZERO,
+                    &attributes,
+                    Generation(0),
+                    handle(access, request),
+                    OPENED,
+                );
             }
             Err(error) => reply.error(code(&error)),
         }
@@ -324,19 +359,22 @@ impl Filesystem for Mount {
 
     fn open(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         OpenFlags(flags): OpenFlags,
         _: bool,
         reply: ReplyOpen,
     ) {
-        let (access, handle) = match flags & libc::O_ACCMODE {
-            _ if flags & libc::O_TRUNC != 0 => (Access::Replace, WRITER),
-            libc::O_RDONLY => (Access::Read, READER),
-            _ => (Access::Write, WRITER),
+        let access = access(flags);
+        let (handle, options) = match access {
+            Access::Read => (handle(access, request), OPENED_FOR_READING),
+            _ => (handle(access, request), OPENED),
         };
+        if access == Access::Read && self.bucket.try_open(inode.0) {
+            return reply.opened(handle, options);
+        }
         self.spawn(move |bucket| match bucket.open(inode.0, access) {
-            Ok(()) => reply.opened(handle, OPENED),
+            Ok(()) => reply.opened(handle, options),
             Err(error) => reply.error(code(&error)),
         });
     }
@@ -362,35 +400,48 @@ impl Filesystem for Mount {
         _: FileHandle,
         offset: u64,
         data: &[u8],
-        _: WriteFlags,
+        flags: WriteFlags,
         _: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let size = data.len() as u32;
-        let respond = move |result| match result {
+        let respond = move |bucket: &Bucket, result| match result {
             Ok(()) => reply.written(size),
-            Err(error) => reply.error(code(&error)),
+            Err(error) => {
+                // No program gets the error of a mapping's page.
+                if flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+                    let path = bucket
+                        .node(inode.0)
+                        .map(|node| node.path)
+                        .unwrap_or_default();
+                    bucket.fail(&format!("the node could not keep what was written to the mapping of {path} ({error})"));
+                }
+                reply.error(code(&error));
+            }
         };
         if let Some(result) = self.bucket.try_write(inode.0, offset, data) {
-            return respond(result);
+            return respond(&self.bucket, result);
         }
         let data = data.to_vec();
-        self.spawn(move |bucket| respond(bucket.write(inode.0, offset, &data)));
+        self.spawn(move |bucket| respond(bucket, bucket.write(inode.0, offset, &data)));
     }
 
     fn flush(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         handle: FileHandle,
         _: LockOwner,
         reply: ReplyEmpty,
     ) {
-        if handle == READER {
+        let ((access, opener), closer) = (opened(handle), request.pid());
+        if access == Access::Read || self.bucket.try_flush(inode.0, access) {
             return reply.ok();
         }
-        self.reply_empty(reply, move |bucket| bucket.flush(inode.0));
+        self.reply_empty(reply, move |bucket| {
+            bucket.flush(inode.0, |node| closer::classify(node, closer, opener))
+        });
     }
 
     fn fsync(&self, _: &Request, inode: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -408,9 +459,13 @@ impl Filesystem for Mount {
         reply: ReplyEmpty,
     ) {
         // The program does not wait for this request, and its next one must find the file closed.
-        self.bucket.remove_open(inode.0, handle == WRITER);
+        let has_work = self
+            .bucket
+            .remove_open(inode.0, opened(handle).0 != Access::Read);
         reply.ok();
-        self.spawn(move |bucket| drop(bucket.release(inode.0)));
+        if has_work {
+            self.spawn(move |bucket| drop(bucket.release(inode.0)));
+        }
     }
 
     fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {

@@ -1,27 +1,32 @@
 //! A FUSE file system for object stores, in which a closed file is stored.
 //!
 //! Programs read and write a local copy of each file, so they can seek, append and map it. `close`
-//! and `fsync` return when the store has the copy. Every other change reaches the store before its
-//! call returns.
+//! and `fsync` return when the store has the copy. Only rapid appends and open logs are sent in
+//! the background, and no delete or rename overtakes them.
 //!
-//! rclone speaks the stores' protocols. Its own mount cannot give these guarantees: with a cache it
-//! uploads after `close` has returned and ignores `fsync`, and without one programs cannot seek.
+//! Requests name the version that they mean, so a read never mixes two, and an upload never
+//! replaces another writer's changes unnoticed.
 
+mod background;
 mod bucket;
-mod content;
+mod cache;
+mod closer;
+mod draft;
 mod files;
 mod fuse;
 mod locks;
-pub mod messages;
+mod lookup;
 mod names;
-mod rclone;
+mod reading;
 pub mod record;
+mod rename;
 mod store;
 mod tree;
+mod upload;
 
 pub use bucket::Settings;
 pub use fuse::serve;
-pub use rclone::{Rclone, SERVER_ARGUMENTS};
+pub use store::{Address, Client, Error, Service};
 
 #[cfg(test)]
 mod tests;

@@ -7,8 +7,10 @@ use crate::tree::{is_within, split};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// Lists a directory, or reads or writes an object.
+    /// Reads or writes an object.
     Use(String),
+    /// Lists a directory. Others that need the listing wait for it.
+    List(String),
     /// Renames or deletes these paths and everything below them.
     Change(Vec<String>),
 }
@@ -16,10 +18,10 @@ pub(crate) enum Claim {
 impl Claim {
     fn excludes(&self, other: &Claim) -> bool {
         let Claim::Change(changed) = self else {
-            return false;
+            return matches!(self, Claim::List(_)) && self == other;
         };
         changed.iter().any(|top| match other {
-            Claim::Use(path) => is_within(path, top) || split(top).0 == path,
+            Claim::Use(path) | Claim::List(path) => is_within(path, top) || split(top).0 == path,
             Claim::Change(paths) => paths.iter().any(|path| is_within(path, top)),
         })
     }

@@ -5,12 +5,22 @@
 //! unsent/N   a symbolic link to that file's key, while the store lacks some of its data
 //! calls/N    exists while a program waits for a change to be stored
 //! refusal    the last request that the store has refused
-//! failure    the first upload that has failed
+//! failure    the first data that was lost
+//! reserve    disk space for `failure`
+//! conflicts  a line for each file of which two versions were stored
+//! confirm    a socket that answers when the store has all closed files and all logs
 //! ```
 
-use std::path::{Path, PathBuf};
+use std::io::Write;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
+
+/// The answer of the socket.
+pub const CONFIRMATION: u8 = b'+';
+const RESERVE_BYTES: usize = 8192;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -29,24 +39,46 @@ impl Record {
     pub(crate) fn create(&self) -> io::Result<()> {
         fs::create_dir_all(self.0.join("files"))?;
         fs::create_dir_all(self.0.join("calls"))?;
-        fs::create_dir_all(self.0.join("unsent"))
+        fs::create_dir_all(self.0.join("unsent"))?;
+        fs::write(self.0.join("reserve"), [b' '; RESERVE_BYTES])
+    }
+
+    /// The path of a socket has at most 107 bytes, so it starts at a descriptor.
+    fn with_socket<T>(&self, work: impl FnOnce(String) -> io::Result<T>) -> io::Result<T> {
+        let directory = fs::File::open(&self.0)?;
+        work(format!("/proc/self/fd/{}/confirm", directory.as_raw_fd()))
+    }
+
+    pub(crate) fn listen(&self) -> io::Result<UnixListener> {
+        self.with_socket(UnixListener::bind)
+    }
+
+    /// Makes the mount upload all closed files and all logs. It then sends [`CONFIRMATION`].
+    /// `None`: a daemon of feature level 20 or less, which uploads only at `close`.
+    ///
+    /// # Errors
+    /// The daemon has exited.
+    pub fn ask_for_confirmation(&self) -> io::Result<Option<UnixStream>> {
+        match self.with_socket(UnixStream::connect) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            stream => stream.map(Some),
+        }
     }
 
     pub(crate) fn copy(&self, number: u64) -> PathBuf {
         self.0.join(format!("files/{number}"))
     }
 
-    fn link(&self, copy: &Path) -> PathBuf {
-        let name = copy.file_name().unwrap_or_default();
-        self.0.join("unsent").join(name)
+    fn link(&self, number: u64) -> PathBuf {
+        self.0.join(format!("unsent/{number}"))
     }
 
-    pub(crate) fn add_unsent(&self, copy: &Path, key: &str) -> io::Result<()> {
-        std::os::unix::fs::symlink(key, self.link(copy))
+    pub(crate) fn add_unsent(&self, number: u64, key: &str) -> io::Result<()> {
+        std::os::unix::fs::symlink(key, self.link(number))
     }
 
-    pub(crate) fn remove_unsent(&self, copy: &Path) {
-        let _ = fs::remove_file(self.link(copy));
+    pub(crate) fn remove_unsent(&self, number: u64) {
+        let _ = fs::remove_file(self.link(number));
     }
 
     /// The files that the store does not have yet.
@@ -98,10 +130,27 @@ impl Record {
     }
 
     pub(crate) fn set_failure(&self, message: &str) -> io::Result<()> {
+        let _ = fs::remove_file(self.0.join("reserve"));
         fs::write(self.0.join("failure"), message)
     }
 
-    /// Why an upload has failed. The mount then accepts no further change.
+    pub(crate) fn add_conflict(&self, message: &str) -> io::Result<()> {
+        let mut options = fs::File::options();
+        let mut file = options
+            .append(true)
+            .create(true)
+            .open(self.0.join("conflicts"))?;
+        file.write_all(format!("{message}\n").as_bytes())
+    }
+
+    /// A message for each file of which two versions were stored, in the order of their uploads.
+    #[must_use]
+    pub fn conflicts(&self) -> Vec<String> {
+        let text = self.read("conflicts").unwrap_or_default();
+        text.lines().map(str::to_owned).collect()
+    }
+
+    /// Why data has not reached the store. The mount then accepts no further change.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.read("failure")

@@ -5,16 +5,24 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
-use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use crate::content::Content;
+use crate::draft::Draft;
 use crate::store::{Version, seconds};
 
 pub(crate) type Inode = u64;
 pub(crate) const ROOT: Inode = 1;
-/// Ends the key of a symbolic link, as with `rclone --links`.
+/// Ends the key of a symbolic link. rclone uses it too.
 pub(crate) const LINK_SUFFIX: &str = ".rclonelink";
+/// A store renames a directory object by object. Meanwhile an empty object with the new name and
+/// this suffix hides the directory, so that a crash never leaves half a checkpoint in view.
+pub(crate) const INCOMPLETE: &str = ".trainyard-incomplete";
+/// A job that has read this many similar files is reading a data set.
+const DATA_SET_FILES: u32 = 32;
+/// Checking a larger file costs little beside reading it.
+const DATA_SET_FILE_BYTES: u64 = 8 << 20;
+/// How long the absence of a name is remembered at least. No response takes longer.
+const MISSING_KEPT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -46,22 +54,48 @@ pub(crate) struct Node {
     pub(crate) checked: Instant,
     /// Whether the file is newer than the mount or is the job's own, and so may well change.
     pub(crate) is_recent: bool,
-    pub(crate) content: Option<Arc<Content>>,
+    /// Whether it was fetched for an `open` that the kernel is about to repeat.
+    pub(crate) skips_lookup: bool,
+    /// For a file, whether a program has read it. For a directory, whether it leads to a data set.
+    is_counted: bool,
+    /// `None`: it was never open for writing.
+    pub(crate) draft: Option<Box<Draft>>,
     /// The kernel's references, its open files, and those that are open for writing.
     pub(crate) lookups: u64,
     pub(crate) opens: u32,
     pub(crate) writers: u32,
-    /// Its key in `Tree::closed`.
-    closed_as: u64,
+}
+
+impl Node {
+    /// The key of this version.
+    pub(crate) fn key(&self) -> String {
+        let suffix = self.draft.as_ref().map_or("", |draft| &draft.suffix);
+        self.kind.key(&self.path) + suffix
+    }
+
+    pub(crate) fn draft(&mut self) -> &mut Draft {
+        self.draft.get_or_insert_default()
+    }
+
+    /// What the files of a data set have in common: their depth and their extension.
+    fn pattern(&self) -> Option<(usize, &str)> {
+        let extension = split(&self.path).1.rsplit_once('.').unwrap_or_default().1;
+        let is_sample = !self.is_recent && self.size <= DATA_SET_FILE_BYTES;
+        is_sample.then(|| (self.path.matches('/').count(), extension))
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     pub(crate) listed: Option<Instant>,
+    /// Whether it has too many names to be listed for one of them.
+    pub(crate) is_large: bool,
+    /// Whether one of its old files has been changed or deleted, so that others may follow.
+    pub(crate) has_changed: bool,
     pub(crate) entries: BTreeMap<String, Inode>,
     /// When the newest listing was requested, and each later request that found nothing. A slow
     /// response to an earlier request must not bring a deleted name back.
-    asked: Option<Instant>,
+    pub(crate) asked: Option<Instant>,
     missing: BTreeMap<String, Instant>,
 }
 
@@ -70,6 +104,15 @@ impl Directory {
     pub(crate) fn set_listed(&mut self, asked: Instant, now: Instant) {
         (self.listed, self.asked) = (Some(now), self.asked.max(Some(asked)));
         self.missing.retain(|_, since| *since > asked);
+    }
+
+    fn set_missing(&mut self, name: &str, asked: Instant) {
+        if self.missing.insert(name.to_owned(), asked).is_none()
+            && self.missing.len().is_power_of_two()
+        {
+            self.missing
+                .retain(|_, since| asked < *since + MISSING_KEPT);
+        }
     }
 }
 
@@ -80,9 +123,10 @@ pub(crate) struct Tree {
     directories: BTreeMap<String, Directory>,
     /// The files with data that the store does not have.
     pub(crate) unsent: BTreeSet<Inode>,
-    /// The closed files with a local copy and its size, from the least recently used.
-    closed: BTreeMap<u64, (Inode, u64)>,
-    closed_bytes: u64,
+    /// The files whose copies can be deleted.
+    pub(crate) unreachable: Vec<Inode>,
+    /// How many files with each depth and extension have been read.
+    patterns: BTreeMap<usize, HashMap<String, u32>>,
     counter: u64,
     pub(crate) began: SystemTime,
     own_directory: Option<String>,
@@ -100,6 +144,10 @@ pub(crate) fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 
+pub(crate) fn is_name(name: &str) -> bool {
+    !matches!(name, "" | "." | "..") && !name.contains(['/', '\0'])
+}
+
 pub(crate) fn is_within(path: &str, top: &str) -> bool {
     let rest = path.strip_prefix(top);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -109,14 +157,18 @@ pub(crate) fn errno(code: i32) -> io::Error {
     io::Error::from_raw_os_error(code)
 }
 
+pub(crate) fn is_stale(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::ESTALE)
+}
+
 impl Tree {
     pub(crate) fn new(began: SystemTime, now: Instant, own_directory: Option<String>) -> Self {
         let mut tree = Self {
             nodes: HashMap::new(),
             directories: BTreeMap::new(),
             unsent: BTreeSet::new(),
-            closed: BTreeMap::new(),
-            closed_bytes: 0,
+            unreachable: Vec::new(),
+            patterns: BTreeMap::new(),
             counter: ROOT - 1,
             began,
             own_directory,
@@ -133,6 +185,15 @@ impl Tree {
 
     pub(crate) fn node(&mut self, inode: Inode) -> io::Result<&mut Node> {
         self.nodes.get_mut(&inode).ok_or(errno(libc::ESTALE))
+    }
+
+    pub(crate) fn get(&self, inode: Inode) -> Option<&Node> {
+        self.nodes.get(&inode)
+    }
+
+    /// The directory that contains a path, if anything is known about it.
+    pub(crate) fn parent(&self, path: &str) -> Option<&Directory> {
+        self.directories.get(split(path).0)
     }
 
     pub(crate) fn directory(&mut self, path: &str) -> &mut Directory {
@@ -155,8 +216,81 @@ impl Tree {
     }
 
     /// Whether this mount's version of the file counts, whatever the store has.
-    pub(crate) fn is_written(&self, node: &Node) -> bool {
-        node.writers > 0 || self.unsent.contains(&node.inode)
+    pub(crate) fn is_written(&self, node: &Node, now: Instant) -> bool {
+        // After a conflict, rapid appends continue this mount's version. They would otherwise cause
+        // one conflict after the other.
+        let is_apart =
+            |draft: &Draft| !draft.suffix.is_empty() && draft.was_just_uploaded(node.size, now);
+        node.writers > 0
+            || self.unsent.contains(&node.inode)
+            || node.draft.as_deref().is_some_and(is_apart)
+    }
+
+    pub(crate) fn add_unsent(&mut self, inode: Inode) {
+        self.unsent.insert(inode);
+        self.note_change(inode);
+    }
+
+    fn note_change(&mut self, inode: Inode) {
+        let is_old = |node: &&Node| !node.is_recent && node.kind != Kind::Directory;
+        if let Some(node) = self
+            .nodes
+            .get(&inode)
+            .filter(is_old)
+            .filter(|node| node.stored.is_some())
+            && let Some(directory) = self.directories.get_mut(split(&node.path).0)
+        {
+            directory.has_changed = true;
+        }
+    }
+
+    /// Whether it is one of many old, small and similar files that programs read, or leads to one.
+    pub(crate) fn is_in_data_set(&self, node: &Node) -> bool {
+        if node.kind == Kind::Directory {
+            return node.is_counted;
+        }
+        let pattern = node.pattern();
+        let read = pattern.and_then(|(depth, extension)| self.patterns.get(&depth)?.get(extension));
+        read.is_some_and(|read| *read >= DATA_SET_FILES)
+    }
+
+    pub(crate) fn count_read(&mut self, inode: Inode) {
+        let Some(node) = self.nodes.get_mut(&inode).filter(|node| !node.is_counted) else {
+            return;
+        };
+        node.is_counted = true;
+        let Some((depth, extension)) = node.pattern() else {
+            return;
+        };
+        let read = self
+            .patterns
+            .entry(depth)
+            .or_default()
+            .entry(extension.to_owned())
+            .or_default();
+        *read = read.saturating_add(1);
+        if *read < DATA_SET_FILES {
+            return;
+        }
+        let path = node.path.clone();
+        for (end, _) in path.match_indices('/') {
+            let directory = self.find(&path[..end]).map(|node| node.inode);
+            if let Some(node) = directory.and_then(|inode| self.nodes.get_mut(&inode)) {
+                node.is_counted = true;
+            }
+        }
+    }
+
+    /// Gives the directory of a path a new time, and takes it as existing. A directory that another
+    /// tool has written vanishes with its last object, but `rm -r` still expects it.
+    pub(crate) fn touch_parent(&mut self, path: &str, time: SystemTime, now: Instant) {
+        let parent = match split(path).0 {
+            "" => Some(ROOT),
+            parent => self.find(parent).map(|node| node.inode),
+        };
+        if let Some(node) = parent.and_then(|inode| self.nodes.get_mut(&inode)) {
+            (node.modified, node.checked) = (time, now);
+        }
     }
 
     /// The nodes at and below a path.
@@ -178,9 +312,9 @@ impl Tree {
         now: Instant,
     ) -> &mut Node {
         let (inode, (parent, name)) = (self.next_number(), split(path));
-        self.directory(parent)
-            .entries
-            .insert(name.to_owned(), inode);
+        let directory = self.directory(parent);
+        directory.entries.insert(name.to_owned(), inode);
+        directory.missing.remove(name);
         let modified = stored.as_ref().and_then(|version| version.modified);
         let modified = modified.unwrap_or(self.began);
         let is_own = parent
@@ -196,11 +330,12 @@ impl Tree {
             checked: now,
             is_recent: kind != Kind::Directory
                 && (is_own || seconds(modified) >= seconds(self.began)),
-            content: None,
+            skips_lookup: false,
+            is_counted: false,
+            draft: None,
             lookups: 0,
             opens: 0,
             writers: 0,
-            closed_as: 0,
         })
     }
 
@@ -212,15 +347,20 @@ impl Tree {
             && node.kind == *kind
             && stored.matches(version)
         {
-            if let (None, Some(modified)) = (stored.modified, version.modified) {
-                (stored.modified, node.modified) = (Some(modified), modified);
+            // A file that this mount has written keeps the time of its last change.
+            let is_undated = stored.modified.is_none() && node.modified == self.began;
+            if let Some(modified) = version.modified.filter(|_| node.writers == 0) {
+                if is_undated || !stored.has_time_of(version) {
+                    node.modified = modified;
+                }
+                stored.modified = Some(modified);
             }
-            stored.hash = stored.hash.take().or_else(|| version.hash.clone());
+            stored.tag = stored.tag.take().or_else(|| version.tag.clone());
             node.checked = node.checked.max(asked);
             return;
         }
         if known.is_some() {
-            let is_newer = |node: &Node| node.checked > asked || self.is_written(node);
+            let is_newer = |node: &Node| node.checked > asked || self.is_written(node, asked);
             if self.subtree(path).iter().any(is_newer) {
                 return;
             }
@@ -231,7 +371,7 @@ impl Tree {
         let newest = directory.missing.get(name).copied().max(directory.asked);
         match found {
             _ if known.is_none() && newest > Some(asked) => {}
-            None => drop(directory.missing.insert(name.to_owned(), asked)),
+            None => directory.set_missing(name, asked),
             Some((kind, version)) => {
                 let node = self.insert(path, kind, Some(version), asked);
                 node.is_recent |= known.is_some() && kind != Kind::Directory;
@@ -243,6 +383,7 @@ impl Tree {
     fn unlink(&mut self, top: &str) -> Vec<Node> {
         let nodes = self.subtree(top);
         for node in &nodes {
+            self.note_change(node.inode);
             let (parent, name) = split(&node.path);
             if let Some(directory) = self.directories.get_mut(parent) {
                 directory.entries.remove(name);
@@ -279,48 +420,12 @@ impl Tree {
         let is_linked = self.is_linked(inode);
         let Ok(node) = self.node(inode) else { return };
         node.lookups = node.lookups.saturating_sub(lookups);
-        if !is_linked && node.opens == 0 {
-            let is_unused = node.lookups == 0;
-            node.content = None;
-            self.pin(inode);
-            if is_unused {
+        if !is_linked && node.opens == 0 && inode != ROOT {
+            if node.lookups == 0 {
                 self.nodes.remove(&inode);
             }
+            self.unreachable.push(inode);
         }
-    }
-
-    /// Keeps a file's local copy from being evicted.
-    pub(crate) fn pin(&mut self, inode: Inode) {
-        let key = self.node(inode).map_or(0, |node| node.closed_as);
-        self.closed_bytes -= self.closed.remove(&key).map_or(0, |(_, bytes)| bytes);
-    }
-
-    /// Lets a file's local copy be evicted, if the file is closed and stored.
-    pub(crate) fn unpin(&mut self, inode: Inode, bytes: u64) {
-        self.pin(inode);
-        let (key, is_unsent) = (self.next_number(), self.unsent.contains(&inode));
-        if let Ok(node) = self.node(inode)
-            && node.opens == 0
-            && !is_unsent
-        {
-            node.closed_as = key;
-            self.closed.insert(key, (inode, bytes));
-            self.closed_bytes += bytes;
-        }
-        self.forget(inode, 0);
-    }
-
-    /// Takes the least recently used copies, until those of closed files fit into `bytes`. Dropping
-    /// them deletes their files.
-    pub(crate) fn evict(&mut self, bytes: u64) -> Vec<Arc<Content>> {
-        let mut evicted = Vec::new();
-        while self.closed_bytes > bytes
-            && let Some((_, (inode, freed))) = self.closed.pop_first()
-        {
-            self.closed_bytes -= freed;
-            evicted.extend(self.node(inode).ok().and_then(|node| node.content.take()));
-        }
-        evicted
     }
 }
 

@@ -61,6 +61,9 @@ pub struct Progress {
     /// The first reason why a task's output did not reach its file or the share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incomplete_output: Option<String>,
+    /// The files of which an object store has two versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflicts: Option<String>,
     /// The output directories, for serving their files. Those on volumes are reachable while these
     /// are mounted.
     pub directories: Vec<Directory>,

@@ -108,7 +108,11 @@ pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>) {
 async fn finish_uploads(host: &Host, deadline: Instant) {
     for target in host.mounted.targets() {
         let daemon = host.mounted.daemon(&target);
-        let _ = timeout_at(deadline, uploads::finish(&daemon, || STOP_MAX)).await;
+        let _ = timeout_at(
+            deadline,
+            uploads::finish(&daemon, uploads::Files::All, || STOP_MAX),
+        )
+        .await;
         if let Some(files) = uploads::describe(&daemon) {
             daemon.kill();
             warn!(target = %target.display(), "{files} did not reach the object store before the shutdown");

@@ -110,6 +110,7 @@ impl State {
             | ErrorCode::ExitedAfterWarning
             | ErrorCode::DiskFull
             | ErrorCode::OutputIncomplete
+            | ErrorCode::FileConflict
             | ErrorCode::NodeSetupFailed
             | ErrorCode::NodeSetupTaskFailed
             | ErrorCode::NodeUnusable

@@ -134,6 +134,9 @@ error_codes! {
     /// could not be written. This is a warning like `DiskFull`. `trainyard job logs` reads the
     /// node's copy while the node keeps it.
     OutputIncomplete,
+    /// Not a failure. An object store has [two versions of a
+    /// file](docs/admin/remote-storage.md#several-writers), and the message names both.
+    FileConflict,
     // Clusters and file servers
     /// A node could not be prepared for its cluster.
     NodeSetupFailed,

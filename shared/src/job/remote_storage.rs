@@ -54,11 +54,11 @@ pub struct Options {
     pub endpoint: Option<String>,
     /// The region of an S3 bucket.
     pub region: Option<String>,
-    /// rclone's name for the implementation of S3.
+    /// The implementation of S3. With any name, the bucket may be part of the host's name.
     pub provider: Option<String>,
     /// The size of each mount's cache.
     pub cache_bytes: Option<u64>,
-    /// How long a node reuses the listing of a directory.
+    /// How long a node takes old files as unchanged.
     pub refresh_seconds: Option<u32>,
 }
 

@@ -1,48 +1,84 @@
-//! An object store in memory, with outages and refusals.
+//! An object store in memory, with outages, refusals, lost responses and other writers.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::store::{Error, Listing, Result, Store, Version};
+use crate::store::{Condition, Error, Listing, Object, Result, Store, Upload, Version};
 
 /// The key of a directory ends with `/`.
-pub(super) type Objects = BTreeMap<String, (Vec<u8>, Version)>;
+pub(super) type Objects = BTreeMap<String, (Vec<u8>, Object)>;
+type Hook = Box<dyn FnOnce() + Send>;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Conditions {
+    #[default]
+    Honoured,
+    Ignored,
+    AlwaysRefused,
+}
 
 #[derive(Default)]
 pub(super) struct State {
     pub(super) objects: Objects,
     /// The objects before each change: what a power cut at that moment would leave.
     pub(super) history: Vec<Objects>,
-    pub(super) requests: usize,
+    pub(super) requests: Vec<&'static str>,
     /// How many further requests fail.
     pub(super) outage: usize,
+    /// How many further uploads succeed, but seem to fail.
+    pub(super) lost_responses: usize,
     pub(super) refuses_uploads: bool,
+    pub(super) has_no_bucket: bool,
+    pub(super) conditions: Conditions,
     /// Whether new objects seem older than any mount.
     pub(super) is_in_the_past: bool,
+    /// Runs just before the next request of that kind.
+    hook: Option<(&'static str, Hook)>,
 }
 
 impl State {
-    fn set(&mut self, key: &str, data: Option<Vec<u8>>) -> Result<()> {
-        self.history.push(self.objects.clone());
-        let Some(data) = data else {
-            return self.objects.remove(key).map(drop).ok_or(Error::NotFound);
+    fn check(&self, key: &str, condition: &Condition) -> Result<()> {
+        let tag = self
+            .objects
+            .get(key)
+            .and_then(|(_, object)| object.version.tag.as_ref());
+        let holds = match (self.conditions, condition) {
+            (Conditions::Ignored, _) | (_, Condition::Any) => true,
+            (Conditions::AlwaysRefused, _) => false,
+            (_, Condition::Absent) => tag.is_none(),
+            (_, Condition::Tag(wanted)) => tag == Some(wanted),
         };
+        holds.then_some(()).ok_or(Error::Changed)
+    }
+
+    fn set(&mut self, key: &str, data: Vec<u8>, upload_id: Option<String>) -> Version {
+        self.history.push(self.objects.clone());
         let start = if self.is_in_the_past { 0 } else { 1 << 33 };
         let seconds = Duration::from_secs(start + self.history.len() as u64);
         let version = Version {
             size: data.len() as u64,
             modified: Some(SystemTime::UNIX_EPOCH + seconds),
-            hash: None,
+            tag: Some(self.history.len().to_string().into()),
         };
-        self.objects.insert(key.to_owned(), (data, version));
-        Ok(())
+        let object = Object {
+            version: version.clone(),
+            upload_id,
+        };
+        self.objects.insert(key.to_owned(), (data, object));
+        Version {
+            modified: None,
+            ..version
+        }
+    }
+
+    fn object(&self, key: &str) -> Result<(Vec<u8>, Object)> {
+        self.objects.get(key).cloned().ok_or(Error::NotFound)
     }
 }
 
@@ -50,79 +86,126 @@ impl State {
 pub(super) struct Memory(pub(super) Arc<Mutex<State>>);
 
 impl Memory {
-    fn reach(&self) -> Result<MutexGuard<'_, State>> {
-        let mut state = self.0.lock();
-        state.requests += 1;
-        if state.outage > 0 {
-            state.outage -= 1;
-            return Err(Error::Failed("dial tcp: connection refused".into()));
-        }
-        Ok(state)
+    /// Writes as another tool would.
+    pub(super) fn write(&self, key: &str, text: &str) {
+        self.0.lock().set(key, text.into(), None);
     }
 
-    fn object(&self, key: &str) -> Result<(Vec<u8>, Version)> {
-        self.reach()?
-            .objects
-            .get(key)
-            .cloned()
-            .ok_or(Error::NotFound)
+    pub(super) fn texts(&self) -> BTreeMap<String, String> {
+        let objects = self.0.lock().objects.clone().into_iter();
+        objects
+            .map(|(key, (data, _))| (key, String::from_utf8(data).unwrap()))
+            .collect()
+    }
+
+    pub(super) fn before(&self, kind: &'static str, work: impl FnOnce() + Send + 'static) {
+        self.0.lock().hook = Some((kind, Box::new(work)));
+    }
+
+    pub(super) fn requests_of(&self, work: impl FnOnce()) -> Vec<&'static str> {
+        self.0.lock().requests.clear();
+        work();
+        self.0.lock().requests.clone()
+    }
+
+    fn reach(&self, kind: &'static str) -> Result<MutexGuard<'_, State>> {
+        let hook = self.0.lock().hook.take_if(|hook| hook.0 == kind);
+        hook.into_iter().for_each(|(_, work)| work());
+        std::thread::yield_now();
+        let mut state = self.0.lock();
+        state.requests.push(kind);
+        if state.outage > 0 {
+            state.outage -= 1;
+            return Err(Error::Temporary("connection refused".into()));
+        }
+        match (state.has_no_bucket, kind) {
+            (false, _) => Ok(state),
+            (true, "stat") => Err(Error::NotFound),
+            (true, _) => Err(Error::NoBucket),
+        }
     }
 }
 
 impl Store for Memory {
-    fn list(&self, directory: &str) -> Result<Listing> {
-        let (state, prefix) = (self.reach()?, crate::tree::join(directory, ""));
+    fn list(&self, directory: &str, limit: usize) -> Result<Listing> {
+        let (state, prefix) = (self.reach("list")?, crate::tree::join(directory, ""));
         let mut names = BTreeMap::new();
-        for (key, (_, version)) in &state.objects {
+        for (key, (_, object)) in &state.objects {
             names.extend(
                 key.strip_prefix(&prefix)
                     .map(|rest| match rest.split_once('/') {
                         Some((name, _)) => (name.to_owned(), None),
-                        None => (rest.to_owned(), Some(version.clone())),
+                        None => (rest.to_owned(), Some(object.version.clone())),
                     }),
             );
         }
         if names.is_empty() {
             return Err(Error::NotFound);
         }
-        Ok(names.into_iter().collect())
+        Ok(Listing {
+            is_partial: names.len() >= limit,
+            entries: names.into_iter().take(limit).collect(),
+        })
     }
 
-    fn stat(&self, key: &str) -> Result<Version> {
-        Ok(self.object(key)?.1)
+    fn stat(&self, key: &str) -> Result<Object> {
+        Ok(self.reach("stat")?.object(key)?.1)
     }
 
-    fn get(&self, key: &str, range: Range<u64>, to: &File) -> Result<Version> {
-        let (data, version) = self.object(key)?;
-        let part = data.get(range.start as usize..range.end as usize);
-        to.write_all_at(part.ok_or(Error::NotFound)?, range.start)
-            .unwrap();
+    fn get(
+        &self,
+        key: &str,
+        range: Range<u64>,
+        of: Option<&Version>,
+        to: &File,
+    ) -> Result<Version> {
+        let (data, Object { version, .. }) = self.reach("get")?.object(key)?;
+        if of.is_some_and(|of| !of.matches(&version)) || range.start >= version.size {
+            return Err(Error::Changed);
+        }
+        let part = &data[range.start as usize..data.len().min(range.end as usize)];
+        to.write_all_at(part, range.start).unwrap();
         Ok(version)
     }
 
-    fn put(&self, key: &str, from: &Path) -> Result<()> {
-        let (mut state, data) = (self.reach()?, std::fs::read(from).unwrap());
+    fn put(&self, key: &str, upload: Upload<'_>, condition: &Condition) -> Result<Version> {
+        let (mut state, mut data) = (self.reach("put")?, vec![0; upload.size as usize]);
+        upload.file.read_exact_at(&mut data, 0).unwrap();
         if state.refuses_uploads && !data.is_empty() {
-            return Err(Error::Failed("StatusCode: 403, QuotaExceeded".into()));
+            return Err(Error::Refused("HTTP 403 QuotaExceeded".into()));
         }
-        state.set(key, Some(data))
+        state.check(key, condition)?;
+        let version = state.set(key, data, Some(upload.id.to_owned()));
+        if state.lost_responses > 0 {
+            state.lost_responses -= 1;
+            return Err(Error::Temporary("connection reset".into()));
+        }
+        Ok(version)
     }
 
-    fn copy(&self, from: &str, to: &str) -> Result<()> {
-        let (data, _) = self.object(from)?;
-        self.reach()?.set(to, Some(data))
+    fn copy(&self, from: &str, to: &str, _: Option<u64>) -> Result<Option<Box<str>>> {
+        let mut state = self.reach("copy")?;
+        let (data, object) = state.object(from)?;
+        Ok(state.set(to, data, object.upload_id).tag)
     }
 
-    fn delete(&self, key: &str) -> Result<()> {
-        self.reach()?.set(key, None)
+    fn delete(&self, key: &str, condition: &Condition) -> Result<()> {
+        let mut state = self.reach("delete")?;
+        state.object(key)?;
+        state.check(key, condition)?;
+        let before = state.objects.clone();
+        state.history.push(before);
+        state.objects.remove(key);
+        Ok(())
     }
 
     fn create_directory(&self, directory: &str) -> Result<()> {
-        self.reach()?
-            .set(&format!("{directory}/"), Some(Vec::new()))
+        self.reach("put")?
+            .set(&format!("{directory}/"), Vec::new(), None);
+        Ok(())
     }
 
     fn delete_directory(&self, directory: &str) -> Result<()> {
-        self.delete(&format!("{directory}/"))
+        self.delete(&format!("{directory}/"), &Condition::Any)
     }
 }

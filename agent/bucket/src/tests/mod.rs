@@ -1,15 +1,19 @@
 //! Calls the file system as the kernel would, on a store in memory.
 
+mod caching;
+mod logs;
 mod memory;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::bucket::{Bucket, Settings};
+use crate::closer::Closing;
 use crate::files::Access;
-use crate::tree::{Inode, Kind, ROOT, join, split};
+use crate::tree::{Inode, Kind, ROOT, is_stale, join, split};
 use memory::Memory;
 
 struct Mount {
@@ -23,14 +27,20 @@ impl Mount {
     }
 
     fn with_cache(store: &Memory, cache_bytes: u64) -> Self {
+        Self::with(store, |settings| settings.cache_bytes = cache_bytes)
+    }
+
+    fn with(store: &Memory, change: impl FnOnce(&mut Settings)) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let settings = Settings {
+        let mut settings = Settings {
             directory: directory.path().to_owned(),
-            cache_bytes,
+            cache_bytes: 1 << 20,
             own_directory: Some("own".to_owned()),
             refresh_old: Duration::from_secs(3600),
+            refresh_data_set: Duration::from_secs(3600),
             ..Settings::default()
         };
+        change(&mut settings);
         let bucket = Arc::new(Bucket::new(settings, Box::new(store.clone())).unwrap());
         Self { bucket, directory }
     }
@@ -50,11 +60,14 @@ impl Mount {
     fn open(&self, path: &str, access: Access) -> Inode {
         let Ok(inode) = self.find(path) else {
             let (parent, name) = self.place(path);
-            return self.bucket.create(parent, name, Kind::File).unwrap().inode;
+            return self
+                .bucket
+                .create(parent, name, Kind::File, access)
+                .unwrap()
+                .inode;
         };
         if let Err(error) = self.bucket.open(inode, access) {
-            assert_eq!(error.raw_os_error(), Some(libc::ESTALE));
-            assert_ne!(self.find(path).ok(), Some(inode));
+            assert!(is_stale(&error), "{error}");
             return self.open(path, access);
         }
         inode
@@ -66,7 +79,14 @@ impl Mount {
     }
 
     fn close(&self, inode: Inode) -> io::Result<()> {
-        let flushed = self.bucket.flush(inode);
+        self.close_as(inode, Access::Write)
+    }
+
+    fn close_as(&self, inode: Inode, access: Access) -> io::Result<()> {
+        let mut flushed = Ok(());
+        if !self.bucket.try_flush(inode, access) {
+            flushed = self.bucket.flush(inode, |_| Closing::Last);
+        }
         self.bucket.remove_open(inode, true);
         let _ = self.bucket.release(inode);
         flushed
@@ -76,6 +96,19 @@ impl Mount {
         let inode = self.open(path, Access::Replace);
         self.append(inode, text);
         self.close(inode).unwrap();
+    }
+
+    /// Opens, appends and closes.
+    fn log(&self, path: &str, text: &str) {
+        let inode = self.open(path, Access::Append);
+        self.append(inode, text);
+        self.close_as(inode, Access::Append).unwrap();
+    }
+
+    /// Does what the timer would do in a minute.
+    fn wait(&self) {
+        let later = Instant::now() + Duration::from_secs(60);
+        self.bucket.upload_due(later).unwrap();
     }
 
     fn load(&self, path: &str) -> Option<String> {
@@ -133,7 +166,7 @@ fn close_waits_out_an_outage() {
     mount.append(inode, "weights");
     assert_eq!(mount.bucket.record.unsent().unwrap().len(), 1);
     store.0.lock().outage = 41;
-    mount.bucket.flush(inode).unwrap();
+    mount.close(inode).unwrap();
     assert_eq!(Mount::new(&store).load("a").unwrap(), "weights");
     assert!(mount.bucket.record.unsent().unwrap().is_empty());
 }
@@ -225,7 +258,7 @@ fn a_refused_upload_keeps_the_earlier_objects_and_its_data() {
     store.0.lock().refuses_uploads = true;
     // As a shell does for `>`.
     let inode = mount.open("last", Access::Replace);
-    mount.bucket.flush(inode).unwrap();
+    mount.bucket.flush(inode, |_| Closing::Duplicate).unwrap();
     mount.append(inode, "new");
     mount.close(inode).unwrap_err();
     mount.delete("best").unwrap_err();
@@ -270,9 +303,10 @@ fn a_second_epoch_sends_one_request_and_the_cache_keeps_its_size() {
         0
     );
     let first = reader.files("");
-    store.0.lock().requests = 0;
-    assert_eq!(reader.files(""), first);
-    assert_eq!(store.0.lock().requests, 1);
+    assert_eq!(
+        store.requests_of(|| assert_eq!(reader.files(""), first)),
+        ["list"]
+    );
 
     writer.save("0", "other");
     let inode = reader.open("0", Access::Write);

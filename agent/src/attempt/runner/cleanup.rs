@@ -120,6 +120,7 @@ impl Runner {
         });
         self.credit_subtasks();
         self.warn_of_incomplete_output();
+        self.warn_of_conflicts();
         // Before the schedulers can give the CPUs to another job.
         self.reservation = None;
         self.set_phase(AttemptNodePhase::Cleaned);
@@ -442,7 +443,10 @@ impl Runner {
         let turn = host.cluster_mounts.turn(target).await;
         let result = if host.cluster_mounts.release(target, &self.key) {
             // A shared mount of an object store may still have files of the jobs before this one.
-            let _ = uploads::finish(&host.mounted.daemon(target), || RETRY_MAX).await;
+            let _ = uploads::finish(&host.mounted.daemon(target), uploads::Files::All, || {
+                RETRY_MAX
+            })
+            .await;
             self.unmount(target, user).await
         } else {
             Ok(())

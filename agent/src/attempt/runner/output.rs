@@ -66,6 +66,24 @@ impl Runner {
         }
     }
 
+    /// Whether the spool has output that the share lacks.
+    pub(super) fn lacks_logs_on_share(&self) -> bool {
+        let reason = self.progress.incomplete_output.as_deref();
+        reason.is_some_and(|reason| !is_incomplete_file(reason))
+    }
+
+    /// Copies the rest of the tasks' logs, after an outage of the share has ended.
+    pub(super) async fn copy_logs_again(&mut self) {
+        let Some(layout) = &self.layout else { return };
+        for name in &self.progress.closed_files {
+            let (from, to) = (layout.spool(name), layout.stdouterr_dir.join(name));
+            if from.exists() && self.share.copy(&from, &to, None).await.is_err() {
+                return;
+            }
+        }
+        self.progress.incomplete_output = None;
+    }
+
     /// Adds the warning to the node's status. Call it last, because an error in the status means a
     /// failure until the node is clean.
     pub(super) fn warn_of_incomplete_output(&mut self) {

@@ -1,4 +1,4 @@
-//! Fails an attempt whose files do not reach their object store.
+//! Fails an attempt whose files do not reach their object store, and reports conflicts.
 //!
 //! The node reports a write cache from the mount until the last upload, and the schedulers let no
 //! attempt succeed with one. They also say how long to wait during an outage. Files that cannot be
@@ -7,19 +7,26 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use trainyard_proto::v1::BatchAiError;
+use trainyard_shared::job::accessors::detail;
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::remote_storage::without_options;
+use trainyard_shared::text::escape;
 
 use super::Runner;
 use crate::attempt::goal::Goal;
 use crate::attempt::interrupt::Step;
-use crate::attempt::problem::Problem;
+use crate::attempt::problem::{Problem, node_name};
 use crate::layout::Layout;
-use crate::storage::volumes::remote::{Daemon, uploads};
+use crate::storage::volumes::remote::Daemon;
+use crate::storage::volumes::remote::uploads::{self, Files};
 use crate::storage::workdir;
 
 /// The wait for a store that does not respond, if the schedulers name none.
 const SHORTEST_WAIT: Duration = Duration::from_secs(15);
+/// How many conflicts a message names, and the most bytes for each.
+const CONFLICTS_NAMED: usize = 3;
+const CONFLICT_MAX: usize = 1_000;
 
 impl Runner {
     /// The mount points and daemons of the attempt's object stores. They come from the record,
@@ -75,7 +82,7 @@ impl Runner {
         // A cache does not survive a power cut, so an empty one proves nothing after a reboot.
         let is_due =
             self.progress.status.has_write_cache && self.progress.boot_id == self.host.boot_id;
-        let mut buckets = self.buckets();
+        let buckets = self.buckets();
         let Some(layout) = self
             .layout
             .clone()
@@ -83,28 +90,47 @@ impl Runner {
         else {
             return;
         };
-        // Other jobs keep files open in a mount that they share.
-        buckets.retain(|(target, daemon)| {
-            target.starts_with(&layout.job_root)
-                || daemon.files().failure().is_some()
-                || !self.host.cluster_mounts.is_used_besides(target, &self.key)
-        });
         let (goal, mut has_failed) = (self.goal.clone(), false);
-        for (index, (_, daemon)) in buckets.iter().enumerate() {
+        let patience = || wait_of(&goal.borrow());
+        if self.lacks_logs_on_share() {
+            let mut responds = true;
+            for (_, daemon) in &buckets {
+                responds = responds && uploads::outlast_outage(daemon, patience).await;
+            }
+            if responds {
+                self.copy_logs_again().await;
+            }
+        }
+        let mut conflicts = Vec::new();
+        for (index, (target, daemon)) in buckets.iter().enumerate() {
             let url = daemon.url().unwrap_or_default();
             let url = without_options(&url);
+            let is_shared = !target.starts_with(&layout.job_root)
+                && self.host.cluster_mounts.is_used_besides(target, &self.key);
+            let files = if is_shared {
+                Files::Finished
+            } else {
+                Files::All
+            };
             if let Some(files) = uploads::describe(daemon) {
                 self.log
                     .line(&format!("waiting for the upload of {files} to {url}"));
             }
-            let Err(why) = uploads::finish(daemon, || wait_of(&goal.borrow())).await else {
+            let finished = uploads::finish(daemon, files, patience).await;
+            let found = daemon.files().conflicts().into_iter();
+            conflicts.extend(found.map(|conflict| format!("in {url}, {conflict}")));
+            let Err(why) = finished else {
                 continue;
             };
             has_failed = true;
             daemon.kill();
-            let files = uploads::describe(daemon).unwrap_or("files".to_owned());
-            let remedy = rescue(&layout, daemon, &format!("not-uploaded-{index}"));
-            let message = format!("{files} did not reach {url}: {why}; {remedy}");
+            let message = match uploads::describe(daemon) {
+                Some(files) => {
+                    let remedy = rescue(&layout, daemon, &format!("not-uploaded-{index}"));
+                    format!("{files} did not reach {url}: {why}; {remedy}")
+                }
+                None => format!("data may not have reached {url}: {why}; run the job again"),
+            };
             self.log.line(&message);
             // Without an error, the schedulers queue the job again, as for a lost node.
             if !goal.borrow().fence && !daemon.has_lost_lease() {
@@ -119,9 +145,38 @@ impl Runner {
                 }
             }
         }
+        if !conflicts.is_empty() {
+            self.progress.conflicts = Some(describe_conflicts(&conflicts));
+        }
         self.progress.status.has_write_cache = has_failed;
         self.report();
     }
+
+    /// Adds the note to the node's status. Call it last, because an error in the status means a
+    /// failure until the node is clean.
+    pub(super) fn warn_of_conflicts(&mut self) {
+        let Some(conflicts) = self.progress.conflicts.take() else {
+            return;
+        };
+        let node = node_name(&self.assignment);
+        let warning = BatchAiError {
+            code: ErrorCode::FileConflict.into(),
+            message: format!(
+                "On {node}, {conflicts}. Check both versions, and give each writer its own file."
+            ),
+            details: vec![detail("node", node)],
+        };
+        self.progress.status.errors.push((&warning).into());
+    }
+}
+
+fn describe_conflicts(conflicts: &[String]) -> String {
+    let named = conflicts.iter().take(CONFLICTS_NAMED);
+    let mut parts: Vec<String> = named.map(|it| escape::bounded(it, CONFLICT_MAX)).collect();
+    if let Some(more @ 1..) = conflicts.len().checked_sub(CONFLICTS_NAMED) {
+        parts.push(format!("and {more} more, with names like these"));
+    }
+    parts.join("; ")
 }
 
 fn wait_of(goal: &Goal) -> Duration {

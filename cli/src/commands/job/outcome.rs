@@ -21,6 +21,11 @@ pub(crate) fn result(job: &Job) -> Vec<String> {
     let name = last_segment(&job.name);
     if job.execution_state() == ExecutionState::Succeeded {
         let mut lines = vec![format!("{name} succeeded{took}")];
+        lines.extend(
+            info.errors
+                .iter()
+                .map(|error| format!("  {}", error_text(error))),
+        );
         lines.extend(warnings(job));
         return lines;
     }

@@ -3,6 +3,7 @@
 
 mod checkpoints;
 mod views;
+mod writers;
 
 use std::fs;
 use std::path::Path;
@@ -30,7 +31,6 @@ impl Site {
     }
 
     fn with_timing(kind: &'static str, nodes: usize, timing: Timing) -> Site {
-        let path = path();
         let mut cluster = Cluster::builder()
             .nodes(nodes)
             .timing(timing)
@@ -39,7 +39,6 @@ impl Site {
             .unwrap();
         cluster.scheduler(1).daemon.start().unwrap();
         for node in cluster.nodes() {
-            node.daemon.set_env("PATH", &path);
             node.daemon.start().unwrap();
         }
         cluster.wait_ready().unwrap();
@@ -183,6 +182,16 @@ impl Site {
         .unwrap()
     }
 
+    /// Kills the daemon of the only mount.
+    fn kill_mount(&mut self) {
+        let folder = self.cluster.folder().display().to_string();
+        let record = self.on_node(&format!(
+            "find {folder} -path '*/remote/*/daemon.json' -exec cat {{}} +"
+        ));
+        let record: serde_json::Value = serde_json::from_str(&record).unwrap();
+        self.on_node(&format!("kill -9 {}", record["pid"]));
+    }
+
     /// Each node reads an uploaded file and waits for the other node's. Logs and results are on the
     /// storage too.
     fn run_on_two_nodes(&self) {
@@ -206,7 +215,7 @@ impl Site {
     }
 }
 
-/// With rclone and the servers.
+/// With the servers, and with rclone as another client. Nodes have neither.
 fn path() -> String {
     let programs = concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -306,11 +315,7 @@ fn nightly_keys_stay_secret_and_files_that_miss_the_store_are_kept() {
     ] {
         assert!(!shown.contains("secret-of-the"), "{shown}");
     }
-    let record = site.on_node(&format!(
-        "find {folder} -path '*/remote/*/daemon.json' -exec cat {{}} +"
-    ));
-    let record: serde_json::Value = serde_json::from_str(&record).unwrap();
-    site.on_node(&format!("kill -9 {}", record["pid"]));
+    site.kill_mount();
     gate.open().unwrap();
     site.fails("crash", "daemon has exited");
     let kept = site.on_node(&format!(
@@ -343,8 +348,10 @@ fn nightly_keys_stay_secret_and_files_that_miss_the_store_are_kept() {
         .command(in_experiment(&["job", "terminate"], &["-n", "cancelled"]))
         .unwrap();
     site.fails("cancelled", "did not reach");
-    until("rclone has exited", || {
-        !site.on_node("ps -e -o args").contains("rclone rcd")
+    until("the mount's daemon has exited", || {
+        !site
+            .on_node("ps -e -o args")
+            .contains("trainyard-mount bucket {")
     });
 }
 

@@ -1,4 +1,4 @@
-//! The daemon of an object store's mount: [`trainyard_bucket`] with rclone as its child.
+//! The daemon of an object store's mount, and the process that checks a store.
 //!
 //! Like a task, a job's daemon exits when the node's lease expires, even if the agent is down. A
 //! late upload could otherwise replace a file of the job's next attempt.
@@ -6,18 +6,17 @@
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode};
+use std::process::{Command, ExitCode};
 use std::thread::sleep;
 use std::time::Duration;
 
 use nix::sys::prctl;
-use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
-use trainyard_bucket::{Rclone, SERVER_ARGUMENTS, Settings};
-use trainyard_shared::job::remote_storage::{Location, Service};
+use trainyard_bucket::{Client, Error, Settings};
+use trainyard_shared::job::remote_storage::Location;
 
 use super::daemon::{Daemon, LEASE_EXPIRED};
-use super::rclone;
+use super::keys;
 use super::user::MountUser;
 use crate::os::user::Credentials;
 use crate::process::shim::lease::Lease;
@@ -26,27 +25,34 @@ use crate::process::shim::lease::Lease;
 pub const SUBCOMMAND: &str = "bucket";
 const DEFAULT_CACHE_BYTES: u64 = 10 << 30;
 const DEFAULT_REFRESH_SECONDS: u32 = 10;
+const DEFAULT_DATA_SET_SECONDS: u32 = 3600;
+/// Enough to read ahead of a download.
+const REQUEST_CACHE_BYTES: u64 = 128 << 20;
+/// The second argument of the process that checks a store. The URL follows.
+const PROBE: &str = "probe";
+/// Its exit statuses.
+pub(super) const UNREACHABLE_STATUS: u8 = 2;
+pub(super) const NO_BUCKET_STATUS: u8 = 3;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The second argument. The credentials are in the environment.
 #[derive(Debug, Serialize, Deserialize)]
 struct Arguments {
     settings: Settings,
-    remote: String,
-    /// On S3 a file's own time costs one request, so jobs see the time of its upload.
-    shows_upload_times: bool,
+    url: String,
     lease_file: Option<PathBuf>,
 }
 
 pub(super) fn command(
+    url: &str,
     location: &Location,
     user: &MountUser,
     daemon: &Daemon,
     target: &Path,
 ) -> io::Result<Command> {
     let options = &location.options;
-    let seconds = options.refresh_seconds.unwrap_or(DEFAULT_REFRESH_SECONDS);
-    let refresh = Duration::from_secs(seconds.into());
+    let seconds = |default| Duration::from_secs(options.refresh_seconds.unwrap_or(default).into());
+    let refresh = seconds(DEFAULT_REFRESH_SECONDS);
     let mut settings = Settings {
         target: target.to_owned(),
         directory: daemon.directory.clone(),
@@ -55,9 +61,10 @@ pub(super) fn command(
         // Objects have no permissions, and scripts must run.
         file_mode: 0o700,
         read_only: options.read_only,
-        stores_times: false,
+        is_for_requests: false,
         cache_bytes: options.cache_bytes.unwrap_or(DEFAULT_CACHE_BYTES),
         refresh_old: refresh,
+        refresh_data_set: seconds(DEFAULT_DATA_SET_SECONDS),
         own_directory: user.job_uid.clone(),
         refresh_recent: if options.read_only {
             refresh
@@ -68,40 +75,64 @@ pub(super) fn command(
     if user.is_for_requests {
         settings = Settings {
             file_mode: 0o600,
-            stores_times: true,
-            cache_bytes: 0,
+            is_for_requests: true,
+            cache_bytes: settings.cache_bytes.min(REQUEST_CACHE_BYTES),
             refresh_old: Duration::from_secs(1),
+            refresh_data_set: Duration::from_secs(1),
             refresh_recent: Duration::ZERO,
             ..settings
         };
     }
     let arguments = Arguments {
         settings,
-        remote: rclone::path(location),
-        shows_upload_times: location.service == Service::S3 && !user.is_for_requests,
+        url: url.to_owned(),
         lease_file: user.lease_file.clone(),
     };
+    Ok(own_program(&[&serde_json::to_string(&arguments)?]))
+}
+
+/// Checks the server, the keys and the bucket. It needs the environment of the daemon.
+pub(super) fn probe_command(url: &str) -> Command {
+    own_program(&[PROBE, url])
+}
+
+fn own_program(arguments: &[&str]) -> Command {
     // An upgrade may have replaced the program's file.
     let mut command = Command::new("/proc/self/exe");
     command.arg0("trainyard-mount").env_clear();
+    command.arg(SUBCOMMAND).args(arguments);
     command
-        .arg(SUBCOMMAND)
-        .arg(serde_json::to_string(&arguments)?);
-    Ok(command)
 }
 
-/// Serves the mount until it is unmounted.
+/// Serves the mount until it is unmounted, or checks a store.
 #[must_use]
 pub fn main() -> ExitCode {
-    let Err(error) = serve() else {
+    let argument = |index| std::env::args().nth(index).unwrap_or_default();
+    let result = match argument(2).as_str() {
+        PROBE => connect(&argument(3), false)
+            .map_err(Error::Local)
+            .and_then(|store| store.check()),
+        arguments => serve(arguments).map_err(Error::Local),
+    };
+    let Err(error) = result else {
         return ExitCode::SUCCESS;
     };
     eprintln!("{error}");
-    ExitCode::FAILURE
+    match error {
+        Error::Temporary(_) => UNREACHABLE_STATUS.into(),
+        Error::NoBucket => NO_BUCKET_STATUS.into(),
+        _ => ExitCode::FAILURE,
+    }
 }
 
-fn serve() -> io::Result<()> {
-    let arguments: Arguments = serde_json::from_str(&std::env::args().nth(2).unwrap_or_default())?;
+fn connect(url: &str, reads_times: bool) -> io::Result<Client> {
+    let location = Location::parse(url).map_err(io::Error::other)?;
+    let address = keys::address(location, |name| std::env::var(name).ok());
+    Client::new(address, reads_times)
+}
+
+fn serve(arguments: &str) -> io::Result<()> {
+    let arguments: Arguments = serde_json::from_str(arguments)?;
     let lease = arguments
         .lease_file
         .as_deref()
@@ -109,34 +140,15 @@ fn serve() -> io::Result<()> {
         .transpose()?;
     prctl::set_name(c"trainyard-mount")?;
     std::env::set_current_dir(&arguments.settings.directory)?;
-    let mut server = start_rclone(arguments.shows_upload_times)?;
-    while !Rclone::is_listening() && server.try_wait()?.is_none() {
-        sleep(Duration::from_millis(5));
-    }
-    let store = Rclone {
-        remote: arguments.remote,
-        lists_times: !arguments.settings.stores_times,
-    };
+    // A file's own time costs one request, so jobs see the time of its upload.
+    let store = connect(&arguments.url, arguments.settings.is_for_requests)?;
     let serve = move || trainyard_bucket::serve(arguments.settings, store);
     let mount = std::thread::Builder::new().spawn(serve)?;
     while !mount.is_finished() {
         if lease.as_ref().is_some_and(Lease::has_passed) {
             return std::fs::write(LEASE_EXPIRED, "");
         }
-        if let Some(status) = server.try_wait()? {
-            return Err(io::Error::other(format!("rclone has exited ({status})")));
-        }
         sleep(WATCH_INTERVAL);
     }
     mount.join().unwrap_or(Ok(()))
-}
-
-#[allow(unsafe_code)]
-fn start_rclone(shows_upload_times: bool) -> io::Result<Child> {
-    let mut command = Command::new("rclone");
-    command.args(SERVER_ARGUMENTS);
-    command.args(shows_upload_times.then_some("--use-server-modtime"));
-    // SAFETY: `prctl` is async-signal-safe.
-    unsafe { command.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)) };
-    command.spawn()
 }

@@ -7,7 +7,7 @@
 
 pub mod bucket;
 mod daemon;
-mod rclone;
+mod keys;
 pub(crate) mod uploads;
 mod user;
 
@@ -21,9 +21,9 @@ use std::time::{Duration, Instant};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::statfs::statfs;
 use serde::{Deserialize, Serialize};
-use trainyard_bucket::messages::{is_outage, last_message};
 use trainyard_proto::v1::RemoteVolume;
 use trainyard_shared::job::remote_storage::{Location, Service, without_options};
+use trainyard_shared::text::escape;
 
 use crate::layout::environment::Environment;
 use crate::os::mountinfo;
@@ -35,7 +35,7 @@ pub(crate) use user::{MountUser, daemon_group};
 
 /// How the message of an outage starts.
 pub(super) const UNREACHABLE: &str = "cannot reach ";
-/// The agent's variables that rclone gets, in upper or lower case.
+/// The agent's variables that an object store's daemon gets, in upper or lower case.
 const INHERITED: [&str; 5] = [
     "HTTP_PROXY",
     "HTTPS_PROXY",
@@ -44,6 +44,7 @@ const INHERITED: [&str; 5] = [
     "SSL_CERT_DIR",
 ];
 const PROBE_MAX: Duration = Duration::from_secs(12);
+const MESSAGE_MAX: usize = 500;
 const POLL: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
@@ -105,8 +106,7 @@ impl Mount {
             environment.extend(
                 names.filter_map(|name| std::env::var(&name).ok().map(|value| (name, value))),
             );
-            environment.extend(rclone::environment(
-                &location,
+            environment.extend(keys::environment(
                 &volume.credentials.clone().unwrap_or_default(),
             ));
         }
@@ -156,7 +156,7 @@ impl Mount {
         }
         self.check_host(location.service)?;
         if location.is_object_store() {
-            probe(location, &self.environment)?;
+            probe(&self.url, location, &self.environment)?;
         }
         self.daemon.kill();
         clear().map_err(Fault::Lasting)?;
@@ -164,7 +164,7 @@ impl Mount {
             Service::Lustre => return mount_lustre(location, target),
             Service::Gluster => gluster(location, target),
             Service::S3 | Service::Azure => {
-                bucket::command(location, &self.user, &self.daemon, target)?
+                bucket::command(&self.url, location, &self.user, &self.daemon, target)?
             }
         };
         self.user.confine(command.envs(&self.environment))?;
@@ -184,7 +184,7 @@ impl Mount {
         clear().map_err(Fault::Lasting)?;
         Err(match location.service {
             Service::Gluster => gluster_fault(&self.daemon.log()),
-            _ => Fault::Lasting(last_message(&self.daemon.log())),
+            _ => Fault::Lasting(last_line(&self.daemon.log())),
         })
     }
 
@@ -211,7 +211,9 @@ impl Mount {
                 &["mount.lustre"],
                 "install the Lustre client and its kernel modules",
             ),
-            Service::S3 | Service::Azure => (&["rclone", "fusermount3"], rclone::REMEDY),
+            // Root mounts without a program.
+            Service::S3 | Service::Azure if Credentials::own().is_root() => (&[], ""),
+            Service::S3 | Service::Azure => (&["fusermount3"], "install the package fuse3"),
         };
         let path = self.environment.get("PATH").map_or("", String::as_str);
         let is_installed =
@@ -223,14 +225,7 @@ impl Mount {
         if service != Service::Lustre && !Path::new("/dev/fuse").exists() {
             return refuse("/dev/fuse is missing on this node; run `modprobe fuse`".to_owned());
         }
-        if matches!(service, Service::S3 | Service::Azure) {
-            let (_, output) = run(rclone::command(&self.environment).arg("version"), PROBE_MAX)?;
-            if let Some(version) = rclone::outdated(&output) {
-                return refuse(format!(
-                    "rclone {version} on this node is too old; {remedy}"
-                ));
-            }
-        } else if !Credentials::own().is_root() {
+        if !matches!(service, Service::S3 | Service::Azure) && !Credentials::own().is_root() {
             return refuse("only root can mount it; run the agent as root, or bind an existing mount with hostPath".to_owned());
         }
         Ok(())
@@ -239,35 +234,40 @@ impl Mount {
 
 /// Checks a daemon, if there is one, and its object store. The mount itself reveals no outage.
 pub(crate) fn check(daemon: &Daemon) -> Result<(), Fault> {
-    let Some(Ok(location)) = daemon.url().map(|url| Location::parse(&url)) else {
+    let url = daemon.url().unwrap_or_default();
+    let Ok(location) = Location::parse(&url) else {
         return Ok(());
     };
     if daemon.pid().is_none() {
         return Err(Fault::Lasting("its FUSE daemon has exited".to_owned()));
     }
     match daemon.environment() {
-        Some(environment) if location.is_object_store() => probe(&location, &environment),
+        Some(environment) if location.is_object_store() => probe(&url, &location, &environment),
         _ => Ok(()),
     }
 }
 
-fn probe(location: &Location, environment: &Environment) -> Result<(), Fault> {
+fn probe(url: &str, location: &Location, environment: &Environment) -> Result<(), Fault> {
     // A node that cannot start a process proves nothing about a working mount.
-    let ran = run(&mut rclone::probe(location, environment), PROBE_MAX);
+    let ran = run(bucket::probe_command(url).envs(environment), PROBE_MAX);
     let (code, output) = ran.map_err(|error| Fault::Outage(error.to_string()))?;
-    let message = last_message(&output);
-    match code {
+    let message = last_line(&output);
+    match code.and_then(|code| u8::try_from(code).ok()) {
         Some(0) => Ok(()),
-        Some(3) => Err(Fault::Lasting(format!(
+        Some(bucket::NO_BUCKET_STATUS) => Err(Fault::Lasting(format!(
             "the store has no bucket or container {}; create it, or correct the binding",
             location.name
         ))),
         None => Err(Fault::Outage("no response".to_owned())),
-        _ if is_outage(&output) => Err(Fault::Outage(message)),
+        Some(bucket::UNREACHABLE_STATUS) => Err(Fault::Outage(message)),
         _ => Err(Fault::Lasting(format!(
             "access failed ({message}); check the credentials and the URL, and bind the storage again"
         ))),
     }
+}
+
+fn last_line(log: &str) -> String {
+    escape::bounded(log.lines().next_back().unwrap_or_default(), MESSAGE_MAX)
 }
 
 fn gluster(location: &Location, target: &Path) -> Command {
@@ -380,7 +380,6 @@ mod tests {
     fn a_missing_program_is_named_with_the_remedy() {
         let empty = tempfile::tempdir().unwrap();
         for (url, program) in [
-            ("s3://b?anonymous", "rclone"),
             ("gluster://h/v", "glusterfs"),
             ("lustre://h@tcp/f", "mount.lustre"),
         ] {

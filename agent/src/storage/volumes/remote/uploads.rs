@@ -1,12 +1,16 @@
-//! Waits for the uploads that no program waits for, such as those of a killed process or of a
-//! mapped file, and keeps the files that cannot be uploaded. Never touches the mount.
+//! Waits for the uploads that no program waits for, such as those of logs, of a killed process or
+//! of a mapped file, and keeps the files that cannot be uploaded. Never touches the mount.
 
 use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use trainyard_bucket::record::Unsent;
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
+use tokio::time::sleep;
+use trainyard_bucket::record::{CONFIRMATION, Unsent};
+use trainyard_shared::job::remote_storage;
 use trainyard_shared::text::{escape, plural};
 
 use super::daemon::Daemon;
@@ -16,31 +20,84 @@ use crate::os::user::Credentials;
 const POLL: Duration = Duration::from_millis(50);
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns when the store has all files, or why it never will. `patience` is the longest outage.
-pub(crate) async fn finish(daemon: &Daemon, patience: impl Fn() -> Duration) -> Result<(), String> {
-    let (mut responded, mut probed) = (Instant::now(), Instant::now());
+/// Which files of a mount must be stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Files {
+    All,
+    /// The closed files and the logs, because other jobs have files open.
+    Finished,
+}
+
+/// Returns when the daemon has confirmed that the store has the files, or why it never will.
+/// `patience` is the longest outage.
+pub(crate) async fn finish(
+    daemon: &Daemon,
+    files: Files,
+    patience: impl Fn() -> Duration,
+) -> Result<(), String> {
+    let store = daemon.url().and_then(|url| remote_storage::bucket(&url));
+    if store.is_none_or(|store| store.options.read_only) {
+        return Ok(());
+    }
+    tokio::select! {
+        result = until_stored(daemon, files) => result,
+        why = until_given_up(daemon, patience) => Err(why),
+    }
+}
+
+async fn until_stored(daemon: &Daemon, files: Files) -> Result<(), String> {
     loop {
+        let is_confirmed = is_confirmed(daemon).await.unwrap_or(false);
+        let unsent = unsent(daemon).map_err(|error| format!("cannot read the cache: {error}"))?;
         if let Some(failure) = daemon.files().failure() {
             return Err(failure);
         }
-        let files = unsent(daemon).map_err(|error| format!("cannot read the cache: {error}"))?;
-        if files.is_empty() {
+        // It has outlived every task that can have succeeded, so its record is complete.
+        if daemon.has_lost_lease() && unsent.is_empty() {
             return Ok(());
         }
+        // What a program has written to a mapping is not in the record before the daemon has it.
         if daemon.pid().is_none() {
             return Err("the mount's daemon has exited".to_owned());
         }
-        if probed.elapsed() > PROBE_INTERVAL {
-            if responds(daemon).await {
-                responded = Instant::now();
-            } else if responded.elapsed() > patience() {
-                let seconds = responded.elapsed().as_secs();
-                return Err(format!("the store has not responded for {seconds} s"));
-            }
-            probed = Instant::now();
+        if is_confirmed && (files == Files::Finished || unsent.is_empty()) {
+            return Ok(());
         }
-        tokio::time::sleep(POLL).await;
+        sleep(POLL).await;
     }
+}
+
+async fn is_confirmed(daemon: &Daemon) -> io::Result<bool> {
+    let Some(answer) = daemon.files().ask_for_confirmation()? else {
+        return Ok(true);
+    };
+    answer.set_nonblocking(true)?;
+    Ok(UnixStream::from_std(answer)?.read_u8().await? == CONFIRMATION)
+}
+
+async fn until_given_up(daemon: &Daemon, patience: impl Fn() -> Duration) -> String {
+    let mut responded = Instant::now();
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        if responds(daemon).await {
+            responded = Instant::now();
+        } else if responded.elapsed() > patience() {
+            let seconds = responded.elapsed().as_secs();
+            return format!("the store has not responded for {seconds} s");
+        }
+    }
+}
+
+/// Returns whether the store has responded within `patience`.
+pub(crate) async fn outlast_outage(daemon: &Daemon, patience: impl Fn() -> Duration) -> bool {
+    let started = Instant::now();
+    while !responds(daemon).await {
+        if started.elapsed() > patience() {
+            return false;
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+    true
 }
 
 pub(crate) async fn responds(daemon: &Daemon) -> bool {

@@ -9,7 +9,7 @@ use crate::apply::context::{Context, set_state};
 use crate::model::job::is_node_test;
 use crate::model::levels::Feature;
 use crate::model::stops::was_abandoned;
-use crate::model::{attempt, cause, restarts, retry};
+use crate::model::{attempt, cause, restarts, retry, uploads};
 use crate::state::State;
 
 impl State {
@@ -53,13 +53,13 @@ impl State {
             }
         }
         if job.execution_state() != ExecutionState::Queued && !has_ended(job) {
-            follow_attempt(job, context);
+            follow_attempt(job, context, self.level.has(Feature::FILE_CONFLICTS));
         }
     }
 }
 
 /// A job that loses its nodes is queued at once. Any other waits for the end of its attempt.
-fn follow_attempt(job: &mut Job, context: &Context) {
+fn follow_attempt(job: &mut Job, context: &Context, names_conflicts: bool) {
     let Some(last) = job.attempts.last() else {
         return;
     };
@@ -83,11 +83,18 @@ fn follow_attempt(job: &mut Job, context: &Context) {
             restarts::deny_requeue(last);
         }
         let killed = attempt::killed(last).filter(|_| state == ExecutionState::Failed);
+        let conflicts = uploads::conflicts(last).filter(|_| names_conflicts);
         job.execution_info = Some(ExecutionInfo {
             start_time: last.start_time,
             end_time: last.end_time,
             exit_code: last.exit_code,
-            errors: last.errors.iter().chain(killed).cloned().collect(),
+            errors: last
+                .errors
+                .iter()
+                .chain(killed)
+                .chain(conflicts)
+                .cloned()
+                .collect(),
         });
     }
     set_state(job, state, context);

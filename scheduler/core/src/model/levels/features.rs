@@ -225,4 +225,6 @@ impl Feature {
     pub const MODEL_QUOTAS: Self = Self(21);
     /// A node whose certificate has expired can join again with the same key.
     pub const RETURNING_NODES: Self = Self(21);
+    /// A job's errors name the files of which an object store has two versions.
+    pub const FILE_CONFLICTS: Self = Self(21);
 }

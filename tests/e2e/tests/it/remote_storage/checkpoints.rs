@@ -8,7 +8,7 @@ use serde_json::json;
 use trainyard_e2e::cluster::{Cluster, WORKSPACE};
 use trainyard_e2e::hosts::Ganesha;
 
-use super::{Site, TIMEOUT, job, path, until};
+use super::{Site, TIMEOUT, job, until};
 
 const MACHINE: &str = "machine-1";
 const WAYS: [&str; 6] = ["replace", "rotate", "shards", "seek", "mapped", "append"];
@@ -19,11 +19,10 @@ fn on_machine(cluster: &mut Cluster, command: &str) -> String {
 }
 
 fn start_agent(cluster: &mut Cluster) {
-    let prepare = format!(
-        "insmod /usr/lib/uml/modules/$(uname -r)/kernel/fs/fuse/fuse.ko && ln -sf $(PATH={} command -v rclone || echo /bin/false) /usr/bin/rclone",
-        path()
+    on_machine(
+        cluster,
+        "insmod /usr/lib/uml/modules/$(uname -r)/kernel/fs/fuse/fuse.ko",
     );
-    on_machine(cluster, &prepare);
     // Gluster's client writes to /tmp, which is read-only here.
     let overlay = format!(
         "cd /run && mkdir kept upper work && mount --bind {0} kept && \

@@ -37,7 +37,7 @@ fn nightly_a_store_of_the_cluster_is_mounted_once_for_each_job_and_within_its_li
         mounts.lines().count() == 1 && mounts.contains("/jobs/"),
         "{mounts}"
     );
-    let groups = site.on_node("cat /proc/$(pgrep -x rclone --oldest)/cgroup");
+    let groups = site.on_node("cat /proc/$(pgrep -x trainyard-mount --oldest)/cgroup");
     assert!(groups.contains(uid.as_str().unwrap()), "{groups}");
     gate.open().unwrap();
     site.succeeds("look");

@@ -1,0 +1,243 @@
+//! Sends OpenDAL's requests: connections, proxies and time limits. Every response that is no
+//! success becomes a [`Rejection`], so that its status and its code are not read from a text.
+
+use std::time::Duration;
+use std::{env, io};
+
+use futures_util::stream;
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use opendal_core::raw::format_content_md5_iter;
+use opendal_core::{Buffer, Error, ErrorKind, HttpBody, HttpTransport, Result};
+use reqwest::redirect::Policy;
+use reqwest::{NoProxy, Proxy};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::rustls;
+
+use super::address::{Address, Service};
+use super::errors::{self, Rejection};
+use super::tls;
+
+const CONNECT_MAX: Duration = Duration::from_secs(15);
+/// How long a store may be silent. TCP notices a lost connection sooner.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
+/// The slowest upload that is not taken for silence.
+const SLOWEST_BYTES_PER_SECOND: u64 = 16 << 10;
+/// The pauses before a part is sent again. After them, its whole upload starts anew.
+const PART_PAUSES: [u64; 5] = [0, 1, 2, 4, 8];
+const REJECTION_BYTES: usize = 64 << 10;
+/// The metadata under which Azure's `x-ms-copy-status` passes through OpenDAL.
+pub(super) const COPY_STATUS: &str = "trainyard-copy";
+
+pub(super) struct Transport {
+    client: reqwest::Client,
+    service: Service,
+}
+
+fn variable(name: &str) -> Option<String> {
+    let values = [name.to_owned(), name.to_lowercase()].map(env::var);
+    values.into_iter().flatten().find(|value| !value.is_empty())
+}
+
+/// The hosts that are reached without a proxy. reqwest knows neither `*.DOMAIN` nor `HOST:PORT`.
+fn direct_hosts(listed: &str) -> String {
+    let hosts = listed.split(',').map(|host| {
+        let host = host.trim();
+        let host = host.strip_prefix("*.").unwrap_or(host);
+        match host.split_once(':') {
+            Some((name, port)) if port.parse::<u16>().is_ok() => name,
+            _ => host,
+        }
+    });
+    let loopback = ["localhost", "127.0.0.0/8", "::1"];
+    hosts.chain(loopback).collect::<Vec<_>>().join(",")
+}
+
+/// Why a request has no response. Only a problem with TLS does not pass by itself.
+fn no_response(error: reqwest::Error) -> Error {
+    let error = error.without_url();
+    let mut cause: &(dyn std::error::Error + 'static) = &error;
+    loop {
+        let inner = cause
+            .downcast_ref::<io::Error>()
+            .and_then(io::Error::get_ref);
+        match inner.map(|inner| inner as _).or_else(|| cause.source()) {
+            Some(inner) => cause = inner,
+            None => break,
+        }
+    }
+    let is_lasting = error.is_builder()
+        || error.is_redirect()
+        || error.is_connect() && cause.is::<rustls::Error>();
+    let failure = Error::new(ErrorKind::Unexpected, cause.to_string());
+    if is_lasting {
+        return failure;
+    }
+    failure.set_temporary()
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = reqwest::Result<T>>) -> Result<T> {
+    let silent = |_| Error::new(ErrorKind::Unexpected, "no response").set_temporary();
+    let result = timeout(limit, work).await.map_err(silent)?;
+    result.map_err(no_response)
+}
+
+fn header(headers: &HeaderMap, name: &str) -> Option<String> {
+    Some(headers.get(name)?.to_str().ok()?.to_owned())
+}
+
+async fn rejection(mut response: reqwest::Response) -> Error {
+    let mut body = Vec::new();
+    while body.len() < REJECTION_BYTES
+        && let Ok(Some(chunk)) = within(SILENCE_MAX, response.chunk()).await
+    {
+        body.extend(chunk);
+    }
+    let body = String::from_utf8_lossy(&body);
+    let element = |name: &str| {
+        let (_, rest) = body.split_once(&format!("<{name}>"))?;
+        Some(rest.split('<').next()?.to_owned())
+    };
+    let code = element("Code").or_else(|| header(response.headers(), "x-ms-error-code"));
+    let rejection = Rejection {
+        status: response.status().as_u16(),
+        code: code.unwrap_or_default(),
+        message: element("Message").unwrap_or_default(),
+        region: header(response.headers(), "x-amz-bucket-region").or_else(|| element("Region")),
+    };
+    Error::new(ErrorKind::Unexpected, "rejected").set_source(rejection)
+}
+
+pub(super) fn rejection_of(error: &Error) -> Option<&Rejection> {
+    std::error::Error::source(error)?.downcast_ref()
+}
+
+/// What an error of OpenDAL means. It finds some errors itself, in the body of a success.
+pub(super) fn meaning(error: &Error) -> errors::Error {
+    if let Some(rejection) = rejection_of(error) {
+        return rejection.error();
+    }
+    let message = errors::short(error.message());
+    match error.kind() {
+        ErrorKind::NotFound => errors::Error::NotFound,
+        ErrorKind::ConditionNotMatch => errors::Error::Changed,
+        _ if error.is_temporary() => errors::Error::Temporary(message),
+        _ => errors::Error::Refused(message),
+    }
+}
+
+impl Transport {
+    pub(super) fn new(address: &Address) -> io::Result<Self> {
+        // The other redirections may turn a change into a GET, whose success would mean nothing.
+        let redirects = Policy::custom(|attempt| match attempt.status().as_u16() {
+            307 | 308 if attempt.previous().len() < 10 => attempt.follow(),
+            _ => attempt.stop(),
+        });
+        let mut builder = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls::config().map_err(io::Error::other)?)
+            .user_agent("trainyard")
+            .connect_timeout(CONNECT_MAX)
+            .redirect(redirects)
+            .referer(false)
+            .no_proxy();
+        let direct = direct_hosts(&variable("NO_PROXY").unwrap_or_default());
+        let http = variable("HTTP_PROXY").map(Proxy::http);
+        for proxy in http
+            .into_iter()
+            .chain(variable("HTTPS_PROXY").map(Proxy::https))
+        {
+            // The error would repeat the URL, which can contain a password.
+            let wrong = |_| io::Error::other("the agent's HTTP_PROXY or HTTPS_PROXY is not a URL");
+            builder = builder.proxy(
+                proxy
+                    .map_err(wrong)?
+                    .no_proxy(NoProxy::from_string(&direct)),
+            );
+        }
+        Ok(Self {
+            client: builder.build().map_err(io::Error::other)?,
+            service: address.service.clone(),
+        })
+    }
+
+    /// Adds the headers that OpenDAL omits. No signature covers them.
+    fn complete(&self, request: &mut Request<Buffer>) {
+        let added = match &self.service {
+            // The store then refuses damaged data. Buckets with Object Lock require it.
+            Service::S3 { .. } if request.method() == Method::PUT => {
+                let is_copy = request.headers().contains_key("x-amz-copy-source");
+                let sum = (!is_copy).then(|| format_content_md5_iter(request.body().clone()));
+                sum.map(|sum| ("content-md5", sum))
+            }
+            // The token of a request does not cover the source of a copy.
+            Service::Azure {
+                sas_token: Some(token),
+                ..
+            } => header(request.headers(), "x-ms-copy-source")
+                .map(|source| ("x-ms-copy-source", format!("{source}?{token}"))),
+            _ => None,
+        };
+        if let Some((name, Ok(value))) = added.map(|(name, text)| (name, text.try_into())) {
+            request.headers_mut().insert(name, value);
+        }
+    }
+
+    async fn send(&self, request: &Request<Buffer>) -> Result<Response<HttpBody>> {
+        let body = request.body().to_bytes();
+        let limit = SILENCE_MAX + Duration::from_secs(body.len() as u64 / SLOWEST_BYTES_PER_SECOND);
+        let url = request.uri().to_string();
+        let sent = self.client.request(request.method().clone(), url);
+        let sent = sent.headers(request.headers().clone()).body(body).send();
+        let mut response = within(limit, sent).await?;
+        if !response.status().is_success() {
+            return Err(rejection(response).await);
+        }
+        let (status, mut headers) = (response.status(), std::mem::take(response.headers_mut()));
+        let copy: Option<HeaderValue> = headers.remove("x-ms-copy-status");
+        headers.extend(copy.map(|copy| {
+            (
+                http::HeaderName::from_static("x-ms-meta-trainyard-copy"),
+                copy,
+            )
+        }));
+        let chunks = stream::try_unfold(response, |mut response| async move {
+            let chunk = within(SILENCE_MAX, response.chunk()).await?;
+            Ok(chunk.map(|chunk| (Buffer::from(chunk), response)))
+        });
+        let mut response = Response::new(HttpBody::new(
+            Box::pin(stream::StreamExt::fuse(chunks)),
+            None,
+        ));
+        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        Ok(response)
+    }
+}
+
+impl HttpTransport for Transport {
+    async fn fetch(&self, mut request: Request<Buffer>) -> Result<Response<HttpBody>> {
+        self.complete(&mut request);
+        let query = request.uri().query().unwrap_or_default();
+        let is_part = query.contains("partNumber=") || query.contains("blockid=");
+        for seconds in PART_PAUSES.into_iter().filter(|_| is_part) {
+            match self.send(&request).await {
+                Err(error) if matches!(meaning(&error), errors::Error::Temporary(_)) => {
+                    sleep(Duration::from_secs(seconds)).await;
+                }
+                result => return result,
+            }
+        }
+        self.send(&request).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_node_itself_is_never_reached_through_a_proxy() {
+        assert_eq!(
+            direct_hosts("*.lab.example, s3:9000,fd00::1,10.0.0.0/8"),
+            "lab.example,s3,fd00::1,10.0.0.0/8,localhost,127.0.0.0/8,::1"
+        );
+    }
+}

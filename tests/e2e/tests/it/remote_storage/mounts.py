@@ -1,0 +1,320 @@
+"""Two mounts of one real store: mounts.py AGENT URL [TEST...], as root, with the keys in `STORE_*` and rclone on the path.
+
+rclone stands for other tools, and for the objects that earlier releases wrote with it.
+"""
+
+import base64
+import hashlib
+import hmac
+import json
+import mmap
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import unittest
+import urllib.parse
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from relay import Relay
+
+AGENT, URL = sys.argv[1:3]
+ENDPOINT = URL.partition("endpoint=")[2]
+IS_S3 = URL.startswith("s3:")
+MIB = 1 << 20
+
+
+def rclone(*arguments):
+    if IS_S3:
+        keys = ["--s3-access-key-id", os.environ["STORE_ACCESS_KEY_ID"], "--s3-secret-access-key", os.environ["STORE_SECRET_ACCESS_KEY"]]
+        options = ["--s3-provider", "Other", "--s3-endpoint", ENDPOINT, "--s3-directory-markers", "--s3-no-check-bucket", *keys]
+    else:
+        keys = ["--azureblob-account", "account", "--azureblob-key", os.environ["STORE_ACCOUNT_KEY"]]
+        options = ["--azureblob-endpoint", ENDPOINT, "--azureblob-directory-markers", *keys]
+    return subprocess.check_output(["rclone", "-q", "--config", "/dev/null", *options, *map(str, arguments)])
+
+
+def until(holds, seconds=60):
+    end = time.monotonic() + seconds
+    while not holds():
+        assert time.monotonic() < end, "timed out"
+        time.sleep(0.02)
+
+
+def seconds(number):
+    return {"secs": number, "nanos": 0}
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.work = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.work)
+        self.prefix = uuid.uuid4().hex
+        self.remote = f":{'s3' if IS_S3 else 'azureblob'}:data/{self.prefix}"
+        self.relay = Relay(urllib.parse.urlsplit(ENDPOINT).netloc)
+        self.addCleanup(self.relay.close)
+
+    def url(self, endpoint=None, options=""):
+        endpoint = endpoint or f"http://127.0.0.1:{self.relay.port}{urllib.parse.urlsplit(ENDPOINT).path}"
+        return f"{'s3://' if IS_S3 else 'azure://account/'}data/{self.prefix}?endpoint={endpoint}{options}"
+
+    def mount(self, environment=None, **settings):
+        target = Path(tempfile.mkdtemp(dir=self.work))
+        record = target.with_suffix(".record")
+        record.mkdir()
+        settings = {
+            "target": str(target),
+            "directory": str(record),
+            "owner": [0, 0],
+            "allow_other": True,
+            "file_mode": 0o700,
+            "read_only": False,
+            "is_for_requests": False,
+            "cache_bytes": 1 << 30,
+            "refresh_old": seconds(10),
+            "refresh_data_set": seconds(3600),
+            "refresh_recent": seconds(0),
+            **settings,
+        }
+        daemon = subprocess.Popen([AGENT, "bucket", json.dumps({"settings": settings, "url": self.url()})], env=environment)
+        self.addCleanup(daemon.wait)
+        self.addCleanup(daemon.kill)
+        until(lambda: os.path.ismount(target))
+        self.addCleanup(subprocess.run, ["umount", "-l", target])
+        return target
+
+    def conflicts(self, mount):
+        path = mount.with_suffix(".record") / "conflicts"
+        return path.read_text() if path.exists() else ""
+
+    def stored(self, name):
+        return rclone("cat", f"{self.remote}/{name}")
+
+    def probe(self, url, **variables):
+        ran = subprocess.run([AGENT, "bucket", "probe", url], env={**os.environ, **variables}, capture_output=True, text=True)
+        return ran.returncode, ran.stderr
+
+
+class Objects(Case):
+    NAMES = ["a b", " lead", "trail ", "é+%20&?#=<x>", "a／b", "a＼b", "dot.", "dot．", "日本", *([] if IS_S3 else ["a\\b"])]
+
+    def test_names_links_times_and_directories_are_those_of_rclone(self):
+        local = self.work / "local"
+        (local / "empty").mkdir(parents=True)
+        (local / "sub. ").mkdir()
+        for name in [*self.NAMES, "sub. /x"]:
+            (local / name).write_text(name)
+        (local / "link").symlink_to("a b")
+        os.utime(local / "a b", ns=(0, 1_500_000_000_123_000_000))
+        rclone("copy", "--links", "--create-empty-src-dirs", local, f"{self.remote}/theirs")
+        mount = self.mount(is_for_requests=True)
+        subprocess.check_call(["diff", "-r", "--no-dereference", local, mount / "theirs"])
+        self.assertEqual((mount / "theirs/a b").stat().st_mtime_ns, 1_500_000_000_123_000_000)
+
+        subprocess.check_call(["cp", "-a", local, mount / "new"])
+        (mount / "new").rename(mount / "ours")
+        rclone("copy", "--links", "--create-empty-src-dirs", f"{self.remote}/ours", self.work / "back")
+        subprocess.check_call(["diff", "-r", "--no-dereference", local, self.work / "back"])
+        self.assertEqual(int((self.work / "back/a b").stat().st_mtime), 1_500_000_000)
+        rclone("copyto", local / "a b", f"{self.remote}/theirs/a‛b")
+        self.assertEqual((mount / "theirs/a‛b").read_text(), "a b")
+        shutil.rmtree(mount / "theirs")
+        self.assertEqual(os.listdir(self.mount()), ["ours"])
+
+    def test_a_directory_with_several_pages_is_listed_whole(self):
+        (self.work / "many").mkdir()
+        for number in range(1100):
+            (self.work / f"many/{number}").touch()
+        rclone("copy", "--transfers=16", "--no-check-dest", self.work / "many", self.remote)
+        self.assertEqual(len(os.listdir(self.mount())), 1100)
+
+    @unittest.skipIf(IS_S3, "only Azure has such tokens")
+    def test_a_shared_access_signature_is_enough_to_rename(self):
+        fields = {"sp": "racwdl", "se": "2099-01-01T00:00:00Z", "sv": "2020-12-06", "sr": "c"}
+        text = "\n".join([fields["sp"], "", fields["se"], "/blob/account/data", "", "", "", fields["sv"], "c", *[""] * 7])
+        signature = hmac.digest(base64.b64decode(os.environ["STORE_ACCOUNT_KEY"]), text.encode(), hashlib.sha256)
+        mount = self.mount({"STORE_SAS_TOKEN": urllib.parse.urlencode({**fields, "sig": base64.b64encode(signature)})})
+        (mount / "a").write_text("data")
+        (mount / "a").rename(mount / "b")
+        self.assertEqual(self.stored("b"), b"data")
+
+
+class Versions(Case):
+    def test_the_store_refuses_a_small_and_a_large_upload_after_the_comparison(self):
+        first, second = self.mount(), self.mount()
+        for name, base in [("small", b"head"), ("large", os.urandom(20 * MIB)), ("new-small", None), ("new-large", None)]:
+            if base:
+                (first / name).write_bytes(base)
+            ours = os.urandom(20 * MIB) if name == "new-large" else b"ours"
+            # Just before the request that completes the upload.
+            self.relay.before(rf"(?i)^(PUT|POST) \S*/{name}\b.*if-(none-)?match", lambda: (first / name).write_bytes(b"theirs"))  # noqa: B023
+            with open(second / name, "ab") as file:
+                file.write(ours)
+            (copy,) = first.glob(f"{name}.conflict-*")
+            self.assertEqual((self.stored(name), copy.read_bytes()), (b"theirs", (base or b"") + ours))
+            self.assertIn(copy.name, self.conflicts(second))
+
+    def test_a_lost_response_and_a_timeout_are_repeated(self):
+        mount = self.mount()
+        for name, data in [("small", b"1"), ("large", os.urandom(20 * MIB))]:
+            self.relay.lose_response(r"(?i)^(PUT|POST) .*if-none-match")
+            self.relay.reject(r"^PUT ", 400, "RequestTimeout", times=3)
+            with open(mount / name, "ab") as file:
+                file.write(data)
+            self.assertEqual((self.stored(name), self.relay.rules), (data, []))
+        self.assertEqual(self.conflicts(mount), "")
+
+    def test_a_store_without_conditions_gets_uploads_without_them(self):
+        mount = self.mount()
+        self.relay.reject(r"(?i)^(PUT|DELETE) .*if-(none-)?match", 501, "NotImplemented", times=100)
+        with open(mount / "log", "a") as file:
+            file.write("line")
+        (mount / "log").rename(mount / "old")
+        self.assertEqual((os.listdir(mount), self.stored("old")), (["old"], b"line"))
+
+    def test_a_missing_bucket_is_an_error(self):
+        self.assertEqual(self.probe(self.url().replace("data/", "other/"))[0], 3)
+        mount = self.mount()
+        (mount / "log").write_text("lines")
+        self.relay.reject("", 404, "NoSuchBucket" if IS_S3 else "ContainerNotFound", times=1000)
+        self.assertRaises(PermissionError, os.listdir, mount)
+        self.assertRaises(PermissionError, open, mount / "log", "a")
+
+    def test_random_calls_on_two_mounts_mix_no_versions_and_lose_nothing_unnoticed(self):
+        mounts = [self.mount(cache_bytes=2 * MIB), self.mount()]
+        for number in range(2):
+            (mounts[0] / f"pt{number}").write_text("first;$")
+
+        def use(seed):
+            chance, mount, records = random.Random(seed), mounts[seed % 2], []
+            for step in range(60):
+                record, log, checkpoint = f"{seed}-{step};", mount / f"log{chance.randrange(2)}", mount / f"pt{chance.randrange(2)}"
+                action = chance.randrange(5)
+                if action < 2:
+                    with open(log, "a") as file:
+                        file.write(record)
+                        if action:
+                            file.flush()
+                            os.fsync(file.fileno())
+                    records.append(record)
+                elif action == 2:
+                    (mount / f"new{seed}").write_text(record * chance.randrange(1, 90_000) + "$")
+                    (mount / f"new{seed}").rename(checkpoint)
+                else:
+                    try:
+                        parts = checkpoint.read_text().split(";")
+                        self.assertEqual((len(set(parts)), parts[-1]), (2, "$"))
+                    except OSError as error:
+                        self.assertEqual(error.strerror, "Stale file handle")
+            return records
+
+        with ThreadPoolExecutor(4) as pool:
+            written = sorted(record for records in pool.map(use, range(4)) for record in records)
+        until(lambda: not any(os.listdir(mount.with_suffix(".record") / "unsent") for mount in mounts))
+        named = "".join(map(self.conflicts, mounts))
+        logs = [path for path in self.mount().glob("log*") if "." not in path.name or path.name in named]
+        self.assertEqual(sorted({f"{part};" for path in logs for part in path.read_text().split(";") if part}), written)
+
+
+class Closing(Case):
+    def test_children_send_nothing_but_the_last_close_does(self):
+        mount = self.mount()
+        with open(mount / "open.bin", "wb", buffering=0) as file:
+            for _ in range(5):
+                file.write(b"\0data")
+                subprocess.run(["true"])
+                subprocess.run(["echo", "child"], stdout=file)
+                if not (child := os.fork()):
+                    os._exit(0)
+                os.waitpid(child, 0)
+            self.assertEqual(self.relay.counts["PUT"], 0)
+        self.assertEqual((self.relay.counts["PUT"], self.stored("open.bin")), (1, b"\0datachild\n" * 5))
+
+    def test_every_way_to_close_stores_the_file(self):
+        mount = self.mount()
+        (self.work / "f").write_text("copy")
+        handed_over = "import subprocess as s; f = open('f', 'w'); p = s.Popen('sleep 0.3; echo late', shell=True, stdout=f); f.close(); p.wait()"
+        replaced = "import os; f = open('f', 'w'); f.write('exec'); f.flush(); os.execvp('true', ['true'])"
+        for command, expected in [
+            (["sh", "-c", "/bin/echo one >f"], "one\n"),
+            (["bash", "-c", "/bin/echo two >f; true"], "two\n"),
+            (["sh", "-c", ": >f"], ""),
+            (["cp", self.work / "f", "f"], "copy"),
+            ([sys.executable, "-c", "open('f', 'w').close()"], ""),
+            ([sys.executable, "-c", handed_over], "late\n"),
+            ([sys.executable, "-c", replaced], "exec"),
+        ]:
+            self.relay.counts.clear()
+            subprocess.check_call(command, cwd=mount)
+            self.assertEqual(os.listdir(mount.with_suffix(".record") / "unsent"), [], command)
+            self.assertEqual(self.stored("f").decode(), expected)
+            self.assertEqual(self.relay.counts["PUT"], 2 if handed_over in command else 1, command)
+
+    def test_a_killed_program_does_not_replace_a_checkpoint_with_a_part(self):
+        mount = self.mount()
+        (mount / "last.pt").write_bytes(b"\0complete")
+        save = "import os; f = open('last.pt', 'wb', 0); f.write(b'\\0ha'); os.kill(os.getpid(), 9)"
+        self.assertEqual(subprocess.call([sys.executable, "-c", save], cwd=mount), -signal.SIGKILL)
+        self.assertEqual((self.stored("last.pt"), self.stored("last.pt.trainyard-partial")), (b"\0complete", b"\0ha"))
+
+    def test_open_logs_and_rapid_appends_arrive_by_themselves(self):
+        mount = self.mount()
+        with open(mount / "loss.csv", "w", buffering=1) as log:
+            for step in range(200):
+                log.write(f"{step}\n")
+                with open(mount / "events", "ab") as events:
+                    events.write(b"\0")
+            until(lambda: not os.listdir(mount.with_suffix(".record") / "unsent"))
+            self.assertEqual((self.stored("loss.csv").count(b"\n"), len(self.stored("events"))), (200, 200))
+            self.assertLess(self.relay.counts["PUT"], 8)
+
+    def test_mapped_files_stay_within_the_cache(self):
+        data = os.urandom(24 * MIB)
+        (self.work / "shard").write_bytes(data)
+        rclone("copy", self.work / "shard", self.remote)
+        mount = self.mount(cache_bytes=4 * MIB)
+        with open(mount / "shard", "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapped:
+            # Unlike a copy, this lets the relay's threads run.
+            self.assertEqual(hashlib.sha256(mapped).digest(), hashlib.sha256(data).digest())
+            self.assertLessEqual(sum(path.stat().st_blocks * 512 for path in (mount.with_suffix(".record") / "files").iterdir()), 5 * MIB)
+        self.assertLessEqual(self.relay.counts["GET"], 24 * 4 + 8)
+
+
+@unittest.skipUnless(IS_S3, "the same code connects to both")
+class Connections(Case):
+    def test_a_store_may_have_a_self_signed_certificate_if_the_agent_trusts_it(self):
+        certificate, key = self.work / "store.pem", self.work / "key.pem"
+        request = ["openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-subj", "/CN=store", "-addext", "subjectAltName=DNS:localhost"]
+        subprocess.run([*request, "-out", certificate, "-keyout", key], check=True, capture_output=True)
+        secure = Relay(urllib.parse.urlsplit(ENDPOINT).netloc, (certificate, key))
+        self.addCleanup(secure.close)
+        self.assertEqual(self.probe(self.url(f"https://localhost:{secure.port}"), SSL_CERT_FILE=str(certificate)), (0, ""))
+        for host, variables in [("localhost", {}), ("127.0.0.1", {"SSL_CERT_FILE": str(certificate)})]:
+            status, message = self.probe(self.url(f"https://{host}:{secure.port}"), **variables)
+            self.assertEqual(status, 1, message)
+            self.assertIn("certificate", message)
+
+    def test_a_proxy_is_used_except_for_the_node_itself(self):
+        # The host's name starts like the bucket's.
+        self.assertEqual(self.probe(self.url("http://data.store.test"), http_proxy=f"http://127.0.0.1:{self.relay.port}"), (0, ""))
+        self.assertRegex(self.relay.heads[-1], r"^GET http://data\.store\.test/data")
+        self.assertEqual(self.probe(self.url(), HTTP_PROXY="http://proxy.test"), (0, ""))
+
+    def test_the_region_and_the_host_name_follow_the_store(self):
+        self.relay.reject("/us-east-1/", 301, "PermanentRedirect", times=9, headers="x-amz-bucket-region: eu-west-3\r\n")
+        self.assertEqual(self.probe(self.url()), (0, ""))
+        self.assertIn("/eu-west-3/", self.relay.heads[-1])
+        self.relay.rules.clear()
+        self.relay.reject(r"^GET http://store\.test/", 403, "SecondLevelDomainForbidden", times=9)
+        self.probe(self.url("http://store.test", "&provider=Alibaba"), http_proxy=f"http://127.0.0.1:{self.relay.port}")
+        self.assertRegex(self.relay.heads[-1], r"^GET http://data\.store\.test/")
+
+
+if __name__ == "__main__":
+    unittest.main(argv=[sys.argv[0], *sys.argv[3:]])

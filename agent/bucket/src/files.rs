@@ -71,8 +71,7 @@ impl Bucket {
         let added = add_open(&mut self.tree.lock(), inode, access);
         let opened = added.and_then(|()| {
             let opened = match access {
-                Access::Read => self.download_start(inode),
-                Access::Write => Ok(()),
+                Access::Read | Access::Write => self.download_start(inode),
                 // The first write may come when the store no longer has this version.
                 Access::Append => self.make_local(inode, u64::MAX),
                 Access::Replace => self.resize(inode, 0),
@@ -243,6 +242,8 @@ impl Bucket {
         match closing(&node) {
             Closing::Inherited | Closing::Duplicate => return Ok(()),
             Closing::Killed if !self.is_log(&node) => self.keep_apart(inode)?,
+            // An empty file is a sign for other nodes, such as `done`.
+            Closing::Last if node.size == 0 => self.upload_all(Node::is_deferred)?,
             Closing::Killed | Closing::Last => {}
         }
         self.upload(inode)

@@ -179,7 +179,7 @@ impl Mount {
     ) {
         self.spawn(|bucket| match work(bucket) {
             Ok(node) => {
-                let valid = bucket.kernel_cache_time(&node);
+                let valid = bucket.kernel_cache_time(&bucket.tree.lock(), &node);
                 reply.entry_with_ttls(
                     &valid.max(KERNEL_CACHE),
                     &valid,
@@ -213,8 +213,10 @@ impl Filesystem for Mount {
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.bucket.node(inode.0) {
             Ok(node) => {
-                let valid = self.bucket.kernel_cache_time(&node).max(KERNEL_CACHE);
-                reply.attr(&valid, &attributes(&self.bucket, &node));
+                let valid = self
+                    .bucket
+                    .kernel_cache_time(&self.bucket.tree.lock(), &node);
+                reply.attr(&valid.max(KERNEL_CACHE), &attributes(&self.bucket, &node));
             }
             Err(error) => reply.error(code(&error)),
         }

@@ -71,10 +71,10 @@ impl Bucket {
         checked + self.settings.refresh_old
     }
 
-    pub(crate) fn kernel_cache_time(&self, node: &Node) -> Duration {
-        let tree = self.tree.lock();
+    /// How long the kernel may reuse the node's name.
+    pub(crate) fn kernel_cache_time(&self, tree: &Tree, node: &Node) -> Duration {
         let left = self
-            .expiry(&tree, node)
+            .expiry(tree, node)
             .saturating_duration_since(Instant::now());
         if tree.is_in_data_set(node) {
             return left;
@@ -82,9 +82,10 @@ impl Bucket {
         left.min(KERNEL_CACHE)
     }
 
-    /// Whether the kernel has opened it on the strength of an answer that no longer holds.
+    /// Whether the kernel opens it after an answer that no longer holds, for example because the
+    /// job has changed the file since.
     pub(crate) fn is_overdue(&self, tree: &Tree, node: &Node) -> bool {
-        self.expiry(tree, node) + KERNEL_CACHE < Instant::now()
+        node.is_name_cached && self.expiry(tree, node) <= Instant::now()
     }
 
     fn is_listed(&self, directory: &str, within: Duration) -> bool {
@@ -127,8 +128,10 @@ impl Bucket {
             let _ = self.refresh(&path, Need::Start);
         }
         let mut tree = self.tree.lock();
-        let inode = tree.find(&path).ok_or(errno(libc::ENOENT))?.inode;
+        let node = tree.find(&path).ok_or(errno(libc::ENOENT))?;
+        let (inode, valid) = (node.inode, self.kernel_cache_time(&tree, node));
         let node = tree.node(inode)?;
+        node.is_name_cached = !valid.is_zero();
         (node.lookups, node.skips_lookup) = (node.lookups + 1, false);
         Ok(node.clone())
     }

@@ -115,8 +115,7 @@ impl Bucket {
         self.upload_all(|node| {
             let is_moved = moved.is_some_and(|top| is_within(&node.path, top));
             let is_lost = lost.is_some_and(|lost| lost.inode == node.inode);
-            let is_deferred = node.draft.as_ref().is_some_and(|draft| draft.is_deferred);
-            !is_lost && (node.writers == 0 || is_deferred || is_moved || loses_data)
+            !is_lost && (node.writers == 0 || node.is_deferred() || is_moved || loses_data)
         })?;
         match lost {
             Some(node) if node.kind == Kind::Directory => {

@@ -7,7 +7,7 @@
 //! refusal    the last request that the store has refused
 //! failure    the first data that was lost
 //! reserve    disk space for `failure`
-//! conflicts  a line for each file of which two versions were stored
+//! conflicts  a line for each file that could not simply replace its object
 //! confirm    a socket that answers when the store has all closed files and all logs
 //! ```
 
@@ -143,7 +143,7 @@ impl Record {
         file.write_all(format!("{message}\n").as_bytes())
     }
 
-    /// A message for each file of which two versions were stored, in the order of their uploads.
+    /// A message for each file that could not simply replace its object.
     #[must_use]
     pub fn conflicts(&self) -> Vec<String> {
         let text = self.read("conflicts").unwrap_or_default();

@@ -56,6 +56,8 @@ pub(crate) struct Node {
     pub(crate) is_recent: bool,
     /// Whether it was fetched for an `open` that the kernel is about to repeat.
     pub(crate) skips_lookup: bool,
+    /// Whether the kernel may open it without another lookup.
+    pub(crate) is_name_cached: bool,
     /// For a file, whether a program has read it. For a directory, whether it leads to a data set.
     is_counted: bool,
     /// `None`: it was never open for writing.
@@ -75,6 +77,10 @@ impl Node {
 
     pub(crate) fn draft(&mut self) -> &mut Draft {
         self.draft.get_or_insert_default()
+    }
+
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.draft.as_ref().is_some_and(|draft| draft.is_deferred)
     }
 
     /// What the files of a data set have in common: their depth and their extension.
@@ -331,6 +337,7 @@ impl Tree {
             is_recent: kind != Kind::Directory
                 && (is_own || seconds(modified) >= seconds(self.began)),
             skips_lookup: false,
+            is_name_cached: false,
             is_counted: false,
             draft: None,
             lookups: 0,

@@ -116,9 +116,9 @@ impl Bucket {
                     let own = format!("{}{suffix}", node.path);
                     let version = Some(put(&own, &Condition::Any)?);
                     let message = format!(
-                        "another writer changed {key} at the same time, so this node's version is in {own}"
+                        "another writer changed {key} before this node had sent its changes, so this node's version is in {own}"
                     );
-                    self.with_space(|| self.record.add_conflict(&message))?;
+                    self.report(&message)?;
                     let suffix = Some(suffix);
                     return Ok(Sent { version, suffix });
                 }
@@ -132,9 +132,22 @@ impl Bucket {
                     };
                     refused = condition;
                 }
-                stored => return Ok(in_place(Some(stored?))),
+                stored => {
+                    let stored = stored?;
+                    if condition == Condition::Absent && draft.is_written && node.stored.is_some() {
+                        self.report(&format!(
+                            "another writer deleted or renamed {key} before this node had sent its changes, so the file exists again"
+                        ))?;
+                    }
+                    return Ok(in_place(Some(stored)));
+                }
             }
         }
+    }
+
+    /// Adds a line to the job's errors.
+    fn report(&self, message: &str) -> io::Result<()> {
+        self.with_space(|| self.record.add_conflict(message))
     }
 
     /// Whether an object has the same bytes as an upload, as when two nodes unpack one archive.
@@ -169,7 +182,7 @@ impl Bucket {
                 "a program was killed while it replaced {path}, so the earlier version stays and the new part is in {path}{PARTIAL}"
             )
         };
-        self.with_space(|| self.record.add_conflict(&message))?;
+        self.report(&message)?;
         self.upload(inode)?;
         // The name then shows the complete object again.
         self.tree.lock().node(inode)?.draft().uploaded = None;
@@ -210,7 +223,6 @@ impl Bucket {
 
     /// Whether the file is closed or a log.
     pub(crate) fn is_ready(&self, node: &Node) -> bool {
-        let is_deferred = node.draft.as_ref().is_some_and(|draft| draft.is_deferred);
-        node.writers == 0 || is_deferred || self.is_log(node)
+        node.writers == 0 || node.is_deferred() || self.is_log(node)
     }
 }

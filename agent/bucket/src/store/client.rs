@@ -19,9 +19,10 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 
 use super::address::{Address, Route, Service};
+use super::azure::{COPY_STATUS, IS_DIRECTORY, MODIFIED, listed_value};
 use super::errors::Rejection;
 use super::keys::Alphabet;
-use super::transport::{COPY_STATUS, Transport, meaning, rejection_of};
+use super::transport::{Transport, meaning, rejection_of};
 use super::{Condition, Error, Listing, Object, Result, Store, Upload, Version};
 
 const PAGE_NAMES: usize = 1000;
@@ -32,17 +33,15 @@ const PARTS_MAX: u64 = 9_000;
 const PARALLEL_PARTS: usize = 8;
 const COPY_PART_BYTES: usize = 1 << 30;
 const THREADS_MAX: usize = 4;
-/// The names of an object's metadata.
-const MODIFIED: &str = "mtime";
+/// The metadata that has [`Upload::id`].
 const UPLOAD_ID: &str = "trainyard";
-const IS_DIRECTORY: &str = "hdi_isfolder";
 
 /// A connection to an object store.
 pub struct Client {
     address: Address,
     alphabet: Alphabet,
-    /// Whether a version has the time that was stored with the file, which listings lack, instead
-    /// of the time of its upload.
+    /// Whether a version has the time that was stored with the file, instead of that of its upload.
+    /// The listings of S3 then have no times.
     reads_times: bool,
     runtime: Runtime,
     context: OperationContext,
@@ -127,7 +126,8 @@ async fn conditionally<T>(
 }
 
 impl Client {
-    /// Sends no request. `reads_times`: files have the time that was stored with them.
+    /// Sends no request. `reads_times`: files have the time that was stored with them, even if
+    /// that costs a request for each.
     ///
     /// # Errors
     /// The address or a proxy variable is malformed.
@@ -137,15 +137,15 @@ impl Client {
         runtime.worker_threads(threads.min(THREADS_MAX));
         let transport = HttpTransporter::new(Transport::new(&address)?);
         let route = address.first_route();
-        let service = address.connect(&route);
-        let service = service.map_err(|error| io::Error::other(meaning(&error).to_string()))?;
+        let wrong = |error| io::Error::other(meaning(&error).to_string());
+        let service = address.connect(&route).map_err(wrong)?;
         Ok(Self {
             alphabet: match address.service {
                 Service::S3 { .. } => Alphabet::S3,
                 Service::Azure { .. } => Alphabet::Azure,
             },
+            reads_times: reads_times || matches!(address.service, Service::Azure { .. }),
             address,
-            reads_times,
             runtime: runtime.enable_all().build()?,
             context: OperationContext::new().with_http_transport(transport),
             connection: Mutex::new((route, service)),
@@ -228,6 +228,19 @@ impl Client {
             modified: own.and_then(parse_time).or(uploaded),
             tag: tag(metadata),
         }
+    }
+
+    /// `None`: a directory.
+    fn listed_version(&self, entry: &oio::Entry) -> Option<Version> {
+        let (found, mut version) = (entry.metadata(), self.version(entry.metadata()));
+        if self.alphabet == Alphabet::Azure {
+            let own = listed_value(found, MODIFIED).and_then(parse_time);
+            version.modified = own.or(version.modified);
+        } else if self.reads_times {
+            version.modified = None;
+        }
+        let is_marker = version.size == 0 && listed_value(found, IS_DIRECTORY).is_some();
+        (!entry.path().ends_with('/') && !is_marker).then_some(version)
     }
 
     fn directory_key(&self, directory: &str) -> String {
@@ -328,15 +341,8 @@ impl Store for Client {
             {
                 let path = entry.path();
                 let name = path.strip_prefix(&prefix).unwrap_or(path);
-                let version = (!path.ends_with('/')).then(|| Version {
-                    modified: self
-                        .version(entry.metadata())
-                        .modified
-                        .filter(|_| !self.reads_times),
-                    ..self.version(entry.metadata())
-                });
                 let name = self.alphabet.name(name.trim_end_matches('/'));
-                listing.entries.push((name, version));
+                listing.entries.push((name, self.listed_version(&entry)));
                 listing.is_partial = listing.entries.len() >= limit;
             }
             Ok(listing)

@@ -1,6 +1,7 @@
 //! The requests that the file system sends to an object store.
 
 mod address;
+mod azure;
 mod client;
 mod errors;
 mod keys;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 use std::{env, io};
 
-use futures_util::stream;
-use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use futures_util::{StreamExt, stream};
+use http::{HeaderMap, Method, Request, Response};
 use opendal_core::raw::format_content_md5_iter;
 use opendal_core::{Buffer, Error, ErrorKind, HttpBody, HttpTransport, Result};
 use reqwest::redirect::Policy;
@@ -15,7 +15,7 @@ use tokio_rustls::rustls;
 
 use super::address::{Address, Service};
 use super::errors::{self, Rejection};
-use super::tls;
+use super::{azure, tls};
 
 const CONNECT_MAX: Duration = Duration::from_secs(15);
 /// How long a store may be silent. TCP notices a lost connection sooner.
@@ -25,8 +25,6 @@ const SLOWEST_BYTES_PER_SECOND: u64 = 16 << 10;
 /// The pauses before a part is sent again. After them, its whole upload starts anew.
 const PART_PAUSES: [u64; 5] = [0, 1, 2, 4, 8];
 const REJECTION_BYTES: usize = 64 << 10;
-/// The metadata under which Azure's `x-ms-copy-status` passes through OpenDAL.
-pub(super) const COPY_STATUS: &str = "trainyard-copy";
 
 pub(super) struct Transport {
     client: reqwest::Client,
@@ -93,10 +91,7 @@ async fn rejection(mut response: reqwest::Response) -> Error {
         body.extend(chunk);
     }
     let body = String::from_utf8_lossy(&body);
-    let element = |name: &str| {
-        let (_, rest) = body.split_once(&format!("<{name}>"))?;
-        Some(rest.split('<').next()?.to_owned())
-    };
+    let element = |name: &str| azure::element(&body, name).map(str::to_owned);
     let code = element("Code").or_else(|| header(response.headers(), "x-ms-error-code"));
     let rejection = Rejection {
         status: response.status().as_u16(),
@@ -192,21 +187,18 @@ impl Transport {
             return Err(rejection(response).await);
         }
         let (status, mut headers) = (response.status(), std::mem::take(response.headers_mut()));
-        let copy: Option<HeaderValue> = headers.remove("x-ms-copy-status");
-        headers.extend(copy.map(|copy| {
-            (
-                http::HeaderName::from_static("x-ms-meta-trainyard-copy"),
-                copy,
-            )
-        }));
+        azure::keep_copy_status(&mut headers);
         let chunks = stream::try_unfold(response, |mut response| async move {
             let chunk = within(SILENCE_MAX, response.chunk()).await?;
             Ok(chunk.map(|chunk| (Buffer::from(chunk), response)))
         });
-        let mut response = Response::new(HttpBody::new(
-            Box::pin(stream::StreamExt::fuse(chunks)),
-            None,
-        ));
+        let mut body = HttpBody::new(Box::pin(chunks.fuse()), None);
+        if azure::is_listing(request) {
+            let listing = body.to_buffer().await?.to_bytes();
+            let listing = azure::keep_metadata(&String::from_utf8_lossy(&listing));
+            body = HttpBody::new(stream::iter([Ok(Buffer::from(listing))]), None);
+        }
+        let mut response = Response::new(body);
         (*response.status_mut(), *response.headers_mut()) = (status, headers);
         Ok(response)
     }
@@ -215,6 +207,16 @@ impl Transport {
 impl HttpTransport for Transport {
     async fn fetch(&self, mut request: Request<Buffer>) -> Result<Response<HttpBody>> {
         self.complete(&mut request);
+        if let Service::Azure {
+            account,
+            key,
+            sas_token,
+        } = &self.service
+            && azure::is_listing(&request)
+        {
+            let key = key.as_deref().filter(|_| sas_token.is_none());
+            request = azure::ask_for_metadata(request, account, key).await?;
+        }
         let query = request.uri().query().unwrap_or_default();
         let is_part = query.contains("partNumber=") || query.contains("blockid=");
         for seconds in PART_PAUSES.into_iter().filter(|_| is_part) {

@@ -63,6 +63,16 @@ fn no_delete_or_rename_overtakes_an_append() {
 }
 
 #[test]
+fn an_empty_marker_follows_the_appends() {
+    let store = Memory::default();
+    let mount = Mount::new(&store);
+    (0..3).for_each(|_| mount.log("rows", "1"));
+    for next in after_power_cuts(&store, || mount.save("done", "")) {
+        assert!(next.find("done").is_err() || next.load("rows").unwrap() == "111");
+    }
+}
+
+#[test]
 fn open_logs_are_sent_but_half_a_checkpoint_is_not() {
     let store = Memory::default();
     let mount = Mount::new(&store);

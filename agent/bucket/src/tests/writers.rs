@@ -82,6 +82,16 @@ fn a_change_between_the_comparison_and_the_upload_is_a_conflict() {
 }
 
 #[test]
+fn an_append_to_a_deleted_file_is_stored_and_reported() {
+    let (store, [first, second]) = two_mounts(Conditions::Honoured);
+    (0..2).for_each(|_| first.log("part", "row"));
+    second.delete("part").unwrap();
+    first.wait();
+    assert_eq!(store.texts()["part"], "rowrow");
+    assert!(first.bucket.record.conflicts()[0].contains("deleted"));
+}
+
+#[test]
 fn a_rewrite_and_a_copy_of_the_same_bytes_are_no_conflicts() {
     for (access, texts) in [(Access::Replace, ["a", "b"]), (Access::Write, ["same"; 2])] {
         let (store, mounts) = two_mounts(Conditions::Honoured);

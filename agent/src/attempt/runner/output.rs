@@ -82,6 +82,8 @@ impl Runner {
             }
         }
         self.progress.incomplete_output = None;
+        self.log.line("the logs on the share are now complete");
+        let _ = self.log.finish().await;
     }
 
     /// Adds the warning to the node's status. Call it last, because an error in the status means a

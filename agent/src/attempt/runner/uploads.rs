@@ -161,9 +161,7 @@ impl Runner {
         let node = node_name(&self.assignment);
         let warning = BatchAiError {
             code: ErrorCode::FileConflict.into(),
-            message: format!(
-                "On {node}, {conflicts}. Check both versions, and give each writer its own file."
-            ),
+            message: format!("On {node}, {conflicts}. Check these files."),
             details: vec![detail("node", node)],
         };
         self.progress.status.errors.push((&warning).into());

@@ -74,7 +74,7 @@ pub async fn interrupt(
         return Ok(Interrupted::Absent);
     };
     if record.daemon(target).is_bucket() {
-        record.daemon(target).kill();
+        record.daemon(target).give_up();
         return Ok(Interrupted::Done);
     }
     // A mount that starts now could share the file system.

@@ -38,7 +38,7 @@ pub enum Action {
     Wait,
 }
 
-/// A fault. Its text is what the command line and the table of `docs/dev/robustness.md` say.
+/// A fault. Its text is its name on the command line, such as `kill-leader` or `crash-at-PLACE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// SIGKILL of the leader.

@@ -1,5 +1,6 @@
 //! A scheduler whose disk has no free block, and which is started again and again: it refuses with
-//! the numbers, and loses nothing.
+//! the numbers or works from preallocated blocks, and keeps every acknowledged job. The disk is a
+//! tmpfs, or ext4 without reserved blocks.
 
 use std::path::Path;
 use std::time::Duration;

@@ -4,6 +4,7 @@
 //! late upload could otherwise replace a file of the job's next attempt.
 
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -11,6 +12,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use nix::sys::prctl;
+use rustix::net::sockopt::set_socket_linger;
 use serde::{Deserialize, Serialize};
 use trainyard_bucket::{Client, Error, Settings};
 use trainyard_shared::job::remote_storage::Location;
@@ -140,15 +142,32 @@ fn serve(arguments: &str) -> io::Result<()> {
         .transpose()?;
     prctl::set_name(c"trainyard-mount")?;
     std::env::set_current_dir(&arguments.settings.directory)?;
-    // A file's own time costs one request, so jobs see the time of its upload.
+    // On S3 a file's own time costs one request, so jobs see the time of its upload.
     let store = connect(&arguments.url, arguments.settings.is_for_requests)?;
     let serve = move || trainyard_bucket::serve(arguments.settings, store);
     let mount = std::thread::Builder::new().spawn(serve)?;
     while !mount.is_finished() {
+        drop_unsent_data_at_exit();
         if lease.as_ref().is_some_and(Lease::has_passed) {
             return std::fs::write(LEASE_EXPIRED, "");
         }
         sleep(WATCH_INTERVAL);
     }
     mount.join().unwrap_or(Ok(()))
+}
+
+/// The kernel would otherwise deliver a request of the dead daemon when the network returns. The
+/// HTTP client does not show its sockets, so this sets the option on every descriptor.
+#[allow(unsafe_code)]
+fn drop_unsent_data_at_exit() {
+    let entries = std::fs::read_dir("/proc/self/fd")
+        .into_iter()
+        .flatten()
+        .flatten();
+    for number in entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
+        // SAFETY: the option suits all sockets of this process, and the call fails for any other
+        // descriptor, also for one that has been closed meanwhile.
+        let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
+        let _ = set_socket_linger(descriptor, Some(Duration::ZERO));
+    }
 }

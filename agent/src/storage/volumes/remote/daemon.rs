@@ -26,6 +26,8 @@ use crate::os::{clock, processes};
 
 /// The file that a daemon creates when it exits for that reason.
 pub(super) const LEASE_EXPIRED: &str = "lease-expired";
+/// The file that says that the agent has ended the wait of a stopped job.
+const GIVEN_UP: &str = "given-up";
 const LOG_KEPT_BYTES: u64 = 1 << 20;
 const LOG_TAIL_BYTES: u64 = 16 << 10;
 
@@ -86,6 +88,16 @@ impl Daemon {
         if let Some(pid) = self.pid() {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
+    }
+
+    /// Kills it because the processes of a stopped job are still waiting for it.
+    pub(crate) fn give_up(&self) {
+        let _ = fs::write(self.directory.join(GIVEN_UP), "");
+        self.kill();
+    }
+
+    pub(super) fn was_given_up(&self) -> bool {
+        self.directory.join(GIVEN_UP).exists()
     }
 
     /// The variables of the running daemon.

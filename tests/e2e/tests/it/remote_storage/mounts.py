@@ -64,7 +64,7 @@ class Case(unittest.TestCase):
         endpoint = endpoint or f"http://127.0.0.1:{self.relay.port}{urllib.parse.urlsplit(ENDPOINT).path}"
         return f"{'s3://' if IS_S3 else 'azure://account/'}data/{self.prefix}?endpoint={endpoint}{options}"
 
-    def mount(self, environment=None, **settings):
+    def mount(self, environment=None, endpoint=None, **settings):
         target = Path(tempfile.mkdtemp(dir=self.work))
         record = target.with_suffix(".record")
         record.mkdir()
@@ -82,7 +82,7 @@ class Case(unittest.TestCase):
             "refresh_recent": seconds(0),
             **settings,
         }
-        daemon = subprocess.Popen([AGENT, "bucket", json.dumps({"settings": settings, "url": self.url()})], env=environment)
+        daemon = subprocess.Popen([AGENT, "bucket", json.dumps({"settings": settings, "url": self.url(endpoint)})], env=environment)
         self.addCleanup(daemon.wait)
         self.addCleanup(daemon.kill)
         until(lambda: os.path.ismount(target))
@@ -116,6 +116,7 @@ class Objects(Case):
         mount = self.mount(is_for_requests=True)
         subprocess.check_call(["diff", "-r", "--no-dereference", local, mount / "theirs"])
         self.assertEqual((mount / "theirs/a b").stat().st_mtime_ns, 1_500_000_000_123_000_000)
+        self.assertEqual((self.mount() / "theirs/a b").stat().st_mtime < 1_600_000_000, not IS_S3)
 
         subprocess.check_call(["cp", "-a", local, mount / "new"])
         (mount / "new").rename(mount / "ours")
@@ -139,7 +140,8 @@ class Objects(Case):
         fields = {"sp": "racwdl", "se": "2099-01-01T00:00:00Z", "sv": "2020-12-06", "sr": "c"}
         text = "\n".join([fields["sp"], "", fields["se"], "/blob/account/data", "", "", "", fields["sv"], "c", *[""] * 7])
         signature = hmac.digest(base64.b64decode(os.environ["STORE_ACCOUNT_KEY"]), text.encode(), hashlib.sha256)
-        mount = self.mount({"STORE_SAS_TOKEN": urllib.parse.urlencode({**fields, "sig": base64.b64encode(signature)})})
+        # Azurite fetches the source of a copy, and cannot reach the relay.
+        mount = self.mount({"STORE_SAS_TOKEN": urllib.parse.urlencode({**fields, "sig": base64.b64encode(signature)})}, ENDPOINT)
         (mount / "a").write_text("data")
         (mount / "a").rename(mount / "b")
         self.assertEqual(self.stored("b"), b"data")
@@ -159,6 +161,15 @@ class Versions(Case):
             (copy,) = first.glob(f"{name}.conflict-*")
             self.assertEqual((self.stored(name), copy.read_bytes()), (b"theirs", (base or b"") + ours))
             self.assertIn(copy.name, self.conflicts(second))
+
+    def test_nodes_that_take_turns_see_each_others_changes_to_an_old_file(self):
+        (self.mount() / "turns").write_text("old\n")
+        time.sleep(1.1)
+        mounts = [self.mount(), self.mount()]
+        for turn in range(6):
+            with open(mounts[turn % 2] / "turns", "a") as file:
+                file.write(f"{turn}\n")
+        self.assertEqual((mounts[0] / "turns").read_text().split(), ["old", *"012345"])
 
     def test_a_lost_response_and_a_timeout_are_repeated(self):
         mount = self.mount()
@@ -220,6 +231,56 @@ class Versions(Case):
         named = "".join(map(self.conflicts, mounts))
         logs = [path for path in self.mount().glob("log*") if "." not in path.name or path.name in named]
         self.assertEqual(sorted({f"{part};" for path in logs for part in path.read_text().split(";") if part}), written)
+
+
+class OneMount(Case):
+    def test_random_calls_have_the_results_of_a_local_directory(self):
+        def run(top, seed):
+            chance, files, results = random.Random(seed), [], []
+            for _ in range(400):
+                name, other = (top / chance.choice(["a", "b", "c", "d/a", "d/b"]) for _ in range(2))
+                offset, data = chance.randrange(700_000), chance.randbytes(chance.randrange(1, 300_000))
+                flags = chance.choice([0, 0, os.O_CREAT, os.O_CREAT | os.O_APPEND, os.O_CREAT | os.O_TRUNC])
+                file, action = chance.choice(files or [-1]), chance.randrange(12)
+                try:
+                    if action < 2:
+                        files.append(os.open(name, os.O_RDWR | flags))
+                    elif action < 4:
+                        os.close(file)
+                        files.remove(file)
+                    elif action == 4:
+                        os.pwrite(file, data, offset)
+                    elif action == 5:
+                        os.ftruncate(file, offset * chance.randrange(2))
+                    elif action == 6:
+                        results.append(hash(os.pread(file, len(data), offset)))
+                    elif action == 7:
+                        name.rename(other)
+                    elif action == 8:
+                        name.unlink() if offset % 2 else os.fsync(file)
+                    elif action == 9:
+                        results.append(hash(name.read_bytes()))
+                    elif action == 10:
+                        os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+                    else:
+                        with open(name, "ab") as log:
+                            log.write(data)
+                except OSError as error:
+                    results.append(error.strerror)
+            for file in files:
+                os.close(file)
+            return results
+
+        mount = self.mount(cache_bytes=MIB)
+        for seed in range(int(os.environ.get("SEEDS", "3"))):
+            tops = [self.work / str(seed), mount / str(seed)]
+            for top in tops:
+                (top / "d").mkdir(parents=True)
+            self.assertEqual(run(tops[0], seed), run(tops[1], seed), seed)
+            (mount / "done").touch()
+            (mount / "done").unlink()
+            subprocess.check_call(["diff", "-r", tops[0], self.mount() / str(seed)])
+        self.assertEqual(self.conflicts(mount), "")
 
 
 class Closing(Case):

@@ -69,14 +69,10 @@ fn nightly_the_errors_of_a_job_name_both_versions_and_later_checkpoints_are_stor
 fn nightly_logs_reach_the_store_while_a_job_runs_and_after_an_outage_at_its_end() {
     let site = Site::start("s3", 1);
     let gate = Gate::new(site.cluster.folder(), "log").unwrap();
-    let command = format!(
-        "echo first; {}; echo last; echo a >>log; echo b >>log",
-        gate.wait_command()
-    );
-    let (logged, quiet) = (job(&command).log_below(DATA), command.replace(">>log", ""));
+    let command = format!("echo first; {}; echo last", gate.wait_command());
     let stored = |site: &Site| {
         let to = tempfile::tempdir_in(site.cluster.folder()).unwrap();
-        let _ = site.file(&["get", "-r", "data:", "--to", to.path().to_str().unwrap()]);
+        let _ = site.file(&["get", "data:", "--to", to.path().to_str().unwrap()]);
         let mut cat = std::process::Command::new("find");
         output(
             cat.arg(to.path())
@@ -85,7 +81,7 @@ fn nightly_logs_reach_the_store_while_a_job_runs_and_after_an_outage_at_its_end(
         .unwrap()
     };
     site.cluster
-        .submit("quiet", &job(&quiet).log_below(DATA))
+        .submit("quiet", &job(&command).log_below(DATA))
         .unwrap();
     until("the store has the open log", || {
         stored(&site).contains("first")
@@ -108,7 +104,9 @@ fn nightly_logs_reach_the_store_while_a_job_runs_and_after_an_outage_at_its_end(
             .contains("OutputIncomplete")
     );
 
-    site.cluster.submit("appends", &logged).unwrap();
+    site.cluster
+        .submit("appends", &job("echo a >>log; echo b >>log"))
+        .unwrap();
     site.succeeds("appends");
     assert_eq!(site.read("log"), "a\nb\n");
 }

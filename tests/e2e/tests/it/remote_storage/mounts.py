@@ -241,7 +241,7 @@ class OneMount(Case):
                 name, other = (top / chance.choice(["a", "b", "c", "d/a", "d/b"]) for _ in range(2))
                 offset, data = chance.randrange(700_000), chance.randbytes(chance.randrange(1, 300_000))
                 flags = chance.choice([0, 0, os.O_CREAT, os.O_CREAT | os.O_APPEND, os.O_CREAT | os.O_TRUNC])
-                file, action = chance.choice(files or [-1]), chance.randrange(12)
+                file, action = chance.choice(files or [999_999]), chance.randrange(12)
                 try:
                     if action < 2:
                         files.append(os.open(name, os.O_RDWR | flags))

@@ -22,7 +22,7 @@ const EXIT_CODE_FIELD: usize = 49;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Closing {
     Last,
-    /// By a child of a process that still has the file open.
+    /// By another process than the opener, while that or its own parent still has the file open.
     Inherited,
     /// Before any data is written, by a process with another descriptor, as a shell does for `>`.
     Duplicate,
@@ -42,7 +42,7 @@ pub(crate) fn classify(node: &Node, closer: u32, opener: u32) -> Closing {
     let (inode, name) = (node.inode, split(&node.path).1.to_owned());
     let classify = move || {
         let has_it = |process| has_descriptor(process, inode, &name);
-        if !is_opener && parent(closer).is_some_and(has_it) {
+        if !is_opener && (has_it(opener) || parent(closer).is_some_and(has_it)) {
             Closing::Inherited
         } else if !draft.is_written && has_it(closer) {
             Closing::Duplicate

@@ -131,20 +131,22 @@ impl Client {
     ///
     /// # Errors
     /// The address or a proxy variable is malformed.
-    pub fn new(address: Address, reads_times: bool) -> io::Result<Self> {
+    pub fn new(mut address: Address, reads_times: bool) -> io::Result<Self> {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let mut runtime = Builder::new_multi_thread();
         runtime.worker_threads(threads.min(THREADS_MAX));
         let transport = HttpTransporter::new(Transport::new(&address)?);
+        let alphabet = match address.service {
+            Service::S3 { .. } => Alphabet::S3,
+            Service::Azure { .. } => Alphabet::Azure,
+        };
+        address.directory = alphabet.key(&address.directory);
         let route = address.first_route();
         let wrong = |error| io::Error::other(meaning(&error).to_string());
         let service = address.connect(&route).map_err(wrong)?;
         Ok(Self {
-            alphabet: match address.service {
-                Service::S3 { .. } => Alphabet::S3,
-                Service::Azure { .. } => Alphabet::Azure,
-            },
-            reads_times: reads_times || matches!(address.service, Service::Azure { .. }),
+            alphabet,
+            reads_times: reads_times || alphabet == Alphabet::Azure,
             address,
             runtime: runtime.enable_all().build()?,
             context: OperationContext::new().with_http_transport(transport),
@@ -346,7 +348,12 @@ impl Store for Client {
                 listing.is_partial = listing.entries.len() >= limit;
             }
             Ok(listing)
-        })?;
+        });
+        let listing = match listing {
+            // An empty prefix is a success.
+            Err(Error::NotFound) => return Err(Error::NoBucket),
+            listing => listing?,
+        };
         if listing.entries.is_empty() {
             return Err(Error::NotFound);
         }

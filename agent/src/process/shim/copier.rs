@@ -6,12 +6,13 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, fstatfs};
 use nix::unistd::{Pid, Uid};
 
 use super::job_groups;
@@ -352,6 +353,12 @@ fn open_target(user: &AsUser<'_>, path: &UserPath, attempt: u32) -> io::Result<F
     if file.metadata()?.len() > 0 {
         file.set_len(0)?;
     }
+    // An object store's mount sends a file that was opened for appending while it is still open.
+    if fstatfs(&file).is_ok_and(|found| found.filesystem_type() == FUSE_SUPER_MAGIC) {
+        let _ = File::options()
+            .append(true)
+            .open(format!("/proc/self/fd/{}", file.as_raw_fd()));
+    }
     Ok(file)
 }
 
@@ -365,7 +372,7 @@ pub(super) fn is_remote(file: &File) -> bool {
         0x0BD0_0BD0,
         0x00C3_6400,
     ];
-    nix::sys::statfs::fstatfs(file).is_ok_and(|stat| {
+    fstatfs(file).is_ok_and(|stat| {
         #[allow(clippy::unnecessary_cast)] // The type differs between architectures.
         let kind = stat.filesystem_type().0 as i64;
         REMOTE.contains(&kind)

@@ -171,6 +171,20 @@ class Versions(Case):
                 file.write(f"{turn}\n")
         self.assertEqual((mounts[0] / "turns").read_text().split(), ["old", *"012345"])
 
+    def test_a_large_file_stays_readable_and_appendable_through_a_rename(self):
+        mount, data = self.mount(cache_bytes=MIB), os.urandom(20 * MIB)
+        (mount / "a").write_bytes(data)
+        with open(mount / "a", "rb") as reader:
+            (mount / "a").rename(mount / "b")
+            os.posix_fadvise(reader.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            self.assertTrue(reader.read() == data)
+        with open(mount / "b", "ab") as writer:
+            (mount / "b").rename(mount / "c")
+            writer.write(b"more")
+            writer.flush()
+            os.fsync(writer.fileno())
+        self.assertEqual((os.listdir(mount), len(self.stored("c"))), (["c"], len(data) + 4))
+
     def test_a_lost_response_and_a_timeout_are_repeated(self):
         mount = self.mount()
         for name, data in [("small", b"1"), ("large", os.urandom(20 * MIB))]:
@@ -196,6 +210,8 @@ class Versions(Case):
         self.relay.reject("", 404, "NoSuchBucket" if IS_S3 else "ContainerNotFound", times=1000)
         self.assertRaises(PermissionError, os.listdir, mount)
         self.assertRaises(PermissionError, open, mount / "log", "a")
+        self.relay.reject("", 404, "", times=1000)
+        self.assertRaises(PermissionError, os.listdir, mount)
 
     def test_random_calls_on_two_mounts_mix_no_versions_and_lose_nothing_unnoticed(self):
         mounts = [self.mount(cache_bytes=2 * MIB), self.mount()]
@@ -205,7 +221,7 @@ class Versions(Case):
         def use(seed):
             chance, mount, records = random.Random(seed), mounts[seed % 2], []
             for step in range(60):
-                record, log, checkpoint = f"{seed}-{step};", mount / f"log{chance.randrange(2)}", mount / f"pt{chance.randrange(2)}"
+                record, log, checkpoint = (f"{seed}-{step};", mount / f"log{chance.randrange(2)}", mount / f"pt{chance.randrange(2)}")
                 action = chance.randrange(5)
                 if action < 2:
                     with open(log, "a") as file:
@@ -239,7 +255,7 @@ class OneMount(Case):
             chance, files, results = random.Random(seed), [], []
             for _ in range(400):
                 name, other = (top / chance.choice(["a", "b", "c", "d/a", "d/b"]) for _ in range(2))
-                offset, data = chance.randrange(700_000), chance.randbytes(chance.randrange(1, 300_000))
+                offset, data = (chance.randrange(700_000), chance.randbytes(chance.randrange(1, 300_000)))
                 flags = chance.choice([0, 0, os.O_CREAT, os.O_CREAT | os.O_APPEND, os.O_CREAT | os.O_TRUNC])
                 file, action = chance.choice(files or [999_999]), chance.randrange(12)
                 try:
@@ -300,7 +316,9 @@ class Closing(Case):
     def test_every_way_to_close_stores_the_file(self):
         mount = self.mount()
         (self.work / "f").write_text("copy")
-        handed_over = "import subprocess as s; f = open('f', 'w'); p = s.Popen('sleep 0.3; echo late', shell=True, stdout=f); f.close(); p.wait()"
+        handed_over = (
+            "from subprocess import *; f = open('f', 'w'); p = Popen('sleep .3; echo late', shell=1, stdout=f); f.close(); p.wait()"
+        )
         replaced = "import os; f = open('f', 'w'); f.write('exec'); f.flush(); os.execvp('true', ['true'])"
         for command, expected in [
             (["sh", "-c", "/bin/echo one >f"], "one\n"),
@@ -351,7 +369,8 @@ class Closing(Case):
 class Connections(Case):
     def test_a_store_may_have_a_self_signed_certificate_if_the_agent_trusts_it(self):
         certificate, key = self.work / "store.pem", self.work / "key.pem"
-        request = ["openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-subj", "/CN=store", "-addext", "subjectAltName=DNS:localhost"]
+        request = ["openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-subj", "/CN=store"]
+        request += ["-addext", "subjectAltName=DNS:localhost"]
         subprocess.run([*request, "-out", certificate, "-keyout", key], check=True, capture_output=True)
         secure = Relay(urllib.parse.urlsplit(ENDPOINT).netloc, (certificate, key))
         self.addCleanup(secure.close)

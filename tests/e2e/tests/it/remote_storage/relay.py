@@ -18,8 +18,8 @@ class Relay(socketserver.ThreadingTCPServer):
     def __init__(self, store, certificate=None):
         super().__init__(("127.0.0.1", 0), None)
         host, port = store.split(":")
-        self.store, self.port, self.certificate = (host, int(port)), self.server_address[1], certificate
-        self.counts, self.heads, self.rules, self.lock = collections.Counter(), [], [], threading.Lock()
+        self.store, self.port, self.certificate = ((host, int(port)), self.server_address[1], certificate)
+        self.counts, self.heads, self.rules, self.lock = (collections.Counter(), [], [], threading.Lock())
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
     def close(self):
@@ -35,7 +35,8 @@ class Relay(socketserver.ThreadingTCPServer):
 
     def reject(self, pattern, status, code, times, headers=""):
         body = f"<Error><Code>{code}</Code></Error>"
-        self.rules[:0] = [(pattern, "reject", (f"HTTP/1.1 {status} -\r\n{headers}Content-Length: {len(body)}\r\n\r\n", body))] * times
+        head = f"HTTP/1.1 {status} -\r\n{headers}Connection: close\r\nContent-Length: {len(body)}\r\n\r\n"
+        self.rules[:0] = [(pattern, "reject", (head, body))] * times
 
     def take_rule(self, head):
         with self.lock:
@@ -66,7 +67,7 @@ class Relay(socketserver.ThreadingTCPServer):
         body = reader.read(int(length[1])) if length else b""
         action, value = self.take_rule(head)
         if action == "reject":
-            client.sendall((value[0] + ("" if head.startswith("HEAD") else value[1])).replace("\r\n", "\r\nConnection: close\r\n", 1).encode())
+            client.sendall((value[0] + ("" if head.startswith("HEAD") else value[1])).encode())
             return
         if action == "before":
             value()

@@ -69,7 +69,7 @@ fn nightly_the_errors_of_a_job_name_both_versions_and_later_checkpoints_are_stor
 fn nightly_logs_reach_the_store_while_a_job_runs_and_after_an_outage_at_its_end() {
     let site = Site::start("s3", 1);
     let gate = Gate::new(site.cluster.folder(), "log").unwrap();
-    let command = format!("echo first; {}; echo last", gate.wait_command());
+    let command = format!("printf first; {}; echo last", gate.wait_command());
     let stored = |site: &Site| {
         let to = tempfile::tempdir_in(site.cluster.folder()).unwrap();
         let _ = site.file(&["get", "data:", "--to", to.path().to_str().unwrap()]);
@@ -94,7 +94,7 @@ fn nightly_logs_reach_the_store_while_a_job_runs_and_after_an_outage_at_its_end(
     });
     site.cluster.host("store").heal().unwrap();
     site.succeeds("quiet");
-    assert!(stored(&site).contains("first\nlast\n"));
+    assert!(stored(&site).contains("firstlast\n"));
     assert!(
         !site
             .cluster

@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 
 use crate::bucket::{Bucket, in_parallel};
 use crate::locks::Claim;
-use crate::names::check_new;
 use crate::store::{Listing, Version};
-use crate::tree::{INCOMPLETE, Inode, Kind, LINK_SUFFIX, Node, Tree, errno, is_name, join, split};
+use crate::tree::{
+    INCOMPLETE, Inode, Kind, LINK_SUFFIX, Node, Tree, check_new, errno, is_name, join, split,
+};
 
 /// The longest time for which the kernel reuses a response, except in a data set.
 pub(crate) const KERNEL_CACHE: Duration = Duration::from_secs(1);

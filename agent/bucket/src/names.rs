@@ -9,26 +9,7 @@ use crate::files::{Access, add_open};
 use crate::locks::Claim;
 use crate::lookup::Need;
 use crate::store::{Condition, Version};
-use crate::tree::{
-    INCOMPLETE, Inode, Kind, LINK_SUFFIX, Node, Tree, errno, is_within, join, split,
-};
-
-/// S3 and Azure allow 1,024 bytes with the prefix and our suffixes. A longer key would fail only at
-/// its upload, and with it the job.
-const PATH_MAX: usize = 900;
-
-/// Refuses a path that the store would not return unchanged.
-pub(crate) fn check_new(path: &str, kind: Kind) -> io::Result<()> {
-    let (_, name) = split(path);
-    if path.len() > PATH_MAX || kind.key(name).len() > 255 {
-        return Err(errno(libc::ENAMETOOLONG));
-    }
-    if name.contains(char::is_control) || name.ends_with(LINK_SUFFIX) || name.ends_with(INCOMPLETE)
-    {
-        return Err(errno(libc::EINVAL));
-    }
-    Ok(())
-}
+use crate::tree::{INCOMPLETE, Inode, Kind, Node, Tree, check_new, errno, is_within, join};
 
 impl Bucket {
     pub(crate) fn path(&self, parent: Inode, name: &str) -> io::Result<String> {

@@ -9,9 +9,8 @@ use parking_lot::Mutex;
 
 use crate::bucket::{Bucket, in_parallel};
 use crate::locks::Claim;
-use crate::names::check_new;
 use crate::store::{Condition, Upload, Version, seconds};
-use crate::tree::{INCOMPLETE, Inode, Kind, errno, is_name, is_stale, is_within, join};
+use crate::tree::{INCOMPLETE, Inode, Kind, check_new, errno, is_name, is_stale, is_within, join};
 
 /// How often an object is copied that another writer keeps changing.
 const COPIES_MAX: usize = 8;

@@ -17,6 +17,9 @@ pub(crate) const LINK_SUFFIX: &str = ".rclonelink";
 /// A store renames a directory object by object. Meanwhile an empty object with the new name and
 /// this suffix hides the directory, so that a crash never leaves half a checkpoint in view.
 pub(crate) const INCOMPLETE: &str = ".trainyard-incomplete";
+/// S3 and Azure allow 1,024 bytes with the prefix and our suffixes. A longer key would fail only at
+/// its upload, and with it the job.
+const PATH_MAX: usize = 900;
 /// A job that has read this many similar files is reading a data set.
 const DATA_SET_FILES: u32 = 32;
 /// Checking a larger file costs little beside reading it.
@@ -152,6 +155,19 @@ pub(crate) fn split(path: &str) -> (&str, &str) {
 
 pub(crate) fn is_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && !name.contains(['/', '\0'])
+}
+
+/// Refuses a path that the store would not return unchanged.
+pub(crate) fn check_new(path: &str, kind: Kind) -> io::Result<()> {
+    let (_, name) = split(path);
+    if path.len() > PATH_MAX || kind.key(name).len() > 255 {
+        return Err(errno(libc::ENAMETOOLONG));
+    }
+    if name.contains(char::is_control) || name.ends_with(LINK_SUFFIX) || name.ends_with(INCOMPLETE)
+    {
+        return Err(errno(libc::EINVAL));
+    }
+    Ok(())
 }
 
 pub(crate) fn is_within(path: &str, top: &str) -> bool {

@@ -208,7 +208,7 @@ impl Bucket {
         draft.changed.get_or_insert_with(Instant::now);
         draft.is_written = !matches!(change, Change::Resize(0));
         if !draft.is_written {
-            draft.is_rewritten = true;
+            (draft.is_rewritten, draft.is_deferred) = (true, false);
             draft.suffix.clear();
         }
         result

@@ -91,6 +91,16 @@ fn open_logs_are_sent_but_half_a_checkpoint_is_not() {
 }
 
 #[test]
+fn a_log_that_is_replaced_by_a_checkpoint_is_no_longer_sent_while_open() {
+    let store = Memory::default();
+    let mount = Mount::new(&store);
+    (0..2).for_each(|_| mount.log("file", "1"));
+    mount.append(mount.open("file", Access::Replace), "\0half");
+    mount.wait();
+    assert_eq!(store.texts()["file"], "1");
+}
+
+#[test]
 fn appends_continue_during_an_upload_and_are_sent_later() {
     let store = Memory::default();
     let mount = Mount::new(&store);

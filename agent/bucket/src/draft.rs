@@ -34,7 +34,7 @@ pub(crate) struct Draft {
     pub(crate) changed: Option<Instant>,
     /// Whether those changes go beyond creating or emptying the file.
     pub(crate) is_written: bool,
-    /// Whether a program has emptied the file to write it anew.
+    /// Whether a program has emptied the file to rewrite it.
     pub(crate) is_rewritten: bool,
     /// Whether it was opened with `O_APPEND`.
     pub(crate) is_appended: bool,

@@ -22,7 +22,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(15);
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 /// The slowest upload that is not taken for silence.
 const SLOWEST_BYTES_PER_SECOND: u64 = 16 << 10;
-/// The pauses before a part is sent again. After them, its whole upload starts anew.
+/// The pauses before a part is sent again. After them, its whole upload restarts.
 const PART_PAUSES: [u64; 5] = [0, 1, 2, 4, 8];
 const REJECTION_BYTES: usize = 64 << 10;
 
@@ -50,7 +50,7 @@ fn direct_hosts(listed: &str) -> String {
     hosts.chain(loopback).collect::<Vec<_>>().join(",")
 }
 
-/// Why a request has no response. Only a problem with TLS does not pass by itself.
+/// Why a request has no response. Errors of TLS, the URL or a redirection are final.
 fn no_response(error: reqwest::Error) -> Error {
     let error = error.without_url();
     let mut cause: &(dyn std::error::Error + 'static) = &error;

@@ -67,8 +67,8 @@ fn a_conflict_keeps_both_versions_and_affects_only_its_file() {
         );
         let [message] = second.bucket.record.conflicts().try_into().unwrap();
         assert!(message.ends_with(texts.keys().nth(1).unwrap()), "{message}");
-        second.save("rows", "anew");
-        assert_eq!(store.texts()["rows"], "anew");
+        second.save("rows", "rewritten");
+        assert_eq!(store.texts()["rows"], "rewritten");
     }
 }
 

@@ -39,7 +39,8 @@ fn commands_of_earlier_releases_give_the_same_state() {
             11 | 12 => 54,
             13 => 67,
             14 | 15 => 68,
-            _ => 69,
+            16..=20 => 69,
+            _ => 74,
         };
         same_state(&release, Level::new(level), kinds);
     }
@@ -140,7 +141,7 @@ fn same_state(release: &str, newest: Level, known: usize) {
 const KINDS: usize = 53;
 const SHORTEST: usize = 1_600;
 /// Kinds of commands that it must contain, accepted or not.
-const ALL_KINDS: usize = 69;
+const ALL_KINDS: usize = 74;
 /// From this command on, the history is at the newest level.
 const RISES_AT: usize = 200;
 

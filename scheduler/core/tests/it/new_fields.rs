@@ -13,29 +13,7 @@ use trainyard_store::v1::Command;
 
 /// New fields that do not raise the level of a command, such as those that only `apply` writes.
 /// Each has the feature that the code asks for before it sets the field.
-const GUARDED: &[(&str, Feature)] = &[
-    (".trainyard.v1.Job.continuation", Feature::JOB_SEQUENCES),
-    (".trainyard.v1.Job.inputs", Feature::JOB_SEQUENCES),
-    (".trainyard.v1.JobSpec.arguments", Feature::JOB_SEQUENCES),
-    (
-        ".trainyard.store.v1.UsageRecord.blocked_gpus",
-        Feature::BLOCKED_GPUS,
-    ),
-    (".trainyard.v1.Job.set_phase", Feature::JOB_SETS),
-    (".trainyard.v1.JobArrayMember.set", Feature::JOB_SETS),
-    (".trainyard.v1.Attempt.awaits_set", Feature::JOB_SETS),
-    // Agents report it only for the jobs of sets.
-    (
-        ".trainyard.v1.AttemptNodeStatus.set_port",
-        Feature::JOB_SETS,
-    ),
-    // Only responses have these two.
-    (".trainyard.v1.Node.blocked_gpus", Feature::BLOCKED_GPUS),
-    (
-        ".trainyard.v1.Node.certificate_expire_time",
-        Feature::RETURNING_NODES,
-    ),
-];
+const GUARDED: &[(&str, Feature)] = &[];
 
 const STORE: &str = ".trainyard.store.v1.";
 

@@ -26,6 +26,8 @@ pub(super) struct Attempts<'a> {
     may_leave: bool,
     /// Whether a failed attempt may have been applied.
     pub(super) maybe_done: bool,
+    /// Why the last attempt failed. The deadline can end the next one before it finds a cause.
+    earlier: Option<String>,
 }
 
 pub(super) struct Attempt {
@@ -52,6 +54,7 @@ impl<'a> Attempts<'a> {
             repeatable,
             may_leave: repeatable,
             maybe_done: false,
+            earlier: None,
             id: uuid::Uuid::new_v4().to_string(),
         }
     }
@@ -77,7 +80,7 @@ impl<'a> Attempts<'a> {
                             });
                         }
                         Ok(Err(failure)) => failure,
-                        Err(_) => Failure::no_connection(),
+                        Err(_) => Failure::no_connection().after(self.earlier.take()),
                     };
                 self.back_off(failure).await?;
             }
@@ -104,7 +107,7 @@ impl<'a> Attempts<'a> {
         let failure = match status {
             Some(status) => Failure::of_call(address, status),
             None if Instant::now() < self.deadline => Failure::slow(address),
-            None => return Failure::silent(address),
+            None => return Failure::silent(address).after(self.earlier.take()),
         };
         self.maybe_done |= failure.may_be_done();
         self.servers.report(&attempt.connection, &failure).await;
@@ -115,6 +118,7 @@ impl<'a> Attempts<'a> {
         if self.maybe_done && !self.repeatable {
             return Err(failure.uncertain());
         }
+        self.earlier = Some(failure.text.clone());
         match self.retry.next(failure) {
             Next::Wait(pause) => tokio::time::sleep(pause).await,
             Next::GiveUp(status) => return Err(status),

@@ -100,6 +100,14 @@ impl Failure {
         Self::local(Kind::Broken, "no connection".to_owned())
     }
 
+    /// Adds the text of an earlier failure.
+    pub(super) fn after(mut self, earlier: Option<String>) -> Self {
+        if let Some(earlier) = earlier {
+            self.text = format!("{}; before that: {earlier}", self.text);
+        }
+        self
+    }
+
     fn local(kind: Kind, text: String) -> Self {
         Self {
             kind,

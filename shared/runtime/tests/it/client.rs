@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use tokio::net::TcpListener;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 use trainyard_fake_scheduler::{FakeScheduler, Script, client};
@@ -342,6 +343,18 @@ async fn an_outage_error_names_all_schedulers() {
         assert!(status.message().contains(&server.to_string()), "{status}");
     }
     assert!(status.message().contains("refused"), "{status}");
+}
+
+#[tokio::test]
+async fn an_attempt_that_the_deadline_ends_keeps_the_earlier_error() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let client = client(&authority(), &[address], Duration::from_millis(1500));
+    // The first connection is closed. The second stays in the backlog, without a handshake.
+    let (result, ()) = tokio::join!(list(&client), async { drop(listener.accept().await) });
+    let status = result.unwrap_err();
+    let expected = format!("last error: no connection; before that: {address}: ");
+    assert!(status.message().contains(&expected), "{status}");
 }
 
 fn log(length: usize) -> Arc<Vec<u8>> {

@@ -1,15 +1,10 @@
 //! Reads about jobs that follow each other: short names, shared files, and failed dependents.
 
-use std::collections::BTreeSet;
-use std::ops::Bound::{Excluded, Included};
+use std::collections::{BTreeMap, BTreeSet};
 
-use trainyard_proto::v1::ExecutionState;
-use trainyard_shared::job::error_code::ErrorCode;
-
-use crate::model::job::{order_key, workspace_of};
+use crate::model::job::workspace_of;
 use crate::query::lists::JobScope;
 use crate::state::State;
-use crate::state::jobs::Scan;
 
 impl State {
     /// See `FindJobResponse.names`. Only the workspaces that are `readable` are searched.
@@ -50,39 +45,26 @@ impl State {
         others.map(|other| other.name.clone()).collect()
     }
 
-    /// The jobs that never started because one of these jobs failed, directly or through others,
-    /// oldest first. Works on a [`State::capture`].
-    pub fn failed_dependents(&self, jobs: &[String]) -> Vec<String> {
-        let mut failed = Vec::new();
-        for workspace in BTreeSet::from_iter(jobs.iter().map(|job| workspace_of(job))) {
-            let (from, to) = (format!("{workspace}/"), format!("{workspace}0"));
-            let all = (self.jobs).by_name(Included(&from), Excluded(&to), Scan::default());
-            let all = all.filter(|(_, slot)| slot.state() == ExecutionState::Failed);
-            for job in all.filter_map(|(name, slot)| slot.job(name)) {
-                let mut errors = job.execution_info.iter().flat_map(|info| &info.errors);
-                if errors.any(|error| error.code == ErrorCode::DependencyFailed) {
-                    let on = job.spec.iter().flat_map(|spec| &spec.depends_on);
-                    let on: Vec<String> =
-                        on.flat_map(|it| &it.job).map(|it| it.id.clone()).collect();
-                    failed.push((order_key(&job), job.name.clone(), on));
+    /// The jobs that never started because one of these jobs failed, directly or through others.
+    /// Returns their number, and their names, oldest first. An array or a set is named once, in
+    /// place of its jobs.
+    pub fn failed_dependents(&self, jobs: &[String]) -> (usize, Vec<&str>) {
+        let mut causes: Vec<&str> = jobs.iter().map(String::as_str).collect();
+        let (mut visited, mut found) = (BTreeSet::new(), BTreeMap::new());
+        while let Some(cause) = causes.pop() {
+            let names = [cause].into_iter().chain(self.array_of(cause));
+            let names = names.filter(|name| visited.insert(*name));
+            for (order, job) in names.flat_map(|name| self.indexes.failed_dependents.of(name)) {
+                let array = self.array_of(&job.name).filter(|_| job.is_member);
+                if workspace_of(&job.name) == workspace_of(cause)
+                    && found.insert(order, array.unwrap_or(&job.name)).is_none()
+                {
+                    causes.push(&job.name);
                 }
             }
         }
-        failed.sort();
-        let with_array =
-            |job: &str| [Some(job), self.array_of(job)].map(|it| it.map(str::to_owned));
-        let mut causes: BTreeSet<String> = jobs
-            .iter()
-            .flat_map(|it| with_array(it))
-            .flatten()
-            .collect();
-        let mut dependents = Vec::new();
-        for (_, name, on) in failed {
-            if on.iter().any(|dependency| causes.contains(dependency)) {
-                causes.extend(with_array(&name).into_iter().flatten());
-                dependents.push(name);
-            }
-        }
-        dependents
+        let mut named = BTreeSet::new();
+        let names = found.values().copied().filter(|name| named.insert(*name));
+        (found.len(), names.collect())
     }
 }

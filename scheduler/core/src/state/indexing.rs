@@ -147,6 +147,7 @@ impl State {
                 .entry(workspace_of(name).to_owned())
                 .or_default()
                 .insert(end_key(job), Arc::clone(name));
+            self.indexes.failed_dependents.insert(name, job);
         }
         for dependency in &job.waiting_for {
             set_member(&mut self.indexes.dependents, dependency, name, true);
@@ -241,6 +242,7 @@ impl State {
 
     fn forget_end(&mut self, name: &str, job: &Job) {
         self.indexes.scripts.remove(&end_key(job));
+        self.indexes.failed_dependents.remove(job);
         let finished = &mut self.indexes.finished;
         remove_nested(finished, workspace_of(name), &end_key(job));
     }

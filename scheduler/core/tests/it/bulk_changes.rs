@@ -325,6 +325,8 @@ fn a_failure_passes_through_a_chain_of_large_arrays() {
     w.check();
     assert_eq!(w.error_code("b-1000"), "DependencyFailed");
     assert!(is_released(&w, "alert"));
+    let dependents = w.state.failed_dependents(&[job("a-500")]);
+    assert_eq!(dependents, (1_001, vec![&*job("b")]));
     refused(
         &mut w,
         "b-3",

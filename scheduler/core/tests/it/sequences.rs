@@ -162,7 +162,7 @@ fn a_dependency_is_one_record_until_a_retry_follows_its_files() {
     create(&mut w, ("ann", "report"), IfExists::Unspecified, &["test"]);
     w.terminate("train");
     let dependents = w.state.failed_dependents(std::slice::from_ref(&first.name));
-    assert_eq!(dependents, [job("test"), job("report")]);
+    assert_eq!(dependents, (2, vec![&*job("test"), &job("report")]));
     let second = create(&mut w, train, IfExists::Continue, &[]);
     let unrelated = create(&mut w, train, IfExists::New, &[]);
     assert_eq!(w.job("test").inputs[0].uid, first.uid);

@@ -101,7 +101,7 @@ pub(super) async fn run(
     }
     if action == JobAction::Retry {
         warnings.extend(retries::earlier_code(context, &changed));
-        warnings.extend(retries::failed_dependents(context, changed.clone()).await);
+        warnings.extend(retries::failed_dependents(context, &changed));
     }
     let contexts = contexts.remove(context, &changed).await;
     let files = match (request.remove_files, request.measure_files) {

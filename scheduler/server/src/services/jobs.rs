@@ -122,7 +122,7 @@ impl JobService for Jobs {
         submission.created_job(&job, request.validate_only);
         let continued =
             Vec::from_iter(job.continuation.as_ref().map(|earlier| earlier.job.clone()));
-        let dependents = retries::failed_dependents(&self.0, continued).await;
+        let dependents = retries::failed_dependents(&self.0, &continued);
         let mut response = self.with_warnings(job);
         (response.get_mut().warnings).extend(new.warnings.into_iter().chain(dependents));
         Ok(response)

@@ -1,10 +1,7 @@
 //! What a retry needs beyond the job's record, and what its caller is told.
 
-use std::collections::BTreeSet;
-
 use tonic::Status;
 use trainyard_proto::v1::{JobSpec, RetrySecrets};
-use trainyard_shared::job::accessors::array_of;
 use trainyard_shared::job::inherited::is_inherited;
 use trainyard_shared::names::ids;
 use trainyard_shared::text::plural;
@@ -93,26 +90,16 @@ pub(super) fn earlier_code(context: &Context, retried: &[String]) -> Option<Stri
 }
 
 /// Names the jobs that failed because these did, with the command that retries them.
-pub(super) async fn failed_dependents(context: &Context, jobs: Vec<String>) -> Option<String> {
+pub(super) fn failed_dependents(context: &Context, jobs: &[String]) -> Option<String> {
     jobs.first()?;
-    let state = context.state().capture();
-    let find = move || {
-        let dependents = state.failed_dependents(&jobs);
-        let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
-        for name in &dependents {
-            let job = state.job(name);
-            let name = job.as_deref().and_then(array_of).unwrap_or(name);
-            names.extend(seen.insert(name.to_owned()).then(|| ids(name)));
-        }
-        (dependents.len(), names)
-    };
-    let (count, mut names) = tokio::task::spawn_blocking(find).await.ok()?;
+    let state = context.state();
+    let (count, names) = state.failed_dependents(jobs);
     let first = if names.len() > MAX_NAMES {
         "the first of "
     } else {
         ""
     };
-    names.truncate(MAX_NAMES);
+    let names: Vec<_> = names.into_iter().take(MAX_NAMES).map(ids).collect();
     let jobs = plural::count(count as u64, "dependent job");
     let them = if count == 1 { "it" } else { "them" };
     (count > 0).then(|| {

@@ -5,6 +5,7 @@ mod architectures;
 pub(crate) mod demand;
 pub(crate) mod end_times;
 pub(crate) mod failed_checks;
+pub(crate) mod failed_dependents;
 pub(crate) mod fleet;
 pub(crate) mod namesakes;
 pub(crate) mod queue;
@@ -21,6 +22,7 @@ use crate::model::capacity::Holding;
 use crate::model::job::{EndKey, QueueKey, is_selective};
 use crate::model::maps::{edit_nested, remove_nested};
 use crate::state::index::failed_checks::FailedChecks;
+use crate::state::index::failed_dependents::FailedDependents;
 use crate::state::index::fleet::Fleet;
 use crate::state::index::namesakes::Namesakes;
 use crate::state::index::queue::QueueIndex;
@@ -97,6 +99,7 @@ pub(crate) struct Indexes {
     pub(crate) deleting: BTreeSet<String>,
     /// Jobs that wait for each job.
     pub(crate) dependents: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) failed_dependents: FailedDependents,
     /// Jobs that wait for their begin time, by that time in seconds.
     pub(crate) deferred: BTreeSet<(i64, Arc<str>)>,
     /// All jobs that have a number.

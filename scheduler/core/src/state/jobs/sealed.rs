@@ -13,6 +13,7 @@ use prost::Message;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{AttemptPhase, ExecutionState, Job, JobArrayMember, JobSize};
 use trainyard_shared::job::accessors::is_final;
+use trainyard_shared::job::error_code::ErrorCode;
 
 use crate::model::digest::Digest;
 use crate::model::job::{EndKey, derived_segment, is_derived, is_segment_of};
@@ -173,7 +174,10 @@ impl Finished {
             in_group || job.array.is_none() && is_segment_of(&job.segment, &job.name, &job.uid);
         let has_own_files =
             job.continuation.is_none() && job.array.iter().all(|it| it.set.is_empty());
-        if !is_over || !is_plain || !job.waiting_for.is_empty() || !has_own_files {
+        let mut errors = job.execution_info.iter().flat_map(|info| &info.errors);
+        let is_dependent = !job.waiting_for.is_empty()
+            || errors.any(|error| error.code == ErrorCode::DependencyFailed);
+        if !is_over || !is_plain || is_dependent || !has_own_files {
             return None;
         }
         let end = job.execution_info.and_then(|info| info.end_time);
@@ -224,6 +228,15 @@ struct Outline {
 struct ExecutionOutline {
     #[prost(message, optional, tag = "2")]
     end_time: Option<Timestamp>,
+    #[prost(message, repeated, tag = "4")]
+    errors: Vec<ErrorOutline>,
+}
+
+/// Of `BatchAiError`.
+#[derive(Message)]
+struct ErrorOutline {
+    #[prost(string, tag = "1")]
+    code: String,
 }
 
 /// Of `Attempt`.

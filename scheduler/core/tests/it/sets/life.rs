@@ -93,6 +93,29 @@ fn a_service_is_stopped_at_the_end_and_dependents_start() {
 }
 
 #[test]
+fn the_failed_dependents_of_a_set_are_found_until_they_are_deleted() {
+    let mut w = trainer_and_server(0);
+    let mut eval = spec(1);
+    eval.depends_on.push(JobDependency {
+        job: Some(ResourceId { id: "rl".into() }),
+        ..Default::default()
+    });
+    w.try_job("eval", eval, "").unwrap();
+    w.finish("rl-trainer", 1);
+    w.plan();
+    w.clean("rl");
+    w.check();
+    let retried = [job("rl-trainer")];
+    assert_eq!(
+        w.state.failed_dependents(&retried),
+        (1, vec![&*job("eval")])
+    );
+    w.delete(&job("eval")).unwrap();
+    w.check();
+    assert_eq!(w.state.failed_dependents(&retried), (0, vec![]));
+}
+
+#[test]
 fn a_server_that_crashes_after_its_last_client_is_no_failure() {
     let mut w = trainer_and_server(0);
     w.exit(&w.nodes_of("rl-trainer")[0], "rl-trainer", 0);

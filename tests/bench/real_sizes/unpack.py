@@ -10,7 +10,7 @@ from .measure import USER, Report, Timing, ratio, timed
 
 
 def unpack_once(site: Site, command: str, directory: str) -> Timing:
-    site.run(USER, f"mkdir {directory}; sync -f .")
+    site.run(USER, f"mkdir -p {directory}; sync -f .")
     timing = timed(site, f"{command} {directory}")
     site.run(USER, f"diff -rq bench/data/src {directory}/src | head")
     return timing
@@ -24,7 +24,8 @@ def context(site: Site, count: int, repeats: int) -> Report:
         digest = site.run(USER, "tar -cf bench/context.tar -C bench/data src; sha256sum bench/context.tar").split()[0]
         for number in range(repeats):
             tar.append(unpack_once(site, "tar -xf bench/context.tar -C", f"bench/tar{number}"))
-            own.append(unpack_once(site, f"trainyard-agent unpack bench/context.tar {digest}", f"bench/own{number}"))
+            # The agent records what it has unpacked beside the directory, so each run needs its own parent.
+            own.append(unpack_once(site, f"trainyard-agent unpack bench/context.tar {digest}", f"bench/own{number}/work"))
     seconds, tar_seconds = (round(median(timing.seconds for timing in timings), 4) for timings in (own, tar))
     peak = max(timing.peak_mib for timing in own)
     return {"unpack": {"seconds": seconds, "helper_peak_mib": peak, "tar_seconds": tar_seconds, "ratio": ratio(seconds, tar_seconds)}}

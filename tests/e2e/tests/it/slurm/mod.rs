@@ -42,10 +42,14 @@ struct Site {
 impl Site {
     /// Starts a cluster whose nodes have two GPUs each.
     fn start(nodes: usize) -> Site {
-        Site::on(
-            Cluster::builder().nodes(nodes).gpus(2).start().unwrap(),
-            nodes,
-        )
+        let cluster = Cluster::builder().nodes(nodes).gpus(2).start().unwrap();
+        // A node that joined at feature level 1 is known to run them only when it has reconnected.
+        wait_until("all nodes run Slurm jobs", TIMEOUT, || {
+            let list = cluster.command(["node", "list", "-o", "json"])?;
+            Ok((list.matches("\"runsSlurmJobs\": true").count() == nodes).then_some(()))
+        })
+        .unwrap();
+        Site::on(cluster, nodes)
     }
 
     fn on(cluster: Cluster, nodes: usize) -> Site {

@@ -106,15 +106,23 @@ fn people_submit_a_job_follow_its_log_over_the_loss_of_the_leader_and_end_it() {
 
     browser.wait_text("#head", "running").unwrap();
     browser.wait_text("#terminal", "step 3 <b>").unwrap();
+    let last = browser.text("#terminal").unwrap();
     cluster.scheduler(leader).daemon.kill().unwrap();
-    // The last line can be incomplete.
-    let last = browser.text("#terminal").unwrap().lines().count();
+    let last: u32 = last
+        .lines()
+        .last()
+        .unwrap()
+        .split(' ')
+        .nth(1)
+        .unwrap()
+        .parse()
+        .unwrap();
     browser
         .wait_text("#terminal", &format!("step {} <b>", last + 100))
         .unwrap();
     let log = browser.text("#terminal").unwrap();
-    let steps: Vec<&str> = log.lines().take(last + 100).collect();
-    let expected: Vec<String> = (1..=last + 100)
+    let steps: Vec<&str> = log.lines().collect();
+    let expected: Vec<String> = (1..=steps.len())
         .map(|step| format!("step {step} <b>"))
         .collect();
     assert_eq!(steps, expected, "nothing is missing or there twice");

@@ -241,10 +241,15 @@
   element.addEventListener("keydown", ({ key }) => key === "End" && resume());
   document.getElementById("log-choice").addEventListener("change", ({ target }) => location.assign(setQuery({ [target.name]: target.value, at: null })));
 
+  // A scheduler that cannot list an attempt's files, such as during an election, names none. That is no reason to leave the current file.
+  const isUnlisted = (source) => {
+    const [next, current] = [source, element.dataset.source].map((it) => new URL(it, location.href).searchParams);
+    return !next.has("file") && next.get("attempt") === current.get("attempt");
+  };
   // The job may have started, or started again, or written its first output to another stream.
   document.addEventListener("fresh", ({ detail }) => {
     const next = detail.getElementById("terminal")?.dataset.source;
-    if (!next) return;
+    if (!next || (element.dataset.source && isUnlisted(next))) return;
     const isSame = element.dataset.source && identity(next) === identity(element.dataset.source);
     if (!isSame && view && !follow.checked) {
       // The reader is busy with this file, so the controls must continue to describe it.

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use trainyard_e2e::browser::Browser;
-use trainyard_e2e::cluster::{CLUSTER, Cluster, EXPERIMENT, JobFile, WORKSPACE};
+use trainyard_e2e::cluster::{CLUSTER, Cluster, EXPERIMENT, JobFile, WORKSPACE, in_experiment};
 use trainyard_e2e::wait_until;
 
 const PORT: u16 = 7480;
@@ -154,6 +154,26 @@ fn people_submit_a_job_follow_its_log_over_the_loss_of_the_leader_and_end_it() {
     browser.wait_text("#head", "idle").unwrap();
     let complaints = browser.complaints().unwrap();
     assert!(complaints.is_empty(), "{complaints:?}");
+}
+
+#[test]
+fn a_log_stays_on_its_page_while_the_files_cannot_be_listed() {
+    let mut cluster = start(1, 1);
+    let token = cluster.command(["token", "create"]).unwrap();
+    let browser = Browser::open(cluster.host("desk")).unwrap();
+    sign_in(&browser, &site(&cluster, 1), token.trim());
+    browser.wait_text("#gpus", "used").unwrap();
+    let file = JobFile::custom("echo first step; sleep 600").text();
+    submit(&browser, "steps", &file);
+    browser.wait_text("#log-choice", "stdout").unwrap();
+    browser.wait_text("#terminal", "first step").unwrap();
+
+    cluster.node("node-1").daemon.kill().unwrap();
+    // A change of the job refreshes its page.
+    let update = in_experiment(&["job", "update"], &["steps", "--time", "2h"]);
+    cluster.command(update).unwrap();
+    browser.wait_text("#log-choice p.quiet", "node-1").unwrap();
+    assert_eq!(browser.text("#terminal").unwrap().trim(), "first step");
 }
 
 #[test]

@@ -24,6 +24,7 @@ impl<'a> TeamNodes<'a> {
             .indexes
             .fleets
             .get(cluster)
+            .filter(|_| !state.indexes.reserved.is_empty())
             .map_or(&[][..], Fleet::fleet_nodes);
         let reserved = fleet_nodes
             .iter()

@@ -20,9 +20,7 @@ impl Architectures {
         });
         if let Some(architecture) = architecture {
             let nodes = self.0.entry(architecture).or_default();
-            if !nodes.contains(node) {
-                nodes.insert(node.to_owned());
-            }
+            nodes.insert(node.to_owned());
         }
     }
 

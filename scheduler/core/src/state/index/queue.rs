@@ -169,16 +169,11 @@ impl QueueIndex {
         // Maps are made at once of what is in order, which takes much less than one job after the
         // other.
         let mut streams: HashMap<Key<'_>, Vec<(OrderKey, Entry)>, FixedState> = HashMap::default();
-        let mut limits: BTreeMap<Shape, Vec<i64>> = BTreeMap::new();
         for ((rank, sequence, index), job) in queue {
             let Some(entry) = Entry::of(job) else {
                 continue;
             };
             queue_index.add_choices(&entry);
-            limits
-                .entry(entry.shape)
-                .or_default()
-                .push(entry.limit_or_default());
             let (model, class) = (job.model(), limit_class(entry.limit));
             let key = (
                 *rank,
@@ -192,6 +187,18 @@ impl QueueIndex {
                 .or_default()
                 .push(((*sequence, *index), entry));
         }
+        let mut limits: BTreeMap<Shape, Vec<i64>> = BTreeMap::new();
+        for ((rank, workspace, user, shape, class), jobs) in streams {
+            queue_index.length += jobs.len();
+            let own = jobs.iter().map(|(_, entry)| entry.limit_or_default());
+            limits.entry(shape).or_default().extend(own);
+            queue_index.change(rank, workspace, user, |streams| {
+                streams
+                    .entry(shape)
+                    .or_default()
+                    .insert(class, jobs.into_iter().collect())
+            });
+        }
         for (shape, mut limits) in limits {
             limits.sort_unstable();
             let equal = limits.chunk_by(i64::eq);
@@ -202,15 +209,6 @@ impl QueueIndex {
             queue_index
                 .shapes
                 .insert(shape, TimeLimits(counts.collect()));
-        }
-        for ((rank, workspace, user, shape, class), jobs) in streams {
-            queue_index.length += jobs.len();
-            queue_index.change(rank, workspace, user, |streams| {
-                streams
-                    .entry(shape)
-                    .or_default()
-                    .insert(class, jobs.into_iter().collect())
-            });
         }
         queue_index
     }

@@ -155,22 +155,23 @@ impl<'a> FreeCapacity<'a> {
         let mut whole = Vec::new();
         for (index, fleet_node) in fleet_nodes.iter().enumerate() {
             let is_away = fleet_node.serves && absent(&fleet_node.name);
-            let mut spot = NodeCapacity {
-                free: fleet_node.free,
-                serves: fleet_node.serves && !is_away,
+            let serves = fleet_node.serves && !is_away;
+            let is_reserved = fleet_node.serves && fleet_node.is_reserved;
+            let is_closed = is_reserved && room.close(index, now);
+            let spot = NodeCapacity {
+                free: match serves && !is_closed {
+                    true => fleet_node.free,
+                    false => Part::default(),
+                },
+                serves,
                 is_away,
-                is_closed: false,
-                is_planned: false,
+                is_closed,
+                is_planned: is_reserved && room.uses.contains_key(&index),
             };
-            if spot.serves {
+            if serves {
                 room.serving += 1;
                 room.gpus = room.gpus.saturating_add(fleet_node.size.gpus);
                 room.most_gpus = room.most_gpus.max(fleet_node.size.gpus);
-            } else {
-                spot.free = Part::default();
-            }
-            if fleet_node.serves && fleet_node.is_reserved {
-                room.close(index, &mut spot, now);
             }
             if is_away && !spot.is_closed {
                 room.away.push(index);
@@ -189,15 +190,12 @@ impl<'a> FreeCapacity<'a> {
         room
     }
 
-    /// Keeps the times in which a node is for none of the teams of the cluster.
-    fn close(&mut self, index: usize, spot: &mut NodeCapacity, now: &Timestamp) {
+    /// Keeps the times in which a node is for none of the teams of the cluster. Returns whether
+    /// that is so now.
+    fn close(&mut self, index: usize, now: &Timestamp) -> bool {
         let Some(node) = self.node(index) else {
-            return;
+            return false;
         };
-        if node_reservations::closed_to_teams(self.state, node, now).is_some() {
-            spot.free = Part::default();
-            spot.is_closed = true;
-        }
         let closed = node_reservations::foreign_to_teams(self.state, node, now).map(|kept| Use {
             job: "",
             part: Part::whole(),
@@ -208,9 +206,9 @@ impl<'a> FreeCapacity<'a> {
         });
         let closed: Vec<Use<'a>> = closed.collect();
         if !closed.is_empty() {
-            spot.is_planned = true;
             self.uses.insert(index, closed);
         }
+        node_reservations::closed_to_teams(self.state, node, now).is_some()
     }
 
     /// The node at this place.

@@ -198,8 +198,10 @@ impl Runtime {
         let mut answer = None;
         while answer.is_none() {
             tokio::select! {
-                Ok(Some(number)) = first.next_line() => answer = Some(number),
+                // Nothing reads the runtime's output after the answer, so the output comes first.
+                biased;
                 more = work.hear(&mut said) => if !more { break },
+                Ok(Some(number)) = first.next_line() => answer = Some(number),
             }
         }
         let process = answer.and_then(|number| self.first_process(&work, &number));

@@ -191,6 +191,30 @@ async fn an_image_is_got_once() {
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn a_busy_agent_passes_on_all_output_from_before_the_start() {
+    for (runtime, standin) in [("apptainer", APPTAINER), ("enroot", ENROOT)] {
+        let standin = standin.replace(r#"echo "[INFO] it starts""#, "seq 20");
+        let host = Host::new(runtime, &standin);
+        let wanted = host.wanted("good");
+        let mut last = String::new();
+        // It blocks the thread, so that the output and the first process's answer arrive together.
+        let busy = async {
+            loop {
+                std::thread::sleep(std::time::Duration::from_millis(100));
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            started = host.start(&wanted, |line| line.clone_into(&mut last)) => started.unwrap(),
+            never = busy => never,
+        };
+        host.runtime.remove("c-1").await.unwrap();
+        assert_eq!(last, "20", "{runtime}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn a_working_directory_of_the_host_is_not_mounted_over_files_of_the_image() {
     // The unpacked image has files in `/usr`, and none in `/etc`. The start fails with the
     // runtime's arguments.

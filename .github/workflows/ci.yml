@@ -26,7 +26,7 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - run: .ci/check-commits "origin/$GITHUB_BASE_REF..$HEAD"
         env:
           HEAD: ${{ github.event.pull_request.head.sha }}

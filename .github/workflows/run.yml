@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 240
     container:
       # The tests expect the package versions of Debian 12.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # They create namespaces and mounts, need an init that reaps orphans, and keep the memory of
       # user-mode Linux in /dev/shm.
       options: --privileged --init --tmpfs /dev/shm:exec,size=4g
@@ -33,6 +33,9 @@ jobs:
           # The upgrade tests build an older commit.
           fetch-depth: 0
           persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       - name: Install the tools
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
-    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, Owner,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyOpen, ReplyStatfs, ReplyWrite, Request, SessionACL, TimeOrNow, WriteFlags,
+    Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
+    InitFlags, KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
+    ReplyStatfs, ReplyWrite, Request, SecurityContext, SessionACL, SetAttr, TimeOrNow, WriteFlags,
 };
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
@@ -196,6 +196,8 @@ impl Filesystem for Mount {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let _ = config.add_capabilities(InitFlags::FUSE_ATOMIC_O_TRUNC);
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
+        // The parts of one direct write must arrive in order, like those of any other write.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // A release must not queue behind read-ahead that waits for the store.
         let _ = config.set_max_background(256);
         Ok(())
@@ -227,26 +229,16 @@ impl Filesystem for Mount {
         &self,
         _: &Request,
         INodeNo(inode): INodeNo,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
         let set = move |bucket: &Arc<Bucket>| {
-            if let Some(size) = size {
+            if let Some(size) = changes.size {
                 bucket.while_open(inode, Access::Write, || bucket.resize(inode, size))?;
             }
-            match modified {
+            match changes.mtime {
                 Some(TimeOrNow::SpecificTime(time)) => bucket.set_time(inode, time)?,
                 Some(TimeOrNow::Now) => bucket.set_time(inode, SystemTime::now())?,
                 None => {}
@@ -270,9 +262,10 @@ impl Filesystem for Mount {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
+        _: Mode,
+        _: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let name = text(name);
@@ -288,6 +281,7 @@ impl Filesystem for Mount {
         name: &OsStr,
         target: &Path,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (name, target) = (text(name), target.as_os_str().as_encoded_bytes().to_vec());
@@ -331,11 +325,12 @@ impl Filesystem for Mount {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
-        flags: i32,
+        _: Mode,
+        _: Mode,
+        OpenFlags(flags): OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let access = match access(flags) {

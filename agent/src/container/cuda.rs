@@ -83,7 +83,6 @@ pub(crate) async fn check(
 }
 
 /// Entry point of the hidden subcommand.
-#[must_use]
 pub fn main() -> ExitCode {
     if let Ok(text) = std::env::var(REQUEST)
         && enter(&text).is_none()

@@ -66,7 +66,6 @@ const ATTENDED: &str = "attended";
 
 /// Entry point of the hidden subcommand that a container's first process is: it waits until it is
 /// killed.
-#[must_use]
 pub fn hold() -> std::process::ExitCode {
     if std::env::args().nth(2).as_deref() == Some(ATTENDED) {
         return daemonless::attend();

@@ -26,7 +26,6 @@ use crate::storage::volumes::{InterruptRequest, MountRequest, UnmountRequest};
 use crate::storage::workdir::{RemoveRequest, TidyRequest};
 
 /// Entry point of the hidden subcommand.
-#[must_use]
 pub fn main() -> ExitCode {
     let mut text = String::new();
     let request = io::stdin()

@@ -17,14 +17,17 @@ pub(crate) fn machine() -> Machine {
     let wanted = RefreshKind::nothing()
         .with_cpu(CpuRefreshKind::nothing())
         .with_memory(MemoryRefreshKind::nothing().with_ram());
-    let system = System::new_with_specifics(wanted);
-    let cpus = u32::try_from(system.cpus().len().max(1)).unwrap_or(u32::MAX);
+    // It fails only on systems other than Linux.
+    let (cpus, memory_bytes) = System::new_with_specifics(wanted)
+        .map(|system| (system.cpus().len(), system.total_memory()))
+        .unwrap_or_default();
+    let cpus = u32::try_from(cpus.max(1)).unwrap_or(u32::MAX);
     let allocated = crate::os::allocation::current();
     let memory_mib = allocated.map(|part| part.memory_mib).filter(|mib| *mib > 0);
     Machine {
         cpus: allocated.map_or(cpus, |part| part.cpus),
-        memory_bytes: memory_mib.map_or(system.total_memory(), |mib| mib.saturating_mul(1 << 20)),
-        os: System::long_os_version().unwrap_or_else(|| "Linux".to_owned()),
+        memory_bytes: memory_mib.map_or(memory_bytes, |mib| mib.saturating_mul(1 << 20)),
+        os: System::long_os_version().unwrap_or_else(|_| "Linux".to_owned()),
         kernel: System::kernel_version().unwrap_or_default(),
     }
 }

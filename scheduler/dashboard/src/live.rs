@@ -4,7 +4,6 @@
 //! A stream holds one watch and buffers at most one event. Notifications are rate-limited, however
 //! many changes there are.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::extract::Query;
@@ -26,10 +25,10 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// A server-sent event stream.
 pub(crate) type Events =
-    Sse<axum::response::sse::KeepAliveStream<ReceiverStream<Result<Event, Infallible>>>>;
+    Sse<axum::response::sse::KeepAliveStream<ReceiverStream<Result<Event, !>>>>;
 
 /// Wraps a channel as a server-sent event stream with keep-alives.
-pub(crate) fn events(events: mpsc::Receiver<Result<Event, Infallible>>) -> Events {
+pub(crate) fn events(events: mpsc::Receiver<Result<Event, !>>) -> Events {
     Sse::new(ReceiverStream::new(events))
         .keep_alive(KeepAlive::new().interval(Duration::from_secs(15)))
 }
@@ -63,7 +62,7 @@ async fn tell(
     calls: Calls,
     prefixes: Vec<String>,
     pause: Duration,
-    page: mpsc::Sender<Result<Event, Infallible>>,
+    page: mpsc::Sender<Result<Event, !>>,
 ) -> Result<(), Status> {
     let mut client = calls.watches();
     let mut name = "begin";

@@ -67,7 +67,7 @@ fn line_after(before: &[String], words: &[String], spec: &JobSpec) -> String {
 fn with_variables(word: &str, variables: &HashSet<&str>) -> String {
     let (mut quoted, mut copied) = (String::new(), 0);
     let is_set = |name: &str| variables.contains(name);
-    let text = |text: &str| Some(quote(text)).filter(|_| !text.is_empty());
+    let text = |text: &str| (!text.is_empty()).then(|| quote(text));
     for (start, name, end) in references(word) {
         let before = &word[copied..start];
         if let Some(before) = before.strip_suffix('\\') {

@@ -18,11 +18,15 @@ const KINDS: [(GroupKind, &str); 2] = [(GroupKind::Unix, "unix:"), (GroupKind::O
 name_type!(
     /// `groups/unix:NAME` or `groups/oidc:NAME`. Directory services choose the name, so it may
     /// contain spaces and slashes.
-    GroupName, "group", "groups/unix:NAME or groups/oidc:NAME"
+    GroupName,
+    "group",
+    "groups/unix:NAME or groups/oidc:NAME"
 );
 name_type!(
     /// `trustedHosts/NODE`, a host whose agent may identify users by their uid.
-    TrustedHostName, "trusted host", "trustedHosts/NODE"
+    TrustedHostName,
+    "trusted host",
+    "trustedHosts/NODE"
 );
 
 impl GroupName {

@@ -188,39 +188,57 @@ pub use people::{TokenName, UserName, check_user_id};
 
 name_type!(
     /// `workspaces/WORKSPACE`.
-    WorkspaceName, "workspace", "workspaces/WORKSPACE"
+    WorkspaceName,
+    "workspace",
+    "workspaces/WORKSPACE"
 );
 name_type!(
     /// `workspaces/WORKSPACE/clusters/CLUSTER`.
-    ClusterName, "cluster", "workspaces/WORKSPACE/clusters/CLUSTER"
+    ClusterName,
+    "cluster",
+    "workspaces/WORKSPACE/clusters/CLUSTER"
 );
 name_type!(
     /// `workspaces/WORKSPACE/fileServers/FILE_SERVER`.
-    FileServerName, "file server", "workspaces/WORKSPACE/fileServers/FILE_SERVER"
+    FileServerName,
+    "file server",
+    "workspaces/WORKSPACE/fileServers/FILE_SERVER"
 );
 name_type!(
     /// `workspaces/WORKSPACE/experiments/EXPERIMENT`.
-    ExperimentName, "experiment", "workspaces/WORKSPACE/experiments/EXPERIMENT"
+    ExperimentName,
+    "experiment",
+    "workspaces/WORKSPACE/experiments/EXPERIMENT"
 );
 name_type!(
     /// `workspaces/WORKSPACE/experiments/EXPERIMENT/jobs/JOB`.
-    JobName, "job", "workspaces/WORKSPACE/experiments/EXPERIMENT/jobs/JOB"
+    JobName,
+    "job",
+    "workspaces/WORKSPACE/experiments/EXPERIMENT/jobs/JOB"
 );
 name_type!(
     /// `nodes/NODE`. A node belongs to no workspace.
-    NodeName, "node", "nodes/NODE"
+    NodeName,
+    "node",
+    "nodes/NODE"
 );
 name_type!(
     /// `nodeClasses/CLASS`. A class belongs to no workspace.
-    NodeClassName, "node class", "nodeClasses/CLASS"
+    NodeClassName,
+    "node class",
+    "nodeClasses/CLASS"
 );
 name_type!(
     /// `workspaces/WORKSPACE/quota`, or `quota` for the whole group.
-    QuotaName, "quota", "workspaces/WORKSPACE/quota, or quota for all"
+    QuotaName,
+    "quota",
+    "workspaces/WORKSPACE/quota, or quota for all"
 );
 name_type!(
     /// `members/ID`, a scheduler of the replication group.
-    MemberName, "member", "members/ID"
+    MemberName,
+    "member",
+    "members/ID"
 );
 
 top_level!(WorkspaceName, "workspaces", |id| check_id("workspace", id));

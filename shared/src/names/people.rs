@@ -13,11 +13,15 @@ const USER_ID_RULE: &str = "use 1 to 64 letters (a-z, A-Z), digits, `-`, `_`, `.
 
 name_type!(
     /// `users/USER`, a person or program that uses the schedulers.
-    UserName, "user", "users/USER"
+    UserName,
+    "user",
+    "users/USER"
 );
 name_type!(
     /// `users/USER/tokens/TOKEN`, an API token.
-    TokenName, "token", "users/USER/tokens/TOKEN"
+    TokenName,
+    "token",
+    "users/USER/tokens/TOKEN"
 );
 
 /// Checks the id of a user, which is what a client's certificate can name: 1 to 64 of

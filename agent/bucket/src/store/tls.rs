@@ -16,6 +16,10 @@ use tokio_rustls::rustls::{
 
 /// Trusts the host's authorities, and those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 pub(super) fn config() -> Result<ClientConfig, Error> {
+    #[expect(
+        deprecated,
+        reason = "ring has no post-quantum key exchange; see docs/dev/dependencies.md"
+    )]
     let provider = crypto::ring::default_provider();
     let verifier = Verifier(provider.signature_verification_algorithms);
     let builder = ClientConfig::builder_with_provider(Arc::new(provider));

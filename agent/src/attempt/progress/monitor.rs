@@ -240,7 +240,7 @@ impl Monitor {
             Evidence::Progress(cause) => self.note_progress(cause, previous_ms, now_ms),
             Evidence::Still => self.still_samples += u32::from(is_quiet),
             Evidence::Waiting(why) => {
-                self.waiting = Some((now_ms, why)).filter(|_| is_quiet);
+                self.waiting = is_quiet.then_some((now_ms, why));
                 self.still_samples += u32::from(is_quiet);
             }
             Evidence::Work(why) if is_quiet => {

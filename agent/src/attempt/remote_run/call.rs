@@ -38,7 +38,6 @@ const PAUSE: Duration = Duration::from_millis(200);
 const USAGE: &str = "usage: trainyard-run HOST COMMAND... | trainyard-run --all COMMAND...";
 
 /// Entry point of the hidden subcommand: `call SOCKET CALLED-AS ARGUMENTS...`.
-#[must_use]
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     // A graceful stop knows it by this, however the program was started.
     if let Ok(name) = std::ffi::CString::new(CALL_NAME) {

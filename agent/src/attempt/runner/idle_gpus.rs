@@ -5,7 +5,6 @@
 //! cause no entries in the Raft log. The idle time starts again after a pause of the site, after an
 //! outage, and after a long time without a scheduler.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,7 +29,7 @@ pub(in crate::attempt) async fn watch(
     metrics: Metrics,
     key: AttemptKey,
     mut goal: watch::Receiver<Goal>,
-) -> Infallible {
+) -> ! {
     let mut samples = metrics.samples();
     let (mut paced, mut is_idle, mut count) = (0, false, 0);
     let (mut was_suspended, mut disconnected) = (false, None);

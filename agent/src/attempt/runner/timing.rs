@@ -3,7 +3,6 @@
 //! The node only reports that the limit is reached. The leader ends the attempt, because it knows
 //! about the other nodes.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,7 +71,7 @@ impl Runner {
 
     /// Reports the time limit when it changes or is reached, and never completes. Poll it only
     /// while no exit of a task is waiting to be handled.
-    pub(super) fn watch_time_limit(&self) -> impl Future<Output = Infallible> + use<> {
+    pub(super) fn watch_time_limit(&self) -> impl Future<Output = !> + use<> {
         let begun_ns = self.limit_start_ns().unwrap_or_else(clock::boottime_ns);
         let (host, key, mut goal) = (Arc::clone(&self.host), self.key.clone(), self.goal.clone());
         async move {
@@ -86,7 +85,7 @@ impl Runner {
                     tokio::time::sleep(limit.saturating_sub(elapsed)).await;
                     tokio::time::sleep(CATCH_UP).await;
                     host.observed.set_time_limit_reached(&key, true);
-                    std::future::pending::<Infallible>().await
+                    std::future::pending::<!>().await
                 };
                 let changed = async {
                     let changed = goal.wait_for(|goal| limit_of(&goal.assignment) != limit_s);

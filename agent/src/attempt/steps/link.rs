@@ -275,7 +275,7 @@ async fn send_requests(
     shared: &Shared,
     mut cursor: Cursor,
     requests: mpsc::Sender<StepRequest>,
-) -> std::convert::Infallible {
+) -> ! {
     let mut client = shared.client.subscribe();
     loop {
         let kind = client.borrow_and_update().next(&mut cursor);
@@ -284,7 +284,7 @@ async fn send_requests(
             None => client.changed().await.is_ok(),
         };
         if !is_open {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
     }
 }

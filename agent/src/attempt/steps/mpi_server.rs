@@ -159,7 +159,7 @@ impl MpiServer {
         });
     }
 
-    async fn relay(&self) -> std::convert::Infallible {
+    async fn relay(&self) -> ! {
         match self.listen() {
             Ok(listener) => loop {
                 let served = async { self.respond(listener.accept().await?.0).await };

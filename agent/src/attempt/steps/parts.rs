@@ -332,7 +332,7 @@ async fn warn_of_mpi(
     part: &Part,
     lacks_mpi: Option<impl Future<Output = bool>>,
     sender: &Sender,
-) -> std::convert::Infallible {
+) -> ! {
     until(&part.state, |state| !state.is_starting).await;
     if let Some(lacks_mpi) = lacks_mpi
         && lacks_mpi.await

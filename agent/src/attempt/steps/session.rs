@@ -240,7 +240,7 @@ async fn send_events(coordinator: &Arc<Coordinator>, shared: &Arc<Shared>, sessi
 }
 
 /// Confirms the input that all nodes have stored, as fast as the fastest task reads it.
-async fn confirm_input(shared: &Shared) -> std::convert::Infallible {
+async fn confirm_input(shared: &Shared) -> ! {
     let offset = |it: &Progress| it.stored.values().copied().fold(it.read, u64::min);
     let mut known = 0;
     loop {

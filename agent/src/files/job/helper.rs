@@ -197,7 +197,6 @@ pub enum Answer {
 }
 
 /// Body of the hidden subcommand.
-#[must_use]
 pub fn main() -> ExitCode {
     match serve(&mut io::stdin().lock(), &mut io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -99,7 +99,6 @@ impl StorageLocation {
 }
 
 /// Entry point of the hidden subcommand; the first line of stdin is a [`StorageLocation`].
-#[must_use]
 pub fn main() -> ExitCode {
     let line = io::stdin().lines().next().and_then(Result::ok);
     let Some(place) = line.and_then(|line| serde_json::from_str(&line).ok()) else {

@@ -38,7 +38,6 @@ struct Server {
 }
 
 /// Entry point of the hidden subcommand. It runs until it is killed, unless it fails.
-#[must_use]
 pub fn main() -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"trainyard-mpi");
     if let Err(error) = serve() {

@@ -120,7 +120,6 @@ impl Drop for Running {
 
 /// Entry point of the hidden subcommand: stdin is the connection to the agent. `run` is what a
 /// forked process does.
-#[must_use]
 pub fn main(run: fn(Role) -> ExitCode) -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"trainyard-forks");
     let argument = sys::FirstArgument::find();

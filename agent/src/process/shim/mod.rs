@@ -85,7 +85,6 @@ pub use slurm_signals::send_signal;
 pub(crate) use task::lacks_directory;
 
 /// Entry point of the hidden subcommand.
-#[must_use]
 pub fn main() -> ExitCode {
     let mut text = String::new();
     if let Err(error) = io::stdin().lock().read_to_string(&mut text) {

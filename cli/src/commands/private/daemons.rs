@@ -135,7 +135,7 @@ fn spawn(program: &str, dir: &Path) -> Result<Daemon, Error> {
 /// them when they exit. The tasks of a crashed agent then stay descendants of the step, where Slurm
 /// finds them.
 #[cfg(target_os = "linux")]
-pub(super) async fn adopt_orphans(dir: &Path) -> std::convert::Infallible {
+pub(super) async fn adopt_orphans(dir: &Path) -> ! {
     use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
     let _ = nix::sys::prctl::set_child_subreaper(true);
     let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
@@ -151,7 +151,7 @@ pub(super) async fn adopt_orphans(dir: &Path) -> std::convert::Infallible {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) async fn adopt_orphans(_: &Path) -> std::convert::Infallible {
+pub(super) async fn adopt_orphans(_: &Path) -> ! {
     std::future::pending().await
 }
 

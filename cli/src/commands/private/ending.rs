@@ -5,7 +5,6 @@
 //! no more starts ── warning time ──► jobs are stopped ── grace time ──► ── margin ──► Slurm's time limit
 //! ```
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -81,10 +80,7 @@ pub(super) fn end_of(state: JobState) -> Option<Instant> {
 }
 
 /// Keeps the end up to date. While Slurm does not respond, the last one holds.
-pub(super) async fn follow_limit(
-    job: &SlurmJob,
-    end: &watch::Sender<Option<Instant>>,
-) -> Infallible {
+pub(super) async fn follow_limit(job: &SlurmJob, end: &watch::Sender<Option<Instant>>) -> ! {
     loop {
         sleep(SLURM_PAUSE).await;
         if let Ok(state) = job.state().await {

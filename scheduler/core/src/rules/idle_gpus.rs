@@ -110,7 +110,7 @@ impl State {
         let is_exempt = policy.exemptions.iter().any(|it| covers(it, job));
         let attempt = job.attempts.last()?;
         let counts = attempt.phase() == AttemptPhase::Run && !self.is_suspended(attempt);
-        Some((policy, warning_seconds(policy)?)).filter(|_| counts && !is_exempt)
+        (counts && !is_exempt).then_some((policy, warning_seconds(policy)?))
     }
 
     /// The idle time that a node in this phase must report; 0 for none. The time before the tasks

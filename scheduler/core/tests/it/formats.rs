@@ -57,7 +57,7 @@ fn blame_before_level_20_passes_through_the_same_states() {
     assert_eq!(files.len(), 27);
     for path in files.into_iter().map(|file| file.unwrap().path()) {
         let bytes = std::fs::read(&path).unwrap();
-        let log = lz4_flex::decompress_size_prepended(&bytes[8..]).unwrap();
+        let log = lz4_flex::block::decompress_size_prepended(&bytes[8..]).unwrap();
         let (mut commands, mut state, mut hash) = (log.as_slice(), State::default(), 0_u64);
         while !commands.is_empty() {
             state.apply(

@@ -1,7 +1,6 @@
 //! As much of a gRPC server as a stand-in for the schedulers needs: a function from path and
 //! request to messages.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
@@ -64,7 +63,7 @@ async fn answer(schedulers: &impl Schedulers, request: Request<Body>) -> Respons
         Ok(answers) => answers,
         Err(status) => return status.into_http(),
     };
-    let (frames, receiver) = mpsc::channel::<Result<http_body::Frame<Bytes>, Infallible>>(1);
+    let (frames, receiver) = mpsc::channel::<Result<http_body::Frame<Bytes>, !>>(1);
     tokio::spawn(async move {
         let mut end = Status::ok("");
         while let Some(answer) = answers.recv().await {

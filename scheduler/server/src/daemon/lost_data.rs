@@ -5,7 +5,6 @@
 //! and what the other schedulers know. Without a marker, it waits until a majority has responded.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -92,7 +91,7 @@ fn respond_waiting(listener: TcpListener, identity: &Live) -> DropGuard {
     let done = CancellationToken::new();
     let incoming = identity.handshakes(http2::incoming(listener), WAIT, |_| None);
     let service = tower::service_fn(|_| async {
-        Ok::<_, Infallible>(Status::unavailable(WAITING).into_http::<Body>())
+        Ok::<_, !>(Status::unavailable(WAITING).into_http::<Body>())
     });
     spawn::spawn(Server::builder().serve_with_incoming_shutdown(
         service,

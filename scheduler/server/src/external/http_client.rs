@@ -5,7 +5,6 @@
 //! proxy. Errors never contain the URL, which may be a secret.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use trainyard_runtime::daemon::proxy::{Connector, Proxy, root_cause};
 use trainyard_runtime::daemon::spawn;
 
@@ -60,7 +59,7 @@ impl HttpClient {
         for root in extra_roots {
             roots.add(root.clone()).map_err(|error| error.to_string())?;
         }
-        let tls = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+        let tls = ClientConfig::builder_with_provider(trainyard_runtime::tls::provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots)

@@ -46,8 +46,9 @@ impl<T: Clone> Replay<T> {
     /// closed.
     pub async fn send(&mut self, received: u64, sink: &mpsc::Sender<T>) -> bool {
         let known = usize::try_from(received.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        for index in known..self.kept.len() {
-            if sink.send(self.kept[index].clone()).await.is_err() {
+        // `iter_mut`, because a shared reference across the `await` would need `T: Sync`.
+        for message in self.kept.iter_mut().skip(known) {
+            if sink.send(message.clone()).await.is_err() {
                 return false;
             }
         }

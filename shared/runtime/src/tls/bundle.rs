@@ -64,7 +64,12 @@ pub(crate) fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, String> 
 }
 
 /// The cryptography of every connection.
-pub(super) fn provider() -> Arc<CryptoProvider> {
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; see docs/dev/dependencies.md"
+)]
+#[must_use]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 

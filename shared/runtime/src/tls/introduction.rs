@@ -11,7 +11,7 @@ use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
 use tokio_rustls::rustls::crypto::{
-    CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature,
+    CryptoProvider, verify_tls12_signature, verify_tls13_signature,
 };
 use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -47,7 +47,7 @@ pub fn introduce_by_fingerprint(
         .timeout(HANDSHAKE_TIMEOUT);
     let verifier = ByFingerprint {
         authority: authority.to_vec(),
-        provider: Arc::new(ring::default_provider()),
+        provider: super::provider(),
     };
     endpoint.tls_config_with_verifier(tls, Arc::new(verifier))
 }

@@ -28,7 +28,7 @@ mod site;
 mod token;
 
 pub use authority::{Authority, KEY_FILE as AUTHORITY_KEY_FILE, Signed};
-pub use bundle::{Trusted, trusted};
+pub use bundle::{Trusted, provider, trusted};
 pub use error::TlsError;
 pub use files::{read_key, write_key};
 pub use gate::{Gate, Guarded, Rules};

@@ -129,7 +129,7 @@ async fn flood(identity: &Identity, servers: &[String], counts: &Arc<Counts>, st
                 let (channel, counts) = (channel.clone(), Arc::clone(counts));
                 let name = format!("flood-{}-{caller}", server.replace([':', '.'], "-"));
                 callers.spawn(async move {
-                    for number in 0_u64.. {
+                    for number in 0..u64::MAX {
                         match call(kind, channel.clone(), format!("{name}-{number}")).await {
                             Ok(()) => counts.served[index].fetch_add(1, Ordering::Relaxed),
                             Err(status) => {

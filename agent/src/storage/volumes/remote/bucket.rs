@@ -107,7 +107,6 @@ fn own_program(arguments: &[&str]) -> Command {
 }
 
 /// Serves the mount until it is unmounted, or checks a store.
-#[must_use]
 pub fn main() -> ExitCode {
     let argument = |index| std::env::args().nth(index).unwrap_or_default();
     let result = match argument(2).as_str() {

@@ -4,7 +4,6 @@
 //! Each event carries text and the offset after it, so a browser that lost its connection can
 //! resume on any scheduler.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::Json;
@@ -104,7 +103,7 @@ pub(crate) async fn follow(
 /// Streams a log to one page.
 struct Reader {
     calls: Calls,
-    page: mpsc::Sender<Result<Event, Infallible>>,
+    page: mpsc::Sender<Result<Event, !>>,
     /// The offset after the last byte sent.
     offset: u64,
     /// The incomplete line at the start is still to be skipped.

@@ -1,7 +1,6 @@
 //! Checks that the leader can connect to an agent by TLS. The agent opens its session itself, so a
 //! session does not show that logs, shells and steps will work.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc};
@@ -25,9 +24,9 @@ pub(super) async fn run(
     node: &str,
     address: &str,
     outbound: &mpsc::Sender<Result<SchedulerMessage, Status>>,
-) -> Infallible {
+) -> ! {
     let Some(CallBack { is_relayed, .. }) = asked else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await
     };
     let mut sent = None;
     loop {

@@ -9,7 +9,6 @@ mod pages;
 mod process;
 mod settings;
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,10 +66,7 @@ pub struct LocalPrivilege(pub Arc<OnceCell<()>>);
 /// plain HTTP.
 pub async fn serve<S, B>(listener: TcpListener, certificate: Option<Arc<Certificate>>, service: S)
 where
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
+    S: Service<Request<Incoming>, Response = Response<B>, Error = !> + Clone + Send + 'static,
     S::Future: Send + 'static,
     B: Body + Send + 'static,
     B::Data: Send,
@@ -118,10 +114,7 @@ where
 async fn requests<T, S, B>(stream: T, caller: Caller, service: S)
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
+    S: Service<Request<Incoming>, Response = Response<B>, Error = !> + Clone + Send + 'static,
     S::Future: Send + 'static,
     B: Body + Send + 'static,
     B::Data: Send,
@@ -196,7 +189,6 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
     use tokio_rustls::TlsConnector;
-    use tokio_rustls::rustls::crypto::ring::default_provider;
     use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
     use crate::tls::Authority;
@@ -233,7 +225,7 @@ mod tests {
         let mut roots = RootCertStore::empty();
         let trusted = CertificateDer::from_pem_file(dir.path().join("ca.pem"));
         roots.add(trusted.unwrap()).unwrap();
-        let client = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let client = ClientConfig::builder_with_provider(crate::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

@@ -1,6 +1,5 @@
 //! A few short pages, such as `/metrics`, for daemons that serve nothing else over HTTP.
 
-use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
 
@@ -49,7 +48,7 @@ pub async fn serve_pages(
                 refused
             }
         };
-        ready(Ok::<_, Infallible>(answer))
+        ready(Ok::<_, !>(answer))
     });
     serve(listener, certificate, service).await;
 }

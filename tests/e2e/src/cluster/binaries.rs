@@ -36,28 +36,20 @@ pub(super) fn older_binary(program: Binary) -> Option<PathBuf> {
     Some(PathBuf::from(folder).join(program.file_name()))
 }
 
-/// The path of a program: in `TRAINYARD_BIN_DIR`, else beside the test's own build
-/// (`target/PROFILE`).
+/// The path of a program: in `TRAINYARD_BIN_DIR`, else in `target/PROFILE`. Cargo does not promise
+/// how far below that directory it puts the test's own program.
 pub fn binary(program: Binary) -> Result<PathBuf> {
-    let folder = match env::var_os("TRAINYARD_BIN_DIR") {
-        Some(folder) => PathBuf::from(folder),
-        None => {
-            let test = env::current_exe().cannot("find the test's own program")?;
-            let profile = test
-                .ancestors()
-                .skip(1)
-                .find(|folder| !folder.ends_with("deps"));
-            profile
-                .ok_or_else(|| RigError::new("the test's own program lies in no target folder"))?
-                .to_owned()
-        }
-    };
-    let path = folder.join(program.file_name());
-    if path.is_file() {
-        return Ok(path);
+    let name = program.file_name();
+    if let Some(folder) = env::var_os("TRAINYARD_BIN_DIR") {
+        let path = PathBuf::from(folder).join(name);
+        let missing = format!("{} is missing: check TRAINYARD_BIN_DIR", path.display());
+        return path.is_file().then_some(path).ok_or(RigError::new(missing));
     }
-    let path = path.display();
-    Err(RigError::new(format!(
-        "{path} is missing: run `cargo build --workspace` first, or set TRAINYARD_BIN_DIR"
-    )))
+    let test = env::current_exe().cannot("find the test's own program")?;
+    let mut paths = test.ancestors().map(|folder| folder.join(name));
+    paths.find(|path| path.is_file()).ok_or_else(|| {
+        RigError::new(format!(
+            "{name} is missing: run `cargo build --workspace` first, or set TRAINYARD_BIN_DIR"
+        ))
+    })
 }

@@ -14,8 +14,13 @@ const api = grpc.loadPackageDefinition(loader.loadSync(files, format)).trainyard
 const credentials = grpc.credentials.createSsl(readFileSync(authority));
 const token = new grpc.Metadata();
 token.set("authorization", `Bearer ${process.env.TRAINYARD_TOKEN}`);
-// Only a ping, or a deadline for connecting, reveals a frozen scheduler.
-const options = { "grpc.keepalive_time_ms": 3000, "grpc.keepalive_timeout_ms": 3000 };
+const options = {
+  // Node.js refuses an IP address as the server name. Every scheduler's certificate has this name.
+  "grpc.ssl_target_name_override": "member.trainyard",
+  // Only a ping, or a deadline for connecting, reveals a frozen scheduler.
+  "grpc.keepalive_time_ms": 3000,
+  "grpc.keepalive_timeout_ms": 3000,
+};
 
 // Repeats a call on one scheduler after the other.
 async function retry(Service, call) {

@@ -158,6 +158,8 @@ fn invalid_yaml_that_a_release_accepted_is_still_read() {
         let spec = read(&text, Format::Yaml).unwrap().message;
         assert_eq!(spec.job_preparation.unwrap().command_line, value);
     }
+    let spec = read("? jobPreparation\n:\tcommandLine: ls", Format::Yaml).unwrap();
+    assert_eq!(spec.message.job_preparation.unwrap().command_line, "ls");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 pub struct Process {
     /// Process id.
     pub pid: i32,
-    /// Letter of the state; `Z` has ended and waits for its parent.
+    /// Letter of the state. `Z`: all its threads have ended, and it waits for its parent.
     pub state: char,
     /// Parent.
     pub parent: i32,
@@ -31,6 +31,14 @@ pub struct Process {
     pub ignored: u32,
     /// Signals that it catches, likewise.
     pub caught: u32,
+}
+
+impl Process {
+    /// Whether it has released its memory, files and devices.
+    #[must_use]
+    pub fn has_exited(&self) -> bool {
+        self.state == 'Z'
+    }
 }
 
 /// The name that the kernel keeps of a process: the first 15 bytes of that of its program, unless
@@ -71,7 +79,7 @@ pub fn get(pid: i32) -> Option<Process> {
 /// Whether a process still runs: the number may by now belong to another one.
 #[must_use]
 pub fn is_alive(pid: i32, start: u64) -> bool {
-    get(pid).is_some_and(|process| process.start == start && !matches!(process.state, 'Z' | 'X'))
+    get(pid).is_some_and(|process| process.start == start && !process.has_exited())
 }
 
 /// Whether a process is a child of `parent`, and has executed a program since it was forked.
@@ -135,7 +143,7 @@ pub fn descendants(processes: &[Process], root: i32, except: Option<i32>) -> Vec
             }
         }
     }
-    found.retain(|process| !matches!(process.state, 'Z' | 'X'));
+    found.retain(|process| !process.has_exited());
     found
 }
 
@@ -155,13 +163,21 @@ fn parse(stat: &str) -> Option<Process> {
     let state = fields.next()?.chars().next()?;
     let parent = fields.next()?.parse().ok()?;
     let session = fields.nth(1)?.parse().ok()?;
-    // Fields 14 and 15 of the line: user and system time. The start is field 22, what follows are
-    // 33 and 34.
+    // Fields 14 and 15 of the line: user and system time. The threads are field 20, the start is
+    // field 22, and the signals are 33 and 34.
     let user: u64 = fields.nth(7)?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     let child_user: u64 = fields.next()?.parse().unwrap_or(0);
     let child_system: u64 = fields.next()?.parse().unwrap_or(0);
-    let start = fields.nth(4)?.parse().ok()?;
+    let threads: u32 = fields.nth(2)?.parse().ok()?;
+    let start = fields.nth(1)?.parse().ok()?;
+    // The kernel shows the state of the main thread. Another thread may outlive it, as one that
+    // hangs in the GPU driver does, and keeps all that the process holds.
+    let state = match state {
+        'Z' | 'X' if threads > 1 => 'D',
+        'X' => 'Z',
+        state => state,
+    };
     let ignored = fields.nth(10)?.parse().ok()?;
     let caught = fields.next()?.parse().ok()?;
     Some(Process {
@@ -219,6 +235,33 @@ mod tests {
                 caught: 16386,
             })
         );
+    }
+
+    #[test]
+    fn a_process_lives_until_its_last_thread_has_exited() {
+        let script = "import ctypes, os, threading
+threading.Thread(target=os.read, args=(0, 1)).start()
+ctypes.CDLL(None).pthread_exit(None)";
+        let mut python = std::process::Command::new("/usr/bin/python3")
+            .args(["-c", script])
+            .stdin(std::process::Stdio::piped())
+            .spawn()
+            .unwrap();
+        let pid = python.id().cast_signed();
+        let eventually = |condition: &dyn Fn() -> bool| {
+            (0..3_000).any(|_| {
+                std::thread::sleep(std::time::Duration::from_millis(10));
+                condition()
+            })
+        };
+        let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+        assert!(eventually(&|| stat().contains(") Z ")));
+        let process = get(pid).unwrap();
+        assert!(is_alive(pid, process.start));
+        assert_eq!(descendants(&[process], process.parent, None), [process]);
+        python.kill().unwrap();
+        assert!(eventually(&|| !is_alive(pid, process.start)));
+        python.wait().unwrap();
     }
 
     #[test]

@@ -107,7 +107,7 @@ pub(crate) fn job_processes(state_dir: &Path) -> (Vec<Process>, bool) {
             }
         }
     }
-    found.retain(|process| process.state != 'Z');
+    found.retain(|process| !process.has_exited());
     found.sort_by_key(|process| (process.start, process.pid));
     found.truncate(PROCESSES_MAX);
     (found, !sessions.is_empty())

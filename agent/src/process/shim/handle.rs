@@ -276,9 +276,7 @@ fn kill_orphans(file: &PidFile) -> Vec<Process> {
         let orphans: Vec<Process> = all
             .into_iter()
             .filter(|process| process.session == file.shim_pid && process.pid != file.shim_pid)
-            .filter(|process| {
-                process.start >= file.shim_start && !matches!(process.state, 'Z' | 'X')
-            })
+            .filter(|process| process.start >= file.shim_start && !process.has_exited())
             .filter(|process| owner(process.pid) == Some(file.uid))
             .collect();
         if orphans.is_empty() {

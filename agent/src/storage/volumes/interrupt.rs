@@ -107,7 +107,7 @@ fn perform(request: &InterruptRequest) -> Result<Interrupted, Failure> {
     }
     let flags = MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW;
     let pids = &request.hanging;
-    let ended = |pid: &i32| processes::get(*pid).is_none_or(|process| process.state == 'Z');
+    let ended = |pid: &i32| processes::get(*pid).is_none_or(|process| process.has_exited());
     for _ in 0..TRIES {
         match umount2(&request.target, flags) {
             Ok(()) => break,

@@ -167,6 +167,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
             environment,
             job_socket: config.job_credentials.then(|| dirs.job_socket()),
             inherited: allocation::environment(),
+            driver_libraries: crate::os::driver_libraries::directories().to_vec(),
             cpus: match &config.allocation {
                 Some(allocated) => allocated.cpus as usize,
                 None => std::thread::available_parallelism().map_or(0, usize::from),

@@ -79,6 +79,8 @@ pub struct Site {
     pub environment: Environment,
     /// In a private site: the variables of its batch script, for jobs without a container.
     pub inherited: Option<Environment>,
+    /// See [`crate::os::driver_libraries`].
+    pub driver_libraries: Vec<String>,
     /// Number of CPUs that jobs can use; 0: unknown.
     pub cpus: usize,
     /// Memory of the host; 0: unknown.

@@ -46,7 +46,6 @@
 //! local disk from a share that the host has mounted. Each attempt has its own shared directory,
 //! because the rendezvous files of the previous attempt would mislead its ranks.
 
-mod apptainer;
 pub(crate) mod caller;
 pub(crate) mod conflicts;
 mod dirs;
@@ -57,6 +56,7 @@ mod inputs;
 mod job_paths;
 mod job_volumes;
 mod key;
+mod library_path;
 mod mounts;
 mod mpi;
 mod paths;
@@ -192,8 +192,8 @@ pub struct Layout {
     mount_targets: Vec<PathBuf>,
     /// Whether the user may choose among the node's GPUs.
     whole_host: bool,
-    /// Whether apptainer has put the directory of the driver's libraries on `LD_LIBRARY_PATH`.
-    has_apptainer_libraries: bool,
+    /// See [`library_path`].
+    driver_libraries: Vec<String>,
 }
 
 impl Layout {
@@ -285,7 +285,7 @@ impl Layout {
             mount_targets: Vec::new(),
             // A private site shares its hosts with other Slurm jobs.
             whole_host: node.whole_node && facts.site.inherited.is_none(),
-            has_apptainer_libraries: facts.image.as_ref().is_some_and(apptainer::has_libraries),
+            driver_libraries: library_path::needed(facts),
             gpus: facts.gpu_numbers(&node.gpus),
             uid,
             job_root,

@@ -10,11 +10,12 @@ use trainyard_shared::job::set;
 use super::facts::NodeFacts;
 use super::paths::last_segment;
 use super::spans;
-use super::{Layout, RUN_PROGRAM, apptainer, caller, conflicts, mpi, temp, threads};
+use super::{Layout, RUN_PROGRAM, caller, conflicts, library_path, mpi, temp, threads};
 use crate::isolation::paths::UserPath;
 use crate::layout::environment::{
     Environment, TooLarge, add_user_variables, expand, visible_devices,
 };
+use crate::os::driver_libraries::LIBRARY_PATH;
 
 /// What frameworks read to find the network between the nodes.
 fn network(assignment: &Assignment, facts: &NodeFacts) -> Vec<(&'static str, String)> {
@@ -272,6 +273,11 @@ impl Layout {
         self.environment.unpack()
     }
 
+    /// What a task's `LD_LIBRARY_PATH` with this value lacks to reach the GPU driver.
+    pub(crate) fn library_path_suffix(&self, path: &[u8]) -> String {
+        library_path::suffix(path, &self.driver_libraries)
+    }
+
     /// Environment of a task: `extra` are the variables of this task alone; the user's variables
     /// see them.
     #[must_use]
@@ -284,8 +290,9 @@ impl Layout {
         );
         // What is too large has been refused when the attempt was laid out.
         let _ = self.add_user_variables(&mut environment);
-        if self.has_apptainer_libraries {
-            apptainer::add_libraries(&mut environment);
+        if !self.driver_libraries.is_empty() {
+            let path = environment.entry(LIBRARY_PATH.to_owned()).or_default();
+            path.push_str(&self.library_path_suffix(path.as_bytes()));
         }
         if self.run_program.is_some() {
             // First, whatever the user makes of the PATH: MPI looks for it there.

@@ -10,6 +10,7 @@ pub mod confinement;
 pub mod controllers;
 pub mod delegation;
 pub mod device_filter;
+pub mod driver_libraries;
 pub(crate) mod file;
 pub mod image;
 pub mod inotify;

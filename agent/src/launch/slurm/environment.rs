@@ -12,6 +12,7 @@ use super::{Job, settings_of};
 use crate::layout::caller::{FIXED, MARKS, OF_TMUX, mark};
 use crate::layout::conflicts::contradicts;
 use crate::layout::environment::Environment;
+use crate::os::driver_libraries::LIBRARY_PATH;
 use crate::process::shim::SlurmTask;
 
 /// The variable with the directory of the Slurm commands, for login shells that reset `PATH`.
@@ -81,7 +82,11 @@ pub(super) fn compose<'e>(
     let marks: Vec<String> = marked.map(|entry| mark(entry)).collect();
     fixed.insert(MARKS.to_owned(), marks.join(","));
 
-    let given = given.into_iter().map(<[u8]>::to_vec);
+    let given = given.into_iter().map(|entry| {
+        let libraries = value(&[entry], LIBRARY_PATH);
+        let suffix = libraries.map(|path| job.layout.library_path_suffix(path));
+        [entry, suffix.unwrap_or_default().as_bytes()].concat()
+    });
     let task = SlurmTask {
         environment: given.chain([path]).chain(added).collect(),
         umask: umask.map_or(0o022, |umask| umask & 0o777),

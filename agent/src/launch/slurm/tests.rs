@@ -3,6 +3,7 @@
 use trainyard_proto::v1::{JobArrayMember, JobSpec};
 
 use super::*;
+use crate::layout::Dirs;
 use crate::layout::tests::{assignment, facts, layout, spec};
 
 fn settings(environment: &[&[u8]]) -> SlurmSettings {
@@ -91,6 +92,25 @@ fn the_script_does_not_reach_the_submitters_tmux_server() {
     let environment = merged(&task, fixed);
     check(&environment, "TMUX TMUX_PANE");
     assert_eq!(environment["TMUX_TMPDIR"], environment["TMPDIR"]);
+}
+
+#[test]
+fn a_script_finds_the_gpu_driver_whatever_library_path_it_inherits() {
+    let mut facts = facts();
+    facts.site.driver_libraries = vec!["/driver".to_owned()];
+    for (given, expected) in [("A=1", "/driver"), ("LD_LIBRARY_PATH=/own", "/own:/driver")] {
+        let settings = settings(&[given.as_bytes()]);
+        let assignment = &job_of(&settings, 0);
+        let job = Job {
+            assignment,
+            layout: &Layout::new(&Dirs::new("/d".into()), assignment, &facts).unwrap(),
+            facts: &facts,
+            by_address: false,
+            times: None,
+        };
+        let (task, fixed) = job.script(&settings);
+        assert_eq!(merged(&task, fixed)["LD_LIBRARY_PATH"], expected);
+    }
 }
 
 #[test]

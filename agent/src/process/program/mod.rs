@@ -21,6 +21,7 @@ use serde::Serialize;
 use tokio::io::BufReader;
 use tokio::net::unix::pipe;
 
+use crate::os::driver_libraries::{self, LIBRARY_PATH};
 use crate::os::sys;
 
 use fork_server::ForkServer;
@@ -186,6 +187,9 @@ fn command(program: &Path, subcommand: &str) -> Command {
         .envs(environment())
         .current_dir("/")
         .stderr(Stdio::null());
+    if let directories @ [_, ..] = driver_libraries::directories() {
+        command.env(LIBRARY_PATH, directories.join(":"));
+    }
     command
 }
 

@@ -9,6 +9,7 @@ mod bash;
 mod blocked;
 mod connections;
 mod memory;
+mod native;
 mod objects;
 mod python;
 mod waits;

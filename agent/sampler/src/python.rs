@@ -10,6 +10,7 @@ use trainyard_shared::job::samples::{Python, frame};
 use trainyard_shared::job::stall::{is_user_frame, library_frames};
 
 use crate::memory::Memory;
+use crate::native;
 use crate::objects::Objects;
 
 /// The process is not paused, so a read can fail while it runs.
@@ -51,6 +52,7 @@ pub(crate) fn read(pid: i32, following: Duration) -> Result<(Python, bool), Stri
         threads = threads.or_else(|_| spy.get_stack_traces());
     }
     let mut threads = threads.map_err(|error| format!("{error:#}"))?;
+    let records: Vec<u64> = threads.iter().map(|thread| thread.thread_id).collect();
     // The main thread is the oldest, which comes last.
     let mut main = threads.pop().ok_or("it runs no Python code")?;
     // Since 3.13, Python adds this frame to a constructor once it has been called a few times.
@@ -80,6 +82,7 @@ pub(crate) fn read(pid: i32, following: Duration) -> Result<(Python, bool), Stri
         frames,
         main_state,
         other_state: others.finish(),
+        native_threads: native::threads(pid, &records),
         rank: rank(objects, &main, &script),
         next_states: main_state.map_or_else(Vec::new, |_| follow(&mut spy, objects, following)),
     };

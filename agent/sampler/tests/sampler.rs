@@ -113,6 +113,29 @@ steps = Steps()
 Worker().run(3)
 ";
 
+/// Starts two Python threads and one that only calls `pause`, which it names `native`.
+const THREADS: &str = "
+import ctypes, os, threading, time
+for _ in range(2): threading.Thread(target=time.sleep, args=(600,), daemon=True).start()
+libc, before = ctypes.CDLL(None), set(os.listdir('/proc/self/task'))
+libc.pthread_create(ctypes.byref(ctypes.c_ulong()), None, libc.pause, None)
+for new in set(os.listdir('/proc/self/task')) - before:
+    while ') S ' not in open(f'/proc/self/task/{new}/stat').read(): time.sleep(0.01)
+    open(f'/proc/self/task/{new}/comm', 'w').write('native')
+print(); input()
+";
+
+#[test]
+fn only_a_thread_without_python_code_is_native() {
+    for python in pythons() {
+        let script = Script::start(&python, THREADS);
+        script.settle();
+        let native = script.sample().python.unwrap().native_threads;
+        let name = |id| std::fs::read_to_string(format!("/proc/{id}/comm")).unwrap();
+        assert_eq!(Vec::from_iter(native.into_iter().map(name)), ["native\n"]);
+    }
+}
+
 #[test]
 fn the_state_changes_with_each_kind_of_variable_and_only_then() {
     for python in pythons() {

@@ -3,7 +3,7 @@
 //!
 //! Variables may be secret, so they leave the sampler only as hashes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +74,8 @@ pub struct Python {
     pub next_states: Vec<u64>,
     /// Hash of the frames and variables of the other threads, except those in `Event.wait`.
     pub other_state: u64,
+    /// The IDs of the threads that certainly run no Python code.
+    pub native_threads: BTreeSet<i32>,
     /// The rank that the script has in a variable.
     pub rank: Option<u32>,
 }

@@ -30,6 +30,9 @@ pub(super) enum Does {
     SleepUnseen,
     /// Wakes up with the same variables.
     Poll,
+    /// Polls or spins in a thread that runs no Python code.
+    PollNatively,
+    SpinNatively,
     /// Wakes up with other variables.
     Tick,
     /// Ticks every third second, between the reading of its counters and its sample.
@@ -123,7 +126,13 @@ impl Scripted {
                 ticks: 100
                     * seconds(matches!(
                         does,
-                        Compute | ComputeUnseen | Spin | SpinUnseen | Advance | Circle
+                        Compute
+                            | ComputeUnseen
+                            | Spin
+                            | SpinUnseen
+                            | SpinNatively
+                            | Advance
+                            | Circle
                     )),
                 switches: trained * u64::from(*does != Wake)
                     + seconds(*does == Race) / 3
@@ -149,9 +158,9 @@ impl Scripted {
                     )
                 }))
         };
-        let spinning = (pid..)
-            .zip(&self.threads)
-            .filter(|(_, (does, _))| matches!(does, Spin | SpinUnseen | ComputeUnseen));
+        let spinning = (pid..).zip(&self.threads).filter(|(_, (does, _))| {
+            matches!(does, Spin | SpinUnseen | SpinNatively | ComputeUnseen)
+        });
         let place = match (
             self.threads[0].0,
             (second + u64::from(pid.cast_unsigned()) / 100) % 7,
@@ -183,6 +192,11 @@ impl Scripted {
                     _ => Vec::new(),
                 },
                 other_state: state(&self.threads[1..]),
+                native_threads: (pid..)
+                    .zip(&self.threads)
+                    .filter(|(_, (does, _))| matches!(does, PollNatively | SpinNatively))
+                    .map(|(id, _)| id)
+                    .collect(),
                 rank: None,
             }),
             spinning: spinning.map(|(id, _)| (id, place.to_owned())).collect(),

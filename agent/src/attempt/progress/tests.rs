@@ -92,8 +92,9 @@ fn a_thread_that_wakes_from_a_timed_lock_is_no_work() {
 fn the_load_of_a_display_or_a_neighbour_is_not_the_jobs() {
     for (busy_percent, processes, expected) in [
         (0, vec![], Proven),
-        (90, vec![(7, 90, 37)], Proven),
-        (90, vec![(7, 40, 20), (100, 50, 17)], Patient),
+        (90, vec![(Some(7), 90, 37)], Proven),
+        (90, vec![(None, 90, 37)], Patient),
+        (90, vec![(Some(7), 40, 20), (Some(100), 50, 17)], Patient),
     ] {
         let gpu = GpuLoad {
             busy_percent,
@@ -103,6 +104,15 @@ fn the_load_of_a_display_or_a_neighbour_is_not_the_jobs() {
         };
         assert_eq!(outcome_with(&[rank(Block)], &[gpu], true), expected);
     }
+}
+
+#[test]
+fn new_threads_of_nccl_beside_a_python_monitor_hide_no_hang() {
+    let monitored = || rank(Spin).with(Tick, true);
+    for thread in [PollNatively, SpinNatively] {
+        assert_eq!(outcome(&[monitored().with(thread, false)]), Proven);
+    }
+    assert_eq!(outcome(&[monitored().with(Tick, false)]), Patient);
 }
 
 #[test]

@@ -8,6 +8,9 @@
 //! Condition `GpuDriverFails` (error): The NVIDIA driver is not installed, is not loaded, does not
 //! match its library, hangs, has no working GPU, or cannot start CUDA. Fix: See
 //! [GPUs](docs/admin/gpus.md#gpu-and-driver-failures).
+//!
+//! Condition `GpuPersistenceOff` (warning): A GPU without a display is not in persistence mode.
+//! Fix: [Turn it on](docs/admin/gpu-host.md#3-turn-on-persistence-mode).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -74,6 +74,9 @@ pub struct Health {
     pub memory_errors: u64,
     /// Its registration with the fabric manager.
     pub fabric: Fabric,
+    /// The driver unloads whenever the GPU's last program exits.
+    #[serde(default)]
+    pub lacks_persistence: bool,
 }
 
 /// What a GPU needs before it can be used again.
@@ -83,6 +86,8 @@ pub enum Recovery {
     NotNeeded,
     /// A reset.
     Reset,
+    /// A reset of its PCIe bus.
+    BusReset,
     /// A reboot of the host.
     Reboot,
     /// A reset after its running programs have finished.
@@ -121,7 +126,7 @@ pub struct Occupant {
 pub struct Occupancy {
     /// As for [`FoundGpu`].
     pub uuid: String,
-    /// The memory of all compute processes.
+    /// The memory of all compute processes, including those that the driver does not list.
     pub memory_bytes: u64,
     /// As far as the driver lists them.
     pub processes: Vec<Occupant>,
@@ -275,20 +280,21 @@ pub struct GpuLoad {
     /// Degrees Celsius, if it tells.
     #[serde(default)]
     pub temperature: Option<u32>,
-    /// The IDs of the processes that have used it lately, each with its part of the two
-    /// percentages.
+    /// The processes that have used it lately: the ID, if it certainly names that process, and
+    /// its part of the two percentages.
     #[serde(default)]
-    pub processes: Vec<(u32, u32, u32)>,
+    pub processes: Vec<(Option<u32>, u32, u32)>,
 }
 
 impl GpuLoad {
-    /// The highest two percentages among these processes. They are the whole card's only if the
-    /// driver names no process.
+    /// The highest two percentages among the processes that may be these. They are the whole
+    /// card's only if the driver names no process.
     pub(crate) fn of_processes(&self, is_wanted: impl Fn(u32) -> bool) -> (u32, u32) {
         if self.processes.is_empty() {
             return (self.busy_percent, self.memory_busy_percent);
         }
-        let wanted = self.processes.iter().filter(|(pid, ..)| is_wanted(*pid));
+        let processes = self.processes.iter();
+        let wanted = processes.filter(|(pid, ..)| pid.is_none_or(&is_wanted));
         wanted.fold((0, 0), |most, (_, busy, memory)| {
             (most.0.max(*busy), most.1.max(*memory))
         })
@@ -552,7 +558,7 @@ impl Offer {
         });
         let fabric = (!self.fabric_fault.is_empty()).then(|| {
             let message = format!(
-                "{}, so CUDA programs fail with error 802; install nvidia-fabricmanager in the driver's version, and check `systemctl status nvidia-fabricmanager`",
+                "{}; install nvidia-fabricmanager in the driver's version, and check `systemctl status nvidia-fabricmanager`",
                 self.fabric_fault
             );
             error("GpuFabricNotReady", message)
@@ -566,8 +572,14 @@ impl Offer {
             let message = format!("{} is throttled: {}", gpu.title(), gpu.slowed);
             warning(GPU_SLOW, message)
         });
+        let unloads = self.gpus.iter().any(|gpu| gpu.health.lacks_persistence);
+        let unloads = unloads.then(|| {
+            let message = "persistence mode is off, so jobs start more slowly and the driver forgets memory errors; run `systemctl enable --now nvidia-persistenced`";
+            warning("GpuPersistenceOff", message.to_owned())
+        });
         let errors = fault.into_iter().chain(fabric);
-        errors.chain(withheld).chain(slowed).collect()
+        let warnings = withheld.chain(slowed).chain(unloads);
+        errors.chain(warnings).collect()
     }
 
     /// Index of the GPU at this address, whether it is offered or not.

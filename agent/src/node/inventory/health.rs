@@ -8,18 +8,13 @@
 use nvml_wrapper::Device;
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
 use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError};
-use nvml_wrapper::enums::device::{SampleValue, UsedGpuMemory};
-use nvml_wrapper::struct_wrappers::device::ProcessInfo;
+use nvml_wrapper::enums::device::SampleValue;
 use nvml_wrapper::structs::device::FieldId;
 use nvml_wrapper::sys_exports::field_id::{
     NVML_FI_DEV_GET_GPU_RECOVERY_ACTION, NVML_FI_DEV_NVLINK_GET_STATE, NVML_FI_DEV_REMAPPED_FAILURE,
 };
-use trainyard_shared::text::escape;
 
-use super::gpus::{Fabric, Health, Occupant, Recovery};
-
-/// Processes of one GPU that are named.
-const OCCUPANTS_MAX: usize = 3;
+use super::gpus::{Fabric, Health, Recovery};
 
 pub(super) fn of(device: &Device<'_>) -> Health {
     let errors = device.total_ecc_errors(MemoryError::Uncorrected, EccCounter::Volatile);
@@ -28,6 +23,9 @@ pub(super) fn of(device: &Device<'_>) -> Health {
         remapping_failed: remapping_failed(device),
         memory_errors: errors.unwrap_or(0),
         fabric: fabric(device).0,
+        // A display keeps the driver loaded too.
+        lacks_persistence: matches!(device.is_in_persistent_mode(), Ok(false))
+            && !device.is_display_active().unwrap_or(false),
     }
 }
 
@@ -45,9 +43,10 @@ fn recovery(action: u64) -> Recovery {
     match action {
         0 => Recovery::NotNeeded,
         1 => Recovery::Reset,
-        2 => Recovery::Reboot,
+        2 | 7 => Recovery::Reboot,
         3 | 4 => Recovery::Drain,
         5 => Recovery::Imex,
+        6 => Recovery::BusReset,
         other => Recovery::Unknown(other),
     }
 }
@@ -141,30 +140,6 @@ pub(super) fn clock_events(device: &Device<'_>) -> ThrottleReasons {
     reasons.unwrap_or(ThrottleReasons::empty())
 }
 
-/// The memory that processes use. On GH200 and GB200 the GPU's memory is a NUMA node, and the
-/// driver's total includes Linux's page cache.
-pub(super) fn used_memory(device: &Device<'_>) -> u64 {
-    if device.numa_node_id().is_err() {
-        return device.memory_info().map_or(0, |memory| memory.used);
-    }
-    let mut processes = device.running_compute_processes().unwrap_or_default();
-    processes.extend(device.running_graphics_processes().unwrap_or_default());
-    memory_of(processes)
-}
-
-/// The memory of these processes, each counted once.
-pub(super) fn memory_of(mut processes: Vec<ProcessInfo>) -> u64 {
-    processes.sort_by_key(|process| process.pid);
-    processes.dedup_by_key(|process| process.pid);
-    let sizes = processes
-        .iter()
-        .map(|process| match process.used_gpu_memory {
-            UsedGpuMemory::Used(bytes) => bytes,
-            UsedGpuMemory::Unavailable => 0,
-        });
-    sizes.fold(0, u64::saturating_add)
-}
-
 /// `nvmlFieldValue_t`, with a value of 32 bits.
 #[repr(C)]
 #[derive(Default)]
@@ -192,18 +167,4 @@ pub(super) fn is_link_asleep(device: &Device<'_>, link: u32) -> bool {
     // declared layout.
     let code = unsafe { call(device.handle(), 1, (&raw mut field).cast()) };
     code == 0 && field.status == 0 && field.value[0] == SLEEP
-}
-
-/// The first processes that compute on the GPU.
-pub(super) fn occupants(device: &Device<'_>) -> Vec<Occupant> {
-    let processes = device.running_compute_processes().unwrap_or_default();
-    let mut pids: Vec<u32> = processes.iter().map(|process| process.pid).collect();
-    pids.sort_unstable();
-    pids.dedup();
-    let named = |pid| {
-        let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        let name = escape::line(name.trim()).into_owned();
-        Occupant { pid, name }
-    };
-    pids.into_iter().take(OCCUPANTS_MAX).map(named).collect()
 }

@@ -24,6 +24,7 @@ mod mig;
 mod nvml;
 pub(crate) mod poller;
 pub(crate) mod remedy;
+mod usage;
 pub mod withheld;
 mod withholding;
 mod xid;
@@ -46,7 +47,7 @@ use filter::GpuFilter;
 use gpus::FoundGpu;
 pub(crate) use nvml::NvmlRequest;
 
-/// Longest wait for the driver in [`summary`].
+/// Longest wait for the driver in [`describe_gpus`].
 const SUMMARY_MAX: Duration = Duration::from_secs(30);
 
 /// What the administrator says of the node.
@@ -194,34 +195,35 @@ fn default_class(gpus: &[Gpu], cpus: u32) -> String {
     format!("gpu{}-{}", gpus.len(), words.join("-"))
 }
 
+/// Describes the host's GPUs, as in `2 GPUs (NVIDIA H200)`. `None`: it has none.
+///
+/// # Errors
+/// Why its GPUs cannot be used.
+pub async fn describe_gpus(helper: &Helper) -> Result<Option<String>, String> {
+    let gpus = match helper.ask_within(NvmlRequest, SUMMARY_MAX).await {
+        Ok(answer) if answer.fault.is_empty() => answer.gpus,
+        Ok(answer) if has_nvidia() => return Err(answer.fault),
+        Err(error) if has_nvidia() => return Err(error.to_string()),
+        Ok(_) | Err(_) => Vec::new(),
+    };
+    let count = plural::count(gpus.len() as u64, "GPU");
+    Ok(gpus.first().map(|gpu| format!("{count} ({})", gpu.model)))
+}
+
 /// Describes the host's GPUs, CPUs and memory in one line.
 pub async fn summary(helper: &Helper) -> String {
     let machine = machine();
-    let asked = helper.ask_within(NvmlRequest, SUMMARY_MAX).await;
-    let gpus = match asked {
-        Ok(answer) if answer.fault.is_empty() => answer.gpus,
-        Ok(_) | Err(_) if has_nvidia() => {
-            return format!(
-                "{}, {} of memory, and GPUs whose driver has not responded yet: see `trainyard node show` for details",
-                plural::count(machine.cpus.into(), "CPU"),
-                trainyard_shared::text::size::format(machine.memory_bytes)
-            );
-        }
-        Ok(_) | Err(_) => Vec::new(),
-    };
-    let gpus = match gpus.first() {
-        Some(first) => format!(
-            "{} ({})",
-            plural::count(gpus.len() as u64, "GPU"),
-            first.model
-        ),
-        None => "no GPUs".to_owned(),
-    };
-    format!(
-        "{gpus}, {}, {} of memory",
+    let rest = format!(
+        "{}, {} of memory",
         plural::count(machine.cpus.into(), "CPU"),
         trainyard_shared::text::size::format(machine.memory_bytes)
-    )
+    );
+    match describe_gpus(helper).await {
+        Ok(gpus) => format!("{}, {rest}", gpus.as_deref().unwrap_or("no GPUs")),
+        Err(_) => format!(
+            "{rest}, and GPUs whose driver has not responded yet: see `trainyard node show` for details"
+        ),
+    }
 }
 
 /// Whether the host has GPUs of NVIDIA, or at least their driver.

@@ -8,16 +8,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
-use nvml_wrapper::enum_wrappers::device::{P2pCapabilitiesIndex, P2pStatus, TemperatureSensor};
+use nvml_wrapper::enum_wrappers::device::{P2pCapabilitiesIndex, P2pStatus};
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::{Device, Nvml};
 use serde::{Deserialize, Serialize};
 
-use super::gpus::{Answer, Cause, FoundGpu, GpuLoad, Links, Occupancy, Remedy, WithheldGpu};
+use super::gpus::{Answer, Cause, FoundGpu, Links, Remedy, WithheldGpu};
 use super::health;
 use super::kernel::{self, PCI_DEVICES};
 use super::links::query;
-use super::{amd, mig};
+use super::usage::Usage;
+use super::{amd, devices, mig};
 use crate::process::helper::{Failure, Request};
 
 /// A change of clocks has finished after this time.
@@ -45,6 +46,10 @@ impl Request for NvmlRequest {
                 "the NVIDIA driver is running but lists no GPU, although the host has GPUs",
             ),
             Ok((count, nvml)) => ask(&nvml, count),
+            // Containers and some virtual machines have the driver's devices, but list no card.
+            Err(error) if Path::new(devices::CONTROL).exists() => {
+                unanswered(&error, present.max(Some(1)))
+            }
             Err(error) => unanswered(&error, present),
         };
         amd::add_to(&mut answer);
@@ -69,9 +74,9 @@ fn unanswered(error: &NvmlError, present: Option<usize>) -> Answer {
         }
         // Images of clouds have the library on hosts without a GPU as well.
         NvmlError::DriverNotLoaded if present == Some(0) => Answer::default(),
-        NvmlError::LibloadingError(_) | NvmlError::LibraryNotFound => {
-            Answer::fault("the host has NVIDIA GPUs, but their driver is not installed")
-        }
+        NvmlError::LibloadingError(_) | NvmlError::LibraryNotFound => Answer::fault(
+            "the host has NVIDIA GPUs, but libnvidia-ml.so.1 cannot be loaded: install their driver, or name its directory in /etc/ld.so.conf.d and run `ldconfig`",
+        ),
         NvmlError::DriverNotLoaded => Answer::fault("the NVIDIA driver is not loaded"),
         NvmlError::LibRmVersionMismatch => Answer::fault(VERSION_MISMATCH),
         error => Answer::fault(format!("cannot query the NVIDIA driver: {error}")),
@@ -115,17 +120,10 @@ fn ask(nvml: &Nvml, count: u32) -> Answer {
     }
     for (gpu, (_, device)) in answer.gpus.iter().zip(&devices) {
         answer.links.push(query::read(gpu, device));
-        answer.occupancies.push(Occupancy {
-            uuid: gpu.uuid.clone(),
-            memory_bytes: health::memory_of(device.running_compute_processes().unwrap_or_default()),
-            processes: health::occupants(device),
-        });
+        let usage = Usage::read(device);
+        answer.occupancies.push(usage.occupancy(&gpu.uuid));
+        answer.loads.extend(usage.load(&gpu.uuid));
     }
-    let devices = devices.iter().map(|(_, device)| device);
-    let loads = answer.gpus.iter().zip(devices);
-    answer.loads = loads
-        .filter_map(|(gpu, device)| load(gpu, device))
-        .collect();
     answer
 }
 
@@ -168,22 +166,6 @@ fn look<'n>(
         health: health::of(&device),
     };
     Ok((gpu, device))
-}
-
-fn load(gpu: &FoundGpu, device: &Device<'_>) -> Option<GpuLoad> {
-    let rates = device.utilization_rates().ok()?;
-    let processes = device.process_utilization_stats(None).unwrap_or_default();
-    Some(GpuLoad {
-        processes: processes
-            .iter()
-            .map(|used| (used.pid, used.sm_util, used.mem_util))
-            .collect(),
-        uuid: gpu.uuid.clone(),
-        busy_percent: rates.gpu,
-        memory_busy_percent: rates.memory,
-        memory_bytes: health::used_memory(device),
-        temperature: device.temperature(TemperatureSensor::Gpu).ok(),
-    })
 }
 
 /// PCI address without the function, as the kernel writes it.
@@ -286,7 +268,7 @@ mod tests {
         assert_eq!(fault(NvmlError::LibraryNotFound, None), "");
         assert_eq!(fault(NvmlError::LibraryNotFound, Some(0)), "");
         assert_eq!(fault(NvmlError::DriverNotLoaded, Some(0)), "");
-        assert!(fault(NvmlError::LibraryNotFound, Some(8)).contains("not installed"));
+        assert!(fault(NvmlError::LibraryNotFound, Some(8)).contains("ldconfig"));
         assert!(fault(NvmlError::DriverNotLoaded, Some(8)).contains("not loaded"));
         assert!(fault(NvmlError::DriverNotLoaded, None).contains("not loaded"));
         assert!(fault(NvmlError::LibRmVersionMismatch, Some(8)).contains("upgraded"));

@@ -74,11 +74,16 @@ pub(super) fn apply(offer: &mut Offer, evidence: &Evidence<'_>) {
         }
     }
     offer.withheld.sort_by_key(|gpu| gpu.index);
-    let cuda = || "CUDA is waiting for the NVLink fabric".to_owned();
-    let fabric = offer.gpus.iter().find_map(fabric_fault);
-    offer.fabric_fault = fabric
-        .or_else(|| evidence.cuda_waits.then(cuda))
-        .unwrap_or_default();
+    let has_one_gpu = offer.gpus.len() + offer.withheld.len() == 1;
+    offer.fabric_fault = match offer.gpus.iter().find_map(fabric_fault) {
+        Some(fault) if evidence.cuda_waits => format!("{fault}, so CUDA fails with error 802"),
+        None if evidence.cuda_waits => {
+            "CUDA is waiting for the NVLink fabric, and fails with error 802".to_owned()
+        }
+        // A single GPU needs no fabric, unless CUDA says so.
+        Some(fault) if !has_one_gpu => fault,
+        Some(_) | None => String::new(),
+    };
 }
 
 fn is_excluded(evidence: &Evidence<'_>, index: u32, uuid: &str, address: &str) -> bool {
@@ -109,7 +114,8 @@ fn outside_fabric(gpu: &FoundGpu) -> Option<WithheldGpu> {
     Some(gpu.withheld(Cause::Failing, reason))
 }
 
-fn fabric_fault(gpu: &FoundGpu) -> Option<String> {
+/// Why this GPU is not part of its NVLink fabric, if it has one.
+pub(super) fn fabric_fault(gpu: &FoundGpu) -> Option<String> {
     let index = gpu.index;
     match gpu.health.fabric {
         Fabric::Unknown | Fabric::Ready => None,
@@ -158,6 +164,10 @@ fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
             return Some(
                 failed("its driver asks for a reboot; reboot the host").until(Remedy::Reboot),
             );
+        }
+        Some(Recovery::BusReset) => {
+            let reason = "its driver asks for a reset of its PCIe bus; reboot the host";
+            return Some(failed(reason).until(Remedy::Reboot));
         }
         Some(Recovery::Drain) => {
             let reason = format!("it needs a reset; run {reset} when its jobs have finished");
@@ -222,9 +232,13 @@ fn occupied(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
     // The amount is left out: each change of the reason registers the node again.
     let culprit = names.join("; ");
     (percent >= OCCUPIED_PERCENT).then(|| {
-        let reason = format!(
-            "a process that belongs to no job is using its memory ({culprit}); it is offered again when that process exits"
-        );
+        let reason = if names.is_empty() {
+            "its memory is in use although the driver lists no process, as for one in another container; it is offered again when that memory is free".to_owned()
+        } else {
+            format!(
+                "a process that belongs to no job is using its memory ({culprit}); it is offered again when that process exits"
+            )
+        };
         gpu.withheld(Cause::Occupied, reason)
     })
 }

@@ -239,6 +239,14 @@ fn drained_excluded_and_occupied_gpus_are_not_given_out() {
 }
 
 #[test]
+fn nightly_memory_without_a_listed_process_withholds_its_gpu() {
+    let site = Site::start("count 2\nused 95\n");
+    site.expect(1, &["GpuOccupied", "the driver lists no process"]);
+    site.driver.says("count 2\nused 0\n").unwrap();
+    site.expect(2, &[]);
+}
+
+#[test]
 fn nightly_a_gpu_that_was_filled_since_the_last_query_is_not_given_out() {
     let site = Site::start("count 2\n");
     site.expect(2, &[]);

@@ -175,12 +175,13 @@ impl View<'_> {
 
     fn has_moved(&self, thread: &Thread) -> Option<bool> {
         let sampled = self.sampled?;
-        let states = if thread.is_main() {
-            &sampled.main
-        } else {
-            &sampled.others
-        };
-        states.has_moved
+        if thread.is_main() {
+            return sampled.main.has_moved;
+        }
+        // One hash covers all of Python's other threads. Those of NCCL and CUDA have no variables.
+        let python = sampled.last.python.as_ref();
+        let is_native = python.is_some_and(|python| python.native_threads.contains(&thread.id()));
+        sampled.others.has_moved.map(|moved| moved && !is_native)
     }
 
     /// A sentence about the process.

@@ -5,8 +5,9 @@
 //! power, or was never connected, must not be reported.
 //!
 //! Condition `GpuFabricDegraded` (warning): The [NVLink
-//! fabric](docs/reference/gpu-faults.md#degraded-links) is degraded, or the IMEX domain needs a
-//! recovery. Fix: See the message and the fabric manager's log.
+//! fabric](docs/reference/gpu-faults.md#degraded-links) is degraded, a host's only GPU has not
+//! joined it, or the IMEX domain needs a recovery. Fix: See the message and the fabric manager's
+//! log.
 //!
 //! Condition `GpuNvlinkDegraded` (warning): Some
 //! [NVLinks](docs/reference/gpu-faults.md#degraded-links) of a GPU are down. Fix: Reboot the host
@@ -26,6 +27,7 @@ use trainyard_proto::v1::NodeCondition;
 
 use self::reading::Reading;
 use super::gpus::{Fabric, FoundGpu, Offer, Recovery};
+use super::withholding::fabric_fault;
 use crate::node::link_capacity::LinkCapacity;
 use crate::observed::condition::warning;
 
@@ -87,6 +89,12 @@ impl History {
                 );
                 conditions.extend(fabric_condition(gpu, reading.fabric_health));
             }
+            conditions.extend(fabric_fault(gpu).map(|fault| {
+                let message = format!(
+                    "{fault}; jobs still run on it, but check \"Fabric\" in `nvidia-smi -q`"
+                );
+                warning("GpuFabricDegraded", message)
+            }));
             conditions.extend(known.conditions(&gpu.title()));
         }
         let needs_imex = |gpu: &FoundGpu| gpu.health.recovery == Some(Recovery::Imex);

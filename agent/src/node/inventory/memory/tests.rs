@@ -232,6 +232,7 @@ fn a_recovery_action_outranks_xids_and_memory_errors() {
     for (action, stops_jobs) in [
         (Recovery::Reset, true),
         (Recovery::Reboot, true),
+        (Recovery::BusReset, true),
         (Recovery::Drain, false),
     ] {
         node.expects(with(Some(action)), 1, 1, "GpuNotOffered");
@@ -290,6 +291,8 @@ fn a_gpu_is_occupied_only_while_no_job_holds_it() {
     node.expects(using(2, &[7]), 1, 0, "");
     node.expects(using(20, &[7]), 0, 1, "GpuOccupied");
     assert!(node.message().contains("(python, PID 7)"));
+    node.expects(using(95, &[]), 0, 1, "GpuOccupied");
+    assert!(node.message().contains("the driver lists no process"));
     node.held.insert(0);
     node.expects(using(90, &[7]), 1, 0, "");
 }
@@ -315,6 +318,17 @@ fn the_fabric_closes_the_node_only_if_no_gpu_has_joined() {
     found.gpus[0].health.fabric = Fabric::Ready;
     assert_eq!(node.hears(found), (1, 1, "GpuNotOffered".to_owned()));
     assert_eq!(node.offer.failed(&[0, 1]), None);
+}
+
+#[test]
+fn the_fabric_of_a_single_gpu_and_persistence_mode_are_only_warnings() {
+    let (mut node, mut found) = (Node::default(), answer("a"));
+    found.gpus[0].health.fabric = Fabric::Failed(3);
+    found.gpus[0].health.lacks_persistence = true;
+    node.expects(found, 1, 0, "GpuPersistenceOff");
+    assert!(!node.offer.is_unusable());
+    let warnings = node.memory.links.compare(&node.offer, &[]);
+    assert_eq!(warnings[0].name, "GpuFabricDegraded");
 }
 
 #[test]

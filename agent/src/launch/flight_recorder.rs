@@ -41,13 +41,14 @@ pub(crate) fn add(spec: Option<&JobSpec>, layout: &Layout, environment: &mut Env
 }
 
 fn add_defaults(dump: String, pipe: Option<String>, environment: &mut Environment) {
-    // The first name is set. Current releases warn on every rank about the older name of the size,
-    // but about that of the dump only when they write one.
-    let defaults: [(&[&str], Option<String>); 3] = [
-        (
-            &["TORCH_FR_BUFFER_SIZE", "TORCH_NCCL_TRACE_BUFFER_SIZE"],
-            Some(ENTRIES.to_owned()),
-        ),
+    // PyTorch 2.8 to 2.10 record by the first name, but open their pipe only for the second.
+    let sizes = ["TORCH_FR_BUFFER_SIZE", "TORCH_NCCL_TRACE_BUFFER_SIZE"];
+    let chosen = sizes.iter().find_map(|name| environment.get(*name));
+    let size = chosen.map_or(ENTRIES, String::as_str).to_owned();
+    // The first name of each is set.
+    let defaults: [(&[&str], Option<String>); 4] = [
+        (&sizes[..1], Some(size.clone())),
+        (&sizes[1..], Some(size)),
         (
             &["TORCH_NCCL_DEBUG_INFO_TEMP_FILE", "TORCH_FR_DUMP_TEMP_FILE"],
             Some(dump),
@@ -97,15 +98,12 @@ mod tests {
     fn a_variable_that_the_job_sets_under_either_name_is_left_alone() {
         let mut environment = Environment::new();
         environment.insert("TORCH_NCCL_TRACE_BUFFER_SIZE".to_owned(), "0".to_owned());
+        environment.insert("TORCH_FR_DUMP_TEMP_FILE".to_owned(), "own".to_owned());
         add_defaults("dump".to_owned(), None, &mut environment);
-        let names: Vec<&String> = environment.keys().collect();
-        assert_eq!(
-            names,
-            [
-                "TORCH_NCCL_DEBUG_INFO_TEMP_FILE",
-                "TORCH_NCCL_TRACE_BUFFER_SIZE"
-            ]
-        );
+        assert_eq!(environment["TORCH_FR_BUFFER_SIZE"], "0");
+        environment.retain(|_, value| value != "0");
+        let expected = [("TORCH_FR_DUMP_TEMP_FILE".to_owned(), "own".to_owned())];
+        assert_eq!(environment, expected.into());
     }
 
     #[test]

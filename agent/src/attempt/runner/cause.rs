@@ -39,6 +39,8 @@ const UNCAUGHT: [i32; 2] = [1, 134];
 const EXCEPTION_MAX: usize = 300;
 /// Most characters of a line that are quoted.
 const LINE_MAX: usize = 200;
+const GPU_FULL: &str =
+    "the GPU's memory is full; use a smaller batch size, or request a GPU with more memory";
 /// Words that frameworks and systems print when they fail, in small letters, and what they mostly
 /// mean. The first that is found counts.
 const KNOWN: &[(&str, &str)] = &[
@@ -46,9 +48,15 @@ const KNOWN: &[(&str, &str)] = &[
         "uncorrectable ecc",
         "a GPU had a memory error; run `trainyard node list` to see whether the node detected it too",
     ),
+    ("cuda out of memory", GPU_FULL),
+    ("cuda error: out of memory", GPU_FULL),
     (
-        "cuda out of memory",
-        "the GPU's memory is full; use a smaller batch size, or request a GPU with more memory",
+        "an illegal memory access was encountered",
+        "a GPU kernel of the program used an invalid address; set CUDA_LAUNCH_BLOCKING=1 to see which call it was",
+    ),
+    (
+        "device-side assert triggered",
+        "an assertion failed in a GPU kernel, usually for an index or a label that is out of range; set CUDA_LAUNCH_BLOCKING=1 to see which call it was",
     ),
     (
         "system not yet initialized",

@@ -3,13 +3,17 @@
 //! Helpers are dispatched first. They must start within a millisecond and stay small, so the
 //! daemon's argument parser, logger and runtime must not be initialised before them.
 
+use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use trainyard_agent::config::Config;
 use trainyard_agent::config::options::Options;
 use trainyard_agent::container::cuda;
 use trainyard_agent::daemon::{self, join};
+use trainyard_agent::node::inventory;
+use trainyard_agent::process::helper::Helper;
 use trainyard_agent::process::program::{Role, fork_server};
 use trainyard_agent::storage::volumes::remote::bucket;
 use trainyard_runtime::daemon::logging;
@@ -46,6 +50,9 @@ enum Command {
     /// Check the settings, certificate, task users, data directory and route to the schedulers,
     /// then print the settings.
     CheckConfig(Options),
+    /// Describe the host's GPUs for `trainyard dev`. Prints nothing if it has none.
+    #[command(hide = true)]
+    Gpus,
     /// Write the manual pages and completion scripts, for packaging.
     #[command(hide = true)]
     Manual(ManualArgs),
@@ -75,7 +82,8 @@ fn main() -> ExitCode {
     let (run, options) = match Cli::parse().command {
         Command::Run(options) => (true, options),
         Command::CheckConfig(options) => (false, options),
-        Command::Join(args) => return join(&args),
+        Command::Join(args) => return finish(join::run(&args)),
+        Command::Gpus => return finish(print_gpus()),
         Command::Manual(manual) => {
             return match manual.write(&Cli::command(), DAEMONS) {
                 Ok(()) => ExitCode::SUCCESS,
@@ -100,15 +108,24 @@ fn main() -> ExitCode {
     serve(config, options)
 }
 
-fn join(args: &join::JoinArgs) -> ExitCode {
+async fn print_gpus() -> Result<(), String> {
+    let helper = Helper::new(Path::new("/proc/self/exe"), Duration::ZERO);
+    if let Some(gpus) = inventory::describe_gpus(&helper).await? {
+        println!("{gpus}");
+    }
+    Ok(())
+}
+
+/// Runs a short command to its end.
+fn finish(command: impl Future<Output = Result<(), String>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let joined = match runtime {
-        Ok(runtime) => runtime.block_on(join::run(args)),
+    let result = match runtime {
+        Ok(runtime) => runtime.block_on(command),
         Err(error) => Err(error.to_string()),
     };
-    match joined {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error, ExitCode::FAILURE),
     }

@@ -1,8 +1,9 @@
 //! `trainyard dev`: runs schedulers and agents on this machine for evaluation. They are child
-//! processes and stop with this command. It is not for production: there is one machine, the GPUs
-//! are only declared, and the CA's key is stored with the other data.
+//! processes and stop with this command. It is not for production: there is one machine, and the
+//! CA's key is stored with the other data.
 
 pub(super) mod daemon;
+mod gpus;
 mod http;
 mod layout;
 pub(crate) mod link;
@@ -27,6 +28,7 @@ use crate::output;
 use crate::output::console::note;
 use crate::output::text::{count, last_segment};
 use daemon::{Daemon, DaemonSpec};
+use gpus::Gpus;
 use http::{Http, HttpArgs};
 use layout::{Layout, LayoutOptions};
 
@@ -39,19 +41,22 @@ const SLOW_START: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Ctrl-C stops the daemons. The data is kept, and the next `trainyard dev` with the same data directory continues from it. Jobs \
+    after_help = "On a host with GPUs, and without --gpus or --nodes, a new site has one node with the host's GPUs. Otherwise its nodes only \
+        declare GPUs.\n\n\
+        Ctrl-C stops the daemons. The data is kept, and the next `trainyard dev` with the same data directory continues from it. Jobs \
         that are still running are stopped when their node's lease expires, unless you restart the daemons before then."
 )]
 pub(crate) struct Command {
     /// Number of schedulers [default: as in the existing data directory, or 3]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=9))]
     schedulers: Option<u32>,
-    /// Number of nodes [default: as in the existing data directory, or 2]
+    /// Number of nodes [default: as in the existing data directory, 1 with the host's GPUs, or 2]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(0..=64))]
     nodes: Option<u32>,
-    /// Number of GPUs that each node declares; no real GPUs are needed
-    #[arg(long, value_name = "COUNT", default_value_t = 4)]
-    gpus: u32,
+    /// Number of GPUs that each node declares; no real GPUs are needed [default: the host's GPUs,
+    /// or 4]
+    #[arg(long, value_name = "COUNT")]
+    gpus: Option<u32>,
     /// Data directory [default: ~/.local/share/trainyard/dev, or /var/lib/trainyard-dev for root]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -76,13 +81,19 @@ pub(crate) async fn run(command: Command) -> Result<u8, Error> {
             Error::failure("there is no home directory to store the data in; pass `--data DIR`")
         })?,
     };
-    let wanted = LayoutOptions {
+    let mut wanted = LayoutOptions {
         schedulers: command.schedulers,
         nodes: command.nodes,
         port: command.port,
     };
+    let gpus = gpus::choose(&data, command.gpus, wanted, &agent)?;
+    let is_real = matches!(gpus, Gpus::Real(_));
+    wanted.nodes = wanted.nodes.or(is_real.then_some(1));
     let layout = Layout::open(&data, wanted, &scheduler)?;
     let _lock = lock(&layout)?;
+    if is_real {
+        layout.keep_real_gpus()?;
+    }
     layout.make_storage()?;
     ports::check(&layout.members, &layout.data)?;
     let http = Http::prepare(&layout, &command.http)?;
@@ -90,9 +101,15 @@ pub(crate) async fn run(command: Command) -> Result<u8, Error> {
     let mut stop = StopSignals::new()?;
     let mut daemons = Vec::new();
     let programs = (scheduler.as_path(), agent.as_path());
-    let result = match start(&layout, &command, programs, http.as_ref(), &mut daemons) {
+    let result = match start(
+        &layout,
+        (&command, &gpus),
+        programs,
+        http.as_ref(),
+        &mut daemons,
+    ) {
         Ok(()) => {
-            introduce(&layout, &command, &daemons);
+            introduce(&layout, &gpus, &daemons);
             watch(&layout, http.as_ref(), &mut daemons, &mut stop).await
         }
         Err(error) => Err(error),
@@ -138,7 +155,7 @@ fn lock(layout: &Layout) -> Result<Flock<std::fs::File>, Error> {
 
 fn start(
     layout: &Layout,
-    command: &Command,
+    (command, gpus): (&Command, &Gpus),
     (scheduler, agent): (&Path, &Path),
     http: Option<&Http>,
     daemons: &mut Vec<Daemon>,
@@ -165,7 +182,9 @@ fn start(
         for (flag, value) in [("--listen", listen), ("--address", address)] {
             arguments.extend([flag.into(), value.into()]);
         }
-        arguments.extend(["--gpus".into(), command.gpus.to_string().into()]);
+        if let Gpus::Declared(count) = gpus {
+            arguments.extend(["--gpus".into(), count.to_string().into()]);
+        }
         if let Some(user) = &command.task_user {
             arguments.extend(["--task-user".into(), user.into()]);
         }
@@ -194,13 +213,16 @@ fn plan(
     }
 }
 
-fn introduce(layout: &Layout, command: &Command, daemons: &[Daemon]) {
+fn introduce(layout: &Layout, gpus: &Gpus, daemons: &[Daemon]) {
     let nodes = layout.nodes.len() as u64;
+    let gpus = match gpus {
+        Gpus::Real(found) => format!("this host's {found}"),
+        Gpus::Declared(gpus) => format!("{} each (declared)", count((*gpus).into(), "GPU")),
+    };
     let mut text = format!(
-        "{} and {} with {} each (declared), data in {}\n",
+        "{} and {} with {gpus}, data in {}\n",
         count(layout.members.len() as u64, "scheduler"),
         count(nodes, "node"),
-        count(command.gpus.into(), "GPU"),
         layout.data.display()
     );
     for daemon in daemons {

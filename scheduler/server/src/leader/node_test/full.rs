@@ -25,8 +25,16 @@ const OPTIONAL: [&str; 3] = ["dcgm", "nccl", "transport"];
 /// Starts the message of a skipped check that the node's hardware cannot have.
 const NOT_APPLICABLE: &str = "not applicable: ";
 const NEEDS_TWO: &str = "this needs two whole GPUs";
-const NEEDS_NCCL: &str =
-    "NCCL needs two whole GPUs, and PyTorch for GPUs (see --image and --python)";
+const NEEDS_NCCL: &str = "NCCL needs whole GPUs, and PyTorch for GPUs (see --image and --python)";
+
+/// Why the check `container` is skipped without `--image`.
+pub(super) fn without_image(node: &TestedNode) -> String {
+    if has(node, "job", Passed) && !node.facts.contains_key("container_runtimes") {
+        format!("{NOT_APPLICABLE}the node has no container runtime")
+    } else {
+        "no image was given; name one with --image".to_owned()
+    }
+}
 
 /// The jobs for a node that has had its ordinary checks, each with the reason if it cannot run.
 pub(super) fn plan(node: &TestedNode) -> Vec<(FullJob, Option<String>)> {
@@ -37,6 +45,8 @@ pub(super) fn plan(node: &TestedNode) -> Vec<(FullJob, Option<String>)> {
     let is_whole = exists && inventory.gpus.iter().all(|gpu| gpu.card.is_none());
     let gpus = u32::try_from(inventory.gpus.len()).unwrap_or_default() * u32::from(is_whole);
     let unless = |is_met: bool, why: &str| (!is_met).then(|| why.to_owned());
+    let needs_peer =
+        (inventory.gpus.len() == 1).then(|| format!("{NOT_APPLICABLE}the node has one GPU"));
     let job = |check, in_image, gpus| FullJob {
         check,
         in_image,
@@ -61,7 +71,7 @@ pub(super) fn plan(node: &TestedNode) -> Vec<(FullJob, Option<String>)> {
     }
     jobs.push((
         job(P2P, false, gpus),
-        no_cuda.or(unless(gpus > 1, NEEDS_TWO)),
+        (needs_peer.clone().or(no_cuda)).or(unless(gpus > 1, NEEDS_TWO)),
     ));
 
     let backend_of = |in_image: bool| {
@@ -72,7 +82,7 @@ pub(super) fn plan(node: &TestedNode) -> Vec<(FullJob, Option<String>)> {
             .filter(|_| has_image || !in_image)?
             .as_str()
         {
-            "pytorch" if gpus > 1 => Some(Backend::Nccl),
+            "pytorch" if gpus > 0 => Some(Backend::Nccl),
             "pytorch" | "pytorch-cpu" => Some(Backend::Gloo),
             _ => None,
         }
@@ -102,7 +112,7 @@ pub(super) fn plan(node: &TestedNode) -> Vec<(FullJob, Option<String>)> {
         let shared = shared.map(|gap| format!("{}; {}", gap.problem, gap.fix));
         jobs.push((
             ranks(SHM, gpus.min(2)),
-            unless(is_nccl, NEEDS_NCCL).or(shared),
+            (needs_peer.clone().or(unless(is_nccl, NEEDS_NCCL))).or(shared),
         ));
         jobs.push((ranks(HANG, gpus.min(2)), no_torch.clone()));
     }
@@ -111,17 +121,19 @@ pub(super) fn plan(node: &TestedNode) -> Vec<(FullJob, Option<String>)> {
 
 /// The earlier result that makes this job pointless, if there is one.
 pub(super) fn blocker(node: &TestedNode, job: FullJob) -> Option<String> {
-    let mut failed = node.checks.iter().filter(|found| found.outcome() == Failed);
+    let mut checks = node.checks.iter();
+    let collective = checks
+        .find(|found| found.name == COLLECTIVE && found.subject == job.subject())
+        .filter(|_| job.check == HANG);
     let first = if !has(node, "job", Passed) {
         "job"
     } else if has(node, "cuda", Failed) {
         "cuda"
-    } else if job.check == HANG
-        && failed.any(|found| found.name == COLLECTIVE && found.subject == job.subject())
-    {
+    } else if collective?.outcome() == Failed {
         COLLECTIVE
     } else {
-        return None;
+        // Two ranks cannot share the GPU.
+        return Some(collective?.message.clone()).filter(|why| why.starts_with(NOT_APPLICABLE));
     };
     Some(format!("the check `{first}` must pass first"))
 }
@@ -161,11 +173,6 @@ pub(super) fn add(node: &mut TestedNode, job: FullJob, ran: Ran) {
         )
     } else {
         (outcome, message)
-    };
-    let has_one_gpu = node.inventory.as_ref().is_some_and(|it| it.gpus.len() == 1);
-    let message = match outcome == Skipped && job.check != FILTER && has_one_gpu {
-        true => format!("{NOT_APPLICABLE}the node has one GPU; {message}"),
-        false => message,
     };
     node.checks
         .push(check(job.check, &job.subject(), outcome, &message));
@@ -332,6 +339,50 @@ mod tests {
                 (HANG, false, 1)
             ]
         );
+    }
+
+    #[test]
+    fn one_gpu_without_a_container_runtime_passes_only_with_nccl() {
+        let result = |tool, collective: (NodeCheckOutcome, &str)| {
+            let facts = [("host_tool", tool), ("driver_device", "/dev/nvidiactl")];
+            let mut tested = node(1, &facts);
+            tested.checks[2] = check("container", "", Skipped, &without_image(&tested));
+            for (job, impossible) in plan(&tested) {
+                let (outcome, message) = match job.check {
+                    COLLECTIVE => collective,
+                    _ => (Passed, ""),
+                };
+                let finished = Ran::Finished {
+                    outputs: vec![Output {
+                        checks: vec![check(job.check, "", outcome, message)],
+                        ..Output::default()
+                    }],
+                    error: None,
+                    gpus: Vec::new(),
+                    hang: Hang::Unnoticed,
+                };
+                let ran = blocker(&tested, job)
+                    .or(impossible)
+                    .map_or(finished, Ran::Not);
+                add(&mut tested, job, ran);
+            }
+            conclude(&mut tested);
+            (tested.result(), has(&tested, HANG, Passed))
+        };
+        assert_eq!(
+            result("pytorch", (Passed, "")),
+            (NodeTestResult::Passed, true)
+        );
+        assert_eq!(
+            result("pytorch", (Skipped, "not applicable: it is exclusive")),
+            (NodeTestResult::Passed, false)
+        );
+        assert_eq!(
+            result("pytorch-cpu", (Passed, "")),
+            (NodeTestResult::Incomplete, false)
+        );
+        let with_runtime = node(1, &[("container_runtimes", "podman")]);
+        assert!(without_image(&with_runtime).contains("--image"));
     }
 
     #[test]

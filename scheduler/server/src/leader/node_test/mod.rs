@@ -216,10 +216,7 @@ impl Test {
         });
         findings::add_host(&mut tested, outputs.into_iter().next().unwrap_or_default());
         let (outcome, why) = if self.request.image.is_empty() {
-            (
-                Skipped,
-                "no image was given; name one with --image".to_owned(),
-            )
+            (Skipped, full::without_image(&tested))
         } else if error.is_some() {
             (
                 Skipped,

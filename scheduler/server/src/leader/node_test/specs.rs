@@ -169,7 +169,7 @@ pub(super) fn full(request: &TestNodesRequest, wanted: FullJob) -> JobSpec {
     let variables = [
         ("TEST_CHECK", wanted.check.to_owned()),
         ("TEST_BACKEND", backend.to_owned()),
-        ("TEST_GLOO_RANKS", "2".to_owned()),
+        ("TEST_RANKS", wanted.gpus.max(2).to_string()),
         ("TEST_PYTHON", python.to_owned()),
     ];
     let mut spec = job(

@@ -1,4 +1,4 @@
-"""Measures the bus bandwidth of an all-reduce with PyTorch: one process for each GPU with NCCL, or for each node with gloo."""
+"""Measures the bus bandwidth of an all-reduce with PyTorch: TEST_RANKS processes, or else one for each GPU with NCCL and one with gloo."""
 
 import datetime
 import os
@@ -7,8 +7,9 @@ import sys
 import time
 
 BACKEND = os.environ["TEST_BACKEND"]
-PER_NODE = int(os.environ["AZ_BATCHAI_GPU_COUNT"]) if BACKEND == "nccl" else int(os.environ.get("TEST_GLOO_RANKS", "1"))
-LARGEST_BYTES = 1 << 29 if BACKEND == "nccl" else 1 << 24
+GPUS = int(os.environ["AZ_BATCHAI_GPU_COUNT"]) if BACKEND == "nccl" else 0
+PER_NODE = int(os.environ.get("TEST_RANKS", GPUS or 1))
+LARGEST_BYTES = 1 << 29 if GPUS == PER_NODE else 1 << 24
 
 
 def start_ranks() -> int:
@@ -27,13 +28,15 @@ def start_ranks() -> int:
 
 
 def measure(local_rank: int) -> None:
+    if 0 < GPUS < PER_NODE:
+        os.environ["NCCL_HOSTID"] = f"rank-{local_rank}"
     import torch
     import torch.distributed as dist
 
     torch.set_num_threads(1)
     world = int(os.environ["NNODES"]) * PER_NODE
     rank = int(os.environ["NODE_RANK"]) * PER_NODE + local_rank
-    device = torch.device("cuda", local_rank) if BACKEND == "nccl" else torch.device("cpu")
+    device = torch.device("cuda", local_rank % GPUS) if BACKEND == "nccl" else torch.device("cpu")
     if BACKEND == "nccl":
         torch.cuda.set_device(device)
     timeout = datetime.timedelta(seconds=90)

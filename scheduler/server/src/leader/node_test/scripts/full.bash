@@ -25,7 +25,11 @@ all_reduce() {
     local line name
     transports=''
     if ! TEST_SOURCE=$ALL_REDUCE_PY limited 120 "$python" -c "$ALL_REDUCE_PY"; then
-        report failed "$1" "" "the all-reduce with $TEST_BACKEND failed: $(cause)"
+        if [[ -n $shares_gpu && $said != *"wrong sums"* ]]; then
+            report skipped "$1" "" "not applicable: two ranks of NCCL cannot share the node's only GPU: $(cause)"
+        else
+            report failed "$1" "" "the all-reduce with $TEST_BACKEND failed: $(cause)"
+        fi
         return 1
     fi
     for name in P2P SHM NET; do
@@ -37,7 +41,7 @@ all_reduce() {
 }
 
 check_collective() {
-    all_reduce collective && report passed collective "" "an all-reduce${transports:+ over $transports} gives correct sums"
+    all_reduce collective && report passed collective "" "an all-reduce${shares_gpu:+ of two ranks on one GPU}${transports:+ over $transports} gives correct sums"
 }
 
 # NCCL uses /dev/shm only if it has no better way between two GPUs, and no shareable memory from the driver.
@@ -65,6 +69,12 @@ check_hang() {
 
 export NCCL_DEBUG=INFO NCCL_DEBUG_SUBSYS=INIT
 unset NCCL_DEBUG_FILE
+# NCCL refuses two ranks on one GPU, unless NCCL_HOSTID makes them look like two hosts. NVIDIA does not support that, so a failure proves no fault.
+shares_gpu=''
+if [[ ${TEST_BACKEND-} == nccl && ${AZ_BATCHAI_GPU_COUNT-} == 1 ]]; then
+    shares_gpu=yes
+    export NCCL_NET=Socket NCCL_SOCKET_IFNAME=lo NCCL_IB_DISABLE=1
+fi
 find_python
 if [[ -z $python ]]; then
     report skipped "$TEST_CHECK" "" "Python was not found; name an interpreter with --python, or an image that has one with --image"

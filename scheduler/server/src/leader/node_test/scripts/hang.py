@@ -16,10 +16,11 @@ def block_forever() -> None:
 
 def main() -> None:
     torch.set_num_threads(1)
-    if BACKEND == "nccl" or RANK == 0 and torch.cuda.is_available():
-        # Also with gloo, so that a host with one GPU shows whether the driver's threads hide a hang.
-        torch.cuda.set_device(RANK)
-        torch.ones(8, device="cuda").sum().item()
+    if BACKEND == "nccl":
+        gpus = int(os.environ["AZ_BATCHAI_GPU_COUNT"])
+        if gpus == 1:
+            os.environ["NCCL_HOSTID"] = f"rank-{RANK}"
+        torch.cuda.set_device(RANK % gpus)
     # Longer than the job's time limit, so that PyTorch's watchdog does not end the hang.
     dist.init_process_group(BACKEND, rank=RANK, world_size=2, timeout=datetime.timedelta(hours=1))
     for step in range(6):

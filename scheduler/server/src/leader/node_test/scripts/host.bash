@@ -128,6 +128,11 @@ if [[ -n $python ]] && limited 20 "$python" --version; then fact python "$last";
 for program in podman docker apptainer nvidia-ctk trainyard-agent; do
     if have "$program" && limited 20 "$program" --version; then fact "$program" "${said%%$'\n'*}"; fi
 done
+runtimes=''
+for program in podman docker apptainer enroot; do
+    if have "$program"; then runtimes+="${runtimes:+ }$program"; fi
+done
+fact container_runtimes "$runtimes"
 report_tool host_tool
 report_network
 if [[ $AZ_BATCHAI_GPU_COUNT == 0 ]]; then

@@ -10,14 +10,14 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use procfs_core::FromRead as _;
+use procfs_core::process::Stat;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::tree::{Inode, Node, split};
 
 /// Parts of `/proc` wait while their process is in `execve`, which may be waiting for this answer.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-/// The place of `exit_code` in `/proc/PID/stat`, after the program's name.
-const EXIT_CODE_FIELD: usize = 49;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Closing {
@@ -57,19 +57,16 @@ pub(crate) fn classify(node: &Node, closer: u32, opener: u32) -> Closing {
     receiver.recv_timeout(WAIT_MAX).unwrap_or(Closing::Last)
 }
 
+fn stat(thread: u32) -> Option<Stat> {
+    Stat::from_file(format!("/proc/{thread}/task/{thread}/stat")).ok()
+}
+
 fn parent(thread: u32) -> Option<u32> {
-    let status = fs::read(format!("/proc/{thread}/status")).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let mut lines = status.lines();
-    lines.find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
+    stat(thread)?.ppid.try_into().ok()
 }
 
 fn was_killed(thread: u32) -> Option<bool> {
-    let status = fs::read(format!("/proc/{thread}/task/{thread}/stat")).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let mut fields = status.rsplit_once(')')?.1.split_whitespace();
-    let code: i32 = fields.nth(EXIT_CODE_FIELD)?.parse().ok()?;
-    Some(libc::WIFSIGNALED(code))
+    Some(libc::WIFSIGNALED(stat(thread)?.exit_code?))
 }
 
 /// Whether the process has the file open for writing. Asks no file system's server.

@@ -11,6 +11,7 @@ mod connections;
 mod memory;
 mod native;
 mod objects;
+mod process;
 mod python;
 mod waits;
 

@@ -2,7 +2,6 @@
 //! long a sleep is.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::Duration;
 
 use nix::sys::ptrace;
@@ -12,6 +11,7 @@ use nix::unistd::Pid;
 use trainyard_shared::job::samples::Sleep;
 
 use crate::memory::Memory;
+use crate::process;
 
 /// How often each busy thread is interrupted, for some microseconds, and the time between two
 /// interruptions.
@@ -133,8 +133,7 @@ pub(crate) fn spinning(pid: i32, threads: &[i32]) -> BTreeMap<i32, String> {
     if threads.is_empty() || threads.len() > THREADS_MAX {
         return BTreeMap::new();
     }
-    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
-    let libraries: Vec<_> = maps.lines().filter_map(library).collect();
+    let libraries = process::mappings(pid);
     let spins_in = |thread: i32| {
         let mut found = None;
         for _ in 0..LOOKS {
@@ -160,20 +159,8 @@ pub(crate) fn spinning(pid: i32, threads: &[i32]) -> BTreeMap<i32, String> {
     threads.iter().copied().filter_map(spins_in).collect()
 }
 
-/// The addresses and the file name in a line of `/proc/PID/maps`.
-fn library(line: &str) -> Option<(Range<u64>, &str)> {
-    let (start, end) = line.split(' ').next()?.split_once('-')?;
-    let address = |text| u64::from_str_radix(text, 16).ok();
-    let name = line
-        .trim_end_matches(" (deleted)")
-        .rsplit(['/', ' '])
-        .next()?;
-    Some((address(start)?..address(end)?, name))
-}
-
 pub(crate) fn state(pid: i32, thread: i32) -> Option<char> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/stat")).ok()?;
-    stat.rsplit_once(") ")?.1.chars().next()
+    Some(process::stat(pid, thread)?.state)
 }
 
 /// Where a running thread is. `None` if it sleeps.

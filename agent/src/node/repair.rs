@@ -123,7 +123,7 @@ fn user_of(file: &Path) -> Option<u32> {
 }
 
 fn describe(pid: u32) -> String {
-    match fs::read_to_string(format!("/proc/{pid}/comm")) {
+    match trainyard_runtime::proc::text(format_args!("{pid}/comm")) {
         Ok(name) => format!("{}, PID {pid}", escape::line(name.trim())),
         Err(_) => format!("PID {pid}"),
     }

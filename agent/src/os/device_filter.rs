@@ -146,7 +146,7 @@ pub(crate) fn add_to_container(job: &LimitGroup, pid: i32, container_id: &str) -
 /// The cgroup of a process, in the v1 `devices` controller or in the v2 tree.
 fn group_of(process: &str, is_v1: bool) -> io::Result<PathBuf> {
     let mounts = mountinfo::table()?;
-    let groups = fs::read_to_string(format!("/proc/{process}/cgroup"))?;
+    let groups = trainyard_runtime::proc::text(format_args!("{process}/cgroup"))?;
     let group = if is_v1 {
         own_group(&mounts, &groups, "devices")
     } else {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use trainyard_runtime::proc::{self, Stat};
 
 /// One process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +74,7 @@ impl std::fmt::Debug for Name {
 /// One process, if it exists (even if only as a zombie).
 #[must_use]
 pub fn get(pid: i32) -> Option<Process> {
-    parse(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    proc::stat(pid).map(Process::from)
 }
 
 /// Whether a process still runs: the number may by now belong to another one.
@@ -84,13 +85,12 @@ pub fn is_alive(pid: i32, start: u64) -> bool {
 
 /// Whether a process is a child of `parent`, and has executed a program since it was forked.
 pub(crate) fn has_executed(pid: i32, parent: i32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // Field 9 of the line.
-    let flags = stat
-        .rsplit_once(')')
-        .and_then(|(_, tail)| tail.split_ascii_whitespace().nth(6)?.parse::<u32>().ok());
-    flags.is_some_and(|flags| flags & libc::PF_FORKNOEXEC.unsigned_abs() == 0)
-        && parse(&stat).is_some_and(|process| process.parent == parent)
+    proc::stat(pid).is_some_and(|stat| stat.ppid == parent && !is_fork(&stat))
+}
+
+/// Whether the process has not executed a program since it was forked.
+pub(crate) fn is_fork(stat: &Stat) -> bool {
+    stat.flags & libc::PF_FORKNOEXEC.unsigned_abs() != 0
 }
 
 /// Bytes that this process and the children it has collected wrote; 0 if the kernel does not count
@@ -102,15 +102,10 @@ pub fn written_bytes() -> u64 {
 
 /// The bytes written by the process with this name in `/proc`.
 pub(crate) fn written_bytes_of(process: impl std::fmt::Display) -> u64 {
-    let counters = std::fs::read_to_string(format!("/proc/{process}/io")).unwrap_or_default();
+    let counters = proc::text(format_args!("{process}/io")).unwrap_or_default();
+    let count = |name| proc::number(&counters, name).unwrap_or(0);
     // The first misses mapped files, the second file systems in memory.
-    let counts = counters
-        .lines()
-        .filter_map(|line| match line.split_once(": ")? {
-            ("wchar" | "write_bytes", count) => count.parse().ok(),
-            _ => None,
-        });
-    counts.max().unwrap_or(0)
+    count("wchar:").max(count("write_bytes:"))
 }
 
 /// All processes.
@@ -154,44 +149,27 @@ pub fn signal_all(processes: &[Process], signal: Signal) {
     }
 }
 
-fn parse(stat: &str) -> Option<Process> {
-    // The name is in brackets and may itself hold brackets and spaces.
-    let (head, tail) = stat.rsplit_once(')')?;
-    let (pid, name) = head.split_once(" (")?;
-    let pid = pid.parse().ok()?;
-    let mut fields = tail.split_ascii_whitespace();
-    let state = fields.next()?.chars().next()?;
-    let parent = fields.next()?.parse().ok()?;
-    let session = fields.nth(1)?.parse().ok()?;
-    // Fields 14 and 15 of the line: user and system time. The threads are field 20, the start is
-    // field 22, and the signals are 33 and 34.
-    let user: u64 = fields.nth(7)?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    let child_user: u64 = fields.next()?.parse().unwrap_or(0);
-    let child_system: u64 = fields.next()?.parse().unwrap_or(0);
-    let threads: u32 = fields.nth(2)?.parse().ok()?;
-    let start = fields.nth(1)?.parse().ok()?;
-    // The kernel shows the state of the main thread. Another thread may outlive it, as one that
-    // hangs in the GPU driver does, and keeps all that the process holds.
-    let state = match state {
-        'Z' | 'X' if threads > 1 => 'D',
-        'X' => 'Z',
-        state => state,
-    };
-    let ignored = fields.nth(10)?.parse().ok()?;
-    let caught = fields.next()?.parse().ok()?;
-    Some(Process {
-        pid,
-        state,
-        parent,
-        session,
-        start,
-        ticks: user.saturating_add(system),
-        child_ticks: child_user.saturating_add(child_system),
-        name: Name::new(name),
-        ignored,
-        caught,
-    })
+impl From<Stat> for Process {
+    fn from(stat: Stat) -> Process {
+        Process {
+            pid: stat.pid,
+            // The kernel shows the state of the main thread. Another thread may outlive it, as one
+            // that hangs in the GPU driver does, and keeps all that the process holds.
+            state: match stat.state {
+                'Z' | 'X' if stat.num_threads > 1 => 'D',
+                'X' => 'Z',
+                state => state,
+            },
+            parent: stat.ppid,
+            session: stat.session,
+            start: stat.starttime,
+            ticks: stat.utime.saturating_add(stat.stime),
+            child_ticks: u64::try_from(stat.cutime.saturating_add(stat.cstime)).unwrap_or(0),
+            name: Name::new(&stat.comm),
+            ignored: stat.sigignore as u32,
+            caught: stat.sigcatch as u32,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -218,26 +196,6 @@ mod tests {
     }
 
     #[test]
-    fn a_name_may_look_like_anything() {
-        let stat = "42 (a) b (c) S 7 42 41 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 98765 1000 200 99 1 1 0 0 0 0 0 4096 16386 1 0";
-        assert_eq!(
-            parse(stat),
-            Some(Process {
-                pid: 42,
-                state: 'S',
-                parent: 7,
-                session: 41,
-                start: 98765,
-                ticks: 11,
-                child_ticks: 15,
-                name: Name::new("a) b (c"),
-                ignored: 4096,
-                caught: 16386,
-            })
-        );
-    }
-
-    #[test]
     fn a_process_lives_until_its_last_thread_has_exited() {
         let script = "import ctypes, os, threading
 threading.Thread(target=os.read, args=(0, 1)).start()
@@ -254,8 +212,7 @@ ctypes.CDLL(None).pthread_exit(None)";
                 condition()
             })
         };
-        let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        assert!(eventually(&|| stat().contains(") Z ")));
+        assert!(eventually(&|| proc::stat(pid).unwrap().state == 'Z'));
         let process = get(pid).unwrap();
         assert!(is_alive(pid, process.start));
         assert_eq!(descendants(&[process], process.parent, None), [process]);

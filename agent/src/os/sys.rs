@@ -266,12 +266,9 @@ pub(crate) struct FirstArgument {
 impl FirstArgument {
     /// Where the kernel has it.
     pub(crate) fn find() -> Option<Self> {
-        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-        // Fields 48 and 49 of the line, of which the second is in brackets and may hold anything.
-        let (_, fields) = stat.rsplit_once(')')?;
-        let mut fields = fields.split_ascii_whitespace().skip(45);
-        let mut next = || fields.next()?.parse::<usize>().ok();
-        let (begin, end) = (next()?, next()?);
+        let stat = trainyard_runtime::proc::stat("self")?;
+        let address = |field: Option<u64>| usize::try_from(field?).ok();
+        let (begin, end) = (address(stat.arg_start)?, address(stat.arg_end)?);
         let program = std::env::args_os().next()?.len() + 1;
         let (begin, length) = (begin + program, end.checked_sub(begin + program)?);
         (begin > program && length > 0).then_some(Self { begin, length })

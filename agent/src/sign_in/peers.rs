@@ -5,6 +5,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use trainyard_runtime::proc;
+
 use crate::layout::{self, AttemptKey, Dirs};
 use crate::os::{clock, processes};
 use crate::process::shim::{self, Supervised};
@@ -23,8 +25,8 @@ pub(super) fn attempt_of(dirs: &Dirs, uid: u32, pid: i32) -> io::Result<Option<A
     if attempts.is_empty() {
         return Ok(None);
     }
-    let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
-    let cgroup = cgroups.lines().find_map(|line| line.strip_prefix("0::/"));
+    let cgroups = proc::text(format_args!("{pid}/cgroup"))?;
+    let cgroup = proc::field(&cgroups, "0::/");
     let parent = |pid: &i32| {
         processes::get(*pid)
             .map(|it| it.parent)
@@ -33,8 +35,8 @@ pub(super) fn attempt_of(dirs: &Dirs, uid: u32, pid: i32) -> io::Result<Option<A
     let ancestors = std::iter::successors(Some(pid), parent).take(DEPTH_MAX);
     let ancestors: Vec<i32> = ancestors.collect();
     // Last, because the number may by now be that of another user's process.
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let uids = status.lines().find_map(|line| line.strip_prefix("Uid:"));
+    let status = proc::text(format_args!("{pid}/status"))?;
+    let uids = proc::field(&status, "Uid:");
     if uids.and_then(|uids| uids.split_whitespace().nth(1)?.parse().ok()) != Some(uid) {
         return Err(io::ErrorKind::NotFound.into());
     }

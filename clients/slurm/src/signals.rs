@@ -24,7 +24,7 @@ pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 impl Signals {
     /// Installs the handlers. Under `nohup`, SIGHUP stays ignored.
     pub(crate) fn listen() -> Result<Signals, Error> {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let status = trainyard_runtime::proc::text("self/status").unwrap_or_default();
         let handled = HANDLED
             .into_iter()
             .filter(|signal| *signal != Signal::SIGHUP || !ignores_hangup(&status));

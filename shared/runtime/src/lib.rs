@@ -7,6 +7,7 @@
 //! | [`copy`] | Checks that the copy of a file is whole |
 //! | [`daemon`] | Settings, logging, signals, metrics, traces and the HTTP port |
 //! | [`private_dir`] | Directories that only their owner can enter |
+//! | [`proc`] | The files of `/proc` |
 //! | [`rpc`] | Connections, HTTP/2 settings and overload |
 //! | [`text_file`] | Reading settings, tokens and certificates |
 //! | [`tls`] | Certificates, the certificate authority and join tokens |
@@ -16,6 +17,7 @@ pub mod client;
 pub mod copy;
 pub mod daemon;
 pub mod private_dir;
+pub mod proc;
 pub mod rpc;
 pub mod text_file;
 pub mod tls;

@@ -5,17 +5,18 @@
 //! meant for their own job.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
+
+use trainyard_runtime::proc::{self, TcpState};
 
 use crate::os::processes;
 use crate::process::shim;
 
 /// Network namespaces of a job that are looked into.
 const NAMESPACES_MAX: usize = 8;
-/// State of a socket that listens, as the kernel writes it.
-const LISTENS: &str = "0A";
 
 /// Where to connect to.
 #[derive(Debug)]
@@ -47,7 +48,7 @@ pub(super) fn find(tasks: &Path, port: u16) -> Found {
     let mut found: Vec<Listener> = own_namespaces(&pids)
         .into_iter()
         .filter_map(|pid| {
-            let addresses = listening(&format!("/proc/{pid}/net"), port);
+            let addresses = listening(pid, port);
             let addresses = addresses.iter().flat_map(|socket| reached(socket.address));
             let addresses: Vec<_> = addresses.collect();
             let namespace = File::open(format!("/proc/{pid}/ns/net")).ok()?;
@@ -57,7 +58,7 @@ pub(super) fn find(tasks: &Path, port: u16) -> Found {
             })
         })
         .collect();
-    let here = listening("/proc/self/net", port);
+    let here = listening("self", port);
     let is_served = !here.is_empty();
     if is_served {
         let held = held(&pids);
@@ -99,41 +100,16 @@ struct Socket {
     inode: u64,
 }
 
-/// The sockets that listen on a port, from the kernel's tables in the directory `tables`.
-fn listening(tables: &str, port: u16) -> Vec<Socket> {
-    let read = |name: &str| std::fs::read_to_string(format!("{tables}/{name}")).unwrap_or_default();
-    let tables = [read("tcp"), read("tcp6")];
-    let lines = tables.iter().flat_map(|table| table.lines().skip(1));
-    let sockets = lines.filter_map(socket);
-    sockets
-        .filter(|socket| socket.address.port() == port)
+/// The sockets that listen on a port in the network namespace of this process.
+fn listening(process: impl Display, port: u16) -> Vec<Socket> {
+    proc::tcp_sockets(process)
+        .into_iter()
+        .filter(|socket| socket.state == TcpState::Listen && socket.local_address.port() == port)
+        .map(|socket| Socket {
+            address: (socket.local_address.ip().to_canonical(), port).into(),
+            inode: socket.inode,
+        })
         .collect()
-}
-
-/// A line such as `0: 0100007F:22B8 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0
-/// 4711 1 ...`.
-fn socket(line: &str) -> Option<Socket> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (address, port) = fields.next()?.split_once(':')?;
-    if fields.nth(1)? != LISTENS {
-        return None;
-    }
-    let inode = fields.nth(5)?.parse().ok()?;
-    // Words of four bytes, each as a number of this machine.
-    let mut bytes = Vec::new();
-    for at in (0..address.len()).step_by(8) {
-        let word = u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let address: IpAddr = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(bytes) => bytes.into(),
-        Err(_) => <[u8; 16]>::try_from(bytes.as_slice()).ok()?.into(),
-    };
-    let port = u16::from_str_radix(port, 16).ok()?;
-    Some(Socket {
-        address: (address.to_canonical(), port).into(),
-        inode,
-    })
 }
 
 /// The addresses at which a socket that is bound to `address` can be reached.
@@ -182,7 +158,7 @@ mod tests {
         for address in ["127.0.0.1:0", "0.0.0.0:0"] {
             let listener = TcpListener::bind(address).unwrap();
             let address = listener.local_addr().unwrap();
-            let found = listening("/proc/self/net", address.port());
+            let found = listening("self", address.port());
             let [socket] = &found[..] else {
                 panic!("{found:?}")
             };
@@ -200,26 +176,5 @@ mod tests {
             drop(listener);
             assert!(matches!(find(tasks.path(), address.port()), Found::Nobody));
         }
-    }
-
-    #[test]
-    fn addresses_of_both_kinds_are_read() {
-        let line = |address: &str, state: &str| {
-            format!(
-                "   0: {address}:1F90 00000000:0000 {state} 00000000:00000000 00:00000000 00000000  0  0 4711 1 0"
-            )
-        };
-        let seen = |address: &str| socket(&line(address, LISTENS)).map(|socket| socket.address);
-        let word = |bytes: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(bytes));
-        let v4 = word([10, 0, 0, 1]);
-        assert_eq!(seen(&v4), Some("10.0.0.1:8080".parse().unwrap()));
-        let none = word([0; 4]);
-        let last = word([0, 0, 0, 1]);
-        let v6 = format!("{none}{none}{none}{last}");
-        assert_eq!(seen(&v6), Some("[::1]:8080".parse().unwrap()));
-        let mapped = format!("{none}{none}{}{v4}", word([0, 0, 255, 255]));
-        assert_eq!(seen(&mapped), Some("10.0.0.1:8080".parse().unwrap()));
-        assert_eq!(socket(&line(&v4, "01")), None, "it is connected");
-        assert_eq!(seen("xyz"), None);
     }
 }

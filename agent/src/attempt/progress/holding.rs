@@ -20,7 +20,7 @@ pub(super) fn only_holds(processes: &[Process]) -> bool {
     last_command(processes, is_shell)
         .filter(|last| last.state == 'S' && ["sleep", "tail"].contains(&last.name.as_str()))
         .and_then(|last| {
-            let line = std::fs::read_to_string(format!("/proc/{}/cmdline", last.pid)).ok()?;
+            let line = trainyard_runtime::proc::text(format_args!("{}/cmdline", last.pid)).ok()?;
             let arguments: Vec<&str> = line.split_terminator('\0').skip(1).collect();
             Some(holds(last.name.as_str(), &arguments))
         })

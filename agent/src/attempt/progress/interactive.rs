@@ -56,9 +56,8 @@ fn program(process: &Process) -> Option<String> {
     if process.state == 'D' {
         return None;
     }
-    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).ok();
+    let line = trainyard_runtime::proc::text(format_args!("{}/cmdline", process.pid)).ok();
     let line = line.filter(|line| !line.is_empty())?;
-    let line = String::from_utf8_lossy(&line);
     let first = line.split('\0').skip(1).find(|word| !word.starts_with('-'));
     let first = first.filter(|word| !word.ends_with(".py"));
     let program = first.and_then(|word| word.rsplit('/').next());

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use trainyard_runtime::proc;
+
 /// Most threads of one process.
 const THREADS_MAX: usize = 512;
 /// A thread is busy from this part of a CPU. A clock tick is 10 ms.
@@ -30,20 +32,10 @@ pub(super) struct Counters {
 /// The threads of a process. Blocks.
 pub(super) fn read(pid: i32) -> Vec<Counters> {
     let counters = |id: i32| {
-        let file = |name| std::fs::read_to_string(format!("/proc/{pid}/task/{id}/{name}")).ok();
-        let (stat, named) = (
-            file("stat")?,
-            file("status")? + &file("io").unwrap_or_default(),
-        );
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        // Numbered as in proc(5).
-        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-        let count = |name: &str| {
-            let value = named.lines().find_map(|line| line.strip_prefix(name));
-            value
-                .and_then(|value| value.trim().parse::<u64>().ok())
-                .unwrap_or(0)
-        };
+        let file = |name| proc::text(format_args!("{pid}/task/{id}/{name}")).ok();
+        let stat = proc::stat(format_args!("{pid}/task/{id}"))?;
+        let named = file("status")? + &file("io").unwrap_or_default();
+        let count = |name| proc::number(&named, name).unwrap_or(0);
         let channel = (id == pid)
             .then(|| file("wchan"))
             .flatten()
@@ -51,10 +43,10 @@ pub(super) fn read(pid: i32) -> Vec<Counters> {
         Some(Counters {
             pid,
             id,
-            start: field(22)?,
-            is_runnable: fields.first() == Some(&"R"),
+            start: stat.starttime,
+            is_runnable: stat.state == 'R',
             awaits_process: channel == "do_wait" || channel.contains("pipe_"),
-            ticks: field(14)? + field(15)?,
+            ticks: stat.utime + stat.stime,
             switches: count("voluntary_ctxt_switches:") + count("nonvoluntary_ctxt_switches:"),
             read: count("rchar:"),
             written: count("wchar:"),

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use trainyard_runtime::proc;
+
 use crate::os::processes::Process;
 
 /// Rates for each second that count as work.
@@ -48,21 +50,15 @@ pub(super) struct Activity {
 
 pub(super) fn sample(processes: &[Process]) -> Sample {
     let counters = |process: &Process| {
-        let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", process.pid));
-        let (stat, io) = (read("stat").ok()?, read("io").unwrap_or_default());
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        // Numbered as in proc(5).
-        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-        let count = |name: &str| {
-            let value = io.lines().find_map(|line| line.strip_prefix(name));
-            value.and_then(|it| it.parse().ok()).unwrap_or(0)
-        };
+        let stat = proc::stat(process.pid)?;
+        let io = proc::text(format_args!("{}/io", process.pid)).unwrap_or_default();
+        let count = |name| proc::number(&io, name).unwrap_or(0);
         let counters = Counters {
-            written: count("wchar: "),
-            read: count("rchar: "),
-            reads: count("syscr: "),
-            faults: field(10)? + field(12)?,
-            child_ticks: field(16)? + field(17)?,
+            written: count("wchar:"),
+            read: count("rchar:"),
+            reads: count("syscr:"),
+            faults: stat.minflt + stat.majflt,
+            child_ticks: Process::from(stat).child_ticks,
         };
         Some(((process.pid, process.start), counters))
     };

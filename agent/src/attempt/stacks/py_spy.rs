@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
+use trainyard_runtime::proc;
 use trainyard_shared::job::samples::frame;
 
 use super::program;
@@ -54,8 +55,8 @@ pub(super) async fn stacks(
 /// running process may then fail.
 async fn stack(inspection: &Inspection, installed: Option<&Path>, pid: i32) -> Option<Vec<String>> {
     let Some(py_spy) = installed else {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
+        let status = proc::text(format_args!("{pid}/status")).unwrap_or_default();
+        let pids = proc::field(&status, "NSpid:");
         let inside = pids.and_then(|pids| pids.split_whitespace().next_back());
         let inside = inside.map_or_else(|| pid.to_string(), str::to_owned);
         return frames(&inspection.script(OWN_PY_SPY, &inside).await?);

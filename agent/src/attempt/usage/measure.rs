@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use nix::unistd::{SysconfVar, sysconf};
+use trainyard_runtime::proc;
 
 use super::tally::{Sample, Totals, Usage};
 use crate::os::processes::{self, Process};
@@ -127,21 +128,12 @@ fn estimated_memory(processes: &BTreeMap<i32, Process>) -> u64 {
 }
 
 fn anonymous_memory(pid: i32) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let status = proc::text(format_args!("{pid}/status")).ok()?;
     Some(sum_of(&status, &["RssAnon:", "RssShmem:"])? * 1_024)
 }
 
-/// Whether the process has not executed a program since it was forked.
 fn is_fork(pid: i32) -> bool {
-    const PF_FORKNOEXEC: u64 = 0x40;
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let flags = stat
-        .rsplit(')')
-        .next()
-        .and_then(|it| it.split_ascii_whitespace().nth(6));
-    flags
-        .and_then(|it| it.parse::<u64>().ok())
-        .is_some_and(|it| it & PF_FORKNOEXEC != 0)
+    proc::stat(pid).as_ref().is_some_and(processes::is_fork)
 }
 
 /// Milliseconds in one tick of the kernel's CPU time.
@@ -172,10 +164,7 @@ fn busy_ticks(stat: &str) -> Option<u64> {
 }
 
 fn used_memory(meminfo: &str) -> Option<u64> {
-    let value = |name: &str| {
-        let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_ascii_whitespace().next()?.parse::<u64>().ok()
-    };
+    let value = |name| proc::number(meminfo, name);
     let available = value("MemAvailable:")?;
     Some(value("MemTotal:")?.saturating_sub(available) * 1_024)
 }

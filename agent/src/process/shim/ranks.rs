@@ -88,8 +88,7 @@ fn failed_by_itself(pid: i32) -> bool {
 
 /// The wait status of a process that has exited and was not reaped yet.
 pub(super) fn wait_status(pid: i32) -> Option<i32> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.trim_end().rsplit(' ').next()?.parse().ok()
+    trainyard_runtime::proc::stat(pid)?.exit_code
 }
 
 #[cfg(test)]

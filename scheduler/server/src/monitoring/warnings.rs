@@ -11,6 +11,7 @@ use nix::sys::statvfs::statvfs;
 use prost_types::Timestamp;
 use trainyard_core::levels::Level;
 use trainyard_core::witnesses;
+use trainyard_runtime::proc;
 use trainyard_shared::names::last_segment;
 use trainyard_shared::text::size;
 use trainyard_shared::text::time;
@@ -194,19 +195,12 @@ fn size(used: u64, limit: u64) -> Option<String> {
 /// Bytes of memory that this process takes, and that it may take: what its control group allows, or
 /// the host has.
 fn memory() -> Option<(u64, u64)> {
-    let used = field(
-        &std::fs::read_to_string("/proc/self/status").ok()?,
-        "VmRSS:",
-    )?;
-    let host = field(&std::fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:")?;
+    let bytes = |file, name| proc::number(&proc::text(file).ok()?, name)?.checked_mul(1024);
+    let (used, host) = (
+        bytes("self/status", "VmRSS:")?,
+        bytes("meminfo", "MemTotal:")?,
+    );
     Some((used, group_limit().map_or(host, |limit| limit.min(host))))
-}
-
-/// A field of the kernel's tables, whose unit is KiB.
-fn field(table: &str, name: &str) -> Option<u64> {
-    let line = table.lines().find_map(|line| line.strip_prefix(name))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    kib.checked_mul(1024)
 }
 
 /// `memory.max` of the control group, version 2. None: no limit.
@@ -255,7 +249,5 @@ mod tests {
     fn the_kernel_says_how_much_memory_there_is() {
         let (used, all) = memory().unwrap();
         assert!(0 < used && used < all, "{used} {all}");
-        assert_eq!(field("A:   1 kB\nB:\t 2 kB\n", "B:"), Some(2048));
-        assert_eq!(field("A: 1 kB", "C:"), None);
     }
 }

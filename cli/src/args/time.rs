@@ -59,7 +59,8 @@ pub(crate) fn begin(text: &str) -> Result<Timestamp, String> {
 
 /// Seconds since 1970.
 fn seconds(text: &str, now: &ZonedDateTime) -> Result<i64, String> {
-    let delay = duration::parse(text.strip_prefix("now+").unwrap_or(text)).ok();
+    let delay = text.strip_prefix("now+").or(text.strip_prefix('+'));
+    let delay = duration::parse(delay.unwrap_or(text)).ok();
     if text == "now" {
         Ok(now.timestamp().as_second())
     } else if let Some(delay) = delay.filter(|_| text.ends_with(char::is_alphabetic)) {

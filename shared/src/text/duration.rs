@@ -21,6 +21,12 @@ pub enum DurationError {
         /// The start of the rejected text.
         String,
     ),
+    /// The text has a sign or `ago`.
+    #[error("{0:?} has a direction; give the whole length, without +, - or `ago`")]
+    Signed(
+        /// The start of the rejected text.
+        String,
+    ),
     /// The text uses months or years, which have no fixed length.
     #[error("{0:?} uses months or years, whose length varies; write days, such as 30d")]
     Calendar(
@@ -44,6 +50,16 @@ pub const fn from_seconds(seconds: i64) -> Duration {
 /// Reads `P7D`, `PT1H30M`, `7.00:00:00`, `48:00:00`, `2-00:00:00`, `1-12`, `3600s`, `1h 30m`. A day
 /// has 24 hours. `30` and `4:00` are refused, because tools disagree about their unit.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
+    let (text, duration) = (text.trim(), parse_signed(text)?);
+    // `+10m` is meant as an extension, but would shorten a limit to ten minutes.
+    if text.starts_with(['+', '-']) || text.ends_with("ago") {
+        return Err(DurationError::Signed(shown(text)));
+    }
+    Ok(duration)
+}
+
+/// As [`parse`], for what [`format`] has written, which can be negative.
+pub fn parse_signed(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     let form = || DurationError::Form(shown(text));
     if let Some(result) = parse_clock(text).or_else(|| parse_days(text)) {
@@ -252,7 +268,6 @@ mod tests {
             ("P1DT1S", 86_401, 0),
             ("PT0.25S", 0, 250_000_000),
             ("PT0S", 0, 0),
-            ("-PT1.5S", -1, -500_000_000),
             ("7.00:00:00", 604_800, 0),
             ("01:30:00", 5_400, 0),
             ("0.00:00:01.5", 1, 500_000_000),
@@ -293,6 +308,9 @@ mod tests {
             assert!(matches!(error, DurationError::Form(_)), "{text}: {error}");
             assert!(error.to_string().contains("P7D"));
         }
+        for text in ["+10m", " -10m", "10m ago", "-PT1S"] {
+            assert!(matches!(parse_limit(text), Err(DurationError::Signed(_))));
+        }
         assert!(matches!(parse("P1M"), Err(DurationError::Calendar(_))));
         assert!(matches!(parse("P1Y"), Err(DurationError::Calendar(_))));
         assert!(matches!(
@@ -331,8 +349,8 @@ mod tests {
         ] {
             let duration = Duration { seconds, nanos };
             assert_eq!(format(&duration), text);
-            assert_eq!(parse(text), Ok(duration));
-            assert_eq!(parse(&exact(&duration)), Ok(duration));
+            assert_eq!(parse_signed(text), Ok(duration));
+            assert_eq!(parse_signed(&exact(&duration)), Ok(duration));
         }
         assert_eq!(exact(&parse("P1DT90S").unwrap()), "1d1m30s");
     }

@@ -1,12 +1,10 @@
 //! `trainyard job update`, `hold`, `release`, `retry`, `requeue` and `signal`.
 
-use clap::builder::TypedValueParser;
 use clap::{Args, ValueEnum};
 use prost_types::Duration;
 use trainyard_proto::v1::{
     ChangeJobsRequest, JobAction, JobChange, SchedulingPriority, SignalAudience,
 };
-use trainyard_shared::text::duration::DurationError;
 use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
 use trainyard_shared::text::{duration, signals};
 
@@ -39,11 +37,11 @@ pub(crate) struct ChangeArgs {
     #[arg(short, long, value_name = "CLUSTER")]
     cluster: Option<String>,
     /// New time limit (timeout) for each attempt, such as 1h30m; also applies to running jobs
-    #[arg(long, value_name = "DURATION", value_parser = new_limit(duration::parse))]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
     /// New time limit, such as 2h, 90m, 1-12:00:00 or unlimited. As in Slurm, a plain number means
     /// minutes
-    #[arg(long, value_name = "DURATION", value_parser = new_limit(duration::parse_limit), conflicts_with = "max_wall_clock_time")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit, conflicts_with = "max_wall_clock_time")]
     time: Option<Duration>,
     /// Maximum number of retries after a failure; also applies to running jobs
     #[arg(long, value_name = "COUNT")]
@@ -88,11 +86,11 @@ pub(crate) struct RetryArgs {
     #[arg(long, value_name = "NODE", conflicts_with_all = ["names", "filter", "all"])]
     blamed_node: Option<String>,
     /// New time limit (timeout), such as 1h30m [default: unchanged]
-    #[arg(long, value_name = "DURATION", value_parser = new_limit(duration::parse))]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_wall_clock_time: Option<Duration>,
     /// New time limit, such as 2h, 90m, 1-12:00:00 or unlimited. As in Slurm, a plain number means
     /// minutes
-    #[arg(long, value_name = "DURATION", value_parser = new_limit(duration::parse_limit), conflicts_with = "max_wall_clock_time")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit, conflicts_with = "max_wall_clock_time")]
     time: Option<Duration>,
     #[command(flatten)]
     secrets: SecretArgs,
@@ -118,19 +116,6 @@ enum Audience {
     Steps,
     Script,
     All,
-}
-
-/// Refuses `+10m`, which is meant as an extension, but would shorten the limit to ten minutes.
-fn new_limit(parse: fn(&str) -> Result<Duration, DurationError>) -> impl TypedValueParser {
-    move |text: &str| {
-        if text.trim_start().starts_with('+') {
-            return Err(
-                "give the whole new limit, without +; `trainyard job show` has the current one"
-                    .to_owned(),
-            );
-        }
-        parse(text).map_err(|error| error.to_string())
-    }
 }
 
 /// Accepts `SIGUSR1`, `usr1` and `10`.
@@ -260,7 +245,7 @@ mod tests {
                 };
                 assert!(parse("10m").is_ok());
                 let error = parse("+10m").unwrap_err().to_string();
-                assert!(error.contains("the whole new limit"), "{error}");
+                assert!(error.contains("the whole length"), "{error}");
             }
         }
     }

@@ -295,7 +295,7 @@ fn every_mistake_is_found_with_its_field() {
             "/constraints/maxWallClockTime",
             json!("-PT5S"),
             "constraints.maxWallClockTime",
-            "greater than zero",
+            "has a direction",
         ),
         (
             "/constraints/stopGraceTime",

@@ -80,7 +80,7 @@ fn before_14(mut message: String) -> String {
         let convert = |part: &str| {
             let head = part.strip_suffix(phrase)?;
             let word = head.rsplit([' ', '(']).next()?;
-            let iso = duration::format(&duration::parse(word).ok()?);
+            let iso = duration::format(&duration::parse_signed(word).ok()?);
             Some(format!("{}{iso}{phrase}", head.strip_suffix(word)?))
         };
         message = message

@@ -35,8 +35,8 @@ struct IgnoreFile {
 impl IgnoreFile {
     /// A missing file has no patterns. Patterns that would exclude any name in the directory
     /// `spared` are dropped.
-    fn read(file: &Path, dir: &Path, spared: Option<&Path>) -> Self {
-        let text = crate::input::read_patterns(file);
+    fn read(file: &Path, dir: &Path, spared: Option<&Path>) -> Result<Self, Error> {
+        let text = crate::input::read_patterns(file)?;
         let any_name =
             spared.and_then(|spared| Some(spared.strip_prefix(dir).ok()?.join("any name")));
         let lines = text.lines().filter(|line| {
@@ -44,11 +44,11 @@ impl IgnoreFile {
                 .as_ref()
                 .is_none_or(|name| !compile([*line]).matched(name, true).is_ignore())
         });
-        Self {
+        Ok(Self {
             dir: dir.to_owned(),
             patterns: compile(lines),
             excludes_tracked: file.ends_with(".trainyardignore"),
-        }
+        })
     }
 }
 
@@ -78,7 +78,7 @@ struct Walk<'a> {
 impl<'a> Walk<'a> {
     /// Starts with the patterns from outside `root`. With `spare_root`, none of them can exclude
     /// everything in it.
-    fn new(root: &'a Path, spare_root: bool) -> Self {
+    fn new(root: &'a Path, spare_root: bool) -> Result<Self, Error> {
         let mut walk = Self {
             root,
             ignore_files: Vec::new(),
@@ -87,7 +87,7 @@ impl<'a> Walk<'a> {
         };
         if let Some(repository) = root.ancestors().find(|dir| git::is_repository(dir)) {
             let spared = spare_root.then_some(root);
-            walk.add_repository(repository, root, spared);
+            walk.add_repository(repository, root, spared)?;
             let parents: Vec<&Path> = root
                 .ancestors()
                 .skip(1)
@@ -95,18 +95,25 @@ impl<'a> Walk<'a> {
                 .collect();
             for dir in parents.into_iter().rev() {
                 walk.ignore_files
-                    .push(IgnoreFile::read(&dir.join(".gitignore"), dir, spared));
+                    .push(IgnoreFile::read(&dir.join(".gitignore"), dir, spared)?);
             }
         }
-        walk
+        Ok(walk)
     }
 
     /// Adds the exclude files of a repository, and its tracked files below `dir`.
-    fn add_repository(&mut self, repository: &Path, dir: &Path, spared: Option<&Path>) {
+    fn add_repository(
+        &mut self,
+        repository: &Path,
+        dir: &Path,
+        spared: Option<&Path>,
+    ) -> Result<(), Error> {
         self.tracked.extend(git::tracked_files(dir));
-        let excludes =
-            git::exclude_files(repository).map(|file| IgnoreFile::read(&file, repository, spared));
-        self.ignore_files.extend(excludes);
+        for file in git::exclude_files(repository) {
+            self.ignore_files
+                .push(IgnoreFile::read(&file, repository, spared)?);
+        }
+        Ok(())
     }
 
     /// Whether the last matching pattern excludes `path`. For a tracked path, git's own exclusions
@@ -146,16 +153,17 @@ impl<'a> Walk<'a> {
 }
 
 impl Filter for Walk<'_> {
-    fn enter(&mut self, dir: &Path) {
+    fn enter(&mut self, dir: &Path) -> Result<(), Error> {
         let only_tracked = dir != self.root && self.is_excluded(dir, true);
         self.levels.push((self.ignore_files.len(), only_tracked));
         if dir != self.root && git::is_repository(dir) {
-            self.add_repository(dir, dir, None);
+            self.add_repository(dir, dir, None)?;
         }
         for name in [".gitignore", ".trainyardignore"] {
             self.ignore_files
-                .push(IgnoreFile::read(&dir.join(name), dir, None));
+                .push(IgnoreFile::read(&dir.join(name), dir, None)?);
         }
+        Ok(())
     }
 
     fn leave(&mut self) {
@@ -223,7 +231,7 @@ fn size(entries: &[Entry]) -> u64 {
 
 /// The entries below the canonical path `root` that the ignore rules leave.
 fn not_ignored(root: &Path, warnings: &mut Warnings) -> Result<Vec<Entry>, Error> {
-    let mut like_git = Walk::new(root, false);
+    let mut like_git = Walk::new(root, false)?;
     if !root
         .ancestors()
         .any(|dir| like_git.is_ignored(dir, true, false))
@@ -236,12 +244,28 @@ fn not_ignored(root: &Path, warnings: &mut Warnings) -> Result<Vec<Entry>, Error
             return Ok(entries);
         }
     }
-    tree::walk(root, &mut Walk::new(root, true), warnings)
+    tree::walk(root, &mut Walk::new(root, true)?, warnings)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pattern_that_cannot_be_read_stops_the_upload() {
+        let place = tempfile::tempdir().unwrap();
+        let walk_with = |patterns: &[u8]| {
+            std::fs::write(place.path().join(".gitignore"), patterns).unwrap();
+            walk(place.path(), u64::MAX, &mut Warnings::default())
+        };
+        std::fs::write(place.path().join(".env"), "").unwrap();
+        assert_eq!(walk_with(b"# gr\xf6\xdfe\n.env\n").unwrap().len(), 1);
+        let error = walk_with(b"a\n.\0e\0n\0v\0").unwrap_err().to_string();
+        assert!(
+            error.contains(".gitignore:2: the pattern is not UTF-8"),
+            "{error}"
+        );
+    }
 
     #[test]
     fn files_that_git_ignores_are_not_uploaded() {

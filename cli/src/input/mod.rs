@@ -3,25 +3,33 @@
 pub(crate) mod job_file;
 pub(crate) mod placeholders;
 
+use std::path::Path;
+
 pub(crate) use trainyard_runtime::text_file::open as read_text;
 use trainyard_shared::text::{file, lookalikes};
 
+use crate::error::{Error, cannot};
 use crate::output::console::note;
 
 /// Reads an ignore file, and warns about patterns that do not match what they seem to. A missing
 /// file is empty.
-pub(crate) fn read_patterns(path: &std::path::Path) -> String {
-    let text = file::decode_lossy(&std::fs::read(path).unwrap_or_default());
+pub(crate) fn read_patterns(path: &Path) -> Result<String, Error> {
+    if !path.is_file() {
+        return Ok(String::new());
+    }
+    let place = path.display();
+    let bytes = std::fs::read(path).map_err(cannot("read", path))?;
+    let text = file::patterns(&bytes).map_err(|line| {
+        Error::usage(format!(
+            "{place}:{line}: the pattern is not UTF-8, so its files cannot be left out; save the file as UTF-8"
+        ))
+    })?;
     for (number, line) in (1..).zip(text.lines()) {
-        let is_undecoded = line.contains('\u{fffd}') && !line.starts_with('#');
-        let undecoded =
-            is_undecoded.then(|| "bytes that are not UTF-8; save the file as UTF-8".to_owned());
-        if let Some(problem) = undecoded.or_else(|| lookalikes::first(line)) {
+        if let Some(problem) = lookalikes::first(line) {
             note(&format!(
-                "warning: {}:{number}: the pattern has {problem}",
-                path.display()
+                "warning: {place}:{number}: the pattern has {problem}"
             ));
         }
     }
-    text
+    Ok(text)
 }

@@ -64,7 +64,9 @@ impl Entry {
 /// Decides which entries belong to a copy. All paths are absolute.
 pub(crate) trait Filter {
     /// Called before the entries of a directory.
-    fn enter(&mut self, _directory: &Path) {}
+    fn enter(&mut self, _directory: &Path) -> Result<(), Error> {
+        Ok(())
+    }
     /// Called after them.
     fn leave(&mut self) {}
     /// Whether an entry of the current directory is copied.
@@ -135,7 +137,7 @@ impl<F: Filter> Walk<'_, F> {
             Ok(listing) => listing,
             Err(error) => return visitor(Err(failed(directory, &error)), self.warnings),
         };
-        self.filter.enter(directory);
+        self.filter.enter(directory)?;
         for found in listing {
             match found {
                 Ok(found) => self.visit_entry(&found, visitor)?,

@@ -211,11 +211,15 @@ class Parity(unittest.TestCase):
 
     def test_encodings_and_line_endings_do_not_matter(self) -> None:
         Path("clean").write_text(ENV_FILE, "utf-8")
-        for encoding, ending in [("utf-8-sig", "\r"), ("utf-16", "\r\n"), ("utf-16-be", "\n")]:
+        for encoding, ending in [("utf-8-sig", "\r"), ("utf-8", "\r\n")]:
             with self.subTest(encoding):
                 Path("saved").write_bytes(ENV_FILE.replace("\n", ending).encode(encoding))
                 self.assert_same_run(["--env-file=saved"], env_file="clean")
                 self.assert_same_run(["--env-file=clean"], env_file="saved")
+        Path("saved").write_text(ENV_FILE, "utf-16")
+        self.assert_same_run(["--env-file=saved"], env_file="clean")
+        with self.assertRaisesRegex(InvalidArgumentError, "UTF-16; save the file as UTF-8"):
+            self.client.dry_run("true", env_file="saved")
 
     def test_pyyaml_reads_what_the_command_writes(self) -> None:
         values = [*"no On 1:30 1e-3 1_000 017 0b1 2031-05-17 = << ~ .5 1.2.3 a:".split(), "", " a\n", "a\n\n b\n", "a\tb\x85"]

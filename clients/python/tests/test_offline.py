@@ -264,7 +264,7 @@ class SavedText(unittest.TestCase):
 
     def test_a_configuration_from_windows_is_read(self) -> None:
         for name, text in {"file": 'servers = ["a:1"]\r\ntoken_file = "token"', "token": "ty_a\r\n", "ca.pem": "pem\r\n"}.items():
-            self.file.with_name(name).write_bytes(text.encode("utf-16"))
+            self.file.with_name(name).write_bytes(text.encode("utf-8-sig"))
         with mock.patch.dict(os.environ, {"TRAINYARD_TOKEN": "\n"}):
             config = Config.load(self.file)
         self.assertEqual((config.servers, config.token, config.authority), (("a:1",), "ty_a", b"pem\n"))

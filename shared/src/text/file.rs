@@ -1,11 +1,13 @@
-//! Decodes text files as editors and shells on any system save them: UTF-8 or UTF-16, with or
-//! without a byte-order mark.
+//! Decodes text files as editors and shells on any system save them: UTF-8, or UTF-16 with a
+//! byte-order mark.
 //!
 //! Every file that a user or an administrator saves is read through this module; `_text.py` is its
-//! twin in the Python package. It never guesses a legacy encoding, and never reads an endless input
-//! to its end.
+//! twin in the Python package. It never guesses an encoding, and never reads an endless input to
+//! its end.
 
 use std::io::{self, Read};
+
+use encoding_rs::UTF_8;
 
 /// Replaces the line endings CRLF and CR with LF.
 #[must_use]
@@ -26,18 +28,22 @@ pub fn read(from: impl Read, max_bytes: usize) -> io::Result<String> {
     decode(&bytes).map_err(|message| io::Error::new(io::ErrorKind::InvalidData, message))
 }
 
-/// Decodes as much as possible of a file whose lines are independent, such as `.gitignore`. Other
-/// bytes become U+FFFD.
-#[must_use]
-pub fn decode_lossy(bytes: &[u8]) -> String {
-    let text = decode(bytes).unwrap_or_else(|_| {
-        // Without its NULs, ASCII is the same in every Unicode encoding.
-        let kept = bytes.iter().filter(|byte| !matches!(byte, 0 | 0xfe | 0xff));
-        String::from_utf8_lossy(&kept.copied().collect::<Vec<u8>>()).into_owned()
-    });
+/// Reads the lines of a file such as `.gitignore`, which git takes as bytes. Only a comment may be
+/// in another encoding: a pattern that matches nothing would let its files be sent.
+///
+/// # Errors
+/// The number of the first line that is not UTF-8.
+pub fn patterns(bytes: &[u8]) -> Result<String, usize> {
+    let (text, _) = UTF_8.decode_with_bom_removal(bytes);
     // Among other line endings, a single CR is part of a name, as in the icon files of macOS.
     let ending = if text.contains('\n') { "\r\n" } else { "\r" };
-    text.replace(ending, "\n").replace('\u{feff}', "")
+    let text = text.replace(ending, "\n").replace('\u{feff}', "");
+    let is_unreadable =
+        |line: &str| line.contains('\0') || line.contains('\u{fffd}') && !line.starts_with('#');
+    match text.lines().position(is_unreadable) {
+        Some(index) => Err(index + 1),
+        None => Ok(text),
+    }
 }
 
 /// Why a script cannot run as it was saved, and what to do. The clause follows the script's name.
@@ -65,42 +71,22 @@ pub fn script_problem(script: &[u8]) -> Option<&'static str> {
 }
 
 fn decode(bytes: &[u8]) -> Result<String, String> {
-    let text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            Err("the file is encoded in UTF-32; save it as UTF-8".to_owned())
-        }
-        [0xff, 0xfe, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(bytes, u16::from_be_bytes),
-        // A NUL in one of the first two bytes means UTF-16 without a byte-order mark.
-        [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => utf8(bytes),
-    }?;
-    match text.split_once('\0') {
-        None => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-        Some((before, _)) => Err(format!(
-            "line {} has a NUL byte, as when PowerShell's >> appends UTF-16; save the file as UTF-8",
-            before.split('\n').count()
-        )),
+    let (text, encoding, has_errors) = UTF_8.decode(bytes);
+    let line = |at: usize| text[..at].split('\n').count();
+    if let Some(at) = text.find('\0') {
+        return Err(format!(
+            "line {} has a NUL byte, as in UTF-16 without a byte-order mark or UTF-32; save the file as UTF-8",
+            line(at)
+        ));
     }
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    // Lines that were appended in UTF-8 would be read as other characters.
-    let is_mixed = !rest.is_empty() || matches!(bytes, [.., b'\n' | b'\r' | b' '..=b'~', b'\n']);
-    let text = String::from_utf16(&units).ok().filter(|_| !is_mixed);
-    text.ok_or_else(|| "only a part of the file is valid UTF-16; save it as UTF-8".to_owned())
-}
-
-fn utf8(bytes: &[u8]) -> Result<String, String> {
-    str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let line = bytes[..error.valid_up_to()]
-            .split(|byte| *byte == b'\n')
-            .count();
-        format!("line {line} is not UTF-8; save it as UTF-8")
-    })
+    match text.find('\u{fffd}').filter(|_| has_errors) {
+        Some(at) => Err(format!(
+            "line {} is not {}; save it as UTF-8",
+            line(at),
+            encoding.name()
+        )),
+        None => Ok(text.into_owned()),
+    }
 }
 
 #[cfg(test)]
@@ -118,8 +104,6 @@ mod tests {
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),
             [b"\xff\xfe", little.as_slice()].concat(),
             [b"\xfe\xff", big.as_slice()].concat(),
-            little,
-            big,
         ] {
             assert_eq!(read(bytes.as_slice(), 1000).unwrap(), text, "{bytes:?}");
         }
@@ -140,16 +124,22 @@ mod tests {
     }
 
     #[test]
-    fn mixed_encodings_are_refused_or_read_line_by_line() {
-        for bytes in [
-            &b"a\nb\0\r\0\n\0"[..],
-            b"\xff\xfea\0\r\0\n\0b\n",
-            b"\xff\xfea\0\n\0b\r\n",
-        ] {
+    fn no_encoding_is_guessed() {
+        for bytes in [&b"A\0B\0"[..], b"a\nb\0\r\0\n\0", b"\xff\xfea\0\n\0b\r\n"] {
             assert!(decode(bytes).unwrap_err().contains("UTF-16"), "{bytes:?}");
-            assert_eq!(decode_lossy(bytes), "a\nb\n");
         }
-        assert_eq!(decode_lossy(b"a\rb\r"), "a\nb\n");
-        assert_eq!(decode_lossy(b"Icon[\r]\n\xe4"), "Icon[\r]\n\u{fffd}");
+        assert_eq!(decode(b"\xfe\xff\x4e\x0a").unwrap(), "上");
+    }
+
+    #[test]
+    fn only_a_comment_among_patterns_may_be_unreadable() {
+        assert_eq!(patterns(b"\xef\xbb\xbfa\rb\r").unwrap(), "a\nb\n");
+        assert_eq!(
+            patterns(b"Icon[\r]\n# \xe4").unwrap(),
+            "Icon[\r]\n# \u{fffd}"
+        );
+        assert_eq!(patterns(b"a\n\xe4"), Err(2));
+        assert_eq!(patterns(b"\xff\xfe#\0"), Err(1));
+        assert_eq!(patterns(b"a\n#.\0e\0n\0v\0"), Err(2));
     }
 }

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ._messages import warn
-from ._text import decode_lossy, lookalike
+from ._text import lookalike, pattern_lines
 
 CLASSES = {
     "alnum": "a-zA-Z0-9",
@@ -67,16 +67,12 @@ def translate(token: str) -> str:
 
 def read_rules(file: Path, directory: Path) -> Iterator[Rule]:
     """Yields the rules of an ignore file, whose patterns are relative to `directory`. A missing file has none."""
-    try:
-        text = decode_lossy(file.read_bytes())
-    except OSError:
-        return
-    for number, line in enumerate(text.split("\n"), 1):
+    for number, line in enumerate(pattern_lines(file), 1):
         line = re.sub(r"(?<!\\) +$", "", line.removesuffix("\r"))
         glob = line.removeprefix("!").removesuffix("/")
         if not glob or line.startswith("#"):
             continue
-        if problem := "bytes that are not UTF-8; save the file as UTF-8" if re.search("[\udc80-\udcff]", line) else lookalike(line):
+        if problem := lookalike(line):
             warn(f"context: {file}:{number}: the pattern has {problem}")
         expression = "".join(map(translate, TOKEN.findall(glob.removeprefix("/"))))
         expression = ("" if "/" in glob else "(?:.*/)?") + expression + (".*" if glob.endswith("/**") else "")

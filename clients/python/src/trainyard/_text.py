@@ -1,11 +1,10 @@
 """Decodes the files that users save, and finds characters that only look like a space, a quote or a hyphen.
 
-The rules are those of the command's `text::file` and `text::lookalikes`, and a test compares the two.
+The rules are those of the command's `text::file` and `text::lookalikes`, and a test compares the two. Only the command reads UTF-16.
 """
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 from pathlib import Path
@@ -53,34 +52,29 @@ def with_line_feeds(text: str) -> str:
 
 
 def decode(data: bytes) -> str:
-    """Decodes UTF-8 or UTF-16, with or without a byte-order mark. Raises ValueError."""
-    if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        raise ValueError("the file is encoded in UTF-32; save it as UTF-8")
-    encoding = "utf-16-le" if re.match(rb"\xff\xfe|[^\0]\0", data) else "utf-16-be" if re.match(rb"\xfe\xff|\0[^\0]", data) else "utf-8"
-    mixed = "only a part of the file is valid UTF-16; save it as UTF-8"
-    # Lines that were appended in UTF-8 would be read as other characters.
-    if encoding != "utf-8" and re.fullmatch(rb"[\n\r -~]\n", data[-2:]):
-        raise ValueError(mixed)
+    """Decodes UTF-8, with or without a byte-order mark. Raises ValueError."""
+    if b"\0" in data:
+        line = data.count(b"\n", 0, data.index(b"\0")) + 1
+        raise ValueError(f"line {line} has a NUL byte, as in UTF-16; save the file as UTF-8")
     try:
-        text = data.decode(encoding)
+        return data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"line {line} is not UTF-8; save it as UTF-8" if encoding == "utf-8" else mixed) from None
-    if "\0" in text:
-        line = text.count("\n", 0, text.index("\0")) + 1
-        raise ValueError(f"line {line} has a NUL byte, as when PowerShell's >> appends UTF-16; save the file as UTF-8")
-    return text.lstrip("\ufeff")
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"line {line} is not UTF-8; save it as UTF-8") from None
 
 
-def decode_lossy(data: bytes) -> str:
-    """Decodes as much as possible of a file whose lines are independent. Other bytes are escaped as in file names."""
+def pattern_lines(file: Path) -> list[str]:
+    """Reads an ignore file, in which only a comment may be in another encoding. A missing file is empty."""
     try:
-        text = decode(data)
-    except ValueError:
-        # Without its NULs, ASCII is the same in every Unicode encoding.
-        text = os.fsdecode(data.translate(None, b"\0\xfe\xff"))
+        text = file.read_bytes().decode("utf-8", "replace") if os.path.isfile(file) else ""
+    except OSError as error:
+        raise invalid("context", f"cannot read {file}: {error.strerror}") from None
     # Among other line endings, a single CR is part of a name, as in the icon files of macOS.
-    return text.replace("\r\n" if "\n" in text else "\r", "\n").replace("\ufeff", "")
+    lines = text.replace("\r\n" if "\n" in text else "\r", "\n").replace("\ufeff", "").split("\n")
+    for number, line in enumerate(lines, 1):
+        if "\0" in line or "\ufffd" in line and not line.startswith("#"):
+            raise invalid("context", f"{file}:{number}: the pattern is not UTF-8, so its files cannot be left out; save the file as UTF-8")
+    return lines
 
 
 def read_file(path: Path, *, exact: bool = False) -> str:

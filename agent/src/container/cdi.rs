@@ -45,7 +45,7 @@ pub(crate) fn outdated() -> Option<String> {
         let text = fs::read_to_string(&path).ok()?;
         let found: Specification = match path.extension()?.to_str()? {
             "json" => serde_json::from_str(&text).ok()?,
-            "yaml" => serde_yaml_ng::from_str(&text).ok()?,
+            "yaml" => serde_saphyr::from_str(&text).ok()?,
             _ => return None,
         };
         (found.kind == KIND).then_some((path, found))
@@ -102,7 +102,7 @@ mod tests {
         ] {
             let text = format!("devices: [{{name: all, containerEdits: {{{edits}}}}}]");
             let major = |path: &Path| (path != Path::new("/old.so")).then_some(509);
-            let found = fault(&serde_yaml_ng::from_str(&text).unwrap(), major);
+            let found = fault(&serde_saphyr::from_str(&text).unwrap(), major);
             assert_eq!(found.is_some(), expected.is_some(), "{edits}");
             assert!(found.iter().zip(expected).all(|(a, b)| a.contains(b)));
         }

@@ -16,8 +16,7 @@ pub(super) fn parse(text: &str) -> Result<Node, SyntaxError> {
     text.matches(['[', ']', '{', '}', ',', ':', '?'])
         .try_for_each(|token| tokens.count(token, Position::START))?;
     let mut builder = Builder::default();
-    let spaced = text.contains(":\t").then(|| without_tabs_after_keys(text));
-    let mut parser = Parser::new_from_str(spaced.as_deref().unwrap_or(text));
+    let mut parser = Parser::new_from_str(text);
     while let Some(event) = parser.next_event() {
         let (event, span) = event.map_err(|error| scan_error(&error))?;
         if builder.event(event, position(&span.start))? {
@@ -33,36 +32,6 @@ pub(super) fn parse(text: &str) -> Result<Node, SyntaxError> {
             .error("not valid YAML: a space is missing after the `:`, or the file is not YAML")),
         Some(root) => Ok(root),
     }
-}
-
-/// Replaces the tab after a key's colon. The parser refuses it before a nested object or list after
-/// `? key`, which released versions accept. Tabs inside values are kept.
-fn without_tabs_after_keys(text: &str) -> String {
-    let spaced = text.replace(":\t", ": ");
-    let mut parser = Parser::new_from_str(&spaced);
-    let mut scalars = BTreeMap::new();
-    while let Some(Ok((event, span))) = parser.next_event() {
-        match event {
-            Event::Scalar(_, style, ..) if style != ScalarStyle::Plain => {
-                scalars.insert(position(&span.start), position(&span.end));
-            }
-            Event::StreamEnd => break,
-            _ => {}
-        }
-    }
-    let mut at = Position::START;
-    let choose = |(original, replaced): (char, char)| {
-        let is_inside = scalars
-            .range(..=at)
-            .next_back()
-            .is_some_and(|(_, end)| at < *end);
-        at.column += 1;
-        if original == '\n' {
-            (at.line, at.column) = (at.line + 1, 1);
-        }
-        if is_inside { original } else { replaced }
-    };
-    text.chars().zip(spaced.chars()).map(choose).collect()
 }
 
 /// Replaces the merge key at this index with the entries of its objects. The object's own keys win,

@@ -26,7 +26,7 @@ fn read(text: &str, format: Format) -> Result<Parsed<JobSpec>, FileErrors> {
 }
 
 fn yaml(value: &Value) -> String {
-    serde_yaml_ng::to_string(value).unwrap()
+    trainyard_shared::text::yaml::to_string(value)
 }
 
 #[test]

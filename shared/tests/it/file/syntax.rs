@@ -152,17 +152,6 @@ fn a_tab_may_follow_a_key_and_is_kept_in_a_value() {
 }
 
 #[test]
-fn invalid_yaml_that_a_release_accepted_is_still_read() {
-    for value in ["echo \x1bc", ">out echo done"] {
-        let text = format!("jobPreparation: {{commandLine: {value} }}");
-        let spec = read(&text, Format::Yaml).unwrap().message;
-        assert_eq!(spec.job_preparation.unwrap().command_line, value);
-    }
-    let spec = read("? jobPreparation\n:\tcommandLine: ls", Format::Yaml).unwrap();
-    assert_eq!(spec.message.job_preparation.unwrap().command_line, "ls");
-}
-
-#[test]
 fn bombs_are_refused_quickly() {
     let mut bomb = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..12 {

@@ -20,7 +20,6 @@ use trainyard_proto::v1::{
 use trainyard_runtime::private_dir;
 use trainyard_shared::job::log_metrics::last_value;
 use trainyard_shared::job::remote_storage;
-use trainyard_shared::text::hex;
 
 use crate::isolation::PrivateDirs;
 use crate::isolation::container::Container;
@@ -203,16 +202,15 @@ pub struct Status {
 mod encoded {
     use prost::Message;
     use serde::{Deserialize, Deserializer, Serializer};
-    use trainyard_shared::text::hex;
 
     pub(super) fn serialize<S: Serializer>(value: &impl Message, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&hex::encode(&value.encode_to_vec()))
+        to.serialize_str(&hex::encode(value.encode_to_vec()))
     }
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>, M: Message + Default>(
         from: D,
     ) -> Result<M, D::Error> {
-        let bytes = hex::decode(&String::deserialize(from)?).unwrap_or_default();
+        let bytes = hex::decode(String::deserialize(from)?).unwrap_or_default();
         Ok(M::decode(bytes.as_slice()).unwrap_or_default())
     }
 }
@@ -221,19 +219,18 @@ mod encoded {
 mod each_encoded {
     use prost::Message;
     use serde::{Deserialize, Deserializer, Serializer};
-    use trainyard_shared::text::hex;
 
     pub(super) fn serialize<S: Serializer>(
         values: &[impl Message],
         to: S,
     ) -> Result<S::Ok, S::Error> {
-        to.collect_seq(values.iter().map(|it| hex::encode(&it.encode_to_vec())))
+        to.collect_seq(values.iter().map(|it| hex::encode(it.encode_to_vec())))
     }
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>, M: Message + Default>(
         from: D,
     ) -> Result<Vec<M>, D::Error> {
-        let decode = |text: &String| M::decode(hex::decode(text)?.as_slice()).ok();
+        let decode = |text: &String| M::decode(hex::decode(text).ok()?.as_slice()).ok();
         Ok(Vec::deserialize(from)?.iter().filter_map(decode).collect())
     }
 }
@@ -289,10 +286,11 @@ impl Status {
             metrics: self.metrics(),
             run_time: self.run_time.and_then(|time| time.try_into().ok()),
             usage: hex::decode(&self.usage)
+                .ok()
                 .filter(|bytes| !bytes.is_empty())
                 .and_then(|bytes| prost::Message::decode(bytes.as_slice()).ok()),
             steps: (self.steps.iter())
-                .filter_map(|step| Message::decode(hex::decode(step)?.as_slice()).ok())
+                .filter_map(|step| Message::decode(hex::decode(step).ok()?.as_slice()).ok())
                 .collect(),
             subtasks: (self.subtasks != Subtasks::default())
                 .then(|| Box::new(self.subtasks.clone())),
@@ -313,7 +311,7 @@ impl Status {
 
 /// The form of [`Status::usage`].
 pub(super) fn encode_usage(usage: &trainyard_proto::v1::AttemptNodeUsage) -> String {
-    hex::encode(&prost::Message::encode_to_vec(usage))
+    hex::encode(prost::Message::encode_to_vec(usage))
 }
 
 fn encode_steps(steps: &[trainyard_proto::v1::Step]) -> Vec<String> {

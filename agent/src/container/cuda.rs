@@ -6,7 +6,6 @@
 //! never counts against a node.
 
 use std::collections::BTreeMap;
-use std::ffi::CString;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use trainyard_shared::text::{escape, shorten};
 use super::command::plain;
 use crate::isolation::container::Container;
 use crate::os::controllers::LimitGroup;
+use crate::os::libcuda::{self, NAME as LIBRARY};
 use crate::os::user::Credentials;
 use crate::process::tools::Tools;
 
@@ -28,7 +28,6 @@ pub const SUBCOMMAND: &str = "cuda";
 const REQUEST: &str = "TRAINYARD_CUDA_REQUEST";
 /// What the check reads of the job's environment.
 const VARIABLES: [&str; 3] = ["LD_LIBRARY_PATH", "CUDA_VISIBLE_DEVICES", "CUDA_VERSION"];
-const LIBRARY: &str = "libcuda.so.1";
 /// What `cuInit` returns if the image's compatibility libraries do not suit the driver or the GPU.
 const INCOMPATIBLE: [i32; 2] = [803, 804];
 const DEADLINE: Duration = Duration::from_secs(15);
@@ -115,28 +114,13 @@ fn enter(request: &str) -> Option<()> {
 }
 
 /// The result of `cuInit`, and the newest version of CUDA that the library supports, or 0.
-#[allow(unsafe_code)] // The library is loaded at run time.
 fn initialise() -> Option<(i32, i32)> {
     // This program's loader ignores the variable.
     let path = std::env::var("LD_LIBRARY_PATH").unwrap_or_default();
     let files = path.split(':').filter(|it| !it.is_empty());
     let files = files.map(|directory| format!("{directory}/{LIBRARY}"));
-    let names = files.chain([LIBRARY.to_owned()]).flat_map(CString::new);
-    // SAFETY: all names end with a null byte, the library is never unloaded, and both functions
-    // have these signatures.
-    unsafe {
-        let mut libraries = names.map(|name| libc::dlopen(name.as_ptr(), libc::RTLD_NOW));
-        let library = libraries.find(|library| !library.is_null())?;
-        let init: Option<extern "C" fn(u32) -> i32> =
-            std::mem::transmute(libc::dlsym(library, c"cuInit".as_ptr()));
-        let get_version: Option<extern "C" fn(&mut i32) -> i32> =
-            std::mem::transmute(libc::dlsym(library, c"cuDriverGetVersion".as_ptr()));
-        let (code, mut version) = (init?(0), 0);
-        if let Some(get_version) = get_version {
-            get_version(&mut version);
-        }
-        Some((code, version))
-    }
+    let mut files = files.chain([LIBRARY.to_owned()]);
+    files.find_map(|file| libcuda::initialise(&file))
 }
 
 /// `wanted`: the image's `CUDA_VERSION`, or empty. A driver runs all releases of its major version.

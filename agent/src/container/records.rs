@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
-use trainyard_shared::text::hex;
 
 use super::image::bare;
 use super::runtime::Runtime;

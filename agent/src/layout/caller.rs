@@ -5,7 +5,6 @@ use std::path::Path;
 
 use ring::digest::{SHA256, digest};
 use trainyard_proto::v1::JobSpec;
-use trainyard_shared::text::hex;
 
 use super::conflicts::contradicts;
 use super::environment::{Environment, expand};

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, Uid, access};
 use ring::digest::{SHA256, digest};
-use trainyard_shared::text::hex;
 
 /// Name of the directory in the scratch directory.
 pub(super) const NAME: &str = "tmp";

@@ -14,6 +14,7 @@ pub mod driver_libraries;
 pub(crate) mod file;
 pub mod image;
 pub mod inotify;
+pub(crate) mod libcuda;
 pub mod machine;
 pub(crate) mod mountinfo;
 pub mod network;

@@ -6,7 +6,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddr
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
-use trainyard_shared::text::hex;
 
 /// Most places where a run of free ports is looked for.
 const PORT_TRIES: usize = 100;
@@ -103,7 +102,7 @@ pub fn hardware_address(interface: &str) -> Option<String> {
     of_interface
         .filter_map(|entry| entry.address?.as_link_addr()?.addr())
         .find(|bytes| bytes.iter().any(|byte| *byte != 0))
-        .map(|bytes| bytes.map(|byte| hex::encode(&[byte])).join(":"))
+        .map(|bytes| bytes.map(|byte| hex::encode([byte])).join(":"))
 }
 
 /// The address from which this host reaches its schedulers (`HOST:PORT`), which other hosts then

@@ -146,8 +146,7 @@ fn clone_result(pid: libc::c_long) -> io::Result<i32> {
 /// [`regain_root`] needs, but no capability is in effect meanwhile.
 pub(crate) fn act_as(uid: u32, gid: u32) -> io::Result<()> {
     nix::sys::prctl::set_keepcaps(true)?;
-    let changed =
-        set_ids(libc::SYS_setresgid, gid).and_then(|()| set_ids(libc::SYS_setresuid, uid));
+    let changed = set_gids(gid).and_then(|()| set_uids(uid));
     nix::sys::prctl::set_keepcaps(false)?;
     changed
 }
@@ -157,13 +156,18 @@ pub(crate) fn regain_root(gid: u32) -> io::Result<()> {
     let mut sets = thread::capabilities(None)?;
     sets.effective = sets.permitted;
     thread::set_capabilities(None, sets)?;
-    set_ids(libc::SYS_setresuid, 0).and_then(|()| set_ids(libc::SYS_setresgid, gid))
+    set_uids(0).and_then(|()| set_gids(gid))
 }
 
 /// Bypasses the C library, which would change all threads and take their capabilities permanently.
-fn set_ids(call: libc::c_long, id: u32) -> io::Result<()> {
-    // SAFETY: no pointers.
-    Ok(nix::Error::result(unsafe { libc::syscall(call, id, id, id) }).map(drop)?)
+fn set_uids(uid: u32) -> io::Result<()> {
+    let uid = thread::Uid::from_raw(uid);
+    Ok(thread::set_thread_res_uid(uid, uid, uid)?)
+}
+
+fn set_gids(gid: u32) -> io::Result<()> {
+    let gid = thread::Gid::from_raw(gid);
+    Ok(thread::set_thread_res_gid(gid, gid, gid)?)
 }
 
 /// A detached copy of the mounts at and below an open directory (`open_tree`).

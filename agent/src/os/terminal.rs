@@ -1,13 +1,16 @@
 //! Pseudo-terminals: the agent has one side, a process that it starts has the other as its
 //! terminal.
-#![allow(unsafe_code)] // System calls that nix has behind a feature which nothing else needs; each says why it is sound.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use rustix::pty::{self, OpenptFlags};
+use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -40,28 +43,13 @@ impl Terminal {
     ///
     /// # Errors
     /// The system has no more of them.
+    #[allow(unsafe_code)] // Tokio's registration of a descriptor.
     pub(crate) fn open(size: Size, user: &Credentials) -> io::Result<(Terminal, TerminalPeer)> {
-        let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC | libc::O_NONBLOCK;
-        // SAFETY: no pointers.
-        let side = checked(unsafe { libc::posix_openpt(flags) })?;
-        // SAFETY: the kernel has just made it for us.
-        let side = unsafe { OwnedFd::from_raw_fd(side) };
-        let (mut locked, mut number): (libc::c_int, libc::c_uint) = (0, 0);
-        // SAFETY: the kernel reads one int and writes the other.
-        unsafe {
-            checked(libc::ioctl(
-                side.as_raw_fd(),
-                libc::TIOCSPTLCK,
-                &raw mut locked,
-            ))?;
-            checked(libc::ioctl(
-                side.as_raw_fd(),
-                libc::TIOCGPTN,
-                &raw mut number,
-            ))?;
-        }
-        resize(side.as_raw_fd(), size)?;
-        let path = PathBuf::from(format!("/dev/pts/{number}"));
+        let side = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
+        rustix::io::ioctl_fionbio(&side, true)?;
+        pty::unlockpt(&side)?;
+        resize(side.as_fd(), size)?;
+        let path = PathBuf::from(OsString::from_vec(pty::ptsname(&side, [])?.into_bytes()));
         let held = open_other(&path)?;
         if Credentials::own().is_root() {
             std::os::unix::fs::fchown(&held, Some(user.uid), None)?;
@@ -92,7 +80,7 @@ impl Terminal {
 
     /// Sets the size, which signals the process.
     pub(crate) fn resize(&self, size: Size) -> io::Result<()> {
-        resize(self.side.get_ref().as_raw_fd(), size)
+        resize(self.as_fd(), size)
     }
 }
 
@@ -112,19 +100,14 @@ pub(crate) fn open_other(path: &Path) -> io::Result<File> {
     options.open(path)
 }
 
-fn resize(side: RawFd, size: Size) -> io::Result<()> {
-    let size = libc::winsize {
+fn resize(side: BorrowedFd<'_>, size: Size) -> io::Result<()> {
+    let size = Winsize {
         ws_row: size.rows,
         ws_col: size.columns,
         ws_xpixel: 0,
         ws_ypixel: 0,
     };
-    // SAFETY: the kernel reads the struct.
-    checked(unsafe { libc::ioctl(side, libc::TIOCSWINSZ, &raw const size) }).map(drop)
-}
-
-fn checked(result: libc::c_int) -> io::Result<libc::c_int> {
-    Ok(nix::errno::Errno::result(result)?)
+    Ok(tcsetwinsize(side, size)?)
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ use ring::digest::{SHA256, digest};
 use trainyard_proto::v1::Desired;
 use trainyard_runtime::daemon::atomic_file;
 use trainyard_shared::job::secret_values::{hidden_entries, in_environment};
-use trainyard_shared::text::hex;
 
 /// The schedulers send a Slurm job's script and environment only until it starts. This copies their
 /// credentials from view to view, so that the next agent can still mask them.

@@ -121,7 +121,7 @@ fn finish(
     let mut file = builder.into_inner()?.into_inner()?;
     let (digest, size) = sha256_of(&file)?;
     file.rewind()?;
-    let digest = trainyard_shared::text::hex::encode(digest.finish().as_ref());
+    let digest = hex::encode(digest.finish().as_ref());
     Ok(Archive {
         file,
         size,

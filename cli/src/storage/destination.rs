@@ -20,7 +20,6 @@ use ring::digest::{SHA256, digest};
 use trainyard_proto::v1::{FileAttributes, FileInfo};
 use trainyard_runtime::copy::batch::{changed_nanos, is_unchanged};
 use trainyard_runtime::copy::source_mark;
-use trainyard_shared::text::hex;
 
 use super::tree::failed;
 use crate::error::Error;

@@ -7,7 +7,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::header::{REFRESH, RETRY_AFTER};
 use http::{HeaderValue, Method, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 use trainyard_http::{Scheduler, Site};
@@ -73,7 +73,7 @@ impl Failure {
         }
     }
 
-    fn body(&self, known: &[Scheduler]) -> Markup {
+    fn body(&self, known: &[Scheduler]) -> Html {
         html! {
             div.failure {
                 h1 { (self.title()) }

@@ -9,7 +9,6 @@ pub mod env_file;
 pub mod escape;
 pub mod file;
 pub mod file_name;
-pub mod hex;
 pub mod json;
 pub mod lookalikes;
 pub mod plural;

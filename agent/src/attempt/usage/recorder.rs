@@ -11,7 +11,6 @@ use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::{AttemptNodeUsage, GpuMetrics, UsageCurve, UsagePoint};
 use trainyard_shared::job::curve;
-use trainyard_shared::text::hex;
 
 /// Longest idle time after the launch that counts as start-up.
 const STARTUP_MAX_S: f32 = 600.0;
@@ -267,13 +266,13 @@ mod encoded {
         usage: &AttemptNodeUsage,
         to: S,
     ) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&hex::encode(&usage.encode_to_vec()))
+        to.serialize_str(&hex::encode(usage.encode_to_vec()))
     }
 
     pub(super) fn deserialize<'de, D: serde::Deserializer<'de>>(
         from: D,
     ) -> Result<AttemptNodeUsage, D::Error> {
-        let bytes = hex::decode(&String::deserialize(from)?).unwrap_or_default();
+        let bytes = hex::decode(String::deserialize(from)?).unwrap_or_default();
         let usage = AttemptNodeUsage::decode(bytes.as_slice()).ok();
         usage
             .filter(|it| it.curve.as_ref().is_none_or(curve::is_valid))

@@ -23,7 +23,6 @@ use std::time::Duration;
 use clap::Parser;
 use ring::digest::{Context, SHA256};
 use trainyard_shared::job::storage::IMPORT_HOOK;
-use trainyard_shared::text::hex;
 
 /// Twice what the clients send.
 const MAX_BYTES: u64 = 2 << 30;

@@ -130,14 +130,8 @@ fn read_checked(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<()> {
 
 /// CRC-32C, masked as the format requires.
 fn checksum(bytes: &[u8]) -> u32 {
-    let mut crc = u32::MAX;
-    for byte in bytes {
-        crc ^= u32::from(*byte);
-        for _ in 0..8 {
-            crc = (crc >> 1) ^ (0x82f6_3b78 * (crc & 1));
-        }
-    }
-    (!crc).rotate_right(15).wrapping_add(0xa282_ead8)
+    let crc = crc_fast::crc32_iscsi(bytes);
+    crc.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
 #[cfg(test)]

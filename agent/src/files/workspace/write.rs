@@ -17,7 +17,6 @@ use ring::digest::{SHA256, digest};
 use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{FileAttributes, StorageBegin, StorageEnd, StorageWrite};
-use trainyard_shared::text::hex;
 
 use super::attributes;
 use super::common::{digest_of, parent};

@@ -14,6 +14,7 @@ use trainyard_runtime::daemon::spawn;
 
 use super::card::Kind;
 use super::gpus::{Fabric, FoundGpu};
+use crate::os::libcuda;
 use crate::process::helper::{Failure, Helper, HelperError, Request};
 
 const OUT_OF_MEMORY: i32 = 2;
@@ -118,25 +119,11 @@ impl Request for CudaRequest {
         "initialising CUDA".to_owned()
     }
 
-    #[allow(unsafe_code)] // The library is loaded at run time.
+    #[allow(unsafe_code)] // CUDA reads its GPUs from the environment.
     fn perform(self) -> Result<i32, Failure> {
-        // SAFETY: no other thread of the helper reads the environment, both names end with a null
-        // byte, the library is never unloaded, and `cuInit` has this signature.
-        unsafe {
-            std::env::set_var("CUDA_VISIBLE_DEVICES", self.0);
-            let library = libc::dlopen(c"libcuda.so.1".as_ptr(), libc::RTLD_NOW);
-            if library.is_null() {
-                return Ok(0);
-            }
-            let symbol = libc::dlsym(library, c"cuInit".as_ptr());
-            if symbol.is_null() {
-                return Ok(0);
-            }
-            Ok(std::mem::transmute::<
-                *mut libc::c_void,
-                extern "C" fn(u32) -> i32,
-            >(symbol)(0))
-        }
+        // SAFETY: no other thread of the helper reads the environment.
+        unsafe { std::env::set_var("CUDA_VISIBLE_DEVICES", self.0) };
+        Ok(libcuda::initialise(libcuda::NAME).map_or(0, |(code, _)| code))
     }
 }
 

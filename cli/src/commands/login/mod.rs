@@ -11,7 +11,6 @@ use trainyard_proto::v1::{CreateTokenRequest, LoginRequest, LoginResponse, Token
 use trainyard_runtime::client::login::{Anonymous, Trust};
 use trainyard_runtime::client::{ApiToken, check_address, new_request_id};
 use trainyard_runtime::tls::Invitation;
-use trainyard_shared::text::hex;
 use trainyard_shared::text::json::to_json;
 
 use crate::api::Api;
@@ -118,7 +117,7 @@ pub(super) async fn login(context: &Context, args: LoginArgs) -> Result<u8, Erro
 /// Also reads what `openssl x509 -fingerprint -sha256` prints.
 fn parse_fingerprint(text: &str) -> Result<Vec<u8>, Error> {
     let digits = text.trim().replace(':', "").to_ascii_lowercase();
-    let bytes = hex::decode(&digits).filter(|bytes| bytes.len() == 32);
+    let bytes = hex::decode(&digits).ok().filter(|bytes| bytes.len() == 32);
     bytes.ok_or_else(|| {
         Error::usage("--fingerprint must have 64 hexadecimal digits; copy the whole line")
     })

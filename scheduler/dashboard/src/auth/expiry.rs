@@ -1,12 +1,12 @@
 //! The warning on every page when the session's token expires soon.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::auth::visitor::Visitor;
 use crate::view::text::{now, relative};
 
 /// The warning, or nothing.
-pub(crate) fn banner(visitor: &Visitor) -> Markup {
+pub(crate) fn banner(visitor: &Visitor) -> Html {
     html! {
         @if let Some(end) = visitor.rights().token_expiry() {
             p.remark #expiry role="status" {

@@ -19,7 +19,6 @@ use trainyard_proto::v1::{
     DeleteTokenRequest, FinishSingleSignOnRequest, ListTokensRequest, LoginRequest,
     StartSingleSignOnRequest,
 };
-use trainyard_shared::text::hex;
 
 use crate::auth::form::{Offered, START, inside, page};
 use crate::auth::visitor::{NAME, cookies};

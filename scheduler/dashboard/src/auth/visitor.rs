@@ -3,7 +3,7 @@
 
 use http::HeaderMap;
 use http::header::COOKIE;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ring::hmac;
 use tonic::Status;
 use trainyard_http::{Calls, Scheduler, Site, User};
@@ -107,6 +107,6 @@ pub(crate) fn secret(token: &str) -> String {
 }
 
 /// The hidden field of each form.
-pub(crate) fn hidden(visitor: &Visitor) -> Markup {
+pub(crate) fn hidden(visitor: &Visitor) -> Html {
     html! { input type="hidden" name=(SECRET) value=(visitor.secret()); }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::Query;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use tonic::Code;
 use trainyard_proto::v1::{RecentEvent, WatchEvent, WatchEventType};
@@ -74,7 +74,7 @@ pub(crate) async fn page(
 }
 
 /// A few events, for a card.
-pub(crate) fn brief(events: &[RecentEvent], now: &Timestamp) -> Markup {
+pub(crate) fn brief(events: &[RecentEvent], now: &Timestamp) -> Html {
     html! {
         @if events.is_empty() { p.quiet { "There are no recent events." } }
         table.plain { tbody { @for (event, similar) in unpacked(events) { tr {
@@ -92,14 +92,14 @@ fn unpacked(events: &[RecentEvent]) -> impl Iterator<Item = (&WatchEvent, u32)> 
     events.filter_map(|it| Some((it.event.as_ref()?, it.similar_count)))
 }
 
-fn resource(event: &WatchEvent, similar: u32) -> Markup {
+fn resource(event: &WatchEvent, similar: u32) -> Html {
     html! {
         @if event.r#type() == WatchEventType::Deleted { (ids(&event.name)) } @else { (link(&event.name)) }
         @if similar > 0 { " " span.tag { "and " (number(similar.into())) " more" } }
     }
 }
 
-fn summary(event: &WatchEvent, most: usize) -> Markup {
+fn summary(event: &WatchEvent, most: usize) -> Html {
     html! {
         @if event.r#type() == WatchEventType::Created { "created, " }
         (with_links(&cut(&event.summary, most)))

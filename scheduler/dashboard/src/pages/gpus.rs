@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::Query;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 
 use crate::auth::visitor::Visitor;
@@ -83,7 +83,7 @@ pub(crate) fn jobs<'a>(
     holdings: impl Iterator<Item = &'a Holding>,
     visitor: Option<&Visitor>,
     now: &Timestamp,
-) -> Markup {
+) -> Html {
     let mut holdings = holdings.peekable();
     if holdings.peek().is_none() {
         return html! { p.quiet { "No job holds GPUs." } };
@@ -110,11 +110,11 @@ pub(crate) fn jobs<'a>(
     }
 }
 
-fn user_link(user: &str) -> Markup {
+fn user_link(user: &str) -> Html {
     html! { a.subtle href=(address("/ui/gpus", &[("user", user)])) { (user) } }
 }
 
-fn status(holding: &Holding, now: &Timestamp) -> Markup {
+fn status(holding: &Holding, now: &Timestamp) -> Html {
     let totals = &holding.totals;
     html! {
         @if let Some(since) = &holding.stalled_since {
@@ -130,7 +130,7 @@ fn status(holding: &Holding, now: &Timestamp) -> Markup {
 }
 
 /// The mean utilisation, as a bar and a number.
-pub(crate) fn utilisation(totals: &Totals) -> Markup {
+pub(crate) fn utilisation(totals: &Totals) -> Html {
     html! {
         @match totals.percent() {
             Some(percent) => span.meter { (bar(&[("used", percent), ("none", 100_u64.saturating_sub(percent))])) span { (percent) " %" } },
@@ -139,7 +139,7 @@ pub(crate) fn utilisation(totals: &Totals) -> Markup {
     }
 }
 
-fn nodes(holding: &Holding) -> Markup {
+fn nodes(holding: &Holding) -> Html {
     let mut nodes: Vec<&str> = holding
         .allocation
         .gpus
@@ -153,7 +153,7 @@ fn nodes(holding: &Holding) -> Markup {
     }
 }
 
-fn terminate(visitor: &Visitor, holding: &Holding) -> Markup {
+fn terminate(visitor: &Visitor, holding: &Holding) -> Html {
     let (job, user) = (&holding.allocation.job, &holding.allocation.user);
     html! {
         @if holding.is_wasteful() && visitor.rights().end(job, user) {
@@ -163,7 +163,7 @@ fn terminate(visitor: &Visitor, holding: &Holding) -> Markup {
     }
 }
 
-fn users(holdings: &[Holding]) -> Markup {
+fn users(holdings: &[Holding]) -> Html {
     let mut users: BTreeMap<&str, Totals> = BTreeMap::new();
     for holding in holdings {
         users

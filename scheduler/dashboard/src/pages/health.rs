@@ -2,7 +2,7 @@
 //! certificates, backups, node tests and notification destinations.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use tonic::Code;
 use trainyard_proto::v1::{
@@ -115,7 +115,7 @@ fn totals(
     members: Option<&[Member]>,
     nodes: Option<&[Node]>,
     now: &Timestamp,
-) -> Markup {
+) -> Html {
     let responding = match members {
         Some(members) => members.iter().map(|it| it.healthy).collect::<Vec<_>>(),
         None => visitor.schedulers().iter().map(|it| it.responds).collect(),
@@ -141,7 +141,7 @@ fn totals(
     }
 }
 
-fn member_table(members: &[Member], now: &Timestamp) -> Markup {
+fn member_table(members: &[Member], now: &Timestamp) -> Html {
     let role = |member: &Member| match member.role() {
         MemberRole::Leader => "leader",
         MemberRole::Follower => "follower",
@@ -168,7 +168,7 @@ fn member_table(members: &[Member], now: &Timestamp) -> Markup {
     }
 }
 
-fn worst_nodes(all: &[Node], now: &Timestamp) -> Markup {
+fn worst_nodes(all: &[Node], now: &Timestamp) -> Html {
     let mut rows: Vec<_> = all
         .iter()
         .map(|node| (Condition::of(node, now), node))
@@ -181,7 +181,7 @@ fn worst_nodes(all: &[Node], now: &Timestamp) -> Markup {
     }
 }
 
-fn node_tests(all: &[Node], now: &Timestamp) -> Markup {
+fn node_tests(all: &[Node], now: &Timestamp) -> Html {
     let mut tested: Vec<_> = all
         .iter()
         .filter_map(|node| Some((node, node.last_test.as_ref()?)))
@@ -199,7 +199,7 @@ fn node_tests(all: &[Node], now: &Timestamp) -> Markup {
     }
 }
 
-fn expiries(authorities: &[Authority], issued: &[Certificate], now: &Timestamp) -> Markup {
+fn expiries(authorities: &[Authority], issued: &[Certificate], now: &Timestamp) -> Html {
     let valid = issued.iter().filter(|it| it.revoke_time.is_none());
     let mut rows: Vec<(&str, Timestamp)> = valid
         .filter_map(|it| Some((it.name.as_str(), it.expire_time?)))
@@ -220,7 +220,7 @@ fn expiries(authorities: &[Authority], issued: &[Certificate], now: &Timestamp) 
     }
 }
 
-fn destinations(all: &[Subscription]) -> Markup {
+fn destinations(all: &[Subscription]) -> Html {
     let mut rows: Vec<&Subscription> = all.iter().collect();
     rows.sort_by_key(|it| (it.last_error.is_empty(), it.dropped_count == 0));
     let channel = |it: &Subscription| match it.channel() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use axum::Extension;
 use axum::extract::Query;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_proto::v1::{FinishedJob, ListFinishedJobsResponse, Node, Usage};
@@ -128,7 +128,7 @@ pub(crate) async fn page(
     Ok(page.draw(&visitor, &body))
 }
 
-fn gpu_counts(nodes: &[Node], held: &Totals, now: &Timestamp) -> Markup {
+fn gpu_counts(nodes: &[Node], held: &Totals, now: &Timestamp) -> Html {
     let mut gpus = Gpus::default();
     for node in nodes {
         gpus.add(node, now);
@@ -174,7 +174,7 @@ fn gpu_counts(nodes: &[Node], held: &Totals, now: &Timestamp) -> Markup {
     }
 }
 
-fn job_counts(usages: &[Usage], waits: Option<&Waits>, now: &Timestamp) -> Markup {
+fn job_counts(usages: &[Usage], waits: Option<&Waits>, now: &Timestamp) -> Html {
     html! {
         ul.figures {
             @for (name, state) in [("runningJobs", "running"), ("queuedJobs", "queued")] {
@@ -196,7 +196,7 @@ fn job_counts(usages: &[Usage], waits: Option<&Waits>, now: &Timestamp) -> Marku
     }
 }
 
-fn queue(reasons: &Reasons) -> Markup {
+fn queue(reasons: &Reasons) -> Html {
     if reasons.looked_at == 0 {
         return html! { p.quiet { "No jobs are queued." } };
     }
@@ -224,7 +224,7 @@ fn attention(
     held: Option<&[Holding]>,
     has_no_nodes: bool,
     now: &Timestamp,
-) -> Markup {
+) -> Html {
     let (is_known, held) = (held.is_some(), held.unwrap_or_default());
     let problems = found.partition_point(|it| it.severity < Severity::Notice);
     let stalled = Totals::of(held.iter().filter(|it| it.stalled_since.is_some()));
@@ -262,7 +262,7 @@ pub(crate) fn finished_jobs(
     found: &ListFinishedJobsResponse,
     workspace: &str,
     now: &Timestamp,
-) -> Markup {
+) -> Html {
     let counts = [
         ("failed", found.failed_count),
         ("succeeded", found.succeeded_count),
@@ -302,7 +302,7 @@ fn restarts(
     found: &Result<ListFinishedJobsResponse, Status>,
     period: Period,
     now: &Timestamp,
-) -> Markup {
+) -> Html {
     if !found.as_ref().is_ok_and(|found| found.restarted_count > 0) {
         return html! {};
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::Query;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::storage_binding::Target;
 use trainyard_proto::v1::{
     FileServer, ListFileServersRequest, ProvisioningState, Workspace, file_server,
@@ -65,7 +65,7 @@ pub(crate) async fn page(
 
 /// The names under which job files can mount storage. `names_workspaces`: there may be several
 /// workspaces.
-pub(crate) fn bindings(workspaces: &[Workspace], names_workspaces: bool) -> Markup {
+pub(crate) fn bindings(workspaces: &[Workspace], names_workspaces: bool) -> Html {
     let all = workspaces
         .iter()
         .flat_map(|it| it.storage_bindings.iter().map(move |binding| (it, binding)));
@@ -91,7 +91,7 @@ pub(crate) fn bindings(workspaces: &[Workspace], names_workspaces: bool) -> Mark
     }
 }
 
-fn server_row(server: &FileServer) -> Markup {
+fn server_row(server: &FileServer) -> Html {
     let (word, sign) = match server.provisioning_state() {
         ProvisioningState::Succeeded => ("ready", "succeeded"),
         ProvisioningState::Failed => ("failed", "failed"),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Response as Reply, Status};
 use trainyard_proto::v1::{
     GetQuotaRequest, GetWorkspaceRequest, ListClustersRequest, ListExperimentsRequest,
@@ -71,7 +71,7 @@ pub(crate) async fn page(visitor: Visitor) -> Result<Response, Failure> {
     Ok(page.draw(&visitor, &body))
 }
 
-fn shortcuts(id: &str) -> Markup {
+fn shortcuts(id: &str) -> Html {
     let query = [("workspace", id)];
     html! { a href=(address("/ui/jobs", &query)) { "Jobs" } " · " a href=(address("/ui/usage", &query)) { "Usage" } }
 }
@@ -183,7 +183,7 @@ fn experiments(
     all: &ListExperimentsResponse,
     held: &[Holding],
     month: Option<&Report>,
-) -> Markup {
+) -> Html {
     let mut gpus: BTreeMap<&str, u64> = BTreeMap::new();
     for holding in held {
         let experiment = holding
@@ -232,7 +232,7 @@ fn experiments(
     }
 }
 
-fn members(workspace: &str, all: &ListWorkspaceMembersResponse, held: &[Holding]) -> Markup {
+fn members(workspace: &str, all: &ListWorkspaceMembersResponse, held: &[Holding]) -> Html {
     let role = |role: Role| {
         role.as_str_name()
             .trim_start_matches("ROLE_")
@@ -260,7 +260,7 @@ fn members(workspace: &str, all: &ListWorkspaceMembersResponse, held: &[Holding]
     }
 }
 
-fn user_limits(quota: &Quota) -> Markup {
+fn user_limits(quota: &Quota) -> Html {
     let limit = |value: Option<u32>, is_default: bool| match value {
         Some(value) => number(value.into()),
         None if is_default => "unlimited".to_owned(),
@@ -296,7 +296,7 @@ fn user_limits(quota: &Quota) -> Markup {
     }
 }
 
-fn share(workspace: &Workspace) -> Markup {
+fn share(workspace: &Workspace) -> Html {
     html! {
         dl.facts {
             dt { "Weight" } dd { (workspace.weight.unwrap_or(1)) }

@@ -1,6 +1,6 @@
 //! Renders findings of the health model, in the words of `trainyard status`.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_shared::health::Finding;
 
@@ -10,7 +10,7 @@ use crate::view::text::{ago, cut, href, sentence};
 const BRIEF: usize = 130;
 
 /// One row for each finding, with its remedy.
-pub(crate) fn list(findings: &[Finding], now: &Timestamp) -> Markup {
+pub(crate) fn list(findings: &[Finding], now: &Timestamp) -> Html {
     html! {
         ul.findings.full { @for finding in findings { li {
             (severity(finding))
@@ -24,7 +24,7 @@ pub(crate) fn list(findings: &[Finding], now: &Timestamp) -> Markup {
 }
 
 /// One short row for each finding.
-pub(crate) fn brief(findings: &[Finding]) -> Markup {
+pub(crate) fn brief(findings: &[Finding]) -> Html {
     html! {
         ul.findings { @for finding in findings { li {
             (severity(finding))
@@ -33,7 +33,7 @@ pub(crate) fn brief(findings: &[Finding]) -> Markup {
     }
 }
 
-fn severity(finding: &Finding) -> Markup {
+fn severity(finding: &Finding) -> Html {
     let word = finding.severity.word();
     html! { span class=(format!("state {word}")) { (word) } }
 }

@@ -1,6 +1,6 @@
 //! How GPU-hours were spent, as a bar and in words.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use trainyard_shared::job::goodput::{Part, PerPart};
 
@@ -21,7 +21,7 @@ pub(crate) fn style(part: Part) -> (&'static str, &'static str) {
 }
 
 /// A bar whose full width stands for `whole` GPU-hours.
-pub(crate) fn hours_bar(hours: PerPart<f64>, whole: f64) -> Markup {
+pub(crate) fn hours_bar(hours: PerPart<f64>, whole: f64) -> Html {
     let scaled = |hours: f64| (hours / whole.max(f64::MIN_POSITIVE) * 1e4) as u64;
     let colours = Part::ALL.into_iter().map(|part| style(part).1);
     let mut shares: Vec<(&str, u64)> = colours.zip(hours.map(scaled)).collect();
@@ -30,7 +30,7 @@ pub(crate) fn hours_bar(hours: PerPart<f64>, whole: f64) -> Markup {
 }
 
 /// The bar with its legend.
-pub(crate) fn split(hours: PerPart<f64>) -> Markup {
+pub(crate) fn split(hours: PerPart<f64>) -> Html {
     let total: f64 = hours.iter().sum();
     html! {
         (hours_bar(hours, total))

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_http::Calls;
@@ -61,7 +61,7 @@ impl Period {
     }
 
     /// Links to the same page with each period.
-    pub(crate) fn tabs(self) -> Markup {
+    pub(crate) fn tabs(self) -> Html {
         html! {
             nav.segments aria-label="Period" { @for period in PERIODS {
                 a href=(format!("?period={}", period.key)) aria-current=[(period == self).then_some("true")] { (period.label) }
@@ -95,7 +95,7 @@ impl Period {
     }
 
     /// The two cards.
-    pub(crate) fn charts(self, history: &Result<UsageHistory, Status>, now: &Timestamp) -> Markup {
+    pub(crate) fn charts(self, history: &Result<UsageHistory, Status>, now: &Timestamp) -> Html {
         let first = history.as_ref().ok().and_then(first_time);
         let start = first.map_or(self.start(now).seconds, |first| {
             first.min(now.seconds - SHORTEST_S)

@@ -1,6 +1,6 @@
 //! A job's state as a symbol and a word, and other small facts about jobs that several pages show.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::displayed_state::DisplayedState;
@@ -9,12 +9,12 @@ use trainyard_shared::job::error_code::ErrorCode;
 use crate::view::text::{count, length, seconds};
 
 /// The symbol and label of a job's state.
-pub(crate) fn badge(job: &Job) -> Markup {
+pub(crate) fn badge(job: &Job) -> Html {
     job_badge(DisplayedState::of(job).word())
 }
 
 /// The symbol and label for a job state's name. An idle job is a warning, unlike an idle node.
-pub(crate) fn job_badge(word: &str) -> Markup {
+pub(crate) fn job_badge(word: &str) -> Html {
     match DisplayedState::parse(word) {
         DisplayedState::Idle => html! { span.state.warning { (word) } },
         state @ DisplayedState::Terminating => html! { span.state.terminating { (state.label()) } },
@@ -23,7 +23,7 @@ pub(crate) fn job_badge(word: &str) -> Markup {
 }
 
 /// The symbol and label for a state's name.
-pub(crate) fn badge_of(word: &str) -> Markup {
+pub(crate) fn badge_of(word: &str) -> Html {
     html! { span class=(format!("state {word}")) { (word) } }
 }
 

@@ -1,13 +1,13 @@
 //! What all pages share: the HTML head, the navigation, and the security headers that block scripts
 //! from other sources.
 
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{self, IntoResponse, Response};
 use http::HeaderValue;
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
     X_FRAME_OPTIONS,
 };
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::assets;
 use crate::auth::rights::Rights;
@@ -62,7 +62,7 @@ impl Page<'_> {
         }
     }
 
-    pub(crate) fn draw(&self, visitor: &Visitor, body: &Markup) -> Response {
+    pub(crate) fn draw(&self, visitor: &Visitor, body: &Html) -> Response {
         let mut live = form_urlencoded::Serializer::new(String::new());
         for prefix in self.watches {
             live.append_pair("on", prefix);
@@ -106,11 +106,11 @@ fn is_open(section: &str, rights: &Rights) -> bool {
 }
 
 /// A page that needs no sign-in.
-pub(crate) fn bare(title: &str, body: &Markup) -> Html<String> {
+pub(crate) fn bare(title: &str, body: &Html) -> response::Html<String> {
     document(title, &html! { main.bare #main { (body) } })
 }
 
-fn document(title: &str, body: &Markup) -> Html<String> {
+fn document(title: &str, body: &Html) -> response::Html<String> {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -126,10 +126,10 @@ fn document(title: &str, body: &Markup) -> Html<String> {
             body { (body) }
         }
     };
-    Html(page.into_string())
+    response::Html(page.into_string())
 }
 
-fn mark() -> Markup {
+fn mark() -> Html {
     html! {
         svg.mark viewBox="0 0 16 16" width="16" height="16" aria-hidden="true" {
             path d="M2 3h12M2 8h12M2 13h12M5 1v14M11 1v14" fill="none" stroke="currentColor" stroke-width="1.6" {}

@@ -1,7 +1,7 @@
 //! A node's state in one word, and GPU counts by state. Each state has its own symbol, so readers
 //! need not distinguish colours.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Node, NodeReservation, NodeState, PowerState};
 use trainyard_shared::health::{self, Kind, Severity};
@@ -69,7 +69,7 @@ impl Condition {
     }
 
     /// The state's symbol and label.
-    pub(crate) fn badge(self) -> Markup {
+    pub(crate) fn badge(self) -> Html {
         html! { span class=(format!("state {}", self.word())) { (self.word()) } }
     }
 }

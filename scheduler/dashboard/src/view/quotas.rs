@@ -1,6 +1,6 @@
 //! Quotas with their current usage, as `trainyard usage list` reports them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::Usage;
 
 use crate::view::text::{amount, last, link, moment};
@@ -10,7 +10,7 @@ use crate::view::widgets::bar;
 const ROWS: usize = 50;
 
 /// The quotas that have a limit. `names_workspaces`: they belong to several workspaces.
-pub(crate) fn table(usages: &[Usage], names_workspaces: bool) -> Markup {
+pub(crate) fn table(usages: &[Usage], names_workspaces: bool) -> Html {
     let mut limited: Vec<_> = (usages.iter())
         .filter_map(|usage| Some((usage, usage.limit?)))
         .collect();

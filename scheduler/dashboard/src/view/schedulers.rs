@@ -1,7 +1,7 @@
 //! The banner that every page shows while schedulers are missing, and the table of what this
 //! scheduler knows about the others.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_http::Scheduler;
 
 use crate::auth::visitor::Visitor;
@@ -12,7 +12,7 @@ pub(crate) fn is_leaderless(schedulers: &[Scheduler]) -> bool {
 }
 
 /// The banner, and the hidden links that `page.js` offers when this scheduler stops responding.
-pub(crate) fn banner(visitor: &Visitor) -> Markup {
+pub(crate) fn banner(visitor: &Visitor) -> Html {
     let all = visitor.schedulers();
     let missing: Vec<String> = (all.iter().filter(|it| !it.responds))
         .map(|it| it.id.to_string())
@@ -41,7 +41,7 @@ pub(crate) fn banner(visitor: &Visitor) -> Markup {
 }
 
 /// The schedulers as this one sees them. Needs no leader.
-pub(crate) fn table(schedulers: &[Scheduler]) -> Markup {
+pub(crate) fn table(schedulers: &[Scheduler]) -> Html {
     html! {
         table.plain {
             thead { tr { th { "Scheduler" } th { "Status" } th { "Address" } } }

@@ -2,14 +2,14 @@
 
 use std::time::SystemTime;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_shared::names::{ClusterName, JobName, NodeName};
 use trainyard_shared::rpc::redact;
 use trainyard_shared::text::{plural, time};
 
+pub(crate) use hex::encode as hex;
 pub(crate) use trainyard_shared::names::{ids, last_segment as last};
-pub(crate) use trainyard_shared::text::hex::encode as hex;
 pub(crate) use trainyard_shared::text::size::format as bytes;
 pub(crate) use trainyard_shared::text::time::{readable as exact, seconds_between as seconds};
 
@@ -54,7 +54,7 @@ pub(crate) fn jobs_of(user: &str) -> String {
 }
 
 /// A message in which the resource names of nodes, clusters and jobs are links.
-pub(crate) fn with_links(text: &str) -> Markup {
+pub(crate) fn with_links(text: &str) -> Html {
     html! {
         @for word in text.split_inclusive(' ') {
             @let name = word.trim_end_matches([' ', ',', ':', ';', '.']);
@@ -65,7 +65,7 @@ pub(crate) fn with_links(text: &str) -> Markup {
 }
 
 /// A link to a resource, labelled with its IDs.
-pub(crate) fn link(name: &str) -> Markup {
+pub(crate) fn link(name: &str) -> Html {
     if name == redact::JOB {
         return html! { span.quiet { (redact::JOB_TEXT) } };
     }
@@ -73,14 +73,14 @@ pub(crate) fn link(name: &str) -> Markup {
 }
 
 /// A link labelled with the resource's own ID, followed by its parents.
-pub(crate) fn link_below(name: &str) -> Markup {
+pub(crate) fn link_below(name: &str) -> Html {
     let all = ids(name);
     let (above, id) = all.rsplit_once('/').unwrap_or(("", &all));
     html! { a href=(href(name)) { (id) } " " span.place { (above) } }
 }
 
 /// A message from the schedulers. Commands in backticks, or after a final colon, are shown as code.
-pub(crate) fn sentence(text: &str) -> Markup {
+pub(crate) fn sentence(text: &str) -> Html {
     let backticks = text.matches('`').count();
     html! {
         @if backticks > 0 && backticks.is_multiple_of(2) {
@@ -144,7 +144,7 @@ fn about(seconds: u64) -> String {
 }
 
 /// How long ago, with the exact time behind it; nothing for no time.
-pub(crate) fn ago(at: Option<&Timestamp>, now: &Timestamp) -> Markup {
+pub(crate) fn ago(at: Option<&Timestamp>, now: &Timestamp) -> Html {
     html! {
         @if let Some(at) = at {
             time datetime=(time::format(at)) title=(exact(at)) { (about(seconds(at, now))) " ago" }
@@ -153,7 +153,7 @@ pub(crate) fn ago(at: Option<&Timestamp>, now: &Timestamp) -> Markup {
 }
 
 /// A point in time that may lie ahead: `in 5 min`, `now`, or `3 min ago`.
-pub(crate) fn relative(at: &Timestamp, now: &Timestamp) -> Markup {
+pub(crate) fn relative(at: &Timestamp, now: &Timestamp) -> Html {
     let (ahead, behind) = (seconds(now, at), seconds(at, now));
     html! {
         time datetime=(time::format(at)) title=(exact(at)) {
@@ -165,7 +165,7 @@ pub(crate) fn relative(at: &Timestamp, now: &Timestamp) -> Markup {
 }
 
 /// A point in time; the reader's browser shows it by its own clock.
-pub(crate) fn moment(at: Option<&Timestamp>) -> Markup {
+pub(crate) fn moment(at: Option<&Timestamp>) -> Html {
     html! {
         @if let Some(at) = at {
             time.local datetime=(time::format(at)) { (exact(at)) }
@@ -238,7 +238,7 @@ mod tests {
         assert_eq!(count(1, "job"), "1 job");
         assert_eq!(count(1_234_567, "job"), "1,234,567 jobs");
         assert_eq!(count(2, "entry"), "2 entries");
-        assert_eq!(hex(&[0, 171]), "00ab");
+        assert_eq!(hex([0, 171]), "00ab");
         assert_eq!(amount(2_002.26), "2,002.3");
         assert_eq!(amount(7.0), "7");
         assert_eq!(gpus(&[3]), "GPU 3");

@@ -1,6 +1,6 @@
 //! Small pieces of markup that several pages have.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use tonic::{Code, Status};
 use trainyard_proto::v1::{EstimateBasis, StartEstimate};
@@ -10,12 +10,7 @@ use crate::auth::visitor::{Visitor, hidden};
 use crate::view::text;
 
 /// A button that submits an action, optionally after a confirmation.
-pub(crate) fn button(
-    visitor: &Visitor,
-    address: &str,
-    text: &str,
-    question: Option<&str>,
-) -> Markup {
+pub(crate) fn button(visitor: &Visitor, address: &str, text: &str, question: Option<&str>) -> Html {
     html! {
         form.inline method="post" action=(address) data-question=[question] {
             (hidden(visitor))
@@ -25,7 +20,7 @@ pub(crate) fn button(
 }
 
 /// The placeholder for data that could not be read.
-pub(crate) fn refused(status: &Status) -> Markup {
+pub(crate) fn refused(status: &Status) -> Html {
     html! {
         p.quiet {
             @if status.code() == Code::PermissionDenied { "You do not have permission to see this." }
@@ -36,7 +31,7 @@ pub(crate) fn refused(status: &Status) -> Markup {
 }
 
 /// A stacked bar. Callers also show its numbers as text.
-pub(crate) fn bar(parts: &[(&str, u64)]) -> Markup {
+pub(crate) fn bar(parts: &[(&str, u64)]) -> Html {
     let total: u64 = parts.iter().map(|(_, value)| value).sum();
     let share = |value: u64| 100.0 * value as f64 / total.max(1) as f64;
     let mut from = 0.0;
@@ -61,8 +56,8 @@ pub(crate) fn card<T>(
     id: &str,
     title: &str,
     found: &Result<T, Status>,
-    draw: impl FnOnce(&T) -> Markup,
-) -> Markup {
+    draw: impl FnOnce(&T) -> Html,
+) -> Html {
     linked_card(id, title, ("", ""), found, draw)
 }
 
@@ -72,8 +67,8 @@ pub(crate) fn linked_card<T>(
     title: &str,
     (address, text): (&str, &str),
     found: &Result<T, Status>,
-    draw: impl FnOnce(&T) -> Markup,
-) -> Markup {
+    draw: impl FnOnce(&T) -> Html,
+) -> Html {
     html! {
         section.card #(id) data-part {
             header { h2 { (title) } @if !address.is_empty() { a href=(address) { (text) } } }
@@ -86,12 +81,12 @@ pub(crate) fn linked_card<T>(
 }
 
 /// Links (address, text) to the pages above this one.
-pub(crate) fn crumbs(links: &[(&str, &str)]) -> Markup {
+pub(crate) fn crumbs(links: &[(&str, &str)]) -> Html {
     html! { p.crumbs { @for (address, text) in links { a href=(address) { (text) } " / " } } }
 }
 
 /// An estimated start. As in the command's output, `~` marks one that is not based on time limits.
-pub(crate) fn estimate(estimate: &StartEstimate, now: &Timestamp) -> Markup {
+pub(crate) fn estimate(estimate: &StartEstimate, now: &Timestamp) -> Html {
     html! {
         @if estimate.basis() == EstimateBasis::Guess { span title="The run times of the jobs ahead of it are unknown" { "at an unknown time" } }
         @else if let Some(time) = &estimate.time {
@@ -105,6 +100,6 @@ pub(crate) fn estimate(estimate: &StartEstimate, now: &Timestamp) -> Markup {
 }
 
 /// How GPU-hours were spent, as a bar with its legend.
-pub(crate) fn goodput(split: &trainyard_proto::v1::Goodput) -> Markup {
+pub(crate) fn goodput(split: &trainyard_proto::v1::Goodput) -> Html {
     crate::view::goodput::split(parts(split))
 }

@@ -276,7 +276,7 @@ async fn join(req: &FileRequest, storage: &Storage, ids: Vec<String>) -> Result<
 /// The id of a block, short enough for a list of thousands.
 fn short(id: &str) -> String {
     let digest = digest(&SHA256, id.trim().as_bytes());
-    trainyard_shared::text::hex::encode(digest.as_ref().get(..8).unwrap_or_default())
+    hex::encode(digest.as_ref().get(..8).unwrap_or_default())
 }
 
 /// The ids of a list of blocks: `<BlockList><Latest>ID</Latest>…</BlockList>`. Ids are in Base64,

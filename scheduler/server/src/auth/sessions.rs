@@ -9,7 +9,6 @@ use std::sync::OnceLock;
 
 use ring::hmac;
 use ring::rand::SystemRandom;
-use trainyard_shared::text::hex;
 
 use crate::context::Context;
 
@@ -62,7 +61,7 @@ impl Session {
         Some(Self {
             token_id: token_id.to_owned(),
             end_s: end_s.parse().ok()?,
-            tag: hex::decode(tag)?,
+            tag: hex::decode(tag).ok()?,
         })
     }
 

@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use prost::Message as _;
 use tonic::Status;
 use trainyard_core::access::Credential;
-use trainyard_shared::text::hex;
 use trainyard_store::v1::Ticket;
 
 use crate::context::Context;
@@ -49,7 +48,7 @@ pub fn seal(context: &Context, ticket: &Ticket) -> Result<String, Status> {
 
 /// The ticket in a value, if a scheduler of this installation issued it.
 pub fn open(context: &Context, value: &str) -> Option<Ticket> {
-    let sealed = hex::decode(value.strip_prefix(PREFIX)?)?;
+    let sealed = hex::decode(value.strip_prefix(PREFIX)?).ok()?;
     let bytes = context.secrets.open_for(PURPOSE, &sealed).ok()?;
     Ticket::decode(bytes.as_slice()).ok()
 }

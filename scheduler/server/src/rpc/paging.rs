@@ -13,7 +13,6 @@ use trainyard_proto::v1::{
     AuditRecord, Cluster, Experiment, FileServer, Group, Job, Node, NodeClass, Token, TrustedHost,
     User, Workspace,
 };
-use trainyard_shared::text::hex;
 
 use crate::rpc::status;
 
@@ -208,7 +207,7 @@ fn read(sum: u64, token: &str) -> Option<(u64, ListCursor)> {
     if token.len() > MAX_TOKEN {
         return None;
     }
-    let bytes = hex::decode(token)?;
+    let bytes = hex::decode(token).ok()?;
     let (mut head, name) = bytes.split_at_checked(HEAD)?;
     if head.get_u8() != VERSION || head.get_u64() != sum {
         return None;

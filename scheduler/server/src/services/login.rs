@@ -20,7 +20,7 @@ use trainyard_proto::v1::{
 use trainyard_runtime::rpc::budget::MAX_ANONYMOUS_BYTES;
 use trainyard_runtime::tls::{Invitation, NoInvitation};
 use trainyard_shared::names::{UserName, last_segment};
-use trainyard_shared::text::{escape, hex};
+use trainyard_shared::text::escape;
 use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::{check_request_id, name};
@@ -123,7 +123,7 @@ impl LoginService for Logins {
         let oidc = self.0.config.login.oidc.as_ref();
         Ok(Response::new(LoginOptions {
             schedulers: self.0.addresses(),
-            fingerprint: hex::encode(&self.fingerprint()?),
+            fingerprint: hex::encode(self.fingerprint()?),
             issuer: oidc.map(|it| it.issuer.clone()).unwrap_or_default(),
         }))
     }

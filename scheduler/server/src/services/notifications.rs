@@ -15,7 +15,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::notifications::{DEFAULT_EVENTS, subscriber, subscription_name};
 use trainyard_shared::names::{UserName, WorkspaceName, last_segment};
-use trainyard_shared::text::{hex, plural};
+use trainyard_shared::text::plural;
 use trainyard_store::v1::{self as store, Notification, SecretValues, command::Kind};
 
 use super::fields::{check_request_id, child, name, required};
@@ -223,7 +223,7 @@ fn checked_destination(
             let filled = SystemRandom::new().fill(&mut key);
             filled
                 .map_err(|_| status::internal("the operating system returned no random bytes"))?;
-            Some(hex::encode(&key))
+            Some(hex::encode(key))
         }
     };
     let url = config.allow_webhook(&wanted.destination).map_err(invalid)?;

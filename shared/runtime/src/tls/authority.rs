@@ -11,7 +11,6 @@ use rcgen::{
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use trainyard_shared::text::hex;
 
 use super::bundle;
 use super::error::TlsError;

@@ -9,7 +9,6 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::error::TlsError;
 use trainyard_shared::names;
-use trainyard_shared::text::hex;
 
 /// The kind of server that a client expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

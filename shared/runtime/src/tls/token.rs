@@ -13,7 +13,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use trainyard_shared::text::{hex, token};
+use trainyard_shared::text::token;
 
 pub(super) const PREFIX: &str = "tyj_";
 const ID_LEN: usize = 6;

@@ -17,7 +17,6 @@ use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 use trainyard_runtime::private_dir;
 use trainyard_shared::job::remote_storage;
-use trainyard_shared::text::hex;
 
 use crate::layout::environment::Environment;
 use crate::os::file::{load_json, replace_json};

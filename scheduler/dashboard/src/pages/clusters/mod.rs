@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::{
     AllocationState, Cluster, GetClusterRequest, GetClusterScheduleRequest, QueueOrder,
 };
@@ -70,7 +70,7 @@ pub(crate) async fn page(visitor: Visitor) -> Result<Response, Failure> {
 }
 
 /// The first few clusters, for a card.
-pub(crate) fn brief(clusters: &[Cluster], queues: Option<&BTreeMap<String, u64>>) -> Markup {
+pub(crate) fn brief(clusters: &[Cluster], queues: Option<&BTreeMap<String, u64>>) -> Html {
     html! {
         @if clusters.is_empty() { p.quiet { "There are no clusters yet." } }
         @else {
@@ -138,7 +138,7 @@ pub(crate) async fn one(
     Ok(page.draw(&visitor, &body))
 }
 
-fn node_counts(cluster: &Cluster) -> Markup {
+fn node_counts(cluster: &Cluster) -> Html {
     let counts = cluster.node_state_counts.unwrap_or_default();
     html! {
         header { h2 { "Nodes" } a href=(format!("/ui/nodes?cluster={}", ids(&cluster.name))) { "Node map" } }
@@ -156,7 +156,7 @@ fn node_counts(cluster: &Cluster) -> Markup {
     }
 }
 
-fn policy(cluster: &Cluster) -> Markup {
+fn policy(cluster: &Cluster) -> Html {
     let scheduling = cluster.scheduling_policy.unwrap_or_default();
     let limits = cluster.job_limits.unwrap_or_default();
     let idle = cluster.idle_gpu_policy.as_ref();
@@ -197,7 +197,7 @@ fn of_wanted(cluster: &Cluster) -> String {
     format!("{} of {}", number(has.into()), number(wants.into()))
 }
 
-fn node_bar(cluster: &Cluster) -> Markup {
+fn node_bar(cluster: &Cluster) -> Html {
     let counts = cluster.node_state_counts.unwrap_or_default();
     bar(&[
         ("used", counts.running_node_count.into()),
@@ -210,7 +210,7 @@ fn node_bar(cluster: &Cluster) -> Markup {
     ])
 }
 
-fn state(cluster: &Cluster) -> Markup {
+fn state(cluster: &Cluster) -> Html {
     let (word, sign) = match cluster.allocation_state() {
         AllocationState::Resizing => ("resizing", "preparing"),
         AllocationState::Steady | AllocationState::Unspecified => ("steady", "succeeded"),

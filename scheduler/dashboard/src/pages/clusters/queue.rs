@@ -3,7 +3,7 @@
 
 use axum::extract::Path;
 use axum::response::Redirect;
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     ChangeJobsRequest, ClusterSchedule, EstimateBasis, JobAction, JobChange, ScheduledJob,
@@ -51,11 +51,11 @@ impl Timeline {
         (100.0 * time.saturating_sub(self.now) as f64 / self.span as f64).clamp(0.0, 100.0)
     }
 
-    fn axis(&self) -> Markup {
+    fn axis(&self) -> Html {
         html! { div.axis { span { "now" } @for part in 1..4 { span { "+" (length((self.span * part / 4).unsigned_abs())) } } } }
     }
 
-    fn bar(&self, job: &ScheduledJob, class: &str) -> Markup {
+    fn bar(&self, job: &ScheduledJob, class: &str) -> Html {
         html! {
             svg.span width="100%" height="14" aria-hidden="true" {
                 @for x in ["0%", "25%", "50%", "75%"] { line x1=(x) x2=(x) y1="0" y2="14" {} }
@@ -87,7 +87,7 @@ pub(super) fn table(
     cluster: &str,
     schedule: &ClusterSchedule,
     now: &Timestamp,
-) -> Markup {
+) -> Html {
     let timeline = Timeline::new(schedule, now);
     let groups = [
         ("Queued", &schedule.queued, schedule.queued_count),
@@ -142,7 +142,7 @@ fn size(job: &ScheduledJob) -> String {
     }
 }
 
-fn status(job: &ScheduledJob, now: &Timestamp) -> Markup {
+fn status(job: &ScheduledJob, now: &Timestamp) -> Html {
     html! {
         @if job.start_time.is_some() {
             @if job.stalled { span.tag.bad { "stalled" } " " }
@@ -163,7 +163,7 @@ fn status(job: &ScheduledJob, now: &Timestamp) -> Markup {
     }
 }
 
-fn offer(visitor: &Visitor, cluster: &str, scheduled: &ScheduledJob) -> Markup {
+fn offer(visitor: &Visitor, cluster: &str, scheduled: &ScheduledJob) -> Html {
     let (action, text) = if scheduled.held {
         ("release", "Release")
     } else {

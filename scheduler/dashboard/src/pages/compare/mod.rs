@@ -9,7 +9,7 @@ mod table;
 
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::ExecutionState;
 use trainyard_shared::job::accessors::{array_of, has_ended};
 use trainyard_shared::job::arguments::Argument;
@@ -91,7 +91,7 @@ fn watched(wanted: &CompareQuery) -> Vec<String> {
 }
 
 /// The best job, and the choice of the metric.
-fn verdict(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Argument>]) -> Markup {
+fn verdict(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Argument>]) -> Html {
     let missing = (wanted.jobs.len() as u64).saturating_sub(ranking.jobs);
     html! {
         @if missing > 0 { p.remark { "Left out: " (count(missing, "job")) " that no longer exist or that you may not read." } }

@@ -1,6 +1,6 @@
 //! The parameters of a sweep's jobs, and scatter plots of a metric against each parameter.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::Job;
 
 use crate::view::chart::{Axis, Chart, Kind, Series};
@@ -57,7 +57,7 @@ impl Results {
     }
 
     /// A plot for each parameter that differs between the jobs.
-    pub(super) fn draw(&self, metric: &str) -> Markup {
+    pub(super) fn draw(&self, metric: &str) -> Html {
         let mut names: Vec<&str> = Vec::new();
         for (name, _) in self.0.iter().flat_map(|one| &one.parameters) {
             if names.len() < NAMES && !names.contains(&name.as_str()) {
@@ -67,7 +67,7 @@ impl Results {
         html! { @for plot in names.into_iter().filter_map(|name| self.plot(metric, name)).take(PLOTS) { (plot) } }
     }
 
-    fn plot(&self, metric: &str, name: &str) -> Option<Markup> {
+    fn plot(&self, metric: &str, name: &str) -> Option<Html> {
         let own = self.0.iter().filter_map(|one| {
             Some((
                 one,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{Path, Query};
-use axum::response::Html;
-use maud::{Markup, html};
+use axum::response;
+use maud::{Html, html};
 use tokio::task::JoinSet;
 use tonic::Status;
 use trainyard_proto::v1::{Job, JobUsage};
@@ -44,7 +44,7 @@ pub(crate) async fn curves(
     Extension(known): Extension<CurveCache>,
     place: Option<Path<(String, String)>>,
     Query(query): Query<Vec<(String, String)>>,
-) -> Result<Html<String>, Failure> {
+) -> Result<response::Html<String>, Failure> {
     let mut wanted = CompareQuery::read(place.map(|it| it.0), &query);
     wanted.jobs.truncate(LINES);
     let jobs = get_all(&visitor.calls(), &wanted.jobs).await?;
@@ -81,11 +81,11 @@ pub(crate) async fn curves(
             @if let Some(chart) = utilisation(&runs) { div { h2 { "GPU utilisation" } (chart) } }
         }
     };
-    Ok(Html(drawn.into_string()))
+    Ok(response::Html(drawn.into_string()))
 }
 
 /// `None` if no log has the metric.
-fn metric(runs: &[Run], name: &str, is_large: bool) -> Option<Markup> {
+fn metric(runs: &[Run], name: &str, is_large: bool) -> Option<Html> {
     let curves: Vec<_> = runs
         .iter()
         .map(|run| run.curves.as_ref().ok()?.find(name))
@@ -126,7 +126,7 @@ fn metric(runs: &[Run], name: &str, is_large: bool) -> Option<Markup> {
 }
 
 /// `None` if no GPU was measured.
-fn utilisation(runs: &[Run]) -> Option<Markup> {
+fn utilisation(runs: &[Run]) -> Option<Html> {
     let all: Vec<_> = runs
         .iter()
         .map(|run| resource_usage::points(&run.usage, GPU_PERCENT))

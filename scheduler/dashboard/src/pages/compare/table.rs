@@ -1,7 +1,7 @@
 //! The ranking as a table: parameters and differing arguments, the chosen metric and a few others,
 //! and check boxes that choose jobs to compare.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::Job;
 use trainyard_shared::job::arguments::Argument;
 use trainyard_shared::job::log_metrics::{Direction, Score, short};
@@ -17,11 +17,7 @@ use crate::view::text::{count, cut, href, ids, now, number};
 const ARGUMENTS: usize = 6;
 const OTHERS: usize = 4;
 
-pub(super) fn draw(
-    wanted: &CompareQuery,
-    ranking: &Ranking,
-    arguments: &[Vec<Argument>],
-) -> Markup {
+pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Argument>]) -> Html {
     let ranked = ranking.best.iter().map(|(score, job)| (Some(score), job));
     let rows: Vec<(Option<&Score>, &Job)> = ranked
         .chain(ranking.unranked.iter().map(|job| (None, job)))

@@ -1,6 +1,6 @@
 //! The table of a job's attempts, each with its nodes and a link to its log.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::{Attempt, AttemptOutcome, FailureCause, Job};
 use trainyard_shared::job::accessors::{all_parts, failed_to_join, held_nodes, is_held};
 use trainyard_shared::job::set::was_stopped_for_set;
@@ -30,7 +30,7 @@ pub(super) fn outcome(attempt: &Attempt) -> (&'static str, &'static str) {
 }
 
 /// The nodes of an attempt with their GPUs.
-pub(super) fn nodes(attempt: &Attempt) -> Markup {
+pub(super) fn nodes(attempt: &Attempt) -> Html {
     let nodes: Vec<_> = held_nodes(attempt).collect();
     html! {
         @for (index, node) in nodes.iter().take(NODES).enumerate() {
@@ -43,7 +43,7 @@ pub(super) fn nodes(attempt: &Attempt) -> Markup {
 }
 
 /// The nodes that the latest attempt of an elastic job continued without.
-fn departures(job: &Job) -> Markup {
+fn departures(job: &Job) -> Html {
     let departed = job.attempts.last().into_iter().flat_map(|attempt| {
         let taken = all_parts(attempt).filter(|part| !part.node.is_empty());
         taken.filter(|part| failed_to_join(part) || !is_held(attempt, part))
@@ -64,7 +64,7 @@ fn departures(job: &Job) -> Markup {
 }
 
 /// The steps of the latest attempt, the latest first.
-fn steps(job: &Job) -> Markup {
+fn steps(job: &Job) -> Html {
     let (now, attempt) = (now(), job.attempts.last());
     let status = attempt.and_then(|it| it.nodes.first()?.status.as_ref());
     let steps = status.map_or(&[][..], |status| &status.steps);
@@ -92,7 +92,7 @@ fn steps(job: &Job) -> Markup {
 
 /// The steps, and the attempts. These are omitted unless the header leaves something out: there are
 /// several attempts, or the job waits for another one.
-pub(super) fn card(job: &Job) -> Markup {
+pub(super) fn card(job: &Job) -> Html {
     let now = now();
     let is_requeued =
         super::lookup::is_live(job) && job.attempts.last().is_some_and(|it| it.end_time.is_some());

@@ -1,7 +1,7 @@
 //! What a job runs, and text to copy: its command, its job file as YAML and JSON, and the commands
 //! that connect to it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::Job;
 use trainyard_shared::job::command;
 use trainyard_shared::job::shell::quote;
@@ -13,7 +13,7 @@ use crate::view::text::last;
 
 /// Text with a button that copies it. The line break keeps a leading one of the text, which HTML
 /// would drop.
-fn copyable(id: &str, label: &str, text: &str) -> Markup {
+fn copyable(id: &str, label: &str, text: &str) -> Html {
     html! {
         div.copyable {
             pre id=(id) tabindex="0" aria-label=(label) { "\n" (text) }
@@ -23,12 +23,12 @@ fn copyable(id: &str, label: &str, text: &str) -> Markup {
 }
 
 /// The job's command.
-pub(super) fn command(job: &Job) -> Markup {
+pub(super) fn command(job: &Job) -> Html {
     html! { @if let Some(line) = job.spec.as_ref().and_then(command::line) { div.command { (copyable("command", "Command", &line)) } } }
 }
 
 /// The Definition tab.
-pub(super) fn tab(job: &Job) -> Markup {
+pub(super) fn tab(job: &Job) -> Html {
     let spec = job.spec.as_ref().map(to_json).unwrap_or_default();
     let yaml = trainyard_shared::text::yaml::to_string(&spec);
     html! {
@@ -44,7 +44,7 @@ pub(super) fn tab(job: &Job) -> Markup {
 }
 
 /// The Connect tab.
-pub(super) fn connect(job: &Job) -> Markup {
+pub(super) fn connect(job: &Job) -> Html {
     let (workspace, experiment) = place(job);
     let flags = format!(
         "-w {} -e {} -n {}",

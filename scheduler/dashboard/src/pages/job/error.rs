@@ -1,13 +1,13 @@
 //! Renders the errors of jobs, clusters and nodes, with their details.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::BatchAiError;
 
 use crate::view::text::sentence;
 
 /// A list of errors, the original cause first. Details that the message already contains are left
 /// out.
-pub(crate) fn errors(errors: &[BatchAiError]) -> Markup {
+pub(crate) fn errors(errors: &[BatchAiError]) -> Html {
     html! {
         @for error in errors {
             @let details: Vec<_> = error.details.iter().filter(|it| !error.message.contains(&it.value)).collect();

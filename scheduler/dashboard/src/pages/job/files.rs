@@ -1,6 +1,6 @@
 //! The Files tab: a directory of the job, and a preview of one text file or image.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use tonic::Code;
 use trainyard_http::Calls;
@@ -24,7 +24,7 @@ const PREVIEW: u64 = 64 << 10;
 /// Largest image that is shown.
 const IMAGE: u64 = 32 << 20;
 
-pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Markup {
+pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Html {
     let (wanted, after) = (FileQuery::read(query).within(job), value(query, "after"));
     let (mut listing, mut shown) = (
         html! { p.quiet { "The job has not started, so it has no files." } },
@@ -54,7 +54,7 @@ pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Markup {
 }
 
 /// The job's directories, and the path to the current one.
-fn places(job: &Job, wanted: &FileQuery) -> Markup {
+fn places(job: &Job, wanted: &FileQuery) -> Html {
     let spec = expanded(job);
     let outputs = spec.output_directories.iter().map(|it| it.id.as_str());
     let outputs = outputs.filter(|id| *id != WORKDIR).map(|id| (id, id));
@@ -95,7 +95,7 @@ fn table(
     files: &[FileInfo],
     after: &str,
     continue_after: &str,
-) -> Markup {
+) -> Html {
     let mut shown: Vec<&FileInfo> = files.iter().take(FILES).collect();
     let next = match shown.last() {
         Some(last) if files.len() > FILES => last.name.as_str(),
@@ -124,7 +124,7 @@ fn table(
     }
 }
 
-fn row(job: &Job, wanted: &FileQuery, file: &FileInfo, after: &str, now: &Timestamp) -> Markup {
+fn row(job: &Job, wanted: &FileQuery, file: &FileInfo, after: &str, now: &Timestamp) -> Html {
     let (name, own) = (escape::line(&file.name), wanted.of_file(&file.name));
     let modified = (file.modified_seconds > 0).then_some(time::from_seconds(file.modified_seconds));
     html! {
@@ -146,7 +146,7 @@ fn row(job: &Job, wanted: &FileQuery, file: &FileInfo, after: &str, now: &Timest
     }
 }
 
-async fn preview(calls: &Calls, job: &Job, wanted: &FileQuery, info: Option<&FileInfo>) -> Markup {
+async fn preview(calls: &Calls, job: &Job, wanted: &FileQuery, info: Option<&FileInfo>) -> Html {
     let start = read::bytes(calls, &job.name, wanted, 0, PREVIEW).await;
     let name = escape::line(&wanted.file);
     // Changes with the file, so that the browser loads an image again.

@@ -1,6 +1,6 @@
 //! The title of a job's page with its actions, and the facts that every tab shows.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job, SchedulingPriority};
 use trainyard_shared::job::accessors::array_of;
@@ -21,7 +21,7 @@ use crate::view::widgets::button;
 /// Parameters and dependencies that are named.
 const NAMED: usize = 12;
 
-pub(super) fn title(visitor: &Visitor, job: &Job, now: &Timestamp) -> Markup {
+pub(super) fn title(visitor: &Visitor, job: &Job, now: &Timestamp) -> Html {
     let (address, rights, state) = (href(&job.name), visitor.rights(), job.execution_state());
     let (workspace, experiment) = place(job);
     let action = |verb: &str, text: &str, question| {
@@ -55,10 +55,10 @@ pub(super) fn title(visitor: &Visitor, job: &Job, now: &Timestamp) -> Markup {
     }
 }
 
-pub(super) fn facts(job: &Job, now: &Timestamp) -> Markup {
+pub(super) fn facts(job: &Job, now: &Timestamp) -> Html {
     let info = job.execution_info.clone().unwrap_or_default();
     let spec = job.spec.clone().unwrap_or_default();
-    let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
+    let fact = |name: &str, value: Html| html! { div { dt { (name) } dd { (value) } } };
     let registry = spec
         .container_settings
         .as_ref()

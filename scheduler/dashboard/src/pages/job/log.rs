@@ -1,7 +1,7 @@
 //! The Log tab: the choice of stream, rank and attempt, the search form, and the terminal that
 //! `assets/log.js` fills.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_http::Calls;
 use trainyard_proto::v1::{FileInfo, Job};
 
@@ -15,7 +15,7 @@ use crate::assets;
 use crate::view::text::{bytes, href};
 use crate::view::widgets::refused;
 
-pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Markup {
+pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Html {
     let mut wanted = FileQuery::read(query).within(job);
     if wanted.file.is_empty() {
         wanted = FileQuery::logs(wanted.attempt);
@@ -89,7 +89,7 @@ pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Markup {
 }
 
 /// With `is_latest`, links continue to follow the latest attempt.
-fn choice(job: &Job, wanted: &FileQuery, files: &[FileInfo], is_latest: bool) -> Markup {
+fn choice(job: &Job, wanted: &FileQuery, files: &[FileInfo], is_latest: bool) -> Html {
     let ranks = streams::ranks(files);
     let parsed = streams::parse(&wanted.file).filter(|_| wanted.output.is_empty());
     let (stream, rank) = parsed.unwrap_or(("stdout", ranks.first().copied().unwrap_or_default()));

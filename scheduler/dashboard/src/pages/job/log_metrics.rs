@@ -6,8 +6,8 @@
 
 use axum::Extension;
 use axum::extract::Path;
-use axum::response::Html;
-use maud::{Markup, html};
+use axum::response;
+use maud::{Html, html};
 use trainyard_proto::v1::{Job, PrintedMetric};
 use trainyard_shared::job::log_metrics::{COUNTERS, last_value, metrics, range, relevance, short};
 
@@ -20,7 +20,7 @@ use crate::view::text::href;
 use crate::view::widgets::refused;
 
 /// The page loads the curves separately, because a log takes longer to read than the rest.
-pub(super) fn tab(job: &Job) -> Markup {
+pub(super) fn tab(job: &Job) -> Html {
     let every = if is_live(job) { "20 s" } else { "" };
     html! {
         div #printed data-load=(format!("{}/curves", href(&job.name))) data-every=(every) { (draw(job, None)) }
@@ -32,18 +32,18 @@ pub(crate) async fn curves(
     visitor: Visitor,
     Extension(known): Extension<CurveCache>,
     Path(ids): Path<Ids>,
-) -> Result<Html<String>, Failure> {
+) -> Result<response::Html<String>, Failure> {
     let calls = visitor.calls();
     let job = get(&calls, &name(&ids)?).await?;
     let drawn = match curves::of(&calls, &known, &job).await {
         Ok(curves) => draw(&job, Some(curves.as_ref())),
         Err(status) => html! { (refused(&status)) (draw(&job, None)) },
     };
-    Ok(Html(drawn.into_string()))
+    Ok(response::Html(drawn.into_string()))
 }
 
 /// `curves` is `None` if the log has not been read.
-fn draw(job: &Job, curves: Option<&Curves>) -> Markup {
+fn draw(job: &Job, curves: Option<&Curves>) -> Html {
     let stored = metrics(job);
     let find = |name: &str| stored.iter().find(|it| it.name == name);
     let read = curves
@@ -100,7 +100,7 @@ fn lines(curve: &Curve) -> Vec<Series> {
     lines
 }
 
-fn card(job: &Job, name: &str, stored: Option<&PrintedMetric>, curve: Option<&Curve>) -> Markup {
+fn card(job: &Job, name: &str, stored: Option<&PrintedMetric>, curve: Option<&Curve>) -> Html {
     let points = curve.map_or(&[][..], |it| &it.points);
     let lags = stored.is_some() && curve.is_some_and(|curve| curve.is_recorded);
     let read = points.last().filter(|_| !lags).map(|(_, value)| *value);

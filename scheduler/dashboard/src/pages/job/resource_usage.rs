@@ -2,8 +2,8 @@
 //! what each GPU does now.
 
 use axum::extract::Path;
-use axum::response::Html;
-use maud::{Markup, html};
+use axum::response;
+use maud::{Html, html};
 use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{
@@ -89,7 +89,7 @@ fn summary(usage: &JobUsage, measure: Measure) -> Option<[f64; 2]> {
     (seconds > 0.0).then(|| [sum / seconds, peak])
 }
 
-pub(super) async fn tab(calls: &Calls, job: &Job) -> Markup {
+pub(super) async fn tab(calls: &Calls, job: &Job) -> Html {
     let usage = read(calls, job).await;
     let every = if job.execution_state() == ExecutionState::Running {
         "20 s"
@@ -108,7 +108,7 @@ pub(super) async fn tab(calls: &Calls, job: &Job) -> Markup {
     }
 }
 
-fn history(job: &Job, usage: &JobUsage) -> Markup {
+fn history(job: &Job, usage: &JobUsage) -> Html {
     let statuses = job
         .attempts
         .iter()
@@ -152,7 +152,10 @@ fn history(job: &Job, usage: &JobUsage) -> Markup {
 }
 
 /// What the job's GPUs do now. The page loads this separately, because it asks the nodes.
-pub(crate) async fn gpus(visitor: Visitor, Path(ids): Path<Ids>) -> Result<Html<String>, Failure> {
+pub(crate) async fn gpus(
+    visitor: Visitor,
+    Path(ids): Path<Ids>,
+) -> Result<response::Html<String>, Failure> {
     let job = name(&ids)?;
     let request = ListNodeMetricsRequest {
         job: job.clone(),
@@ -183,7 +186,7 @@ pub(crate) async fn gpus(visitor: Visitor, Path(ids): Path<Ids>) -> Result<Html<
         } }
         @for node in nodes.iter().filter(|node| !node.error.is_empty()).take(3) { p.remark { (link(&node.node)) ": " (node.error) } }
     };
-    Ok(Html(drawn.into_string()))
+    Ok(response::Html(drawn.into_string()))
 }
 
 #[cfg(test)]

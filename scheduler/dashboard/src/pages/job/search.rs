@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use axum::extract::{Path, Query};
-use axum::response::Html;
-use maud::{Markup, html};
+use axum::response;
+use maud::{Html, html};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -46,7 +46,7 @@ pub(crate) async fn search(
     visitor: Visitor,
     Path(ids): Path<Ids>,
     Query(query): Query<Vec<(String, String)>>,
-) -> Result<Html<String>, Failure> {
+) -> Result<response::Html<String>, Failure> {
     let (job, wanted, calls) = (name(&ids)?, FileQuery::read(&query), visitor.calls());
     let (text, all, resume) = (
         value(&query, "q"),
@@ -55,7 +55,7 @@ pub(crate) async fn search(
     );
     if !(1..=LONGEST_QUERY).contains(&text.chars().count()) {
         let remark = html! { p.remark { "Enter between 1 and " (LONGEST_QUERY) " characters to search for." } };
-        return Ok(Html(remark.into_string()));
+        return Ok(response::Html(remark.into_string()));
     }
     let wanted = if all.is_empty() {
         wanted
@@ -64,7 +64,7 @@ pub(crate) async fn search(
     };
     let listed = match read::page(&calls, &job, &wanted, "").await {
         Ok(page) => page.files,
-        Err(status) => return Ok(Html(refused(&status).into_string())),
+        Err(status) => return Ok(response::Html(refused(&status).into_string())),
     };
     let files: Vec<String> = match all {
         "" => vec![wanted.file.clone()],
@@ -130,7 +130,7 @@ pub(crate) async fn search(
         }
         @if !found.is_empty() { ol.matches { @for (file, it) in &found { (row(&job, &wanted.of_file(file), it, asked)) } } }
     };
-    Ok(Html(drawn.into_string()))
+    Ok(response::Html(drawn.into_string()))
 }
 
 /// The stdout and stderr files that are not empty, by rank.
@@ -162,7 +162,7 @@ async fn scan(
     Ok(())
 }
 
-fn row(job: &str, file: &FileQuery, found: &Match, [text, all]: [(&str, &str); 2]) -> Markup {
+fn row(job: &str, file: &FileQuery, found: &Match, [text, all]: [(&str, &str); 2]) -> Html {
     let [before, matched, after] = found.parts.each_ref().map(|part| escape::lines(part));
     let at = found.at.offset.to_string();
     html! {

@@ -1,7 +1,7 @@
 //! What a job's page says first: why the job failed, with the end of its stderr; why it waits; or
 //! that it is stalled or idle.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_http::Calls;
 use trainyard_proto::v1::start_option::Change;
@@ -27,7 +27,7 @@ const EXCERPT: u64 = 16 << 10;
 const LINES: usize = 20;
 const COLUMNS: usize = 1_000;
 
-pub(super) async fn draw(calls: &Calls, job: &Job, now: &Timestamp) -> Markup {
+pub(super) async fn draw(calls: &Calls, job: &Job, now: &Timestamp) -> Html {
     let why = async {
         if has_ended(job) {
             return ended(job);
@@ -53,7 +53,7 @@ pub(super) async fn draw(calls: &Calls, job: &Job, now: &Timestamp) -> Markup {
     }
 }
 
-fn ended(job: &Job) -> Markup {
+fn ended(job: &Job) -> Html {
     let mut info = job.execution_info.clone().unwrap_or_default();
     info.errors
         .retain(|error| error.code != ErrorCode::JobTerminated);
@@ -71,7 +71,7 @@ fn ended(job: &Job) -> Markup {
 }
 
 /// The last lines that the failed task wrote.
-async fn last_output(calls: &Calls, job: &Job) -> Markup {
+async fn last_output(calls: &Calls, job: &Job) -> Html {
     let has_failed = job.execution_state() == ExecutionState::Failed && !is_cancelled(job);
     let Some(attempt) = job.attempts.last().filter(|_| has_failed) else {
         return html! {};
@@ -119,7 +119,7 @@ async fn last_output(calls: &Calls, job: &Job) -> Markup {
 
 /// The stacks that were saved when the attempt stalled. They are missing until the nodes have
 /// reported them.
-async fn stacks(calls: &Calls, job: &Job) -> Markup {
+async fn stacks(calls: &Calls, job: &Job) -> Html {
     let is_current = stall::of(job).is_some() || job.execution_state() == ExecutionState::Failed;
     let Some(attempt) = job
         .attempts
@@ -141,14 +141,14 @@ async fn stacks(calls: &Calls, job: &Job) -> Markup {
     }
 }
 
-fn excerpt(job: &Job, title: &str, file: &FileQuery, lines: &[String], is_tail: bool) -> Markup {
+fn excerpt(job: &Job, title: &str, file: &FileQuery, lines: &[String], is_tail: bool) -> Html {
     html! {
         p.caption { span { (title) } a href=(file.address(&job.name, "", &[]) + "#log") { "Open the whole file" } }
         pre.excerpt.tail[is_tail] tabindex="0" { @for line in lines { (cut(line, COLUMNS)) "\n" } }
     }
 }
 
-fn explained(it: &JobExplanation, now: &Timestamp) -> Markup {
+fn explained(it: &JobExplanation, now: &Timestamp) -> Html {
     let start = it
         .estimated_start
         .as_ref()

@@ -1,6 +1,6 @@
 //! The newest rows of a job list in a few words each, for a card of another page.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_http::Calls;
@@ -43,7 +43,7 @@ pub(crate) async fn latest(
 }
 
 /// Draws the rows, or `otherwise` if there are none.
-pub(crate) fn brief(rows: &Rows, otherwise: &str, now: &Timestamp) -> Markup {
+pub(crate) fn brief(rows: &Rows, otherwise: &str, now: &Timestamp) -> Html {
     html! {
         @if rows.rows.is_empty() { p.quiet { (otherwise) } }
         @else {

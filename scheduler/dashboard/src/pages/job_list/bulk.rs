@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use axum::response::{IntoResponse, Redirect, Response};
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{
@@ -320,7 +320,7 @@ impl Outcome {
         });
     }
 
-    fn draw(&self, title: &str, verb: Verb, list: &JobQuery) -> Markup {
+    fn draw(&self, title: &str, verb: Verb, list: &JobQuery) -> Html {
         let unlisted = self.changed.saturating_sub(self.names.len() as u64);
         let unchanged: u64 = self.skipped.iter().map(|it| it.jobs).sum();
         html! {

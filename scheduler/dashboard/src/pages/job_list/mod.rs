@@ -14,7 +14,7 @@ mod table;
 use axum::Extension;
 use axum::extract::RawQuery;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 use trainyard_proto::v1::SearchJobsResponse;
@@ -118,7 +118,7 @@ fn complaint(status: &Status) -> String {
     after_position.map_or(text, |(_, rest)| rest).to_owned()
 }
 
-fn search_form(query: &JobQuery, error: Option<&String>) -> Markup {
+fn search_form(query: &JobQuery, error: Option<&String>) -> Html {
     let kept = query
         .pairs()
         .filter(|(name, _)| !["q", "page"].contains(name));
@@ -152,7 +152,7 @@ fn search_form(query: &JobQuery, error: Option<&String>) -> Markup {
     }
 }
 
-fn results(visitor: &Visitor, table: &Table<'_>, found: &SearchJobsResponse) -> Markup {
+fn results(visitor: &Visitor, table: &Table<'_>, found: &SearchJobsResponse) -> Html {
     let query = table.query;
     html! {
         @if let Some(row) = found.rows.first().filter(|_| query.is_array()) {
@@ -185,7 +185,7 @@ fn results(visitor: &Visitor, table: &Table<'_>, found: &SearchJobsResponse) -> 
     }
 }
 
-fn quick_filters(visitor: &Visitor, query: &JobQuery, found: &SearchJobsResponse) -> Markup {
+fn quick_filters(visitor: &Visitor, query: &JobQuery, found: &SearchJobsResponse) -> Html {
     let chosen = query.value("state");
     let is_mine = query.value("user") == visitor.name();
     let tab = |list: JobQuery, is_current: bool, label: &str, jobs: u64| {
@@ -209,7 +209,7 @@ fn quick_filters(visitor: &Visitor, query: &JobQuery, found: &SearchJobsResponse
 }
 
 /// The bulk actions. Compare comes first, because Enter in a checkbox presses the first button.
-fn toolbar(visitor: &Visitor, found: &SearchJobsResponse) -> Markup {
+fn toolbar(visitor: &Visitor, found: &SearchJobsResponse) -> Html {
     let may_change = visitor.rights().submit_somewhere();
     html! {
         div.toolbar {
@@ -235,7 +235,7 @@ fn toolbar(visitor: &Visitor, found: &SearchJobsResponse) -> Markup {
     }
 }
 
-fn pages(query: &JobQuery, found: &SearchJobsResponse) -> Markup {
+fn pages(query: &JobQuery, found: &SearchJobsResponse) -> Html {
     let (page, last) = (
         u64::from(query.page()),
         found.total_rows.div_ceil(ROWS.into()),

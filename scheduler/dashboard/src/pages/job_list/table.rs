@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::JobRow;
 use trainyard_shared::job::accessors::array_of_member;
@@ -48,7 +48,7 @@ pub(super) fn sum(counts: &BTreeMap<String, u64>, states: &[DisplayedState]) -> 
 }
 
 /// The progress of an array as a bar, with the same numbers in words.
-pub(super) fn progress(counts: &BTreeMap<String, u64>) -> Markup {
+pub(super) fn progress(counts: &BTreeMap<String, u64>) -> Html {
     let parts = PARTS.map(|(class, states)| (class, sum(counts, states)));
     let states = PARTS
         .iter()
@@ -76,7 +76,7 @@ fn array_key(row: &JobRow) -> String {
 
 /// A button that cancels the whole array of a job, if the visitor may and there is something to
 /// cancel.
-pub(super) fn cancel_all(row: &JobRow, counts: &BTreeMap<String, u64>, rights: &Rights) -> Markup {
+pub(super) fn cancel_all(row: &JobRow, counts: &BTreeMap<String, u64>, rights: &Rights) -> Html {
     let unfinished = sum(counts, &[Running, Stalled, Idle, Queued, Held]);
     html! {
         @if unfinished > 0 && rights.end(&row.name, &row.user) {
@@ -87,7 +87,7 @@ pub(super) fn cancel_all(row: &JobRow, counts: &BTreeMap<String, u64>, rights: &
 }
 
 impl Table<'_> {
-    pub(super) fn draw(&self) -> Markup {
+    pub(super) fn draw(&self) -> Html {
         let parameters = self.parameters();
         // All jobs of an array have the same user, cluster and age. Those of a set may not.
         let is_of_set = |row: &JobRow| row.array.iter().any(|array| !array.set.is_empty());
@@ -125,7 +125,7 @@ impl Table<'_> {
     }
 
     /// `first` is the order after the first click; the next click reverses it.
-    fn header(&self, first: &str, label: &str, class: &str) -> Markup {
+    fn header(&self, first: &str, label: &str, class: &str) -> Html {
         let column = first.trim_start_matches('-');
         let (sorted, descending) = self.query.sort();
         let (next, direction) = match (sorted == column, descending) {
@@ -140,7 +140,7 @@ impl Table<'_> {
         }
     }
 
-    fn row(&self, row: &JobRow, parameters: &[&str], is_mixed: bool) -> Markup {
+    fn row(&self, row: &JobRow, parameters: &[&str], is_mixed: bool) -> Html {
         let is_array = row.jobs > 1;
         let (field, label) = match is_array {
             true => (format!("array:{}", array_key(row)), pattern(row)),
@@ -194,7 +194,7 @@ impl Table<'_> {
     }
 
     /// What a user wants to know next: an array's progress, why a job waits, or why it failed.
-    fn details(&self, row: &JobRow) -> Markup {
+    fn details(&self, row: &JobRow) -> Html {
         if row.jobs < 2 {
             return details_of_job(row, self.reasons, &self.now);
         }
@@ -223,7 +223,7 @@ fn in_experiment(list: &JobQuery, row: &JobRow) -> JobQuery {
 }
 
 /// Why a single job waits or has failed.
-pub(super) fn details_of_job(row: &JobRow, reasons: &Reasons, now: &Timestamp) -> Markup {
+pub(super) fn details_of_job(row: &JobRow, reasons: &Reasons, now: &Timestamp) -> Html {
     let queued = reasons.queued.get(&row.name);
     html! {
         @match DisplayedState::parse(&row.state) {
@@ -244,7 +244,7 @@ pub(super) fn details_of_job(row: &JobRow, reasons: &Reasons, now: &Timestamp) -
 }
 
 /// A tag for a job with several attempts, or for an array with restarts.
-pub(super) fn attempts(row: &JobRow) -> Markup {
+pub(super) fn attempts(row: &JobRow) -> Html {
     let restarts = u64::from(row.restarts);
     html! {
         @if restarts > 0 { " " span.tag.warn {
@@ -254,7 +254,7 @@ pub(super) fn attempts(row: &JobRow) -> Markup {
 }
 
 /// The run time or, in grey, the time in the queue.
-pub(super) fn time(row: &JobRow, now: &Timestamp) -> Markup {
+pub(super) fn time(row: &JobRow, now: &Timestamp) -> Html {
     let waits = DisplayedState::parse(&row.state).general() == Queued;
     html! {
         @if let Some(seconds) = row.run_seconds { (length(seconds)) }
@@ -274,7 +274,7 @@ fn size_of(row: &JobRow) -> String {
     }
 }
 
-fn gpus(row: &JobRow) -> Markup {
+fn gpus(row: &JobRow) -> Html {
     let is_running = matches!(
         DisplayedState::parse(&row.state).general(),
         Running | Terminating
@@ -288,7 +288,7 @@ fn gpus(row: &JobRow) -> Markup {
     }
 }
 
-fn nodes(row: &JobRow) -> Markup {
+fn nodes(row: &JobRow) -> Html {
     let names: Vec<&str> = row.nodes.iter().map(|node| last(node)).collect();
     html! {
         @if let Some(first) = row.nodes.first() {

@@ -1,8 +1,8 @@
 //! The page of one node: its hardware, jobs, problems and maintenance actions.
 
 use axum::extract::Path;
-use axum::response::{Html, Response};
-use maud::{Markup, html};
+use axum::response::{self, Response};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{GetNodeRequest, ListNodeMetricsRequest, Node, NodeMetrics, NodeState};
 use trainyard_shared::health::{self, Kind, Severity};
@@ -103,7 +103,7 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
 }
 
 /// Its problems, worst first.
-fn state(node: &Node, now: &Timestamp) -> Markup {
+fn state(node: &Node, now: &Timestamp) -> Html {
     let mut problems = health::of_node(node, now);
     problems.retain(|problem| problem.kind != Kind::Isolation);
     html! {
@@ -125,7 +125,7 @@ fn state(node: &Node, now: &Timestamp) -> Markup {
 pub(crate) async fn metrics(
     visitor: Visitor,
     Path(id): Path<String>,
-) -> Result<Html<String>, Failure> {
+) -> Result<response::Html<String>, Failure> {
     // Prevent injection into the filter.
     if !id
         .bytes()
@@ -139,12 +139,12 @@ pub(crate) async fn metrics(
     };
     let mut client = visitor.calls().nodes();
     let nodes = client.list_node_metrics(request).await?.into_inner().nodes;
-    Ok(Html(
+    Ok(response::Html(
         html! { @for node in &nodes { (current_use(node)) } }.into_string(),
     ))
 }
 
-fn current_use(node: &NodeMetrics) -> Markup {
+fn current_use(node: &NodeMetrics) -> Html {
     let row = |label: &str, percent: u64, used: u64, total: u64, idle_seconds: u64| {
         html! { tr {
             td.nowrap { (label) @if idle_seconds > 0 { " " span.place { "idle for " (length(idle_seconds)) } } }
@@ -174,7 +174,7 @@ fn maintenance(
     node: &Node,
     condition: Condition,
     now: &Timestamp,
-) -> Markup {
+) -> Html {
     let lasting = reservation(node, now);
     html! {
         @for reservation in &node.reservations {
@@ -195,7 +195,7 @@ fn maintenance(
     }
 }
 
-fn offers(visitor: &Visitor, node: &Node, condition: Condition, is_reserved: bool) -> Markup {
+fn offers(visitor: &Visitor, node: &Node, condition: Condition, is_reserved: bool) -> Html {
     let address = href(&node.name);
     html! {
         @if !is_reserved {
@@ -211,7 +211,7 @@ fn offers(visitor: &Visitor, node: &Node, condition: Condition, is_reserved: boo
     }
 }
 
-fn host(node: &Node, now: &Timestamp) -> Markup {
+fn host(node: &Node, now: &Timestamp) -> Html {
     let has = node.inventory.clone().unwrap_or_default();
     let mut models: Vec<&str> = has.gpus.iter().map(|gpu| gpu.model.as_str()).collect();
     models.dedup();

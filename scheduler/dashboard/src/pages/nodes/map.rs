@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::Node;
 use trainyard_shared::health;
@@ -92,12 +92,12 @@ impl<'a> Jobs<'a> {
 }
 
 /// A colour sample for a legend.
-pub(super) fn sample(class: &str) -> Markup {
+pub(super) fn sample(class: &str) -> Html {
     html! { span.gpus aria-hidden="true" { i class=(class) {} } }
 }
 
 /// Boxes of a node's GPUs.
-pub(super) fn boxes(node: &Node, condition: Condition, jobs: &Jobs<'_>) -> Markup {
+pub(super) fn boxes(node: &Node, condition: Condition, jobs: &Jobs<'_>) -> Html {
     html! { @for class in classes(node, condition, jobs) { i class=(class) {} } }
 }
 
@@ -177,7 +177,7 @@ pub(super) fn tile(
     names: &Names,
     is_large: bool,
     now: &Timestamp,
-) -> Markup {
+) -> Html {
     let gpus = node.inventory.as_ref().map_or(0, |it| it.gpus.len() as u64);
     let holders: Vec<String> = jobs
         .on(&node.name)

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::Query;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::Node;
 
 use crate::auth::visitor::Visitor;
@@ -166,7 +166,7 @@ fn groups<'a>(shown: &[(Condition, &'a Node)]) -> Vec<(&'a str, Vec<(Condition, 
         .collect()
 }
 
-fn legend() -> Markup {
+fn legend() -> Html {
     html! {
         p.quiet.key {
             "Each box is a GPU:"

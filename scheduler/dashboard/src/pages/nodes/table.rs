@@ -1,6 +1,6 @@
 //! Nodes as a table, with the reasons that `trainyard node list` gives.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Node, NodeTestResult};
 use trainyard_shared::health;
@@ -12,7 +12,7 @@ use crate::view::text::{ago, cut, link};
 const REASON: usize = 200;
 
 /// One row for each node.
-pub(crate) fn table(nodes: &[(Condition, &Node)], now: &Timestamp) -> Markup {
+pub(crate) fn table(nodes: &[(Condition, &Node)], now: &Timestamp) -> Html {
     html! {
         table.plain {
             thead { tr {
@@ -24,7 +24,7 @@ pub(crate) fn table(nodes: &[(Condition, &Node)], now: &Timestamp) -> Markup {
     }
 }
 
-fn row(condition: Condition, node: &Node, now: &Timestamp) -> Markup {
+fn row(condition: Condition, node: &Node, now: &Timestamp) -> Html {
     let mut gpus = Gpus::default();
     gpus.add(node, now);
     let reason = health::reason(node, now);
@@ -46,7 +46,7 @@ fn row(condition: Condition, node: &Node, now: &Timestamp) -> Markup {
 }
 
 /// The result and the age of the node's last test.
-pub(crate) fn test_result(node: &Node, now: &Timestamp) -> Markup {
+pub(crate) fn test_result(node: &Node, now: &Timestamp) -> Html {
     html! {
         @match &node.last_test {
             None => span.quiet { "never" },

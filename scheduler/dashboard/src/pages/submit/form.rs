@@ -1,7 +1,7 @@
 //! Draws the New job page, with the experiments and clusters that the visitor may use.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{ListExperimentsRequest, ListNodeClassesRequest};
@@ -155,7 +155,7 @@ impl Form<'_> {
         page.draw(visitor, &body)
     }
 
-    fn place(&self) -> Markup {
+    fn place(&self) -> Html {
         let Choices { places, clusters } = self.choices;
         let place = places
             .first()
@@ -175,7 +175,7 @@ impl Form<'_> {
         }
     }
 
-    fn file(&self) -> Markup {
+    fn file(&self) -> Html {
         html! {
             div.card { div.fields {
                 label.full { "Job specification (YAML or JSON)"
@@ -187,7 +187,7 @@ impl Form<'_> {
         }
     }
 
-    fn fields(&self) -> Markup {
+    fn fields(&self) -> Html {
         let is_used =
             |name: &&str| !self.draft.get(name).is_empty() || !self.verdict.at(name).is_empty();
         html! {
@@ -227,7 +227,7 @@ impl Form<'_> {
         (!self.verdict.at(name).is_empty()).then_some("true")
     }
 
-    fn input(&self, name: &str, label: &str, example: &str, hint: &str) -> Markup {
+    fn input(&self, name: &str, label: &str, example: &str, hint: &str) -> Html {
         let is_number = ["gpus", "nodes", "cpus", "memory", "retries"].contains(&name);
         let list = ["place", "cluster"]
             .contains(&name)
@@ -242,7 +242,7 @@ impl Form<'_> {
         }
     }
 
-    fn area(&self, name: &str, label: &str, example: &str, hint: &str) -> Markup {
+    fn area(&self, name: &str, label: &str, example: &str, hint: &str) -> Html {
         html! {
             label.full { (label)
                 textarea id=(name) name=(name) rows="3" placeholder=(example) required[name == "command"]
@@ -252,7 +252,7 @@ impl Form<'_> {
         }
     }
 
-    fn notes(&self, name: &str, hint: &str) -> Markup {
+    fn notes(&self, name: &str, hint: &str) -> Html {
         html! {
             @for remark in self.verdict.at(name) { span.field-error { (sentence(remark)) } }
             @if !hint.is_empty() { small { (hint) } }

@@ -1,7 +1,7 @@
 //! The result of checking a job: errors and warnings at their lines, what the job would hold, and
 //! when it would start.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use trainyard_proto::v1::JobPreview;
 
 use super::draft::{Place, Remark};
@@ -52,7 +52,7 @@ impl Verdict {
     }
 
     /// `file` is the text that the lines refer to.
-    pub(super) fn draw(&self, file: &str) -> Markup {
+    pub(super) fn draw(&self, file: &str) -> Html {
         if self.errors.is_empty() && self.outlook.is_none() {
             return html! {};
         }
@@ -80,7 +80,7 @@ impl Verdict {
     }
 
     /// The lines with remarks, and the lines around them.
-    fn listing(&self, file: &str) -> Markup {
+    fn listing(&self, file: &str) -> Html {
         let lines: Vec<&str> = file.lines().collect();
         // An error at the end of the file, or in an empty file, can be after the last line.
         let last = lines.len().max(1);
@@ -115,7 +115,7 @@ impl Verdict {
 }
 
 impl Outlook {
-    fn draw(&self) -> Markup {
+    fn draw(&self) -> Html {
         html! {
             dl #outlook.facts {
                 @if let Some(experiment) = &self.new_experiment { dt { "Experiment" } dd { (experiment) " will be created" } }
@@ -141,7 +141,7 @@ impl Outlook {
         }
     }
 
-    fn start(&self, preview: &JobPreview) -> Markup {
+    fn start(&self, preview: &JobPreview) -> Html {
         html! {
             @if preview.starts_now { "The job would start now in " (ids(&preview.cluster)) "." }
             @else if self.obstacles.iter().any(|it| !it.contains(" but counts as ")) { "The job cannot start as it is." }

@@ -9,7 +9,7 @@ use axum::extract::Query;
 use axum::response::{IntoResponse as _, Response};
 use http::StatusCode;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{UsageGrouping, Workspace};
 use trainyard_shared::job::goodput::Part;
@@ -91,7 +91,7 @@ pub(crate) async fn csv(
     Ok((headers, report::csv(&report.rows)).into_response())
 }
 
-fn presets(selection: &Selection, now: &Timestamp) -> Markup {
+fn presets(selection: &Selection, now: &Timestamp) -> Html {
     let (today, month) = (now.seconds, month_start(now.seconds));
     let presets = [
         ("This month", month, today),
@@ -107,7 +107,7 @@ fn presets(selection: &Selection, now: &Timestamp) -> Markup {
     }
 }
 
-fn form(selection: &Selection, workspaces: &[Workspace], mistake: Option<Mistake>) -> Markup {
+fn form(selection: &Selection, workspaces: &[Workspace], mistake: Option<Mistake>) -> Html {
     let invalid = |field: &str| {
         mistake
             .is_some_and(|(wrong, _)| wrong == field)
@@ -141,7 +141,7 @@ async fn reports(
     selection: &Selection,
     period: (i64, i64),
     now: &Timestamp,
-) -> Markup {
+) -> Html {
     let read = |period, grouping| report::read(visitor, &selection.workspace, period, grouping);
     let calls = visitor.calls();
     let chart_end = period
@@ -198,7 +198,7 @@ async fn reports(
 }
 
 /// The sum of a report's rows, and how it was spent.
-pub(crate) fn total(report: &Report) -> Markup {
+pub(crate) fn total(report: &Report) -> Html {
     let mut sum = Row::default();
     for row in &report.rows {
         sum.add(row);
@@ -213,7 +213,7 @@ pub(crate) fn total(report: &Report) -> Markup {
     }
 }
 
-fn bars(report: &Report, (from, to): (i64, i64)) -> Markup {
+fn bars(report: &Report, (from, to): (i64, i64)) -> Html {
     let days: BTreeMap<i64, &Row> = (report.rows.iter())
         .filter_map(|row| Some((time::parse(&row.name).ok()?.seconds, row)))
         .collect();
@@ -244,7 +244,7 @@ fn bars(report: &Report, (from, to): (i64, i64)) -> Markup {
     chart.draw()
 }
 
-fn rows(report: &Report, heading: &str, name: impl Fn(&str) -> Markup) -> Markup {
+fn rows(report: &Report, heading: &str, name: impl Fn(&str) -> Html) -> Html {
     let most = report.rows.first().map_or(0.0, |row| row.gpu_hours);
     html! {
         @if report.rows.is_empty() { p.quiet { "No usage in this period." } }

@@ -6,7 +6,7 @@
 
 mod scale;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 use scale::{DAY, Range, Tick};
@@ -189,7 +189,7 @@ fn stacked(series: &[Series], x: f64) -> f64 {
 
 impl Chart<'_> {
     /// The figure, or a remark if there are no values.
-    pub(crate) fn draw(mut self) -> Markup {
+    pub(crate) fn draw(mut self) -> Html {
         let suffix = self.suffix();
         let Some(plane) = self.plane() else {
             return html! { p.quiet.chart-empty { "No data yet." } };
@@ -323,7 +323,7 @@ impl Chart<'_> {
         }
     }
 
-    fn marks(&self, plane: &Plane, number: usize, series: &Series) -> Markup {
+    fn marks(&self, plane: &Plane, number: usize, series: &Series) -> Html {
         let path = |is_area| plane.path(&series.points, is_area);
         html! {
             g class=(series.class(number)) {
@@ -374,7 +374,7 @@ fn palette(number: usize) -> String {
 }
 
 /// The colour of the series with this number, to stand beside its label.
-pub(crate) fn sample(number: usize) -> Markup {
+pub(crate) fn sample(number: usize) -> Html {
     html! { i class=(format!("swatch {}", palette(number))) {} }
 }
 

@@ -13,7 +13,7 @@ use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::notifications::event_name;
 use trainyard_shared::job::{idle_gpus, stall};
 use trainyard_shared::names::{ids, last_segment};
-use trainyard_shared::text::{escape, hex, plural, shorten, time};
+use trainyard_shared::text::{escape, plural, shorten, time};
 use trainyard_store::v1::{ArraySummary, Notification};
 
 use super::summary;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use http::{Request, header};
 use prost_types::Timestamp;
 use ring::hmac;
-use trainyard_shared::text::hex;
 use url::Url;
 
 use super::content::Content;

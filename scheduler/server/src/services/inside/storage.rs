@@ -12,7 +12,6 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::storage::archive_path;
 use trainyard_shared::names::WorkspaceName;
-use trainyard_shared::text::hex;
 
 use super::locate::{Target, full};
 use super::{Inside, Relayed, first, no_start};

@@ -28,7 +28,7 @@ pub use super::poller::Settings;
 use super::poller::{Poller, Shared};
 use super::remedy;
 use crate::layout::environment::Environment;
-use crate::os::clock;
+use crate::os::{clock, processes};
 
 /// Longest that the end of an attempt waits for the driver.
 const CHECK_MAX: Duration = Duration::from_secs(10);
@@ -154,8 +154,18 @@ impl Driver {
 
     /// A sentence about a fault of these GPUs, their fabric or their driver that explains why a
     /// program failed.
+    ///
+    /// Memory without a living process is no proof: the driver may still be freeing the job's own.
     #[must_use]
     pub fn explanation(&self, gpus: &[u32]) -> Option<String> {
+        let foreign = self.foreign_process().map(u32::cast_signed);
+        if let Some((index, reason)) = self.occupied(gpus)
+            && foreign
+                .and_then(processes::get)
+                .is_some_and(|it| !it.has_exited())
+        {
+            return Some(format!("GPU {index} of the job was not free: {reason}."));
+        }
         let offer = self.0.as_ref()?.offer.borrow();
         let (offer, cards) = (offer.as_ref()?, cards(gpus));
         let failing = || {

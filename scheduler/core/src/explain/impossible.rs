@@ -172,7 +172,7 @@ impl State {
             .filter(|_| resource.is_empty())
         {
             remedy = format!(
-                "{lacking}, and `trainyard node list` shows why; wait for the repair, or {remedy}"
+                "{lacking}, and `trainyard node list` shows why; wait until they return, or {remedy}"
             );
         }
         let reason = Reason::LargerThanNode(LargerThanNode {

@@ -247,6 +247,23 @@ fn nightly_memory_without_a_listed_process_withholds_its_gpu() {
 }
 
 #[test]
+fn nightly_a_job_that_fails_beside_a_foreign_process_runs_again_on_another_gpu() {
+    let site = Site::start("count 2\n");
+    site.expect(2, &[]);
+    let gate = site.cluster.open_folder("gate").unwrap();
+    let command = format!(
+        "cd {}; if mkdir first; then until [ -e full ]; do sleep 0.1; done; exit 1; fi; {DEVICES}",
+        gate.display()
+    );
+    site.cluster.submit("one", &with_gpus(&command, 1)).unwrap();
+    let has_started = || Ok(gate.join("first").exists().then_some(()));
+    wait_until("the job runs", TIMEOUT, has_started).unwrap();
+    site.driver.says("count 2\nused 90\nprocess 0\n").unwrap();
+    fs::write(gate.join("full"), "").unwrap();
+    assert_eq!(site.output_of("one"), "GPU-1");
+}
+
+#[test]
 fn nightly_a_gpu_that_was_filled_since_the_last_query_is_not_given_out() {
     let site = Site::start("count 2\n");
     site.expect(2, &[]);

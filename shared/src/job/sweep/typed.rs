@@ -30,6 +30,9 @@ pub fn as_typed(template: &mut JobSpec, sweep: &mut ParameterSweep) {
     for parameter in &mut sweep.parameters {
         keep_digits(parameter, is_random);
     }
+    for variable in &mut template.environment_variables {
+        variable.value = without_escapes(&variable.value, sweep);
+    }
     let lines = command_lines(template);
     let special = |parameter: &&SweepParameter| {
         !parameter.values.iter().all(|v| is_plain(v))
@@ -56,6 +59,18 @@ pub fn as_typed(template: &mut JobSpec, sweep: &mut ParameterSweep) {
             }
         }
     }
+}
+
+/// Parameters are replaced even after the backslash with which `--env` escapes each `$`, and that
+/// backslash would stay in the value.
+fn without_escapes(value: &str, sweep: &ParameterSweep) -> String {
+    let is_escape = |at: usize| {
+        let name = reference(&value[at + 1..]).and_then(|(name, _)| name.strip_prefix(PREFIX));
+        sweep.parameters.iter().any(|it| Some(&*it.name) == name)
+    };
+    let characters = value.char_indices();
+    let kept = characters.filter(|(at, character)| *character != '\\' || !is_escape(*at));
+    kept.map(|(_, character)| character).collect()
 }
 
 /// Whether the value needs no shell quoting in any context.
@@ -250,6 +265,18 @@ mod tests {
 
     use super::*;
     use crate::job::sweep::{Template, expand};
+
+    #[test]
+    fn an_escaped_parameter_in_a_variable_leaves_no_backslash() {
+        let sweep = ParameterSweep {
+            parameters: vec![values("A", &["2"])],
+            ..ParameterSweep::default()
+        };
+        assert_eq!(
+            without_escapes(r"\$PARAM_A/\${PARAM_A} \$PARAM_B \$HOME \", &sweep),
+            r"$PARAM_A/${PARAM_A} \$PARAM_B \$HOME \"
+        );
+    }
 
     fn values(name: &str, values: &[&str]) -> SweepParameter {
         SweepParameter {

@@ -57,9 +57,10 @@ def parse(description: str) -> tuple[argparse.Namespace, list[Check]]:
     parser.add_argument("checks", nargs="*", metavar="CHECK", help="a check's number or name, or a half [default: all]")
     parser.add_argument("--bin", type=Path, metavar="DIR", help="directory of the programs [default: that of `trainyard` on the PATH]")
     parser.add_argument("--python", default=sys.executable, metavar="PATH", help="a Python with PyTorch [default: this one]")
-    parser.add_argument("--driver", type=Path, metavar="DIR", help="directory of libcuda.so.1, if the linker does not find it")
+    source = parser.add_mutually_exclusive_group()
+    source.add_argument("--driver", type=Path, metavar="DIR", help="directory of libcuda.so.1, if the linker does not find it")
+    source.add_argument("--rehearse", action="store_true", help="use an imitated driver, which proves nothing about a GPU")
     parser.add_argument("--out", type=Path, metavar="DIR", help="an empty or new directory for the results [default: a new one in /tmp]")
-    parser.add_argument("--rehearse", action="store_true", help="use an imitated driver, which proves nothing about a GPU")
     options = parser.parse_args()
     for word in options.checks:
         if not any(word in names(check) for check in CHECKS):
@@ -147,9 +148,13 @@ def main(description: str) -> int:
             print(", ".join(f"{name} {value}" for name, value in host.items()), flush=True)
             for check in checks:
                 results.append(perform(check, site))
-                (out / "results.json").write_text(json.dumps({"host": host, "checks": results}, indent=1))
+                not_run = [later.name for later in checks[len(results) :]]
+                (out / "results.json").write_text(json.dumps({"host": host, "checks": results, "not_run": not_run}, indent=1))
                 site.save_logs()
         except KeyboardInterrupt:
+            # The jobs would outlive their site.
+            signal.signal(signal.SIGINT, signal.SIG_IGN)
+            print(f"interrupted after {len(results)} of {len(checks)} checks; stopping the jobs", flush=True)
             within(30, site.clean_up)
             return 130
         finally:

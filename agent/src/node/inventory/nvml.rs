@@ -75,7 +75,7 @@ fn unanswered(error: &NvmlError, present: Option<usize>) -> Answer {
         // Images of clouds have the library on hosts without a GPU as well.
         NvmlError::DriverNotLoaded if present == Some(0) => Answer::default(),
         NvmlError::LibloadingError(_) | NvmlError::LibraryNotFound => Answer::fault(
-            "the host has NVIDIA GPUs, but libnvidia-ml.so.1 cannot be loaded: install their driver, or name its directory in /etc/ld.so.conf.d and run `ldconfig`",
+            "the host has NVIDIA GPUs, but libnvidia-ml.so.1 cannot be loaded: install their driver, or add its directory to the linker's cache with `ldconfig` or to the agent's LD_LIBRARY_PATH",
         ),
         NvmlError::DriverNotLoaded => Answer::fault("the NVIDIA driver is not loaded"),
         NvmlError::LibRmVersionMismatch => Answer::fault(VERSION_MISMATCH),

@@ -3,8 +3,7 @@
 //!
 //! ```text
 //! authority/ members/ID/ nodes/NAME/ clients/admin/   created by `trainyard-scheduler init` and `issue`
-//! logs/NAME.log pids/NAME.pid dev.lock storage/        created by `trainyard dev`
-//! real-gpus                                            the same, if the node has the host's GPUs
+//! logs/NAME.log pids/NAME.pid dev.lock gpus storage/   created by `trainyard dev`
 //! ```
 
 use std::fs;
@@ -25,7 +24,6 @@ const DEFAULT_NODES: u32 = 2;
 const DEFAULT_PORT: u16 = 7400;
 /// The name of the client that `init` creates.
 pub(super) const CLIENT: &str = "admin";
-const REAL_GPUS: &str = "real-gpus";
 
 /// Values from the command line. Omitted ones come from the existing directory.
 #[derive(Debug, Clone, Copy, Default)]
@@ -142,12 +140,6 @@ impl Layout {
         create().map_err(cannot("create", &storage))
     }
 
-    /// Records that the node offers the host's GPUs.
-    pub(super) fn keep_real_gpus(&self) -> Result<(), Error> {
-        let path = self.data.join(REAL_GPUS);
-        fs::write(&path, "").map_err(cannot("create", &path))
-    }
-
     /// Creates a directory with Slurm's commands, as links to this program.
     pub(super) fn link_slurm(&self, program: &Path) -> Result<PathBuf, Error> {
         let links = self.data.join("slurm");
@@ -175,11 +167,6 @@ impl Layout {
 /// Whether `trainyard dev` has created its site in this directory.
 pub(super) fn exists(data: &Path) -> bool {
     data.join("authority/ca.pem").exists()
-}
-
-/// See [`Layout::keep_real_gpus`].
-pub(super) fn has_real_gpus(data: &Path) -> bool {
-    data.join(REAL_GPUS).exists()
 }
 
 fn node_name(number: u32) -> String {
@@ -224,14 +211,14 @@ fn share_account(data: &Path, node: &str) -> Result<(), Error> {
         .map_err(cannot("change", &path))
 }
 
-/// Runs a program to its end, and returns its stdout. Its stderr is shown only if it fails.
-pub(super) fn finish(command: &mut Command) -> Result<String, Error> {
+/// Runs a program to its end; its output is shown only if it fails.
+fn finish(command: &mut Command) -> Result<(), Error> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command
         .output()
         .map_err(|error| Error::failure(format!("cannot run {program}: {error}")))?;
     if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        return Ok(());
     }
     Err(Error::failure(format!(
         "{program}: {}",

@@ -53,8 +53,8 @@ pub(crate) struct Command {
     /// Number of nodes [default: as in the existing data directory, 1 with the host's GPUs, or 2]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(0..=64))]
     nodes: Option<u32>,
-    /// Number of GPUs that each node declares; no real GPUs are needed [default: the host's GPUs,
-    /// or 4]
+    /// Number of GPUs that each node declares; no real GPUs are needed [default: as in the
+    /// existing data directory, the host's GPUs, or 4]
     #[arg(long, value_name = "COUNT")]
     gpus: Option<u32>,
     /// Data directory [default: ~/.local/share/trainyard/dev, or /var/lib/trainyard-dev for root]
@@ -91,9 +91,7 @@ pub(crate) async fn run(command: Command) -> Result<u8, Error> {
     wanted.nodes = wanted.nodes.or(is_real.then_some(1));
     let layout = Layout::open(&data, wanted, &scheduler)?;
     let _lock = lock(&layout)?;
-    if is_real {
-        layout.keep_real_gpus()?;
-    }
+    gpus.keep(&layout.data)?;
     layout.make_storage()?;
     ports::check(&layout.members, &layout.data)?;
     let http = Http::prepare(&layout, &command.http)?;

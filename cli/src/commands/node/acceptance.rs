@@ -396,6 +396,8 @@ fn skipped_checks(report: &NodeTestReport, result: NodeTestResult) -> Vec<&str> 
     let nodes = report.nodes.iter().filter(|it| it.result() == result);
     let checks = nodes.flat_map(|node| &node.checks);
     let skipped = checks.filter(|it| it.outcome() == NodeCheckOutcome::Skipped);
+    // What a node cannot have does not make its test incomplete.
+    let skipped = skipped.filter(|it| !it.message.starts_with("not applicable: "));
     let names: BTreeSet<&str> = skipped.map(|it| it.name.as_str()).collect();
     names.into_iter().collect()
 }

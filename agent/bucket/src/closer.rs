@@ -10,9 +10,8 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use procfs_core::FromRead as _;
-use procfs_core::process::Stat;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use trainyard_runtime::proc::{self, Stat};
 
 use crate::tree::{Inode, Node, split};
 
@@ -58,7 +57,7 @@ pub(crate) fn classify(node: &Node, closer: u32, opener: u32) -> Closing {
 }
 
 fn stat(thread: u32) -> Option<Stat> {
-    Stat::from_file(format!("/proc/{thread}/task/{thread}/stat")).ok()
+    proc::stat(format_args!("{thread}/task/{thread}"))
 }
 
 fn parent(thread: u32) -> Option<u32> {

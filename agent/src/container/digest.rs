@@ -1,20 +1,19 @@
 //! Asks a registry for the digest of an image, where the runtime cannot or does not.
-//!
-//! curl sends the requests, because it follows the host's certificates and proxy settings. It gets
-//! passwords and tokens in a file in memory.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use reqwest::header::{ACCEPT, AUTHORIZATION};
+use reqwest::redirect::Policy;
+use reqwest::{Method, Response, StatusCode, Url};
 use serde_json::Value;
-use trainyard_runtime::daemon::program::{self, Keep};
+use tokio_rustls::rustls;
+use trainyard_runtime::daemon::outbound::{self, root_cause};
 use trainyard_shared::job::image::Reference;
 
-use super::command::plain;
-use super::login::{HUB_OF_DOCKER, Login, LoginFile, ROOT_LOGINS};
+use super::login::{HUB_OF_DOCKER, Login, ROOT_LOGINS};
 
 /// How long a registry may take to answer if the node has a copy of the image.
 pub(super) const PROMPTLY: Duration = Duration::from_secs(10);
@@ -22,7 +21,7 @@ pub(super) const PROMPTLY: Duration = Duration::from_secs(10);
 pub(super) const DOCKER_HUB: &str = "registry-1.docker.io";
 /// Root's logins for enroot.
 const NETRC: &str = "/root/.config/enroot/.credentials";
-const ACCEPT: &str = "Accept: application/vnd.oci.image.index.v1+json, \
+const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json";
 /// Most bytes of a response.
@@ -32,85 +31,122 @@ pub(super) fn too_late() -> String {
     format!("no response within {} s", PROMPTLY.as_secs())
 }
 
+enum Failure {
+    /// No connection with TLS came about, and no certificate was refused.
+    NoTls(String),
+    Other(String),
+}
+
+impl From<reqwest::Error> for Failure {
+    fn from(error: reqwest::Error) -> Self {
+        let error = error.without_url();
+        let cause = root_cause(&error);
+        match cause.downcast_ref() {
+            Some(rustls::Error::InvalidCertificate(_)) => Failure::Other(cause.to_string()),
+            _ if error.is_connect() => Failure::NoTls(cause.to_string()),
+            _ => Failure::Other(cause.to_string()),
+        }
+    }
+}
+
+fn failure(why: impl ToString) -> Failure {
+    Failure::Other(why.to_string())
+}
+
 /// The digest, or why there is none.
 pub(super) async fn ask(image: &Reference, login: Option<&Login>) -> Result<String, String> {
     let asking = async {
         match ask_by("https", image, login).await {
             // As apptainer does.
-            Err(why) if why.starts_with("curl: (35)") && is_nearby(image.registry()) => {
+            Err(Failure::NoTls(_)) if is_nearby(image.registry()) => {
                 ask_by("http", image, login).await
             }
             answer => answer,
         }
     };
     let answer = tokio::time::timeout(PROMPTLY, asking).await;
-    answer.unwrap_or_else(|_| Err(too_late()))
+    let answer = answer.map_err(|_| too_late())?;
+    answer.map_err(|(Failure::NoTls(why) | Failure::Other(why))| why)
 }
 
-async fn ask_by(scheme: &str, image: &Reference, login: Option<&Login>) -> Result<String, String> {
+async fn ask_by(scheme: &str, image: &Reference, login: Option<&Login>) -> Result<String, Failure> {
     let host = match image.registry() {
         "docker.io" => DOCKER_HUB,
         host => host,
     };
     let (path, version) = (image.path(), image.version());
     let url = format!("{scheme}://{host}/v2/{path}/manifests/{version}");
+    let url = Url::parse(&url).map_err(failure)?;
     // Registries do not count HEAD requests against their rate limits.
-    let head = ["--head", "--location", "--header", ACCEPT, "--url", &url];
-    let mut response = curl(scheme, &head, None).await?;
+    let mut response = send(scheme, Method::HEAD, url.clone(), None).await?;
     if let Some(challenge) = header(&response, "www-authenticate") {
         let mut authorization = basic(image.registry(), host, login);
         if let Some(realm) = parameter(challenge, "realm").filter(|it| it.contains("://")) {
-            let service = format!(
-                "service={}",
-                parameter(challenge, "service").unwrap_or_default()
-            );
-            let scope = format!("scope=repository:{path}:pull");
-            let query = ["--data-urlencode", &service, "--data-urlencode", &scope];
-            let words = [&query[..], &["--get", "--url", realm]].concat();
-            let body = curl(scheme, &words, authorization.as_deref()).await?;
-            let body: Value = serde_json::from_str(&body).unwrap_or_default();
-            let token = body["token"].as_str().or(body["access_token"].as_str());
-            let token = token.filter(|it| it.bytes().all(|byte| byte.is_ascii_graphic()));
-            authorization = Some(format!(
-                "Bearer {}",
-                token.ok_or("the registry refused the login")?
-            ));
+            let query = [
+                (
+                    "service",
+                    parameter(challenge, "service").unwrap_or_default(),
+                ),
+                ("scope", &format!("repository:{path}:pull")),
+            ];
+            let realm = Url::parse_with_params(realm, query).map_err(failure)?;
+            let granted = send(scheme, Method::GET, realm, authorization).await?;
+            authorization = Some(format!("Bearer {}", token(granted).await?));
         }
-        response = curl(scheme, &head, authorization.as_deref()).await?;
+        response = send(scheme, Method::HEAD, url, authorization).await?;
     }
-    let status = response.lines().rfind(|line| line.starts_with("HTTP/"));
-    let status = status
-        .and_then(|line| line.split(' ').nth(1))
-        .unwrap_or_default();
+    let status = response.status();
     let is_digest = |digest: &&str| Reference::parse(&format!("x@{digest}")).is_ok();
     let digest = header(&response, "docker-content-digest").filter(is_digest);
-    let digest = digest.filter(|_| status == "200").map(str::to_owned);
-    digest
-        .ok_or_else(|| format!("the registry responded with HTTP status {status:.3} and no digest"))
+    let digest = digest
+        .filter(|_| status == StatusCode::OK)
+        .map(str::to_owned);
+    let status = status.as_u16();
+    digest.ok_or_else(|| {
+        failure(format!(
+            "the registry responded with HTTP status {status} and no digest"
+        ))
+    })
 }
 
-/// Returns the output of curl. Only a request to a registry without TLS may be sent in the clear.
-async fn curl(scheme: &str, words: &[&str], authorization: Option<&str>) -> Result<String, String> {
-    let cannot = |error| format!("cannot run curl: {error}");
-    let mut command = plain(Path::new("curl"));
-    command.args(["--silent", "--show-error", "--globoff", "--proto"]);
-    command.arg(format!("=https,{scheme}")).args(words);
-    command.envs(super::proxy::variables());
+/// Only a request to a registry without TLS may be sent in the clear, and only one for a manifest
+/// follows redirects.
+async fn send(
+    scheme: &str,
+    method: Method,
+    url: Url,
+    authorization: Option<String>,
+) -> Result<Response, Failure> {
+    let mut client = outbound::client_of_agent()
+        .map_err(failure)?
+        .https_only(scheme == "https");
+    let is_manifest = method == Method::HEAD;
+    if is_manifest {
+        client = client.redirect(Policy::default());
+    }
+    let mut request = client.build()?.request(method, url);
+    if is_manifest {
+        request = request.header(ACCEPT, MANIFESTS);
+    }
     if let Some(value) = authorization {
-        let file = LoginFile::new(format!("Authorization: {value}\n").as_bytes());
-        let path = file.map_err(cannot)?.pass_to(&mut command);
-        command.args(["--header", &format!("@{}", path.display())]);
+        request = request.header(AUTHORIZATION, value);
     }
-    let finished = program::run(&mut command, PROMPTLY, Keep::First(RESPONSE_MAX)).await;
-    let finished = finished.map_err(cannot)?;
-    if finished.status.is_some_and(|status| status.success()) {
-        return Ok(finished.stdout);
+    Ok(request.send().await?)
+}
+
+/// The token in the response of a registry's token service.
+async fn token(mut response: Response) -> Result<String, Failure> {
+    let mut body = Vec::new();
+    while body.len() < RESPONSE_MAX
+        && let Some(chunk) = response.chunk().await?
+    {
+        body.extend(chunk);
     }
-    Err(finished
-        .stderr
-        .lines()
-        .next()
-        .map_or_else(too_late, str::to_owned))
+    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let token = body["token"].as_str().or(body["access_token"].as_str());
+    token
+        .map(str::to_owned)
+        .ok_or_else(|| failure("the registry refused the login"))
 }
 
 /// The job's login, or else root's, as the value of an `Authorization` header.
@@ -143,15 +179,8 @@ fn basic(registry: &str, host: &str, login: Option<&Login>) -> Option<String> {
     secret.map(|secret| format!("Basic {secret}"))
 }
 
-/// The last value, which is that of the last response after redirects.
-fn header<'r>(response: &'r str, name: &str) -> Option<&'r str> {
-    let mut headers = response.lines().filter_map(|line| line.split_once(':'));
-    Some(
-        headers
-            .rfind(|(key, _)| key.eq_ignore_ascii_case(name))?
-            .1
-            .trim(),
-    )
+fn header<'r>(response: &'r Response, name: &str) -> Option<&'r str> {
+    response.headers().get(name)?.to_str().ok()
 }
 
 fn parameter<'c>(challenge: &'c str, name: &str) -> Option<&'c str> {
@@ -188,7 +217,7 @@ mod tests {
                 let request = String::from_utf8_lossy(&request[..length]);
                 let response = if request.starts_with("GET /token?service=a") {
                     "200 OK\r\n\r\n{\"token\": \"t\"}".to_owned()
-                } else if !request.contains("Authorization: Bearer t\r\n") {
+                } else if !request.contains("authorization: Bearer t\r\n") {
                     format!("401 Unauthorized\r\nWww-Authenticate: {challenge}\r\n\r\n")
                 } else if request.starts_with("HEAD /v2/a/b/manifests/1 ") {
                     format!("200 OK\r\nDocker-Content-Digest: {digest}\r\n\r\n")
@@ -202,7 +231,6 @@ mod tests {
     }
 
     #[tokio::test]
-    #[ignore = "needs curl"]
     async fn a_registry_with_a_token_service_names_the_digest() {
         let digest = format!("sha256:{}", "a".repeat(64));
         let address = registry(digest.clone());

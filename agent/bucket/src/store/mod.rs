@@ -5,7 +5,6 @@ mod azure;
 mod client;
 mod errors;
 mod keys;
-mod tls;
 mod transport;
 
 use std::fs::File;

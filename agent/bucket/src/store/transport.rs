@@ -1,21 +1,21 @@
 //! Sends OpenDAL's requests: connections, proxies and time limits. Every response that is no
 //! success becomes a [`Rejection`], so that its status and its code are not read from a text.
 
+use std::io;
 use std::time::Duration;
-use std::{env, io};
 
 use futures_util::{StreamExt, stream};
 use http::{HeaderMap, Method, Request, Response};
 use opendal_core::raw::format_content_md5_iter;
 use opendal_core::{Buffer, Error, ErrorKind, HttpBody, HttpTransport, Result};
 use reqwest::redirect::Policy;
-use reqwest::{NoProxy, Proxy};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::rustls;
+use trainyard_runtime::daemon::outbound;
 
 use super::address::{Address, Service};
+use super::azure;
 use super::errors::{self, Rejection};
-use super::{azure, tls};
 
 const CONNECT_MAX: Duration = Duration::from_secs(15);
 /// How long a store may be silent. TCP notices a lost connection sooner.
@@ -31,38 +31,10 @@ pub(super) struct Transport {
     service: Service,
 }
 
-fn variable(name: &str) -> Option<String> {
-    let values = [name.to_owned(), name.to_lowercase()].map(env::var);
-    values.into_iter().flatten().find(|value| !value.is_empty())
-}
-
-/// The hosts that are reached without a proxy. reqwest knows neither `*.DOMAIN` nor `HOST:PORT`.
-fn direct_hosts(listed: &str) -> String {
-    let hosts = listed.split(',').map(|host| {
-        let host = host.trim();
-        let host = host.strip_prefix("*.").unwrap_or(host);
-        match host.split_once(':') {
-            Some((name, port)) if port.parse::<u16>().is_ok() => name,
-            _ => host,
-        }
-    });
-    let loopback = ["localhost", "127.0.0.0/8", "::1"];
-    hosts.chain(loopback).collect::<Vec<_>>().join(",")
-}
-
 /// Why a request has no response. Errors of TLS, the URL or a redirection are final.
 fn no_response(error: reqwest::Error) -> Error {
     let error = error.without_url();
-    let mut cause: &(dyn std::error::Error + 'static) = &error;
-    loop {
-        let inner = cause
-            .downcast_ref::<io::Error>()
-            .and_then(io::Error::get_ref);
-        match inner.map(|inner| inner as _).or_else(|| cause.source()) {
-            Some(inner) => cause = inner,
-            None => break,
-        }
-    }
+    let cause = outbound::root_cause(&error);
     let is_lasting = error.is_builder()
         || error.is_redirect()
         || error.is_connect() && cause.is::<rustls::Error>();
@@ -127,27 +99,9 @@ impl Transport {
             307 | 308 if attempt.previous().len() < 10 => attempt.follow(),
             _ => attempt.stop(),
         });
-        let mut builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls::config().map_err(io::Error::other)?)
-            .user_agent("trainyard")
+        let builder = outbound::client_of_agent()?
             .connect_timeout(CONNECT_MAX)
-            .redirect(redirects)
-            .referer(false)
-            .no_proxy();
-        let direct = direct_hosts(&variable("NO_PROXY").unwrap_or_default());
-        let http = variable("HTTP_PROXY").map(Proxy::http);
-        for proxy in http
-            .into_iter()
-            .chain(variable("HTTPS_PROXY").map(Proxy::https))
-        {
-            // The error would repeat the URL, which can contain a password.
-            let wrong = |_| io::Error::other("the agent's HTTP_PROXY or HTTPS_PROXY is not a URL");
-            builder = builder.proxy(
-                proxy
-                    .map_err(wrong)?
-                    .no_proxy(NoProxy::from_string(&direct)),
-            );
-        }
+            .redirect(redirects);
         Ok(Self {
             client: builder.build().map_err(io::Error::other)?,
             service: address.service.clone(),
@@ -228,18 +182,5 @@ impl HttpTransport for Transport {
             }
         }
         self.send(&request).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_node_itself_is_never_reached_through_a_proxy() {
-        assert_eq!(
-            direct_hosts("*.lab.example, s3:9000,fd00::1,10.0.0.0/8"),
-            "lab.example,s3,fd00::1,10.0.0.0/8,localhost,127.0.0.0/8,::1"
-        );
     }
 }

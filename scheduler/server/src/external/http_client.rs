@@ -4,75 +4,37 @@
 //! request reaches only the host that its caller has checked, directly or through the configured
 //! proxy. Errors never contain the URL, which may be a secret.
 
-use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::header::{HOST, PROXY_AUTHORIZATION};
-use http::{HeaderValue, Request, Response, StatusCode};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use reqwest::Body;
 use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-use trainyard_runtime::daemon::proxy::{Connector, Proxy, root_cause};
-use trainyard_runtime::daemon::spawn;
+use trainyard_runtime::daemon::outbound::{self, root_cause};
+use trainyard_runtime::daemon::proxy::Connector;
 
 /// An HTTP and HTTPS client for servers outside the installation.
 #[derive(Debug, Clone)]
 pub struct HttpClient {
-    client: Client<HttpsConnector<Connector>, Full<Bytes>>,
+    client: reqwest::Client,
     route: Connector,
     deadline: Duration,
-}
-
-/// Reads the certificates of a PEM file.
-///
-/// # Errors
-/// The file cannot be read, or contains no certificate.
-pub fn read_ca(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let text = trainyard_runtime::text_file::open(path);
-    let text = text.map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    match all {
-        Ok(all) if all.is_empty() => Err(format!("{} contains no certificate", path.display())),
-        Ok(all) => Ok(all),
-        Err(error) => Err(format!("{} cannot be read: {error}", path.display())),
-    }
 }
 
 impl HttpClient {
     /// A client that trusts the system's certificate authorities and `extra_roots`.
     ///
     /// # Errors
-    /// One of `extra_roots` is not a valid certificate.
+    /// TLS cannot be set up.
     pub fn new(
         extra_roots: &[CertificateDer<'static>],
         route: Connector,
         deadline: Duration,
     ) -> Result<Self, String> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        for root in extra_roots {
-            roots.add(root.clone()).map_err(|error| error.to_string())?;
-        }
-        let tls = ClientConfig::builder_with_provider(trainyard_runtime::tls::provider())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls);
-        let connector = connector
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(route.clone());
-        let mut builder = Client::builder(TokioExecutor::new());
-        let client = builder.pool_max_idle_per_host(0).build(connector);
+        let builder = outbound::client(extra_roots).map_err(|error| error.to_string())?;
+        let client = route.route(builder).pool_max_idle_per_host(0).build();
         Ok(Self {
-            client,
+            client: client.map_err(|error| error.to_string())?,
             route,
             deadline,
         })
@@ -117,14 +79,23 @@ impl HttpClient {
         .await
     }
 
-    async fn start(&self, request: Request<Vec<u8>>) -> Result<Response<Incoming>, String> {
-        let request = request.map(Full::from);
-        match self.route.proxy_for(request.uri()) {
-            Some(proxy) if request.uri().scheme_str() == Some("http") => {
-                forward(proxy, request).await
-            }
-            _ => self.client.request(request).await.map_err(failed),
+    async fn start(&self, request: Request<Vec<u8>>) -> Result<Response<Body>, String> {
+        let proxy = self.route.proxy_for(request.uri());
+        let failed = |error: reqwest::Error| {
+            let way = proxy.map(|proxy| format!(" through the proxy {proxy}"));
+            let error = error.without_url();
+            format!(
+                "the request{} failed: {}",
+                way.unwrap_or_default(),
+                root_cause(&error)
+            )
+        };
+        let sent = self.client.execute(request.try_into().map_err(failed)?);
+        let response = sent.await.map_err(failed)?;
+        if proxy.is_some() && response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
+            return Err("the proxy requires a valid user name and password".to_owned());
         }
+        Ok(response.into())
     }
 
     async fn in_time<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
@@ -133,40 +104,11 @@ impl HttpClient {
     }
 }
 
-/// Lets the proxy send a request without TLS. Proxies usually allow tunnels only to port 443.
-async fn forward(
-    proxy: &Proxy,
-    mut request: Request<Full<Bytes>>,
-) -> Result<Response<Incoming>, String> {
-    let host = request.uri().authority().map_or("", |host| host.as_str());
-    let host = HeaderValue::from_str(host).map_err(failed)?;
-    request.headers_mut().insert(HOST, host);
-    if let Some(value) = proxy.authorization() {
-        request
-            .headers_mut()
-            .insert(PROXY_AUTHORIZATION, value.clone());
-    }
-    let stream = proxy.connect().await.map_err(failed)?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
-        .await
-        .map_err(failed)?;
-    // It ends when the request or its response is dropped, and reports its errors through them.
-    spawn::spawn(async move { drop(connection.await) });
-    let response = sender.send_request(request).await.map_err(failed)?;
-    if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
-        return Err("the proxy requires a valid user name and password".to_owned());
-    }
-    Ok(response)
-}
-
-fn failed(error: impl std::error::Error) -> String {
-    format!("the request failed: {}", root_cause(&error))
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
+    use trainyard_runtime::daemon::proxy::Proxy;
 
     use super::*;
 

@@ -21,6 +21,8 @@ use serde::Deserialize;
 use tokio::net::TcpStream;
 use tower::Service;
 
+use super::outbound::root_cause;
+
 /// A connection that is being opened.
 pub type Connecting = Pin<Box<dyn Future<Output = io::Result<TokioIo<TcpStream>>> + Send>>;
 
@@ -38,6 +40,13 @@ impl TryFrom<String> for Proxy {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         Self::parse(&text)
             .ok_or("write the proxy as http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")
+    }
+}
+
+/// Its address, without the password.
+impl std::fmt::Display for Proxy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.address.fmt(f)
     }
 }
 
@@ -63,17 +72,6 @@ impl Proxy {
         })
     }
 
-    /// The value of `Proxy-Authorization`.
-    pub fn authorization(&self) -> Option<&HeaderValue> {
-        self.authorization.as_ref()
-    }
-
-    /// Connects to the proxy itself, for a request that it forwards.
-    pub fn connect(&self) -> Connecting {
-        let context = format!("the proxy {} cannot be reached: ", self.address);
-        explained(context, tcp().call(self.address.clone()))
-    }
-
     fn tunnel(&self, mut to: Uri) -> Connecting {
         // The library assumes port 443.
         if to.scheme_str() == Some("http") && to.port().is_none() {
@@ -89,7 +87,8 @@ impl Proxy {
     }
 }
 
-/// Opens TCP connections for an HTTP or gRPC client. The default uses no proxy.
+/// Opens TCP connections for a gRPC client, and routes an HTTP client in the same way.
+/// The default uses no proxy.
 #[derive(Debug, Clone, Default)]
 pub struct Connector {
     proxy: Option<Proxy>,
@@ -115,6 +114,21 @@ impl Connector {
         let is_direct = direct.any(|name| name.eq_ignore_ascii_case(host))
             || address.is_ok_and(|address| address.is_loopback() || address.is_unspecified());
         self.proxy.as_ref().filter(|_| !is_direct)
+    }
+
+    /// Lets an HTTP client use the proxy.
+    pub fn route(&self, client: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
+        let Some(proxy) = &self.proxy else {
+            return client;
+        };
+        let own = self.clone();
+        let chosen = reqwest::Proxy::custom(move |to| {
+            Some(own.proxy_for(&to.as_str().parse().ok()?)?.to_string())
+        });
+        client.proxy(match &proxy.authorization {
+            Some(value) => chosen.custom_http_auth(value.clone()),
+            None => chosen,
+        })
     }
 }
 
@@ -142,7 +156,7 @@ fn tcp() -> HttpConnector {
     tcp
 }
 
-fn explained<E: Error>(
+fn explained<E: Error + 'static>(
     context: String,
     connecting: impl Future<Output = Result<TokioIo<TcpStream>, E>> + Send + 'static,
 ) -> Connecting {
@@ -150,14 +164,6 @@ fn explained<E: Error>(
         let result = connecting.await;
         result.map_err(|error| io::Error::other(format!("{context}{}", root_cause(&error))))
     })
-}
-
-/// The innermost cause of an error. The outer errors of HTTP libraries say little.
-pub fn root_cause(mut error: &dyn Error) -> String {
-    while let Some(deeper) = error.source() {
-        error = deeper;
-    }
-    error.to_string()
 }
 
 #[cfg(test)]
@@ -168,7 +174,10 @@ mod tests {
     fn a_proxy_has_a_host_and_a_port_and_hides_its_password() {
         let proxy = Proxy::parse("http://me:a%2Fb@c@proxy.example:3128/").unwrap();
         let pair = STANDARD.encode("me:a/b@c");
-        assert_eq!(proxy.authorization().unwrap(), &format!("Basic {pair}"));
+        assert_eq!(
+            proxy.authorization.as_ref().unwrap(),
+            &format!("Basic {pair}")
+        );
         let shown = format!("{proxy:?}");
         assert!(!shown.contains(&pair) && !shown.contains('@'), "{shown}");
         for wrong in [

@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use trainyard_proto::v1::{OidcIdentity, StartSingleSignOnResponse};
 use trainyard_runtime::daemon::proxy::Connector;
+use trainyard_runtime::daemon::trust::read_ca;
 use trainyard_shared::text::escape;
 use trainyard_store::v1::{LoginFlow, ProviderAccount};
 use url::{Url, form_urlencoded};
@@ -30,7 +31,7 @@ use super::client::{Client, is_pending, is_refused};
 use super::discovery::Endpoints;
 use super::gaps::Gaps;
 use crate::config::login::{OidcConfig, secure_url};
-use crate::external::http_client::{HttpClient, read_ca};
+use crate::external::http_client::HttpClient;
 use crate::rpc::status;
 
 /// The deadline of one request to the provider.

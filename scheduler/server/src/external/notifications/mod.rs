@@ -29,10 +29,11 @@ use trainyard_core::State;
 use trainyard_proto::v1::NotificationChannel as Channel;
 use trainyard_runtime::daemon::prometheus::Page;
 use trainyard_runtime::daemon::proxy::Connector;
+use trainyard_runtime::daemon::trust::read_ca;
 use trainyard_shared::text::{plural, time};
 
 use crate::config::NotificationsConfig;
-use crate::external::http_client::{HttpClient, read_ca};
+use crate::external::http_client::HttpClient;
 use crate::secrets::Keyring;
 use content::Content;
 use email::Mailer;

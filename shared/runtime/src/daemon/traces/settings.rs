@@ -23,8 +23,8 @@ pub struct Table {
     /// Headers to send with each request to the collector, such as `{ authorization = "Bearer
     /// TOKEN" }`. Default: `OTEL_EXPORTER_OTLP_HEADERS`.
     pub headers: Option<Headers>,
-    /// CA certificates that verify the collector's certificate, in PEM format. Default:
-    /// `OTEL_EXPORTER_OTLP_CERTIFICATE`, otherwise the CAs that the host trusts.
+    /// CA certificates that verify the collector in addition to the CAs that the host trusts, in
+    /// PEM format. Default: `OTEL_EXPORTER_OTLP_CERTIFICATE`.
     pub ca: Option<PathBuf>,
     /// Client certificate to present to the collector, in PEM format. Default: none.
     pub certificate: Option<PathBuf>,

@@ -1,12 +1,12 @@
 //! The connection to a collector: OTLP over gRPC, with the configured TLS settings and headers.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use tonic::client::Grpc;
 use tonic::metadata::{Ascii, MetadataKey, MetadataMap, MetadataValue};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
@@ -14,17 +14,11 @@ use super::otlp::{Export, Exported, PATH};
 use super::settings::Settings;
 use crate::causes::chain;
 use crate::daemon::proxy::Connector;
+use crate::daemon::trust::{Verifier, read_ca};
 
 /// Timeouts for connecting and for a response.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// The CA bundles of common distributions.
-const TRUSTED: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 /// A collector. Connects when it is first used, and again whenever it has to.
 #[derive(Debug)]
@@ -43,11 +37,14 @@ impl Collector {
             .map_err(|error| format!("traces.endpoint: {error}"))?
             .connect_timeout(CONNECT_MAX)
             .timeout(ANSWER_MAX);
-        let endpoint = match settings.endpoint.starts_with("https:") {
-            true => endpoint
-                .tls_config(tls(settings)?)
-                .map_err(|error| format!("traces.ca, traces.certificate: {}", chain(&error)))?,
-            false => endpoint,
+        let endpoint = if settings.endpoint.starts_with("https:") {
+            let roots = settings.ca.as_deref().map(read_ca).transpose();
+            let roots = roots.map_err(|error| format!("traces.ca: {error}"))?;
+            endpoint
+                .tls_config_with_verifier(tls(settings)?, Verifier::new(&roots.unwrap_or_default()))
+                .map_err(|error| format!("traces.certificate: {}", chain(&error)))?
+        } else {
+            endpoint
         };
         let mut headers = MetadataMap::new();
         for (name, value) in &settings.headers.0 {
@@ -83,17 +80,7 @@ fn tls(settings: &Settings) -> Result<ClientTlsConfig, String> {
         let text = crate::text_file::open(path);
         text.map_err(|error| format!("traces.{key}: {}: {error}", path.display()))
     };
-    let authorities = settings.ca.clone().or_else(|| {
-        let mut known = TRUSTED.iter().map(PathBuf::from);
-        known.find(|path| path.is_file())
-    });
-    let Some(authorities) = authorities else {
-        let text = "traces.ca: this host has no list of trusted certificate authorities; install ca-certificates, or set the collector's CA: \
-            ca = \"FILE\"";
-        return Err(text.to_owned());
-    };
-    let authorities = Certificate::from_pem(read("ca", &authorities)?);
-    let tls = ClientTlsConfig::new().ca_certificate(authorities);
+    let tls = ClientTlsConfig::new();
     match &settings.identity {
         None => Ok(tls),
         Some((certificate, key)) => {

@@ -130,9 +130,12 @@ pub(super) fn run_arguments(
 /// A bind mount of a path of the host. `--volume` would take a colon in it for the end of the path;
 /// here the words are those of a line of CSV, where quotes keep a comma.
 pub(super) fn bind(source: &str, target: &str, how: &str) -> String {
-    let word = |key: &str, path: &str| match path.contains([',', '"']) {
-        true => format!("\"{key}={}\"", path.replace('"', "\"\"")),
-        false => format!("{key}={path}"),
+    let word = |key: &str, path: &str| {
+        if path.contains([',', '"']) {
+            format!("\"{key}={}\"", path.replace('"', "\"\""))
+        } else {
+            format!("{key}={path}")
+        }
     };
     format!(
         "type=bind,{},{}{how}",

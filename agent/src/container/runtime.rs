@@ -153,9 +153,10 @@ impl Runtime {
     ) -> Vec<Runtime> {
         let names = chosen.map_or_else(|| KNOWN.to_vec(), |name| vec![name]);
         let place = |name: &str| -> Option<PathBuf> {
-            let mut places = match name.contains('/') {
-                true => vec![PathBuf::from(name)],
-                false => path.split(':').map(|d| Path::new(d).join(name)).collect(),
+            let mut places = if name.contains('/') {
+                vec![PathBuf::from(name)]
+            } else {
+                path.split(':').map(|d| Path::new(d).join(name)).collect()
             }
             .into_iter();
             places.find(|program| program.is_file())
@@ -255,9 +256,10 @@ impl Runtime {
         let logs = ["logs", "--tail", "5", &wanted.name];
         let read = self.ask(&logs, |line| keep_reason(&mut last, line)).await;
         let exited = "the container exited immediately".to_owned();
-        ContainerError(match read.is_ok() && !last.is_empty() {
-            true => format!("{exited}: {}", last.replace(char::is_control, " ")),
-            false => exited,
+        ContainerError(if read.is_ok() && !last.is_empty() {
+            format!("{exited}: {}", last.replace(char::is_control, " "))
+        } else {
+            exited
         })
     }
 

@@ -212,9 +212,10 @@ impl Runtime {
     /// Checks that a user may name this image, if it is a file. Only the runtimes that run as the
     /// user may open one.
     pub(crate) fn check_file(&self, image: &str) -> Result<(), String> {
-        let (needed, fits) = match image.ends_with(".sif") {
-            true => ("apptainer", self.keeps_none() && !self.is_enroot()),
-            false => ("enroot", self.is_enroot()),
+        let (needed, fits) = if image.ends_with(".sif") {
+            ("apptainer", self.keeps_none() && !self.is_enroot())
+        } else {
+            ("enroot", self.is_enroot())
         };
         if fits || !image.starts_with('/') {
             return Ok(());

@@ -298,9 +298,10 @@ mod tests {
         for file in files {
             let path = place.path().join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
-            match file.ends_with('/') {
-                true => fs::create_dir_all(&path).unwrap(),
-                false => fs::write(&path, "").unwrap(),
+            if file.ends_with('/') {
+                fs::create_dir_all(&path).unwrap()
+            } else {
+                fs::write(&path, "").unwrap()
             }
         }
         place

@@ -162,9 +162,10 @@ fn publish(dir: &Path, settings: &Path, joined: &JoinGroupResponse) -> Result<()
     let Ok(config) = Settings::read(settings).and_then(Settings::finish) else {
         return Ok(());
     };
-    let dir = match dir == Path::new(DIR) {
-        true => Path::new(site_file::DIR),
-        false => dir,
+    let dir = if dir == Path::new(DIR) {
+        Path::new(site_file::DIR)
+    } else {
+        dir
     };
     let written = site_file::open_directory(dir).and_then(|()| {
         let data = std::path::absolute(&config.data_dir)?;

@@ -97,9 +97,10 @@ pub(super) async fn leave(host: &Host, mut events: mpsc::Receiver<Event>) {
     }
     host.observed.set_shut_down();
     let told = timeout(TELL_MAX, is_lost.wait_for(|lost| *lost)).await;
-    match told.is_ok_and(|told| told.is_ok()) {
-        true => info!("the schedulers were notified that the host is shutting down"),
-        false => info!("no scheduler confirmed the shutdown"),
+    if told.is_ok_and(|told| told.is_ok()) {
+        info!("the schedulers were notified that the host is shutting down")
+    } else {
+        info!("no scheduler confirmed the shutdown")
     }
 }
 

@@ -56,9 +56,10 @@ impl Failure {
 
     /// As [`Self::at`], for the uid `own`.
     pub(crate) fn of_user(own: u32, path: &Path, error: &io::Error) -> Failure {
-        let path = match path.as_os_str().is_empty() {
-            true => "the storage root".to_owned(),
-            false => path.display().to_string(),
+        let path = if path.as_os_str().is_empty() {
+            "the storage root".to_owned()
+        } else {
+            path.display().to_string()
         };
         let is_full = matches!(
             error.kind(),

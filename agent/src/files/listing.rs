@@ -94,9 +94,10 @@ impl Status {
         let is_directory = beneath::kind(status) == SFlag::S_IFDIR;
         Self {
             is_directory,
-            size: match is_directory {
-                true => 0,
-                false => u64::try_from(status.st_size).unwrap_or(0),
+            size: if is_directory {
+                0
+            } else {
+                u64::try_from(status.st_size).unwrap_or(0)
             },
             mode: status.st_mode & 0o7777,
             seconds: status.st_mtime,

@@ -61,14 +61,17 @@ impl Subdirectory {
 
     fn open(&self, target: &Path) -> io::Result<Detached> {
         let export = beneath::open_root(target)?;
-        let directory = AsUser::during(&self.user, |user| match self.user.is_root() {
-            // For a cluster, any user's link would be followed with root's rights.
-            true => beneath::open_without_links(&export, user.path(&self.path)),
-            false => beneath::open(
-                &export,
-                user.path(&self.path),
-                OFlag::O_PATH | OFlag::O_DIRECTORY,
-            ),
+        let directory = AsUser::during(&self.user, |user| {
+            if self.user.is_root() {
+                // For a cluster, any user's link would be followed with root's rights.
+                beneath::open_without_links(&export, user.path(&self.path))
+            } else {
+                beneath::open(
+                    &export,
+                    user.path(&self.path),
+                    OFlag::O_PATH | OFlag::O_DIRECTORY,
+                )
+            }
         });
         match directory {
             Err(error) if error.raw_os_error() == Some(libc::EXDEV) => {

@@ -158,9 +158,10 @@ impl Sandbox {
                 NONE,
             )?;
         }
-        let visible = match self.visible.is_empty() {
-            true => None,
-            false => Some(Binds::open(user, &self.visible)?),
+        let visible = if self.visible.is_empty() {
+            None
+        } else {
+            Some(Binds::open(user, &self.visible)?)
         };
         // All sources first: the data directory may be in a directory that is about to be covered.
         let sources = private.iter().map(|(place, source)| {

@@ -98,11 +98,14 @@ impl Request for PreflightRequest {
         let user = AsUser::permanently(&self.user)
             .map_err(|error| Failure::new(format!("cannot switch to the job's user: {error}")))?;
         let hides_tmp = self.sandbox.private_tmp && self.container.is_none();
-        look(&user, &self.preflight).map_err(|why| match hides_tmp && why.contains(" /tmp/") {
-            true => Failure::new(format!(
-                "{why}; on this node a job has its own /tmp (private_tmp)"
-            )),
-            false => Failure::new(why),
+        look(&user, &self.preflight).map_err(|why| {
+            if hides_tmp && why.contains(" /tmp/") {
+                Failure::new(format!(
+                    "{why}; on this node a job has its own /tmp (private_tmp)"
+                ))
+            } else {
+                Failure::new(why)
+            }
         })
     }
 }

@@ -48,9 +48,10 @@ pub(super) fn plan(
     ];
     let env = context.layout.task_environment(&extra);
     let is_module = !settings.python_module.is_empty();
-    let program = match is_module {
-        true => &settings.python_module,
-        false => &settings.python_script_file_path,
+    let program = if is_module {
+        &settings.python_module
+    } else {
+        &settings.python_script_file_path
     };
     let python = context.python(KEY, program, &settings.python_interpreter_path, &env)?;
     let most = context.assignment.nodes.len();

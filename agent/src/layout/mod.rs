@@ -420,9 +420,10 @@ impl Layout {
 
     /// The name of a log file that each node has.
     fn per_node(&self, stem: &str, extension: &str) -> String {
-        match self.several_nodes {
-            true => format!("{stem}-{}.{extension}", self.node),
-            false => format!("{stem}.{extension}"),
+        if self.several_nodes {
+            format!("{stem}-{}.{extension}", self.node)
+        } else {
+            format!("{stem}.{extension}")
         }
     }
 

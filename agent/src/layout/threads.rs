@@ -35,9 +35,10 @@ fn processes(spec: &JobSpec, nodes: usize, gpus: usize) -> Option<usize> {
         });
     }
     if let Some(custom) = &spec.custom_toolkit_settings {
-        return match runs_launcher(&custom.command_line) {
-            true => (gpus > 0).then_some(gpus),
-            false => Some(1),
+        return if runs_launcher(&custom.command_line) {
+            (gpus > 0).then_some(gpus)
+        } else {
+            Some(1)
         };
     }
     let tensorflow = spec.tensor_flow_settings.as_ref().map(|it| {

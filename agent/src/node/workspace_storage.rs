@@ -197,10 +197,7 @@ impl StorageHelper {
         };
         let end = tokio::select! {
             end = answers => end,
-            stuck = feed(input, requests, &turn, deadline) => match stuck {
-                true => Some(hung()),
-                false => None,
-            },
+            stuck = feed(input, requests, &turn, deadline) => stuck.then(hung),
             () = out.closed() => None,
         };
         if let Some(status) = end {

@@ -288,9 +288,10 @@ impl ObservedState {
             .get(finder)
             .map_or(&[][..], Vec::as_slice);
         if known != found {
-            match found.is_empty() {
-                true => of_node.conditions.remove(finder),
-                false => of_node.conditions.insert(finder.to_owned(), found),
+            if found.is_empty() {
+                of_node.conditions.remove(finder)
+            } else {
+                of_node.conditions.insert(finder.to_owned(), found)
             };
             drop(of_node);
             self.touch();

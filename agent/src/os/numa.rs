@@ -105,9 +105,12 @@ fn format_list(numbers: impl IntoIterator<Item = usize>) -> String {
             _ => ranges.push((number, number)),
         }
     }
-    let text = |(first, last): (usize, usize)| match first == last {
-        true => first.to_string(),
-        false => format!("{first}-{last}"),
+    let text = |(first, last): (usize, usize)| {
+        if first == last {
+            first.to_string()
+        } else {
+            format!("{first}-{last}")
+        }
     };
     ranges.into_iter().map(text).collect::<Vec<_>>().join(",")
 }

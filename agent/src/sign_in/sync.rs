@@ -40,9 +40,10 @@ pub(super) async fn run(sign_in: Arc<SignIn>) {
             warn!("cannot report the groups of users; retrying: {error}");
         }
         last_error = error;
-        match is_active {
-            true => tokio::time::sleep(INTERVAL).await,
-            false => drop(std::fs::remove_file(&marker)),
+        if is_active {
+            tokio::time::sleep(INTERVAL).await
+        } else {
+            drop(std::fs::remove_file(&marker))
         }
     }
 }

@@ -27,9 +27,10 @@ const DISK_FULL: &str = "the node's disk was full";
 impl Supervisor {
     /// Removes what is too old or too much of ended attempts.
     pub(super) fn drop_surplus(&mut self, moment: Trigger) {
-        let surplus = match self.ended.may_exceed(self.keep, moment) {
-            true => retention::surplus(&self.ended.all(), self.keep, moment),
-            false => Surplus::default(),
+        let surplus = if self.ended.may_exceed(self.keep, moment) {
+            retention::surplus(&self.ended.all(), self.keep, moment)
+        } else {
+            Surplus::default()
         };
         let caches = moment == Trigger::End
             && self.is_idle()
@@ -166,9 +167,10 @@ impl Supervisor {
             if self.ended.forget_left(key) {
                 let scratch = self.host.scratch_of(key);
                 self.note_removal(key, |files| {
-                    let why = pressure.unwrap_or(match files.is_left_unchanged {
-                        true => "the job had created no files in it, and the node keeps few such directories",
-                        false => "the working directories on the node exceeded work_keep_mib in agent.toml",
+                    let why = pressure.unwrap_or(if files.is_left_unchanged {
+                        "the job had created no files in it, and the node keeps few such directories"
+                    } else {
+                        "the working directories on the node exceeded work_keep_mib in agent.toml"
                     });
                     files.forget_left(&scratch, removal("working directory", why));
                 });

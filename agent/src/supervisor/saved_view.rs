@@ -41,9 +41,10 @@ pub(super) struct SavedView(PathBuf);
 impl SavedView {
     /// `None` if the host has no such directory in memory.
     pub(super) fn of(data_dir: &Path) -> Option<Self> {
-        let dir = match nix::unistd::geteuid().is_root() {
-            true => PathBuf::from("/run"),
-            false => std::env::var_os("XDG_RUNTIME_DIR")?.into(),
+        let dir = if nix::unistd::geteuid().is_root() {
+            PathBuf::from("/run")
+        } else {
+            std::env::var_os("XDG_RUNTIME_DIR")?.into()
         };
         let hash = digest(&SHA256, data_dir.as_os_str().as_encoded_bytes());
         let name = format!("trainyard-view-{}", hex::encode(&hash.as_ref()[..8]));

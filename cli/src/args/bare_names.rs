@@ -131,9 +131,10 @@ pub(crate) fn expand(grammar: Command, mut line: Vec<OsString>) -> (Command, Vec
     let Some(flag) = scan.name_flag() else {
         return (grammar, line);
     };
-    let names = match takes_several(flag) {
-        true => scan.bare.len(),
-        false => usize::from(!scan.has_flag),
+    let names = if takes_several(flag) {
+        scan.bare.len()
+    } else {
+        usize::from(!scan.has_flag)
     };
     let has_command = scan.path.last().is_some_and(|command| {
         let mut positionals = command.get_positionals();

@@ -316,9 +316,10 @@ async fn ls(context: &Context, args: LsArgs) -> Result<(), Error> {
 fn table(files: &[FileInfo]) -> String {
     let mut table = Table::new(&["NAME", ">SIZE", "MODIFIED"]);
     for file in files {
-        let (name, size) = match file.is_directory {
-            true => (format!("{}/", file.name), String::new()),
-            false => (file.name.clone(), bytes(file.size_bytes)),
+        let (name, size) = if file.is_directory {
+            (format!("{}/", file.name), String::new())
+        } else {
+            (file.name.clone(), bytes(file.size_bytes))
         };
         table.row([name, size, time_of_seconds(file.modified_seconds)]);
     }

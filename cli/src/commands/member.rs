@@ -69,9 +69,10 @@ fn parse_member(text: &str) -> Result<(u64, String), String> {
     let wrong = || format!("{text:?} must be ID=HOST:PORT, such as 4=10.0.0.4:7400");
     let (id, address) = text.split_once('=').ok_or_else(wrong)?;
     let id = id.parse().map_err(|_| wrong())?;
-    match address.is_empty() {
-        true => Err(wrong()),
-        false => Ok((id, address.to_owned())),
+    if address.is_empty() {
+        Err(wrong())
+    } else {
+        Ok((id, address.to_owned()))
     }
 }
 

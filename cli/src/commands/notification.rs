@@ -122,9 +122,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             print_new(output, api.create_subscription(request).await?)?;
         }
         Command::List { user, all } => {
-            let parent = match all {
-                true => "users/-".to_owned(),
-                false => user.resolve(&api).await?.to_string(),
+            let parent = if all {
+                "users/-".to_owned()
+            } else {
+                user.resolve(&api).await?.to_string()
             };
             let listed = api
                 .list_subscriptions(ListSubscriptionsRequest { parent })

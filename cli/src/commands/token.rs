@@ -103,9 +103,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             print_new(context.output(), &api.create_token(request).await?)?;
         }
         Command::List { user, all } => {
-            let parent = match all {
-                true => "users/-".to_owned(),
-                false => whose(&api, user).await?,
+            let parent = if all {
+                "users/-".to_owned()
+            } else {
+                whose(&api, user).await?
             };
             let tokens = api.all_tokens(&parent).await?;
             context
@@ -113,9 +114,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 .list(&tokens, |tokens| table(tokens, &now()))?;
         }
         Command::Delete(args) => {
-            let name = match args.name.contains('/') {
-                true => args.name.parse(),
-                false => format!("{}/tokens/{}", whose(&api, args.user).await?, args.name).parse(),
+            let name = if args.name.contains('/') {
+                args.name.parse()
+            } else {
+                format!("{}/tokens/{}", whose(&api, args.user).await?, args.name).parse()
             };
             let name: TokenName = name.map_err(Error::usage)?;
             let name = name.to_string();

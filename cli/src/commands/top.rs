@@ -81,9 +81,12 @@ pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Err
             return Ok(());
         }
     }
-    context.output().list(&nodes, |nodes| match is_one {
-        true => part_table(nodes),
-        false => job_table(nodes),
+    context.output().list(&nodes, |nodes| {
+        if is_one {
+            part_table(nodes)
+        } else {
+            job_table(nodes)
+        }
     })
 }
 
@@ -205,9 +208,12 @@ fn node_table(nodes: &[NodeMetrics]) -> String {
     ];
     let mut table = Table::new(&columns);
     for node in nodes {
-        let known = |text: String| match node.error.is_empty() {
-            true => text,
-            false => String::new(),
+        let known = |text: String| {
+            if node.error.is_empty() {
+                text
+            } else {
+                String::new()
+            }
         };
         let gpus: Vec<&GpuMetrics> = node.gpus.iter().collect();
         let named: Vec<(&str, &GpuMetrics)> =

@@ -213,19 +213,21 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             }
         }
         Command::Enforce(args) => {
-            let question = match args.off {
-                true => "Make every user who never had a role an administrator?",
-                false => "Deny all access to users without a role?",
+            let question = if args.off {
+                "Make every user who never had a role an administrator?"
+            } else {
+                "Deny all access to users without a role?"
             };
             confirm(args.yes.yes, question, "nothing was changed")?;
             let request = EnforceRolesRequest { off: args.off };
             let answer = api.enforce_roles(request).await?;
-            note(&match args.off {
-                true => "roles are no longer enforced".to_owned(),
-                false => format!(
+            note(&if args.off {
+                "roles are no longer enforced".to_owned()
+            } else {
+                format!(
                     "roles are now enforced; administrators: {}",
                     id_list(&answer.administrators, ", ")
-                ),
+                )
             });
         }
         Command::Suspend(args) => {

@@ -106,10 +106,11 @@ pub(crate) fn command(words: Vec<String>) -> Vec<String> {
         [word] if word.contains(char::is_whitespace) => word,
         _ => return words,
     };
-    let line = match line.starts_with(['/', '.']) {
+    let line = if line.starts_with(['/', '.']) {
         // It may also be the path of a program.
-        true => format!("[ ! -f {0} ] || exec {0}; {line}", quote(line)),
-        false => line.clone(),
+        format!("[ ! -f {0} ] || exec {0}; {line}", quote(line))
+    } else {
+        line.clone()
     };
     vec!["/bin/bash".to_owned(), "-c".to_owned(), line]
 }

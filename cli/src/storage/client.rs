@@ -165,17 +165,19 @@ impl Storage {
                 let _ = to.send(first).await;
                 let requests = ReceiverStream::new(requests);
                 let mut storage = StorageServiceClient::new(channel);
-                let answers = match changes {
-                    true => storage.change_storage(requests).await?,
-                    false => storage.read_storage(requests).await?,
+                let answers = if changes {
+                    storage.change_storage(requests).await?
+                } else {
+                    storage.read_storage(requests).await?
                 };
                 Ok(answers.map(|answers| (to, answers)))
             }
         };
-        match deletes {
+        if deletes {
             // A repeat could delete a file that a job has written meanwhile.
-            true => self.api.client().update(call).await,
-            false => self.api.client().unary(call).await,
+            self.api.client().update(call).await
+        } else {
+            self.api.client().unary(call).await
         }
     }
 

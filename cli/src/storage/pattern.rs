@@ -40,9 +40,10 @@ pub(crate) fn matches(pattern: &str, path: &str) -> bool {
 pub(crate) fn may_match_below(pattern: &str, directory: &str, is_link: bool) -> bool {
     let depth = directory.split('/').count();
     let parts: Vec<&str> = pattern.split('/').collect();
-    match parts.iter().take(depth).any(|part| *part == "**") {
-        true => !is_link,
-        false => depth < parts.len() && matches(&parts[..depth].join("/"), directory),
+    if parts.iter().take(depth).any(|part| *part == "**") {
+        !is_link
+    } else {
+        depth < parts.len() && matches(&parts[..depth].join("/"), directory)
     }
 }
 

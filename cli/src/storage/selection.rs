@@ -352,9 +352,10 @@ mod tests {
             let mut listing = Listing::default();
             for word in words.split_whitespace() {
                 let (name, target) = word.split_once('>').unwrap_or((word, ""));
-                let list = match name.starts_with('?') {
-                    true => &mut listing.unreadable,
-                    false => &mut listing.files,
+                let list = if name.starts_with('?') {
+                    &mut listing.unreadable
+                } else {
+                    &mut listing.files
                 };
                 list.push(FileInfo {
                     name: name.trim_matches(['?', '/']).into(),

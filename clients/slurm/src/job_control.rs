@@ -43,11 +43,12 @@ fn read_ids(words: &[&str]) -> Result<Vec<JobId>, Error> {
         .map(|word| value_of(word, &["jobid", "job"]).unwrap_or(word))
         .collect();
     let ids = JobId::list(&lists.join(" ")).map_err(Error::failure)?;
-    match ids.is_empty() || ids.iter().any(|id| id.step.is_some()) {
-        true => Err(Error::failure(
+    if ids.is_empty() || ids.iter().any(|id| id.step.is_some()) {
+        Err(Error::failure(
             "expected job IDs, such as 10042 or 10042_3,10050",
-        )),
-        false => Ok(ids),
+        ))
+    } else {
+        Ok(ids)
     }
 }
 
@@ -272,13 +273,14 @@ impl<'a> Update<'a> {
             }
         }
         let texts = [update.name, update.comment, update.partition, update.qos];
-        match update.ids.is_empty()
+        if update.ids.is_empty()
             || update.limit.is_none() && texts == [None; 4] && update.waiting.is_empty()
         {
-            true => Err(Error::failure(
+            Err(Error::failure(
                 "expected a job and a new value, as in scontrol update JobId=10042 TimeLimit=2:00:00",
-            )),
-            false => Ok(update),
+            ))
+        } else {
+            Ok(update)
         }
     }
 }

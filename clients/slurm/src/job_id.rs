@@ -58,15 +58,14 @@ impl JobId {
         }
         let is_array =
             !self.exact && job.array_number == self.number && !job.array_indexes.is_empty();
-        match self.indexes.is_empty() {
-            true => is_array || job.number == self.number,
-            false => {
-                is_array
-                    && job
-                        .array_indexes
-                        .iter()
-                        .any(|index| self.indexes.binary_search(index).is_ok())
-            }
+        if self.indexes.is_empty() {
+            is_array || job.number == self.number
+        } else {
+            is_array
+                && job
+                    .array_indexes
+                    .iter()
+                    .any(|index| self.indexes.binary_search(index).is_ok())
         }
     }
 

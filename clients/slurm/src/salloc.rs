@@ -54,16 +54,17 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
         words: layers().flat_map(|layer| layer.words.clone()).collect(),
         ..Parsed::default()
     };
-    let (words, default_signal) = match parsed.words.is_empty() {
-        true => (
+    let (words, default_signal) = if parsed.words.is_empty() {
+        (
             vec![
                 std::env::var_os("SHELL")
                     .filter(|shell| !shell.is_empty())
                     .unwrap_or("/bin/sh".into()),
             ],
             Signal::SIGHUP,
-        ),
-        false => (parsed.words.clone(), Signal::SIGTERM),
+        )
+    } else {
+        (parsed.words.clone(), Signal::SIGTERM)
     };
     let signal = |given: &Given| {
         given

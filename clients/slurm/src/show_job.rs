@@ -64,9 +64,10 @@ fn describe(record: &Record<'_>, one_line: bool, details: bool) -> String {
 /// Joins the lines of one record of `scontrol show`.
 pub(crate) fn join_lines(lines: &[String], one_line: bool) -> String {
     let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
-    match one_line {
-        true => lines.join(" ") + "\n",
-        false => lines.join("\n   ") + "\n\n",
+    if one_line {
+        lines.join(" ") + "\n"
+    } else {
+        lines.join("\n   ") + "\n\n"
     }
 }
 

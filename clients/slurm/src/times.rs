@@ -204,13 +204,14 @@ fn numbers<'a>(parts: impl Iterator<Item = &'a str>) -> Option<Vec<i16>> {
 }
 
 fn read_date(text: &str, today: Date) -> Option<Date> {
-    let parts = match text.contains(['-', '/', '.']) {
-        true => numbers(text.split(['-', '/', '.']))?,
-        false => numbers(
+    let parts = if text.contains(['-', '/', '.']) {
+        numbers(text.split(['-', '/', '.']))?
+    } else {
+        numbers(
             text.as_bytes()
                 .chunks(2)
                 .map(|pair| str::from_utf8(pair).unwrap_or_default()),
-        )?,
+        )?
     };
     let (year, month, day) = match parts[..] {
         [year, month, day] if text.contains('-') => (year, month, day),

@@ -424,9 +424,10 @@ pub const REMOVED: &str = "this scheduler was removed from the installation and 
 
 fn list(members: &[u64]) -> String {
     let ids: Vec<String> = members.iter().map(u64::to_string).collect();
-    match ids.is_empty() {
-        true => "none".to_owned(),
-        false => ids.join(", "),
+    if ids.is_empty() {
+        "none".to_owned()
+    } else {
+        ids.join(", ")
     }
 }
 

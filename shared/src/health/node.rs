@@ -253,9 +253,10 @@ pub fn of_conditions(conditions: &[NodeCondition]) -> Vec<Problem> {
             GPU_WITHHELD | JOBS_FAIL_ON_GPU => (Severity::Warning, Kind::BrokenGpu, ""),
             _ => (Severity::Warning, Kind::Degraded, ""),
         };
-        let message = match condition.tolerated {
-            true => format!("{}; {TOLERATED}", condition.message),
-            false => condition.message.clone(),
+        let message = if condition.tolerated {
+            format!("{}; {TOLERATED}", condition.message)
+        } else {
+            condition.message.clone()
         };
         Problem {
             condition: condition.name.clone(),

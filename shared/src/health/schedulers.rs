@@ -114,12 +114,13 @@ about());
             .iter()
             .map(|m| format!("scheduler {} at {}", m.id, m.address))
             .collect();
-        let hosts = match hosts.is_empty() {
-            true => "their hosts".to_owned(),
-            false => format!(
+        let hosts = if hosts.is_empty() {
+            "their hosts".to_owned()
+        } else {
+            format!(
                 "{}, whose time differs from the majority",
                 hosts.join(" and ")
-            ),
+            )
         };
         add(
             Severity::Warning,

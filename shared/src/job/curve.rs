@@ -156,9 +156,10 @@ fn add_gpus(point: &mut UsagePoint, more: &UsagePoint, share: f32) {
 
 /// The mean of two values with weights.
 fn mean((a, of_a): (f32, f32), (b, of_b): (f32, f32)) -> f32 {
-    match of_a > 0.0 {
-        true => a + (b - a) * (of_b / (of_a + of_b)),
-        false => b,
+    if of_a > 0.0 {
+        a + (b - a) * (of_b / (of_a + of_b))
+    } else {
+        b
     }
 }
 

@@ -149,12 +149,13 @@ pub fn compress<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
                 _ => runs.push((width, number, number)),
             }
         }
-        let runs = runs
-            .into_iter()
-            .map(|(width, first, last)| match first == last {
-                true => format!("{first:0width$}"),
-                false => format!("{first:0width$}-{last:0width$}"),
-            });
+        let runs = runs.into_iter().map(|(width, first, last)| {
+            if first == last {
+                format!("{first:0width$}")
+            } else {
+                format!("{first:0width$}-{last:0width$}")
+            }
+        });
         let runs = runs.collect::<Vec<_>>().join(",");
         match numbers.len() {
             0 | 1 => format!("{prefix}{runs}"),

@@ -65,9 +65,10 @@ pub fn relative_target(link: &Path, target: &Path) -> PathBuf {
     let common = common.count();
     let up = directory.iter().skip(common).map(|_| OsStr::new(".."));
     let path: PathBuf = up.chain(target.iter().skip(common)).collect();
-    match path.as_os_str().is_empty() {
-        true => ".".into(),
-        false => path,
+    if path.as_os_str().is_empty() {
+        ".".into()
+    } else {
+        path
     }
 }
 

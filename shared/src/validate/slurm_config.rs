@@ -59,11 +59,12 @@ pub fn slurm_config(config: &SlurmConfig) -> Vec<FieldViolation> {
 /// Names appear in lists, in constraints and in columns, so they have none of their separators.
 fn name(text: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.:/@+=".contains(c);
-    match (1..=MAX_NAME_BYTES).contains(&text.len()) && text.chars().all(is_allowed) {
-        true => Ok(()),
-        false => Err(format!(
+    if (1..=MAX_NAME_BYTES).contains(&text.len()) && text.chars().all(is_allowed) {
+        Ok(())
+    } else {
+        Err(format!(
             "a name must be 1 to {MAX_NAME_BYTES} letters, digits and characters of -_.:/@+="
-        )),
+        ))
     }
 }
 
@@ -87,11 +88,10 @@ fn priority(text: &str) -> Result<(), String> {
 }
 
 fn feature(text: &str) -> Result<(), String> {
-    match text.is_empty() || name(&text.replace(' ', "_")).is_ok() {
-        true => Ok(()),
-        false => {
-            Err("must be one node label, GPU model or node class, or \"\" for any node".to_owned())
-        }
+    if text.is_empty() || name(&text.replace(' ', "_")).is_ok() {
+        Ok(())
+    } else {
+        Err("must be one node label, GPU model or node class, or \"\" for any node".to_owned())
     }
 }
 

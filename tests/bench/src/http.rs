@@ -85,9 +85,12 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &HttpArgs) -> Result<Value> {
     }
     for (name, is_list) in [("grpc_get", false), ("grpc_list", true)] {
         let clients = rig.clients(args.clients.into(), Target::Leader).await?;
-        let asker = |client| match is_list {
-            true => Asker::List(client),
-            false => Asker::Get(client, job.clone()),
+        let asker = |client| {
+            if is_list {
+                Asker::List(client)
+            } else {
+                Asker::Get(client, job.clone())
+            }
         };
         let askers = clients.into_iter().map(asker).collect();
         measure(&mut report, name, askers, args).await?;

@@ -167,11 +167,12 @@ fn measure(args: &PlacementArgs) -> Result<Measured> {
         placement::note_anew(&mut site.state);
         let plan = placement::plan(&site.state, &BTreeSet::new(), &site.time());
         let took = begun.elapsed();
-        match placement::is_empty(&plan) {
-            true => Ok(took),
-            false => Err(BenchError::new(
+        if placement::is_empty(&plan) {
+            Ok(took)
+        } else {
+            Err(BenchError::new(
                 "there was more to do after there was nothing to do",
-            )),
+            ))
         }
     });
     let full: Samples = full

@@ -174,8 +174,9 @@ pub(crate) async fn create(client: &Client, number: u16, jobs: u32, variables: u
         })
         .await
         .map_err(|status| BenchError::new(format!("cannot create an array: {status}")))?;
-    match made.size == jobs {
-        true => Ok(()),
-        false => Err(BenchError::new(format!("an array has {} jobs", made.size))),
+    if made.size == jobs {
+        Ok(())
+    } else {
+        Err(BenchError::new(format!("an array has {} jobs", made.size)))
     }
 }

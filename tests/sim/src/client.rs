@@ -164,9 +164,10 @@ impl Client {
         env.note(|| format!("client {} asks member {member}: {call:?}", self.index));
         let (from, to) = (Place::Client(self.index), Place::Member(member));
         env.send(from, to, Event::Call { member, call });
-        let patience = match env.hastes() {
-            true => env.between(30 * MS, 400 * MS),
-            false => PATIENCE,
+        let patience = if env.hastes() {
+            env.between(30 * MS, 400 * MS)
+        } else {
+            PATIENCE
         };
         self.again(env, patience);
     }
@@ -189,10 +190,13 @@ impl Client {
                 self.pause(env);
             }
             Answer::Busy => self.pause(env),
-            Answer::Unknown => match self.gives_up(env) {
-                true => self.rest(env),
-                false => self.pause(env),
-            },
+            Answer::Unknown => {
+                if self.gives_up(env) {
+                    self.rest(env)
+                } else {
+                    self.pause(env)
+                }
+            }
             Answer::Seen { index, shown } => {
                 if let Some(current) = self.current.take() {
                     if index < current.floor {

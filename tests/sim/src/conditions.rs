@@ -116,11 +116,12 @@ impl Conditions {
         // Some histories have one or two kinds of faults, so that what these break is not mended by
         // the next one.
         let few = rng.u32(..4) == 0;
-        let mut every = |chance: u32, least: u64, most: u64| match rng.u32(..100)
-            < if few { chance / 4 } else { chance }
-        {
-            true => rng.u64(least..=most) * SECOND,
-            false => 0,
+        let mut every = |chance: u32, least: u64, most: u64| {
+            if rng.u32(..100) < if few { chance / 4 } else { chance } {
+                rng.u64(least..=most) * SECOND
+            } else {
+                0
+            }
         };
         let partitions = every(50, 5, 30);
         let member_crashes = every(60, 4, 30);
@@ -142,9 +143,12 @@ impl Conditions {
         };
         // From a generator of their own: histories without them stay what they were.
         let mut own = rng.clone();
-        let mut every = |chance: u32, least: u64, most: u64| match own.u32(..100) < chance {
-            true => own.u64(least..=most) * SECOND,
-            false => 0,
+        let mut every = |chance: u32, least: u64, most: u64| {
+            if own.u32(..100) < chance {
+                own.u64(least..=most) * SECOND
+            } else {
+                0
+            }
         };
         let changes = every(35, 2, 15);
         let disk_losses = match changes {
@@ -156,9 +160,10 @@ impl Conditions {
         let shared = own.clone().u32(..4) == 0;
         let tended = !patient && own.clone().u64(..).is_multiple_of(5);
         let stalling = !patient && own.clone().u64(..).is_multiple_of(7);
-        let outages = match patient {
-            true => own.u64(10..=60) * SECOND,
-            false => 0,
+        let outages = if patient {
+            own.u64(10..=60) * SECOND
+        } else {
+            0
         };
         let hosts = rng.usize(1..=5);
         let clients = rng.usize(1..=4);
@@ -170,19 +175,21 @@ impl Conditions {
                 [6_000, 4_000, 500],
             ],
         );
-        let [lease_ms, fence_ms, heartbeat_ms] = match patient {
-            true => [300_000, LeaseTimes::fence_of(300_000), 2_000],
-            false => short,
+        let [lease_ms, fence_ms, heartbeat_ms] = if patient {
+            [300_000, LeaseTimes::fence_of(300_000), 2_000]
+        } else {
+            short
         };
         let hasty = rng.u32(..3) == 0;
-        let heal_at = match patient {
-            true => own.u64(60..=180),
-            false => rng.u64(30..=90),
+        let heal_at = if patient {
+            own.u64(60..=180)
+        } else {
+            rng.u64(30..=90)
         };
-        let full_hosts = match patient {
-            true => 0,
-            false if own.u32(..4) == 0 => own.u64(5..=30) * SECOND,
-            false => 0,
+        let full_hosts = if !patient && own.u32(..4) == 0 {
+            own.u64(5..=30) * SECOND
+        } else {
+            0
         };
         let bad_host = (patient && !shared && hosts > 1 && own.bool()).then(|| BadHost {
             index: own.usize(..hosts),

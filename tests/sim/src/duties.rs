@@ -441,12 +441,11 @@ impl Duties {
         if !self.sweep.is_due(desk.now_ms, || woken(&changes.sweep)) {
             return;
         }
-        self.sweep = match desk.state(State::sweep_due) {
-            true => {
-                desk.propose(Duty::Sweep, Kind::Sweep(Sweep { limit: 5 }));
-                Loop::Decides
-            }
-            false => Loop::Waits(u64::MAX),
+        self.sweep = if desk.state(State::sweep_due) {
+            desk.propose(Duty::Sweep, Kind::Sweep(Sweep { limit: 5 }));
+            Loop::Decides
+        } else {
+            Loop::Waits(u64::MAX)
         };
     }
 }

@@ -42,9 +42,10 @@ impl Host {
         if nodes.iter().filter(|node| !node.cluster.is_empty()).count() < 2 {
             return false;
         }
-        match bad.starts_programs {
-            true => self.fail(env, key, "JobFailed", Some(127)),
-            false => self.fail(env, key, "LaunchError", None),
+        if bad.starts_programs {
+            self.fail(env, key, "JobFailed", Some(127))
+        } else {
+            self.fail(env, key, "LaunchError", None)
         }
         true
     }

@@ -49,10 +49,12 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
     let endless = env.rng.u32(..10) == 0;
     // In these histories some run through an outage.
     let long = (env.conditions.patient || env.conditions.witnesses) && env.rng.u32(..5) == 0;
-    let run_ms = match endless {
-        true => ENDLESS_MS,
-        false if long => 80_000,
-        false => *pick(&mut env.rng, &[10, 300, 2_000, 8_000]),
+    let run_ms = if endless {
+        ENDLESS_MS
+    } else if long {
+        80_000
+    } else {
+        *pick(&mut env.rng, &[10, 300, 2_000, 8_000])
     };
     let status = match *pick(&mut env.rng, &[0, 0, 0, 1, 137]) {
         _ if long => 0,
@@ -78,9 +80,10 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
         SchedulingPriority::Normal,
         SchedulingPriority::High,
     ];
-    let priority = match env.conditions.shared {
-        true => *pick(&mut env.rng, &priorities),
-        false => SchedulingPriority::Unspecified,
+    let priority = if env.conditions.shared {
+        *pick(&mut env.rng, &priorities)
+    } else {
+        SchedulingPriority::Unspecified
     };
     // Histories with shared nodes run at the newest feature level.
     let singleton = env.conditions.shared && run_ms == 300;

@@ -49,9 +49,10 @@ fn main() -> ExitCode {
     let wall_s = started.elapsed().as_secs_f64();
     // Nobody may be there to read it.
     let _ = print(&args, from, &summary, wall_s);
-    match summary.failures.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if summary.failures.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 

@@ -283,9 +283,10 @@ impl Member {
             }
         }
         let unsynced = self.platter.unsynced();
-        let keep = match power {
-            true => env.rng.usize(..=unsynced),
-            false => usize::MAX,
+        let keep = if power {
+            env.rng.usize(..=unsynced)
+        } else {
+            usize::MAX
         };
         let torn = env.rng.bool();
         self.platter.crash(keep, torn);

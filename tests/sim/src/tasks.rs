@@ -77,9 +77,10 @@ impl Host {
 
     /// SIGTERM, and SIGKILL after the grace.
     pub(crate) fn stop_task(&mut self, env: &mut Env, key: &AttemptKey) {
-        let grace = match env.rng.bool() {
-            true => env.between(MS, 50 * MS),
-            false => env.between(MS, STOP_GRACE_MS * MS),
+        let grace = if env.rng.bool() {
+            env.between(MS, 50 * MS)
+        } else {
+            env.between(MS, STOP_GRACE_MS * MS)
         };
         self.signal(env, key, grace, End::Exited(143));
     }

@@ -390,9 +390,10 @@ impl World {
             self.quarantined = self.env.now;
         }
         let since = self.quarantined.clamp(since, since + QUARANTINES);
-        let progress = match self.env.conditions.patient || self.env.conditions.witnesses {
-            true => SLOW_PROGRESS,
-            false => PROGRESS,
+        let progress = if self.env.conditions.patient || self.env.conditions.witnesses {
+            SLOW_PROGRESS
+        } else {
+            PROGRESS
         };
         if self.env.now >= since + progress {
             let seconds = progress / SECOND;

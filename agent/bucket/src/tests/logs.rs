@@ -51,9 +51,12 @@ fn no_delete_or_rename_overtakes_an_append() {
         mount.log("log", "1");
         mount.log("log", "2");
         mount.open("log", Access::Append);
-        let change = || match renames {
-            true => mount.rename("busy", "done").unwrap(),
-            false => mount.delete("busy").unwrap(),
+        let change = || {
+            if renames {
+                mount.rename("busy", "done").unwrap()
+            } else {
+                mount.delete("busy").unwrap()
+            }
         };
         for next in after_power_cuts(&store, change) {
             let is_unchanged = next.find("busy").is_ok() && next.find("done").is_err();

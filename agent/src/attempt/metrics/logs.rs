@@ -244,9 +244,10 @@ fn open_own(work: &Path) -> io::Result<File> {
                 | ResolveFlag::RESOLVE_NO_XDEV,
         );
     let file = File::from(openat2(open_root(work)?, FILE, how)?);
-    match file.metadata()?.is_file() {
-        true => Ok(file),
-        false => Err(io::ErrorKind::InvalidInput.into()),
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::ErrorKind::InvalidInput.into())
     }
 }
 

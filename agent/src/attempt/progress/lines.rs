@@ -121,11 +121,14 @@ impl Lines {
 
 /// What a line shows that has grown and has not ended yet. `is_alone`: no other line came with it.
 pub(super) fn unfinished(text: &str, is_alone: bool) -> Shown {
-    match is_alone {
-        _ if is_dots(text) => Shown::Count,
-        true if Line::of(text).is_background => Shown::Repeat,
-        true => Shown::Count,
-        false => Shown::Nothing,
+    if is_dots(text) {
+        Shown::Count
+    } else if !is_alone {
+        Shown::Nothing
+    } else if Line::of(text).is_background {
+        Shown::Repeat
+    } else {
+        Shown::Count
     }
 }
 

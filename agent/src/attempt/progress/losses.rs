@@ -87,9 +87,10 @@ impl Losses {
                 continue;
             }
             // Each rank may print the same setting.
-            let is_value = match is_training {
-                true => value.is_nan() || is_step || interval_ms != Some(0),
-                false => is_step,
+            let is_value = if is_training {
+                value.is_nan() || is_step || interval_ms != Some(0)
+            } else {
+                is_step
             };
             if loss.count == 0 {
                 loss.first_ms = now_ms;

@@ -150,10 +150,12 @@ async fn answer(
     let fed = tokio::select! {
         biased;
         () = gone => Ok(()),
-        ended = call.relay(monitor, &mut writer, &begun, confirmed) => match ended {
-            true => return,
-            false => Ok(()),
-        },
+        ended = call.relay(monitor, &mut writer, &begun, confirmed) => {
+            if ended {
+                return;
+            }
+            Ok(())
+        }
         fed = feeder.feed(&mut reader, running, confirm) => fed,
     };
     call.end().await;

@@ -269,9 +269,12 @@ fn told(reports: &[(u32, Report)], culprit: Culprit) -> Option<String> {
     reports.iter().find_map(|(gpu, report)| {
         let (of, meaning) = report.meaning()?;
         let name = report.name();
-        let said = || match report.of_switch {
-            true => format!("The kernel reported {name}: {meaning}."),
-            false => format!("The kernel reported {name} of GPU {gpu}: {meaning}."),
+        let said = || {
+            if report.of_switch {
+                format!("The kernel reported {name}: {meaning}.")
+            } else {
+                format!("The kernel reported {name} of GPU {gpu}: {meaning}.")
+            }
         };
         (of == culprit).then(said)
     })

@@ -135,9 +135,10 @@ impl Runner {
         let spec = self.assignment.spec.as_ref();
         let settings = spec.and_then(|spec| spec.container_settings.as_ref());
         let mut needed = layout.host_directories(&self.assignment, None);
-        let mut directories = match self.has_slurm_settings() {
-            true => needed.clone(),
-            false => layout.visible_directories(&self.assignment),
+        let mut directories = if self.has_slurm_settings() {
+            needed.clone()
+        } else {
+            layout.visible_directories(&self.assignment)
         };
         for input in &self.progress.input_directories {
             if !directories.iter().any(|it| input.starts_with(it.clone())) {

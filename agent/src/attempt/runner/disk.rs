@@ -49,9 +49,10 @@ impl Evidence {
     fn is_against_job(self) -> bool {
         let half = (self.free_at_start / 2).max(1);
         let holds_most = self.own >= half && self.own >= self.other;
-        match self.is_first_attempt {
-            true => holds_most && self.own >= self.total / LARGE_PART,
-            false => holds_most || self.written >= half && self.other < half,
+        if self.is_first_attempt {
+            holds_most && self.own >= self.total / LARGE_PART
+        } else {
+            holds_most || self.written >= half && self.other < half
         }
     }
 }
@@ -98,9 +99,10 @@ impl Runner {
         };
         let mut details = vec![detail("node", node_name(&self.assignment))];
         // Otherwise the attempt's error already says who filled the disk.
-        let filled = match is_expendable(&self.progress.status.to_proto()) {
-            false => self.filled(&space, 0).await,
-            true => None,
+        let filled = if is_expendable(&self.progress.status.to_proto()) {
+            None
+        } else {
+            self.filled(&space, 0).await
         };
         let cause = match filled {
             Some(sentence) => {
@@ -178,9 +180,10 @@ impl Runner {
             written: if by_inodes { 0 } else { written },
             is_first_attempt: self.key.attempt == 1,
         };
-        let amount = match by_inodes {
-            true => format!("{own} files"),
-            false => disk::size(own.max(written)),
+        let amount = if by_inodes {
+            format!("{own} files")
+        } else {
+            disk::size(own.max(written))
         };
         let node = node_name(&self.assignment);
         evidence.is_against_job().then(|| {

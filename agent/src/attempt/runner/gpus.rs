@@ -77,9 +77,12 @@ impl Runner {
             return Ok(());
         };
         // Two replicas of one card count as one GPU.
-        let is_allowed = |index: u32| match self.progress.gpu_access.mig_uuids().is_empty() {
-            true => allowed.iter().any(|it| card_of(*it) == card_of(index)),
-            false => allowed.contains(&index),
+        let is_allowed = |index: u32| {
+            if self.progress.gpu_access.mig_uuids().is_empty() {
+                allowed.iter().any(|it| card_of(*it) == card_of(index))
+            } else {
+                allowed.contains(&index)
+            }
         };
         let mut held = held(&self.assignment).iter();
         let Some(index) = held.find(|index| !is_allowed(**index)) else {

@@ -122,9 +122,10 @@ impl Runner {
             }
         });
         // The first node also waits for the tasks of other nodes, which have the same grace period.
-        let grace = match self.is_slurm_job_finished() {
-            true => Duration::ZERO,
-            false => Duration::from_millis(self.assignment.stop_grace_ms),
+        let grace = if self.is_slurm_job_finished() {
+            Duration::ZERO
+        } else {
+            Duration::from_millis(self.assignment.stop_grace_ms)
         };
         let delivered = async {
             steps.until_over().await;

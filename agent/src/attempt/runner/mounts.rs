@@ -141,15 +141,16 @@ impl Runner {
         };
         let options = self.spec_options(layout);
         // The host must see the mount.
-        let sandbox = match self.facts.isolation.shares_mounts {
-            true => Sandbox {
+        let sandbox = if self.facts.isolation.shares_mounts {
+            Sandbox {
                 private_tmp: false,
                 hosts: None,
                 mount_paths: Vec::new(),
                 views: Vec::new(),
                 ..options.sandbox
-            },
-            false => Sandbox::default(),
+            }
+        } else {
+            Sandbox::default()
         };
         let options = SpecOptions {
             container: None,

@@ -133,9 +133,10 @@ impl Runner {
         let call = move |deadline| {
             let (share, wanted) = (share.within(deadline), wanted.clone());
             async move {
-                match creates {
-                    true => share.create_directories(wanted).await,
-                    false => share.check_directories(wanted).await,
+                if creates {
+                    share.create_directories(wanted).await
+                } else {
+                    share.check_directories(wanted).await
                 }
             }
         };
@@ -146,9 +147,10 @@ impl Runner {
 
     async fn create_directories(&mut self, layout: &Layout) -> Step<()> {
         let started = Instant::now();
-        let made = match layout.directories.is_empty() {
-            true => Ok(Ok(())),
-            false => self.use_directories(layout.directories.clone(), true).await,
+        let made = if layout.directories.is_empty() {
+            Ok(Ok(()))
+        } else {
+            self.use_directories(layout.directories.clone(), true).await
         };
         if made.is_err() {
             self.host.cluster_mounts.mark_suspect();

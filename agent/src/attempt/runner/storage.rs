@@ -121,9 +121,10 @@ fn mounts_of(host: &Host, paths: &[UserPath]) -> String {
         let mount = holding.max_by_key(|mount| mount.as_os_str().len())?;
         let device = volumes::device_at(mount)?.name;
         // The mount point of a job's own volume differs for each attempt.
-        Some(match mount.starts_with(host.dirs.jobs()) {
-            true => device,
-            false => format!("{} ({device})", mount.display()),
+        Some(if mount.starts_with(host.dirs.jobs()) {
+            device
+        } else {
+            format!("{} ({device})", mount.display())
         })
     };
     let is_local = |path: &&UserPath| volumes::holding(&host.dirs.data, path).is_none();

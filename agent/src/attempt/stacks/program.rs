@@ -104,9 +104,10 @@ pub(super) fn as_tracer(program: &Path, user: &Credentials) -> Command {
     command.arg(format!("--reuid={}", user.uid));
     command.arg(format!("--regid={}", user.gid));
     let groups: Vec<String> = user.groups.iter().map(u32::to_string).collect();
-    command.arg(match groups.is_empty() {
-        true => "--clear-groups".to_owned(),
-        false => format!("--groups={}", groups.join(",")),
+    command.arg(if groups.is_empty() {
+        "--clear-groups".to_owned()
+    } else {
+        format!("--groups={}", groups.join(","))
     });
     command.args(["--inh-caps=+sys_ptrace", "--ambient-caps=+sys_ptrace"]);
     command.args(["--no-new-privs", "--"]).arg(program);

@@ -89,9 +89,10 @@ impl State {
     /// The tasks that have not exited, including those that are still to be started.
     pub(super) fn unfinished(&self) -> usize {
         let exited = self.tasks.values().filter(|it| it.exit.is_some()).count();
-        match self.is_starting {
-            true => self.requested.saturating_sub(exited),
-            false => self.tasks.len() - exited,
+        if self.is_starting {
+            self.requested.saturating_sub(exited)
+        } else {
+            self.tasks.len() - exited
         }
     }
 

@@ -57,9 +57,10 @@ pub(crate) fn process_ids(tasks: &Path) -> Vec<i32> {
 
 /// All processes of the host, which are needed only for tasks without a group.
 fn host_processes<'a>(mut tasks: impl Iterator<Item = &'a Supervised>) -> Vec<Process> {
-    match tasks.all(|task| task.group.is_some()) {
-        true => Vec::new(),
-        false => processes::all(),
+    if tasks.all(|task| task.group.is_some()) {
+        Vec::new()
+    } else {
+        processes::all()
     }
 }
 

@@ -81,9 +81,10 @@ async fn sample(host: &Arc<Host>, metrics: &Metrics, interval: f64) {
         let attempts = metrics.attempts.lock();
         attempts.recorders.get(key).is_some_and(is_due)
     });
-    let gpus = match wants_gpus || !exited(host, metrics).is_empty() {
-        true => read_gpus(host, metrics).await,
-        false => Vec::new(),
+    let gpus = if wants_gpus || !exited(host, metrics).is_empty() {
+        read_gpus(host, metrics).await
+    } else {
+        Vec::new()
     };
     let keys: Vec<AttemptKey> = host.observed.attempts().iter().map(key).collect();
     let tasks = keys.iter().map(|key| {
@@ -91,16 +92,15 @@ async fn sample(host: &Arc<Host>, metrics: &Metrics, interval: f64) {
         state.join("tasks")
     });
     let tasks: Vec<_> = tasks.collect();
-    let seen = match tasks.is_empty() {
-        true => Vec::new(),
-        false => {
-            let look = move || {
-                let tasks: Vec<_> = tasks.iter().map(|tasks| tasks.as_path()).collect();
-                measure::tasks(&tasks)
-            };
-            // Many processes take some milliseconds, in which heartbeats must not wait.
-            tokio::task::spawn_blocking(look).await.unwrap_or_default()
-        }
+    let seen = if tasks.is_empty() {
+        Vec::new()
+    } else {
+        let look = move || {
+            let tasks: Vec<_> = tasks.iter().map(|tasks| tasks.as_path()).collect();
+            measure::tasks(&tasks)
+        };
+        // Many processes take some milliseconds, in which heartbeats must not wait.
+        tokio::task::spawn_blocking(look).await.unwrap_or_default()
     };
     {
         let (attempts, loads) = (keys.into_iter().zip(seen).collect(), host.driver.loads());
@@ -157,9 +157,10 @@ async fn read_gpus(host: &Host, metrics: &Metrics) -> Vec<GpuMetrics> {
         && tokio::time::timeout(DRIVER_WAIT, host.driver.check())
             .await
             .is_ok();
-    match is_fresh && works() {
-        true => gpus(host, metrics),
-        false => Vec::new(),
+    if is_fresh && works() {
+        gpus(host, metrics)
+    } else {
+        Vec::new()
     }
 }
 

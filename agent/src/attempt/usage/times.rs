@@ -26,9 +26,10 @@ pub(super) fn note(spool: &Path, node: &str, now_s: u64) {
             sizes.insert(name, entry.metadata().map_or(0, |it| it.len()));
         }
     }
-    let path = spool.join(match several_nodes {
-        true => format!("times-{node}.txt"),
-        false => "times.txt".to_owned(),
+    let path = spool.join(if several_nodes {
+        format!("times-{node}.txt")
+    } else {
+        "times.txt".to_owned()
     });
     let before = std::fs::read_to_string(&path).unwrap_or_default();
     if let Some(notes) = noted(&before, &sizes, now_s) {
@@ -54,9 +55,10 @@ fn noted(before: &str, sizes: &BTreeMap<String, u64>, now_s: u64) -> Option<Stri
     if more.is_empty() {
         return None;
     }
-    let kept = match before.len() + more.len() > BYTES_MAX {
-        true => thinned(before),
-        false => before.to_owned(),
+    let kept = if before.len() + more.len() > BYTES_MAX {
+        thinned(before)
+    } else {
+        before.to_owned()
     };
     Some(kept + &more)
 }

@@ -122,9 +122,10 @@ fn read_checked(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<()> {
     let mut expected = [0; 4];
     file.read_exact(buffer)?;
     file.read_exact(&mut expected)?;
-    match checksum(buffer) == u32::from_le_bytes(expected) {
-        true => Ok(()),
-        false => Err(io::ErrorKind::InvalidData.into()),
+    if checksum(buffer) == u32::from_le_bytes(expected) {
+        Ok(())
+    } else {
+        Err(io::ErrorKind::InvalidData.into())
     }
 }
 

@@ -34,9 +34,10 @@ pub(super) fn list(
     let requested = Entry::new(name, Some(status)).into_info("");
     let mut part = StorageFiles::default();
     let mut waiting = Vec::new();
-    match requested.is_directory {
-        true => waiting.push(PathBuf::new()),
-        false => part.files.push(requested.clone()),
+    if requested.is_directory {
+        waiting.push(PathBuf::new())
+    } else {
+        part.files.push(requested.clone())
     }
     part.requested = Some(requested);
     let (mut count, mut bytes) = (0, 0);
@@ -58,9 +59,10 @@ pub(super) fn list(
         }
         let mut deeper = Vec::new();
         for entry in page.entries.into_iter().filter(|it| !is_part(&it.name)) {
-            let list = match entry.is_readable() {
-                true => &mut part.files,
-                false => &mut part.unreadable,
+            let list = if entry.is_readable() {
+                &mut part.files
+            } else {
+                &mut part.unreadable
             };
             let mut file = entry.into_info("");
             let name = below.join(file_name::decode(&file.name));

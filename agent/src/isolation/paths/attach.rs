@@ -88,11 +88,10 @@ impl Binds {
                 |path: &UserPath| trees.iter().any(|(above, _)| path.0.starts_with(&above.0));
             // A directory below another mounted one is already visible, unless a link leads
             // elsewhere: then it is mounted at the link's target.
-            let place = match is_covered(path) {
-                true => {
-                    readlinkat(&descriptors, directory.as_raw_fd().to_string().as_str())?.into()
-                }
-                false => path.clone(),
+            let place = if is_covered(path) {
+                readlinkat(&descriptors, directory.as_raw_fd().to_string().as_str())?.into()
+            } else {
+                path.clone()
             };
             if !is_covered(&place) {
                 trees.push((place, Detached::of(&directory)?));

@@ -305,9 +305,10 @@ impl<'a> Walk<'a> {
             let may_write = writable.is_ok();
             self.or_by_root(writable)?;
             // In the last one the user may write, and so can remove the job's directory.
-            let (mode, group) = match below.is_empty() {
-                true => (STICKY | 0o775, Some(self.user.credentials.gid)),
-                false => (STICKY | 0o755, None),
+            let (mode, group) = if below.is_empty() {
+                (STICKY | 0o775, Some(self.user.credentials.gid))
+            } else {
+                (STICKY | 0o755, None)
             };
             if !self.create_as_root(name, mode, group)? {
                 if !may_write {

@@ -60,9 +60,10 @@ impl UserPath {
     #[must_use]
     pub fn join(&self, rest: impl Into<UserPath>) -> UserPath {
         let rest = rest.into().0;
-        match rest.as_os_str().is_empty() {
-            true => self.clone(),
-            false => UserPath(self.0.join(rest)),
+        if rest.as_os_str().is_empty() {
+            self.clone()
+        } else {
+            UserPath(self.0.join(rest))
         }
     }
 

@@ -114,9 +114,10 @@ fn with_node(job: &Job<'_>, mut variables: Variables, is_login: bool) -> Variabl
             continue;
         }
         let is_fixed = FIXED.iter().any(|start| name.starts_with(start));
-        let into = match is_fixed && !(is_chosen && name.starts_with("TRAINYARD_")) {
-            true => &mut variables.fixed,
-            false => &mut variables.defaults,
+        let into = if is_fixed && !(is_chosen && name.starts_with("TRAINYARD_")) {
+            &mut variables.fixed
+        } else {
+            &mut variables.defaults
         };
         into.entry(name).or_insert(value);
     }

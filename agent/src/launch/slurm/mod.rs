@@ -127,9 +127,10 @@ pub(super) fn plan(context: &Context<'_>, settings: &SlurmSettings) -> LaunchPla
     let has_script = job.layout.node_index == 0 && has_script(settings);
     let script = has_script.then(|| {
         let files = job.script_files(settings);
-        let stderr = match files.stdout == files.stderr {
-            true => "stdout.txt",
-            false => "stderr.txt",
+        let stderr = if files.stdout == files.stderr {
+            "stdout.txt"
+        } else {
+            "stderr.txt"
         };
         TaskPlan {
             name: SCRIPT.to_owned(),
@@ -177,9 +178,10 @@ impl Job<'_> {
         let start = step.start;
         let given = start.environment.iter().map(|entry| &entry[..]);
         let (task, env) = environment::compose(self, given, false, self.step_variables(step));
-        let directory = match start.directory.is_empty() {
-            true => self.layout.work_dir.to_string().into_bytes(),
-            false => start.directory.to_vec(),
+        let directory = if start.directory.is_empty() {
+            self.layout.work_dir.to_string().into_bytes()
+        } else {
+            start.directory.to_vec()
         };
         let (node_index, rank) = step.in_whole(variables::Position::of(step).node, step.rank);
         let fields = Fields {

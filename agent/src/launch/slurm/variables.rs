@@ -120,13 +120,13 @@ impl Job<'_> {
 
     /// The name by which the job knows a node.
     fn node_name(&self, index: usize) -> &str {
-        self.assignment
-            .nodes
-            .get(index)
-            .map_or("", |node| match self.by_address {
-                true => &node.address,
-                false => last_segment(&node.node),
-            })
+        self.assignment.nodes.get(index).map_or("", |node| {
+            if self.by_address {
+                &node.address
+            } else {
+                last_segment(&node.node)
+            }
+        })
     }
 
     /// Never sorted and without brackets: the first name is the node of rank 0 for every program

@@ -122,15 +122,16 @@ fn condition(
         return Some(error("DiskFails", message));
     }
     let by_bytes = lacking?.bytes > 0;
-    let mut message = match by_bytes {
-        true => format!(
+    let mut message = if by_bytes {
+        format!(
             "the disk of {directory} is full: jobs need {} of free space",
             size(ENOUGH.bytes)
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "the disk of {directory} is out of inodes: jobs need {} free inodes",
             ENOUGH.files
-        ),
+        )
     };
     let weight = |amount: Amount| if by_bytes { amount.bytes } else { amount.files };
     let mut largest: Vec<&KeptWorkdir> = kept.iter().collect();
@@ -140,9 +141,10 @@ fn condition(
         let Ok(job) = kept.job.parse::<JobName>() else {
             continue;
         };
-        let amount = match by_bytes {
-            true => size(kept.size.bytes),
-            false => plural::count(kept.size.files, "file"),
+        let amount = if by_bytes {
+            size(kept.size.bytes)
+        } else {
+            plural::count(kept.size.files, "file")
         };
         let (workspace, experiment) = (job.workspace(), job.experiment());
         let (workspace, experiment, job) = (workspace.id(), experiment.id(), job.id());

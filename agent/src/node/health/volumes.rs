@@ -123,9 +123,10 @@ pub(super) async fn watch(host: Arc<Host>) {
                 let helper = host.helper.clone();
                 let daemon = Some(host.mounted.daemon(&path));
                 // A waiting helper would prevent the unmount of a job's volume.
-                let most = match path.starts_with(host.dirs.mounts()) {
-                    true => HELPER_MAX,
-                    false => RESPONSE_TIMEOUT,
+                let most = if path.starts_with(host.dirs.mounts()) {
+                    HELPER_MAX
+                } else {
+                    RESPONSE_TIMEOUT
                 };
                 looks.spawn(async move {
                     let request = VolumeRequest {
@@ -138,9 +139,10 @@ pub(super) async fn watch(host: Arc<Host>) {
         }
         let mut is_over = false;
         while !is_over {
-            let pause = match found.values().any(is_error) {
-                true => SOON,
-                false => INTERVAL,
+            let pause = if found.values().any(is_error) {
+                SOON
+            } else {
+                INTERVAL
             };
             let late = asked.values().map(|since| *since + RESPONSE_TIMEOUT);
             let late = late.filter(|late| *late > Instant::now()).min();
@@ -246,9 +248,10 @@ fn is_error(found: &NodeCondition) -> bool {
 
 /// A volume with the condition to report for it.
 fn told(host: &Host, path: PathBuf, found: NodeCondition) -> Option<(PathBuf, NodeCondition)> {
-    let found = match path.starts_with(host.dirs.mounts()) {
-        true => Some(found),
-        false => of_a_job(found),
+    let found = if path.starts_with(host.dirs.mounts()) {
+        Some(found)
+    } else {
+        of_a_job(found)
     };
     found.map(|found| (path, found))
 }

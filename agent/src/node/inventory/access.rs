@@ -108,9 +108,10 @@ impl GpuAccess {
     /// render nodes of the host.
     #[must_use]
     pub fn container_devices(&self, is_filtered: bool) -> Vec<String> {
-        match self.is_amd() && !is_filtered && !self.devices.is_empty() {
-            true => vec![amd::DRI.to_owned(), amd::KFD.to_owned()],
-            false => self.devices.clone(),
+        if self.is_amd() && !is_filtered && !self.devices.is_empty() {
+            vec![amd::DRI.to_owned(), amd::KFD.to_owned()]
+        } else {
+            self.devices.clone()
         }
     }
 

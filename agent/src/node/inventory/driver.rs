@@ -276,9 +276,12 @@ impl Driver {
         };
         let offer = asked.offer.borrow().clone().unwrap_or_default();
         let cards = cards(gpus);
-        let own = |report: &Report| match report.of_switch {
-            true => cards.first().copied(),
-            false => offer.at(&report.address).filter(|it| cards.contains(it)),
+        let own = |report: &Report| {
+            if report.of_switch {
+                cards.first().copied()
+            } else {
+                offer.at(&report.address).filter(|it| cards.contains(it))
+            }
         };
         let reports = asked.shared.reports().into_iter();
         let since = reports.filter(|report| report.time_ns >= since_ns);

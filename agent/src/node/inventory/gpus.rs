@@ -548,9 +548,10 @@ impl Offer {
     #[must_use]
     pub fn conditions(&self) -> Vec<NodeCondition> {
         let has_answered = self.fault.is_empty();
-        let fault = match has_answered {
-            true => self.total_loss(),
-            false => Some(self.fault.clone()),
+        let fault = if has_answered {
+            self.total_loss()
+        } else {
+            Some(self.fault.clone())
         };
         let fault = fault.map(|fault| {
             let message = format!("{fault}; the agent retries automatically");

@@ -41,9 +41,10 @@ pub struct Report {
 impl Report {
     /// What follows from it, and what it means; `None`: nothing.
     pub(super) fn class(&self) -> Option<(Class, &'static str)> {
-        match self.of_switch {
-            true => xid::of_switch(self.xid, self.is_harmless),
-            false => xid::of_gpu(self.xid, self.is_harmless),
+        if self.of_switch {
+            xid::of_switch(self.xid, self.is_harmless)
+        } else {
+            xid::of_gpu(self.xid, self.is_harmless)
         }
     }
 

@@ -70,9 +70,10 @@ impl Card {
 
     /// A GPU that fell off the bus has only an index.
     fn is(&self, gpu: &WithheldGpu) -> bool {
-        match self.uuid.is_empty() || gpu.uuid.is_empty() {
-            true => gpu.index == Some(self.index),
-            false => gpu.uuid == self.uuid,
+        if self.uuid.is_empty() || gpu.uuid.is_empty() {
+            gpu.index == Some(self.index)
+        } else {
+            gpu.uuid == self.uuid
         }
     }
 }

@@ -313,10 +313,12 @@ impl Poller {
             .withheld
             .iter()
             .any(|gpu| gpu.cause == Cause::Occupied);
-        match offer.is_unusable() || is_occupied || is_joining {
-            _ if is_resuming && is_used => (RESUME_MAX, false),
-            true => (FAULT_INTERVAL, false),
-            false => (INTERVAL, false),
+        if is_resuming && is_used {
+            (RESUME_MAX, false)
+        } else if offer.is_unusable() || is_occupied || is_joining {
+            (FAULT_INTERVAL, false)
+        } else {
+            (INTERVAL, false)
         }
     }
 

@@ -145,9 +145,10 @@ pub(super) fn foreign_process(offer: &Offer, evidence: &Evidence<'_>) -> Option<
 fn fault(gpu: &FoundGpu, evidence: &Evidence<'_>) -> Option<WithheldGpu> {
     let health = gpu.health;
     // After a replacement, the driver's number for a GPU can be the node's index of another.
-    let name = match gpu.number.is_none_or(|number| number == gpu.index) {
-        true => gpu.index.to_string(),
-        false => gpu.uuid.clone(),
+    let name = if gpu.number.is_none_or(|number| number == gpu.index) {
+        gpu.index.to_string()
+    } else {
+        gpu.uuid.clone()
     };
     let reset = format!("`nvidia-smi --gpu-reset -i {name}`");
     let failed = |reason: &str| gpu.withheld(Cause::Failed, reason.to_owned());

@@ -243,9 +243,10 @@ impl Server {
     }
 
     async fn until_listening(&self, listen: SocketAddr) -> Result<(), String> {
-        let listen = match listen.ip().is_unspecified() {
-            true => SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), listen.port()),
-            false => listen,
+        let listen = if listen.ip().is_unspecified() {
+            SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), listen.port())
+        } else {
+            listen
         };
         let deadline = Instant::now() + READY_MAX;
         loop {

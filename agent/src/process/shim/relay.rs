@@ -212,9 +212,12 @@ fn open_files(
             }
             _ => Err(error),
         });
-        let file = file.and_then(|file| match files.append {
-            true => Ok(file),
-            false => truncate_once(&file, path, truncated.as_ref()).map(|()| file),
+        let file = file.and_then(|file| {
+            if files.append {
+                Ok(file)
+            } else {
+                truncate_once(&file, path, truncated.as_ref()).map(|()| file)
+            }
         });
         channel.file = Some(file.map_err(|error| {
             format!("cannot open the output file {whole}: {error}; choose a path that the job's user can write to")

@@ -239,9 +239,10 @@ impl<'a> Tree<'a> {
                     above = self.by_pid.get(&process.parent);
                 }
             }
-            let launcher = match is(process, RELAYS) {
-                true => Some(process.pid),
-                false => launcher,
+            let launcher = if is(process, RELAYS) {
+                Some(process.pid)
+            } else {
+                launcher
             };
             queue.extend(self.children(process).map(|child| (child, launcher)));
         }

@@ -189,9 +189,10 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
 /// The parent, unless that has ended already.
 fn attendant(pid: i32) -> io::Result<OwnedFd> {
     let attendant = sys::pidfd_open(pid)?;
-    match getppid().as_raw() == pid {
-        true => Ok(attendant),
-        false => Err(io::ErrorKind::NotFound.into()),
+    if getppid().as_raw() == pid {
+        Ok(attendant)
+    } else {
+        Err(io::ErrorKind::NotFound.into())
     }
 }
 
@@ -364,11 +365,12 @@ impl Supervisor<'_> {
         };
         let children = children(getpid().as_raw());
         // Some kernels do not list children.
-        match children.contains(&guard) {
-            true => children
+        if children.contains(&guard) {
+            children
                 .iter()
-                .all(|pid| *pid == guard || self.copiers.contains(pid)),
-            false => self.living().is_empty(),
+                .all(|pid| *pid == guard || self.copiers.contains(pid))
+        } else {
+            self.living().is_empty()
         }
     }
 

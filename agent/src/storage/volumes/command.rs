@@ -85,9 +85,10 @@ async fn finish(handle: &mut Handle, spec: &TaskSpec) -> Result<(), Failure> {
     }
     let output = String::from_utf8_lossy(&output).trim().to_owned();
     let status = format!("exit status: {}", end.exit_code);
-    let message = match output.is_empty() {
-        true => status,
-        false => format!("{output} ({status})"),
+    let message = if output.is_empty() {
+        status
+    } else {
+        format!("{output} ({status})")
     };
     Err(command_failed(Failure { message, output }, &spec.user))
 }

@@ -214,12 +214,13 @@ pub async fn unmount(
         debug!(target = %target.display(), ?given_up, "the server is not responding");
         // The kernel takes a mount out of the tree before it waits for the server.
         let is_gone = || matches!(mountinfo::find(target), Ok(None));
-        outcome = match is_gone() {
-            true => Ok(Unmounted::Unanswered),
-            false => match helper.ask(request(true)).await {
+        outcome = if is_gone() {
+            Ok(Unmounted::Unanswered)
+        } else {
+            match helper.ask(request(true)).await {
                 Err(HelperError::Deadline { .. }) if is_gone() => Ok(Unmounted::Lazy),
                 other => other,
-            },
+            }
         };
     }
     let outcome = outcome.map_err(|error| unmount_error(target, error))?;

@@ -137,9 +137,10 @@ fn run_command_line(command: &str, target: &Path, user: &Credentials) -> Result<
 }
 
 pub(super) fn command_failed(failure: Failure, user: &Credentials) -> Failure {
-    let hint = match user.is_root() {
-        true => "",
-        false => " (it ran as the job's user; the workspace does not allow root)",
+    let hint = if user.is_root() {
+        ""
+    } else {
+        " (it ran as the job's user; the workspace does not allow root)"
     };
     Failure {
         message: format!("mountCommand failed: {}{hint}", failure.message),

@@ -76,9 +76,10 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<u8, Error
             for line in told(&outlook) {
                 note(&line);
             }
-            let question = match locks_out {
-                true => "Lock them out and trust only the new CA?",
-                false => "Trust only the new CA?",
+            let question = if locks_out {
+                "Lock them out and trust only the new CA?"
+            } else {
+                "Trust only the new CA?"
             };
             let refusal = "nothing was changed; both CAs are still trusted";
             confirm(yes.yes, question, refusal)?;

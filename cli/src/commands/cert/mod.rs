@@ -198,9 +198,10 @@ fn table(certificates: &[Certificate], now: &Timestamp, newest: Option<&str>) ->
             None => "valid".to_owned(),
         };
         let is_behind = newest.is_some_and(|newest| newest != certificate.authority);
-        let state = match is_behind && revoked.is_none() && !ended {
-            true => format!("{state}, from the old CA"),
-            false => state,
+        let state = if is_behind && revoked.is_none() && !ended {
+            format!("{state}, from the old CA")
+        } else {
+            state
         };
         table.row([
             certificate.name.clone(),

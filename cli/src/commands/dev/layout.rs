@@ -132,9 +132,10 @@ impl Layout {
                 fs::create_dir(&storage)?;
                 fs::set_permissions(&storage, fs::Permissions::from_mode(mode))?;
             }
-            match link.is_symlink() {
-                true => Ok(()),
-                false => std::os::unix::fs::symlink("../../storage", &link),
+            if link.is_symlink() {
+                Ok(())
+            } else {
+                std::os::unix::fs::symlink("../../storage", &link)
             }
         };
         create().map_err(cannot("create", &storage))

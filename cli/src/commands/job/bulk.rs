@@ -162,14 +162,16 @@ pub(super) fn conclude(result: &ChangeJobsResponse, verb: &str) -> Result<u8, Er
             0 => group.reason.clone(),
             more => format!("{} (and {more} more)", group.reason),
         };
-        match group.refused {
-            true => refusals.push(text),
-            false => note(&format!("skipped: {text}")),
+        if group.refused {
+            refusals.push(text)
+        } else {
+            note(&format!("skipped: {text}"))
         }
     }
-    match refusals.is_empty() {
-        true => Ok(0),
-        false => Err(Error::failure(refusals.join("\n"))),
+    if refusals.is_empty() {
+        Ok(0)
+    } else {
+        Err(Error::failure(refusals.join("\n")))
     }
 }
 

@@ -28,12 +28,13 @@ pub(crate) fn fit_to_terminal(names: &mut Vec<String>) -> String {
     ranked.sort_by_key(|name| relevance(name));
     let omitted = ranked.split_off(TERMINAL_COLUMNS.min(ranked.len()));
     names.retain(|name| ranked.contains(name));
-    match omitted.is_empty() {
-        true => String::new(),
-        false => format!(
+    if omitted.is_empty() {
+        String::new()
+    } else {
+        format!(
             "Not shown: {}. Use -o wide to see all metrics.\n",
             one_line(&omitted.join(", "))
-        ),
+        )
     }
 }
 

@@ -84,9 +84,10 @@ pub(super) async fn own_jobs(
     within: &ExperimentArg,
     filter: &str,
 ) -> Result<Query, Error> {
-    let user = match compares(filter, "user") {
-        true => None,
-        false => caller(&context.api()?).await?,
+    let user = if compares(filter, "user") {
+        None
+    } else {
+        caller(&context.api()?).await?
     };
     let within = with_workspace(context, &every_experiment(within)).await?;
     Ok(Query {

@@ -138,9 +138,12 @@ fn environment_file(job: &Job, node: Option<&str>) -> String {
 /// The cluster in which the job runs or ran, or all that it waits in, as people write them.
 pub(super) fn cluster(job: &Job) -> String {
     let is_placed = job.execution_state() != ExecutionState::Queued && !job.attempts.is_empty();
-    let named = job.spec.iter().flat_map(|spec| match is_placed {
-        true => spec.cluster.as_slice(),
-        false => clusters(spec),
+    let named = job.spec.iter().flat_map(|spec| {
+        if is_placed {
+            spec.cluster.as_slice()
+        } else {
+            clusters(spec)
+        }
     });
     let names: Vec<String> = named.map(|it| cluster_text(job, &it.id)).collect();
     names.join(",")
@@ -339,9 +342,10 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
     let since = age(job.execution_state_transition_time.as_ref(), now);
     let mut state = shown_state(job);
     if !since.is_empty() {
-        state = match has_ended(job) {
-            true => format!("{state} {since} ago"),
-            false => format!("{state} for {since}"),
+        state = if has_ended(job) {
+            format!("{state} {since} ago")
+        } else {
+            format!("{state} for {since}")
         };
     }
     let spec = job.spec.as_ref();

@@ -75,17 +75,19 @@ pub(super) async fn login(context: &Context, args: LoginArgs) -> Result<u8, Erro
         request_id: new_request_id(),
         ..LoginRequest::default()
     };
-    let renewed = match may_renew {
-        true => renew(&profile).await?,
-        false => None,
+    let renewed = if may_renew {
+        renew(&profile).await?
+    } else {
+        None
     };
     let new = match renewed {
         Some(renewed) => renewed,
         None => {
             if invitation.is_none() {
-                request.proof = match args.browser {
-                    true => single_sign_on::in_browser(&site, args.callback_port).await?,
-                    false => single_sign_on::on_any_device(&site).await?,
+                request.proof = if args.browser {
+                    single_sign_on::in_browser(&site, args.callback_port).await?
+                } else {
+                    single_sign_on::on_any_device(&site).await?
                 };
             }
             let request = &request;
@@ -242,9 +244,10 @@ pub(super) fn warn_of_expiry(context: &Context) {
         return;
     };
     let is_profile = Profile::of(context.global()).is_ok_and(|it| it.is_from_login());
-    let remedy = match is_profile && ApiToken::of_environment().is_none() {
-        true => "renew it with `trainyard login`",
-        false => "create a new one with `trainyard token create`",
+    let remedy = if is_profile && ApiToken::of_environment().is_none() {
+        "renew it with `trainyard login`"
+    } else {
+        "create a new one with `trainyard token create`"
     };
     let left = end_s.saturating_sub(now().seconds).max(0).unsigned_abs();
     note(&format!(

@@ -167,9 +167,10 @@ async fn chosen(context: &Context, api: &Api, args: &TestArgs) -> Result<Vec<Str
         }
         return Ok(cluster.nodes);
     }
-    match args.nodes.is_empty() {
-        true => Ok(Vec::new()),
-        false => Ok(args.nodes.targets(context).await?.names),
+    if args.nodes.is_empty() {
+        Ok(Vec::new())
+    } else {
+        Ok(args.nodes.targets(context).await?.names)
     }
 }
 
@@ -325,12 +326,13 @@ fn overview(report: &NodeTestReport) -> String {
 fn pairs(report: &NodeTestReport) -> String {
     let mut table = Table::new(&["ALL-REDUCE", ">GBIT/S", "TRANSPORT", "NOTE"]);
     for pair in &report.pairs {
-        let (bandwidth, note) = match pair.error.is_empty() {
-            true => (
+        let (bandwidth, note) = if pair.error.is_empty() {
+            (
                 format!("{:.2}", pair.bandwidth_gbps),
                 if pair.slow { "slow" } else { "" },
-            ),
-            false => (String::new(), "failed"),
+            )
+        } else {
+            (String::new(), "failed")
         };
         table.row([
             id_list(&pair.nodes, " + "),
@@ -358,9 +360,10 @@ fn summary(report: &NodeTestReport) -> String {
         warnings => format!("; {}", plural::count(warnings, "warning")),
     };
     let outliers: Vec<&str> = report.outliers.iter().map(|it| last_segment(it)).collect();
-    let outliers = match outliers.is_empty() {
-        true => String::new(),
-        false => format!("Outliers: {}\n", outliers.join(", ")),
+    let outliers = if outliers.is_empty() {
+        String::new()
+    } else {
+        format!("Outliers: {}\n", outliers.join(", "))
     };
     let nodes = with(report.result());
     let some = format!("{} of {all} ({})", nodes.len(), listed(&nodes));
@@ -381,12 +384,13 @@ fn summary(report: &NodeTestReport) -> String {
         .filter(|it| it.result() == NodeTestResult::Passed && has_untested_gpus(it))
         .map(|it| last_segment(&it.name).to_owned())
         .collect();
-    let untested = match untested.is_empty() {
-        true => String::new(),
-        false => format!(
+    let untested = if untested.is_empty() {
+        String::new()
+    } else {
+        format!(
             "; the declared GPUs of {} were not tested",
             listed(&untested)
-        ),
+        )
     };
     format!("{outliers}{verdict}{warnings}{untested}\n")
 }

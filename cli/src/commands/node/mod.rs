@@ -410,12 +410,13 @@ fn details(node: &Node, now: &Timestamp) -> String {
         )
         .add_all(
             "Jobs",
-            node.attempts
-                .iter()
-                .map(|attempt| match attempt.starts_with(redact::JOB) {
-                    true => redact::JOB_TEXT.to_owned(),
-                    false => attempt.clone(),
-                }),
+            node.attempts.iter().map(|attempt| {
+                if attempt.starts_with(redact::JOB) {
+                    redact::JOB_TEXT.to_owned()
+                } else {
+                    attempt.clone()
+                }
+            }),
         )
         .add("GPUs", gpus(&inventory))
         .add("Free GPUs", free_gpus(node))

@@ -177,9 +177,10 @@ fn verdict(nodes: &[Node]) -> Result<(), Error> {
     if lines.is_empty() && names_in(nodes, Phase::Done).is_empty() {
         lines.push("no node was rebooted".to_owned());
     }
-    match lines.is_empty() {
-        true => Ok(()),
-        false => Err(Error::failure(lines.join("\n"))),
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::failure(lines.join("\n")))
     }
 }
 
@@ -242,12 +243,13 @@ async fn cancel(context: &Context, arg: &NodesArg) -> Result<(), Error> {
         ));
     }
     let cancelled = names_in(&nodes, Phase::Cancelled);
-    context
-        .output()
-        .list(&nodes, |_| match cancelled.is_empty() {
-            true => String::new(),
-            false => format!("cancelled the reboot of {}\n", listed(cancelled)),
-        })
+    context.output().list(&nodes, |_| {
+        if cancelled.is_empty() {
+            String::new()
+        } else {
+            format!("cancelled the reboot of {}\n", listed(cancelled))
+        }
+    })
 }
 
 fn word(reboot: &NodeReboot) -> String {

@@ -116,8 +116,8 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<u8, Err
         clear_deadline: args.deadline == Some(Limit(None)),
         ..ReserveNodeRequest::default()
     };
-    let drain = async |api: &Api, name: String| match args.gpu.is_empty() {
-        true => {
+    let drain = async |api: &Api, name: String| {
+        if args.gpu.is_empty() {
             drain_node(
                 api,
                 ReserveNodeRequest {
@@ -126,8 +126,7 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<u8, Err
                 },
             )
             .await
-        }
-        false => {
+        } else {
             change_gpus(
                 api,
                 name,
@@ -169,15 +168,15 @@ pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<u8,
             }
             return Ok((after, text));
         }
-        let text = match node.gpu_drains.is_empty() {
-            true => format!("{name} is not drained"),
-            false => {
-                format!("{name} is not drained, but some of its GPUs are; name them with --gpu")
-            }
+        let text = if node.gpu_drains.is_empty() {
+            format!("{name} is not drained")
+        } else {
+            format!("{name} is not drained, but some of its GPUs are; name them with --gpu")
         };
-        match targets.is_single {
-            true => Err(Error::failure(text)),
-            false => Ok((node, format!("{text}\n"))),
+        if targets.is_single {
+            Err(Error::failure(text))
+        } else {
+            Ok((node, format!("{text}\n")))
         }
     };
     targets.each(context, undrain).await

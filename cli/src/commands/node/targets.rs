@@ -87,12 +87,13 @@ impl NodesArg {
             ));
         }
         let nodes = self.matching(api).await?;
-        match nodes.is_empty() {
-            true => Err(Error::failure(format!(
+        if nodes.is_empty() {
+            Err(Error::failure(format!(
                 "{}, so nothing was done",
                 self.no_match()
-            ))),
-            false => Ok(nodes),
+            )))
+        } else {
+            Ok(nodes)
         }
     }
 

@@ -81,9 +81,10 @@ pub(super) fn command(
     // An image, or a directory that this machine does not have, says nothing here.
     let is_relative = Path::new(script).is_relative();
     let in_image = spec.container_settings.is_some() && args.brought.context.is_none();
-    let is_known = match is_relative {
-        true => directory.is_dir() && !in_image,
-        false => path.parent().is_some_and(Path::is_dir) && spec.container_settings.is_none(),
+    let is_known = if is_relative {
+        directory.is_dir() && !in_image
+    } else {
+        path.parent().is_some_and(Path::is_dir) && spec.container_settings.is_none()
     };
     // The job preparation or the earlier job may have created it.
     let may_appear = !args.job.setup.is_empty() || args.job.continues;
@@ -94,12 +95,11 @@ pub(super) fn command(
         Some(name) => format!("did you mean {name}?"),
         None => "check the name and the directory".to_owned(),
     };
-    let problem = match is_relative {
-        true => {
-            let shown: PathBuf = here.join(directory).components().collect();
-            format!("there is no {script} in {}; {remedy}", shown.display())
-        }
-        false => format!("there is no {script} on this machine; {remedy}"),
+    let problem = if is_relative {
+        let shown: PathBuf = here.join(directory).components().collect();
+        format!("there is no {script} in {}; {remedy}", shown.display())
+    } else {
+        format!("there is no {script} on this machine; {remedy}")
     };
     // The job's own directory holds only what `--context` brings.
     if is_relative && *place == WorkingDir::Own && !args.dry_run {

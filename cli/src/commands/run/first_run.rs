@@ -44,12 +44,13 @@ pub(super) async fn prepare(api: &Api, args: &RunArgs) -> Result<(), Error> {
         return Ok(());
     }
     if !scope::may_create_clusters(api).await {
-        return match is_empty {
-            true => Err(Error::failure(
+        return if is_empty {
+            Err(Error::failure(
                 "you have access to no workspace; ask an administrator to create one if necessary, and to give you the contributor role \
                  in it: trainyard user update -n USER --grant contributor:WORKSPACE",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         };
     }
     if is_empty {

@@ -100,9 +100,10 @@ async fn named(
     let created = match &args.name {
         Some(id) => create(id.clone()).await.map(|it| (id.clone(), it)),
         None => {
-            let stem = match args.command.is_empty() {
-                true => "shell".to_owned(),
-                false => name::stem(&args.command),
+            let stem = if args.command.is_empty() {
+                "shell".to_owned()
+            } else {
+                name::stem(&args.command)
             };
             name::create(api, &stem, experiment.as_ref(), create).await
         }

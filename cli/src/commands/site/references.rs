@@ -120,9 +120,10 @@ impl Broken {
 
 /// The short name of the file server that a resource of this workspace refers to.
 pub(super) fn file_server_id(workspace: &str, reference: &str) -> String {
-    match reference.contains('/') {
-        true => ids(reference),
-        false => format!("{workspace}/{reference}"),
+    if reference.contains('/') {
+        ids(reference)
+    } else {
+        format!("{workspace}/{reference}")
     }
 }
 

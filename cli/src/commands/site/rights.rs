@@ -81,9 +81,10 @@ fn needed<'a>(step: &'a Step, key: &str, before: &SiteFile) -> (Role, &'a str) {
         Request::Share { add, .. } => add.is_empty() || old.is_some_and(|it| !it.allow_root),
         _ => false,
     };
-    match is_for_owners {
-        true => (Role::Owner, workspace),
-        false => (Role::Operator, ""),
+    if is_for_owners {
+        (Role::Owner, workspace)
+    } else {
+        (Role::Operator, "")
     }
 }
 

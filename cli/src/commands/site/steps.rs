@@ -351,9 +351,10 @@ impl Steps {
             let Ok(grant) = roles::parse(&role) else {
                 continue;
             };
-            let (request, from, to) = match grants {
-                true => (Request::Grant(grant), None, Some(role.into())),
-                false => (Request::Revoke(grant), Some(role.into()), None),
+            let (request, from, to) = if grants {
+                (Request::Grant(grant), None, Some(role.into()))
+            } else {
+                (Request::Revoke(grant), Some(role.into()), None)
             };
             let key = "roles".to_owned();
             self.add(resource.to_owned(), request, vec![Change { key, from, to }]);

@@ -52,9 +52,10 @@ async fn ask(api: &Api) -> Result<Site, Error> {
     let ListMembersResponse {
         members, witnesses, ..
     } = api.list_members(ListMembersRequest {}).await?;
-    let rest = match members.iter().any(|m| m.role() == MemberRole::Leader) {
-        true => Some((api.all_nodes("").await?, queues::ask(api).await?)),
-        false => None,
+    let rest = if members.iter().any(|m| m.role() == MemberRole::Leader) {
+        Some((api.all_nodes("").await?, queues::ask(api).await?))
+    } else {
+        None
     };
     let pause = if rest.is_some() {
         pause(api).await?

@@ -327,9 +327,10 @@ fn kept(workspace: &Workspace) -> String {
     if policy.max_finished_jobs > 0 {
         parts.push(format!("at most {}", policy.max_finished_jobs));
     }
-    match parts.is_empty() {
-        true => "kept until they are deleted".to_owned(),
-        false => format!("kept {}, then exported and removed", parts.join(", ")),
+    if parts.is_empty() {
+        "kept until they are deleted".to_owned()
+    } else {
+        format!("kept {}, then exported and removed", parts.join(", "))
     }
 }
 

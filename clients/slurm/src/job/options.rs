@@ -316,10 +316,11 @@ fn is_cyclic(given: &Given) -> Result<bool, Error> {
 /// A host list, or the path of a file with one.
 fn nodes(given: &Given) -> Result<Vec<String>, Error> {
     given.parse(|text| {
-        let list = match given.name == "nodefile" || text.contains('/') {
-            true => trainyard_runtime::text_file::open(text)
-                .map_err(|error| format!("cannot read the file: {error}"))?,
-            false => text.to_owned(),
+        let list = if given.name == "nodefile" || text.contains('/') {
+            trainyard_runtime::text_file::open(text)
+                .map_err(|error| format!("cannot read the file: {error}"))?
+        } else {
+            text.to_owned()
         };
         values::hosts(&list)
     })

@@ -56,15 +56,16 @@ fn parse(constraint: &str) -> Result<Vec<Vec<&str>>, String> {
         let names: Vec<&str> = inner.unwrap_or(term).split('|').map(str::trim).collect();
         // Slurm reads `a&b|c` from left to right, which a node selector cannot express.
         let is_ambiguous = index > 0 && inner.is_none() && names.len() > 1;
-        match is_ambiguous
+        if is_ambiguous
             || names
                 .iter()
                 .any(|name| name.is_empty() || name.contains(['(', ')', '[', ']', '*']))
         {
-            true => Err(format!(
+            Err(format!(
                 "--constraint={constraint} is not supported: write it as a&b, a|b or a&(b|c), without counts and brackets"
-            )),
-            false => Ok(names),
+            ))
+        } else {
+            Ok(names)
         }
     };
     terms.enumerate().map(group).collect()

@@ -149,12 +149,13 @@ impl Partitions {
                     && features::fit(std::slice::from_ref(it), wanted, &self.config.features)
                         .is_ok()
             });
-            match others.is_empty() {
-                true => Error::failure(problem),
-                false => Error::failure(format!(
+            if others.is_empty() {
+                Error::failure(problem)
+            } else {
+                Error::failure(format!(
                     "{problem}; these partitions fit: {}",
                     listed(others.into_iter().map(|it| it.0))
-                )),
+                ))
             }
         })?;
         let limits = || fit.partitions.iter().filter_map(|it| it.1.job_limits);
@@ -316,12 +317,13 @@ impl Partitions {
         let usable = self.all.iter().filter(|it| is_usable(it, workspace));
         let real = usable.map(|partition| {
             let short = last_segment(&partition.cluster);
-            match self
+            if self
                 .partition(workspace, short)
                 .is_some_and(|it| it.cluster == partition.cluster)
             {
-                true => (short.to_owned(), partition),
-                false => (long_name(partition), partition),
+                (short.to_owned(), partition)
+            } else {
+                (long_name(partition), partition)
             }
         });
         let aliases = self.config.partitions.keys();
@@ -335,9 +337,12 @@ impl Partitions {
     fn partition(&self, workspace: &str, name: &str) -> Option<&Partition> {
         let find = |name: &str| {
             let usable = self.all.iter().filter(|it| is_usable(it, workspace));
-            let named = usable.filter(|it| match name.contains('/') {
-                true => it.cluster == name || long_name(it) == name,
-                false => last_segment(&it.cluster) == name,
+            let named = usable.filter(|it| {
+                if name.contains('/') {
+                    it.cluster == name || long_name(it) == name
+                } else {
+                    last_segment(&it.cluster) == name
+                }
             });
             named.min_by_key(|it| (it.shared_since.get(workspace), owner(it) != workspace))
         };

@@ -63,17 +63,16 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
     };
     let mut payload = read_script(&line)?;
     let mut variables = COMMAND.read_variables("SBATCH_", |name| std::env::var_os(name))?;
-    let mut directives = match line.has("wrap") {
-        true => Vec::new(),
-        false => {
-            let name = line
-                .words
-                .first()
-                .map_or("stdin".into(), |path| path.to_string_lossy());
-            script::check(&payload.settings.script).map_err(|error| error.at(&name))?;
-            let ignore_foreign = line.has("ignore-pbs") || variables.has("ignore-pbs");
-            script::directives(&COMMAND, &payload.settings.script, &name, ignore_foreign)?
-        }
+    let mut directives = if line.has("wrap") {
+        Vec::new()
+    } else {
+        let name = line
+            .words
+            .first()
+            .map_or("stdin".into(), |path| path.to_string_lossy());
+        script::check(&payload.settings.script).map_err(|error| error.at(&name))?;
+        let ignore_foreign = line.has("ignore-pbs") || variables.has("ignore-pbs");
+        script::directives(&COMMAND, &payload.settings.script, &name, ignore_foreign)?
     };
     directives
         .iter_mut()

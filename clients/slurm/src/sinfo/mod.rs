@@ -237,9 +237,10 @@ fn sort(rows: &mut [Row<'_>], order: &str, context: &Context<'_>) -> Result<(), 
             let value = row.value(field, context);
             (value.trim_end_matches('+').parse::<u64>().ok(), value)
         };
-        match item.contains('-') {
-            true => rows.sort_by_cached_key(|row| std::cmp::Reverse(key(row))),
-            false => rows.sort_by_cached_key(key),
+        if item.contains('-') {
+            rows.sort_by_cached_key(|row| std::cmp::Reverse(key(row)))
+        } else {
+            rows.sort_by_cached_key(key)
         }
     }
     Ok(())

@@ -189,11 +189,12 @@ impl Query {
         let jobs = listing.jobs.iter().map(|job| Record::new(job, viewer));
         let jobs =
             jobs.filter(|job| self.states.contains(&job.state()) && self.filter.matches(job));
-        let records: Vec<Record<'_>> = match self.steps {
-            true => (jobs.flat_map(|job| job.steps()))
+        let records: Vec<Record<'_>> = if self.steps {
+            (jobs.flat_map(|job| job.steps()))
                 .filter(|step| step.state() == State::Running && self.filter.matches_step(step))
-                .collect(),
-            false => jobs.collect(),
+                .collect()
+        } else {
+            jobs.collect()
         };
         let keys = |record| {
             self.order

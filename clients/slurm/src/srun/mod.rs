@@ -385,9 +385,10 @@ fn place(
 /// The variables that `--export` selects, and those that repeat an option. The agent adds the ones
 /// that describe the job and the task.
 fn environment(options: &JobOptions, is_current: bool) -> Vec<Vec<u8>> {
-    let mut all = match is_current {
-        true => options.export.apply(target::common_variables()),
-        false => job::environment::for_job(&options.export, std::env::vars_os()),
+    let mut all = if is_current {
+        options.export.apply(target::common_variables())
+    } else {
+        job::environment::for_job(&options.export, std::env::vars_os())
     };
     let prefix = |name: &str| format!("{name}=").into_bytes();
     for name in LOGIN_VARIABLES

@@ -203,9 +203,10 @@ impl Policy {
     /// The highest status of the tasks. If they were killed because the output was closed, that of
     /// a broken pipe.
     pub(super) fn status(&self) -> u8 {
-        match self.has_lost_output && self.highest == exit_status(Signal::SIGKILL) {
-            true => exit_status(Signal::SIGPIPE),
-            false => self.mpi_status.unwrap_or(self.highest),
+        if self.has_lost_output && self.highest == exit_status(Signal::SIGKILL) {
+            exit_status(Signal::SIGPIPE)
+        } else {
+            self.mpi_status.unwrap_or(self.highest)
         }
     }
 
@@ -292,9 +293,10 @@ impl Policy {
 
     /// The output cannot be written, as after `srun … | head`.
     pub(super) fn lose_output(&mut self) -> Vec<Action> {
-        match std::mem::replace(&mut self.has_lost_output, true) {
-            true => Vec::new(),
-            false => vec![Action::Stop(Signal::SIGKILL)],
+        if std::mem::replace(&mut self.has_lost_output, true) {
+            Vec::new()
+        } else {
+            vec![Action::Stop(Signal::SIGKILL)]
         }
     }
 

@@ -364,9 +364,10 @@ impl Session {
 
     fn failure(&self, reason: &str) -> Error {
         let job = self.target.number;
-        Error::failure(match self.has_started {
-            true => format!("lost the step in job {job}: {reason}"),
-            false => format!("Unable to create step for job {job}: {reason}"),
+        Error::failure(if self.has_started {
+            format!("lost the step in job {job}: {reason}")
+        } else {
+            format!("Unable to create step for job {job}: {reason}")
         })
     }
 

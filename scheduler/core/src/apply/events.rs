@@ -211,9 +211,10 @@ fn of_node(node: &Node, now: &Timestamp) -> String {
         node.state_reason.as_str(),
     ];
     reasons.retain(|reason| !reason.is_empty());
-    match reasons.is_empty() {
-        true => text,
-        false => format!("{text}: {}", reasons.join("; ")),
+    if reasons.is_empty() {
+        text
+    } else {
+        format!("{text}: {}", reasons.join("; "))
     }
 }
 

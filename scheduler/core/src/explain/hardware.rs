@@ -394,12 +394,13 @@ fn kinds(nodes: &[&Node], spec: &JobSpec) -> String {
     let kinds = kinds
         .iter()
         .map(|(kind, nodes)| format!("{nodes} with {kind}"));
-    let labels = match labels.is_empty() {
-        true => "no labels".to_owned(),
-        false => format!(
+    let labels = if labels.is_empty() {
+        "no labels".to_owned()
+    } else {
+        format!(
             "labels: {}",
             first(labels.into_iter().map(str::to_owned), 4 * LISTED)
-        ),
+        )
     };
     format!("{}; {labels}", first(kinds, LISTED))
 }

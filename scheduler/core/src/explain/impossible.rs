@@ -219,9 +219,11 @@ fn larger_than_cluster(spec: &JobSpec, cluster: &Cluster) -> Option<Blocker> {
         let short = last_segment(&cluster.name);
         blocker(
             Reason::LargerThanCluster(LargerThanCluster { wanted, target }),
-            match scaling::takes_all(cluster) {
-true => "its cluster has all the free nodes that it may take; add nodes, shrink or share another cluster, or request fewer nodes".to_owned(),
-false => format!("raise the {limit} of cluster {short} to {wanted}, or request fewer nodes"), },
+            if scaling::takes_all(cluster) {
+                "its cluster has all the free nodes that it may take; add nodes, shrink or share another cluster, or request fewer nodes".to_owned()
+            } else {
+                format!("raise the {limit} of cluster {short} to {wanted}, or request fewer nodes")
+            },
         )
     })
 }

@@ -144,17 +144,14 @@ impl State {
         now: &Timestamp,
     ) -> Vec<Blocker> {
         if !job.waiting_for.is_empty() {
-            let remedy = match job
+            let remedy = if job
                 .waiting_for
                 .iter()
                 .all(|it| it.ends_with(SINGLETON_SUFFIX))
             {
-                true => {
-                    "it is a singleton, and joins the queue when the earlier jobs with its user and display name have finished"
-                }
-                false => {
-                    "it joins the queue when its dependencies (dependsOn) are satisfied, and fails if one of them can no longer be satisfied"
-                }
+                "it is a singleton, and joins the queue when the earlier jobs with its user and display name have finished"
+            } else {
+                "it joins the queue when its dependencies (dependsOn) are satisfied, and fails if one of them can no longer be satisfied"
             };
             return vec![blocker(
                 Reason::WaitingForJobs(WaitingForJobs {

@@ -233,9 +233,10 @@ impl Pace {
         }
         self.gap = Some((gap, since));
         // With a clock that is behind too little is removed, which can be made up for.
-        match gap > 0 {
-            true => Err(Doubt::Leapt { by_s: gap, left_s }),
-            false => Ok(()),
+        if gap > 0 {
+            Err(Doubt::Leapt { by_s: gap, left_s })
+        } else {
+            Ok(())
         }
     }
 

@@ -33,9 +33,10 @@ impl State {
             for percent in percents.unwrap_or(&[DEFAULT_PERCENT]) {
                 let ms = (running.limit_ms / 100).saturating_mul(u64::from(*percent));
                 let at = time::after_ms(&running.start, ms);
-                match time::passed(&at, now) {
-                    true => reached = reached.max(Some(*percent)),
-                    false => later.push(at),
+                if time::passed(&at, now) {
+                    reached = reached.max(Some(*percent))
+                } else {
+                    later.push(at)
                 }
             }
             let warning = reached.map(|percent| TimeLimitWarning {

@@ -207,9 +207,10 @@ fn after_order(
         return Some((Phase::Failed, response.problem.clone()));
     }
     if !response.has_rebooted || node.boot_id == reboot.boot_id {
-        let text = match response.has_rebooted {
-            true => format!("the agent did not register again within {timeout}"),
-            false => format!("the host did not reboot within {timeout}; check reboot_command"),
+        let text = if response.has_rebooted {
+            format!("the agent did not register again within {timeout}")
+        } else {
+            format!("the host did not reboot within {timeout}; check reboot_command")
         };
         return is_late.then_some((Phase::Failed, text));
     }

@@ -110,9 +110,10 @@ fn wanted(
     let is_any_silent = nodes
         .iter()
         .any(|node| unresponsive.contains(&node.name) || supported(node).is_none());
-    let chosen = match is_any_silent && size == Some(kept.len()) {
-        true => kept,
-        false => spread(usable, schedulers, size.unwrap_or(0)),
+    let chosen = if is_any_silent && size == Some(kept.len()) {
+        kept
+    } else {
+        spread(usable, schedulers, size.unwrap_or(0))
     };
     let witnesses = chosen.into_iter().map(|node| Witness {
         node: node.name.clone(),

@@ -241,9 +241,10 @@ impl Part {
 
     /// Whether there is such a part in what is left of a node.
     pub(crate) fn is_in(self, left: Self) -> bool {
-        match self.whole_node {
-            true => left.whole_node,
-            false => self.is_within(left),
+        if self.whole_node {
+            left.whole_node
+        } else {
+            self.is_within(left)
         }
     }
 

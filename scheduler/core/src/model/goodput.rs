@@ -99,9 +99,12 @@ pub(crate) fn add(sum: &mut Goodput, more: &Goodput, share: f64) {
 /// of the attempt's length.
 pub(crate) fn between(whole: &Goodput, from: f64, to: f64) -> Goodput {
     let total: f64 = parts(whole).iter().sum();
-    let share = |start: f64, end: f64| match end > start {
-        true => (end.min(to * total) - start.max(from * total)).max(0.0) / (end - start),
-        false => 0.0,
+    let share = |start: f64, end: f64| {
+        if end > start {
+            (end.min(to * total) - start.max(from * total)).max(0.0) / (end - start)
+        } else {
+            0.0
+        }
     };
     let (started, lost_from) = (whole.startup_gpu_hours, total - whole.lost_gpu_hours);
     let mut part = Goodput::default();
@@ -318,9 +321,10 @@ impl Timeline {
         }
         let (mut busy, mut idle) = (0.0, 0.0);
         for step in &self.steps {
-            let share = match step.to > step.from {
-                true => (to.min(step.to) - from.max(step.from)).max(0.0) / (step.to - step.from),
-                false => f64::from((from..=to).contains(&step.from)),
+            let share = if step.to > step.from {
+                (to.min(step.to) - from.max(step.from)).max(0.0) / (step.to - step.from)
+            } else {
+                f64::from((from..=to).contains(&step.from))
             };
             busy += step.busy * share;
             idle += step.idle * share;
@@ -329,9 +333,10 @@ impl Timeline {
     }
 
     fn split(&self, usage: &AttemptUsage, is_lost: bool) -> Goodput {
-        let saved = match is_lost {
-            true => f64::from(usage.checkpoint_seconds),
-            false => self.end,
+        let saved = if is_lost {
+            f64::from(usage.checkpoint_seconds)
+        } else {
+            self.end
         };
         let (mut productive, _) = self.within(0.0, saved);
         let maybe_saved = saved.max(usage.possible_checkpoint_seconds.into());

@@ -96,9 +96,10 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
     } = grow_clusters(state, unresponsive, &admission, now);
     // Only when no node is moving, because two clusters could otherwise count on the same node.
     let moves = !assignments.is_empty() || !reclaimed.is_empty();
-    let releases = match moves {
-        true => reclaimed,
-        false => pooled(state, &lacking, &admission, now),
+    let releases = if moves {
+        reclaimed
+    } else {
+        pooled(state, &lacking, &admission, now)
     };
     let dedicated: Vec<(&Cluster, u32)> = lacking
         .iter()

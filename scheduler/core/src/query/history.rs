@@ -143,9 +143,12 @@ impl State {
             let stored = self.history.series.get(name).map(|it| it.complete_since);
             let incomplete_until = self.history.incomplete_until.max(pending.incomplete_until);
             let since = stored.unwrap_or(incomplete_until);
-            let is_known = |time: &&i64| match since > created && name != SITE {
-                true => **time >= since,
-                false => time.saturating_add(step) > created,
+            let is_known = |time: &&i64| {
+                if since > created && name != SITE {
+                    **time >= since
+                } else {
+                    time.saturating_add(step) > created
+                }
             };
             let times = times.iter().skip(times.len().saturating_sub(TIERS[tier].1));
             let points = times

@@ -176,9 +176,10 @@ impl State {
                 server.name.strip_prefix(&prefix).map(str::to_owned)
             });
             let known: Vec<String> = shares.chain(servers).collect();
-            let known = match known.is_empty() {
-                true => "it has none: bind storage with `trainyard workspace update --bind-storage NAME=hostPath:/DIRECTORY`, or create a file server".to_owned(),
-                false => format!("available storage: {}", known.join(", ")),
+            let known = if known.is_empty() {
+                "it has none: bind storage with `trainyard workspace update --bind-storage NAME=hostPath:/DIRECTORY`, or create a file server".to_owned()
+            } else {
+                format!("available storage: {}", known.join(", "))
             };
             Refusal::precondition(&owner.name, format!("{} has no storage {storage}; {known}", owner.name))
         })

@@ -230,9 +230,10 @@ impl LeaseTable {
         if let Some(hello_ms) = self.renewed.get(&node.name).and_then(|r| r.hello_ms) {
             silence.for_ms = now_ms.saturating_sub(hello_ms);
         }
-        let limit_ms = match self.renewed.contains_key(&node.name) {
-            true => self.times.silent_ms(),
-            false => self.times.reconnect_ms(),
+        let limit_ms = if self.renewed.contains_key(&node.name) {
+            self.times.silent_ms()
+        } else {
+            self.times.reconnect_ms()
         };
         (silence.for_ms >= limit_ms).then_some(silence)
     }

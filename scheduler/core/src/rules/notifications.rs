@@ -27,9 +27,12 @@ impl State {
         let mut names = Vec::new();
         // The user's name may belong to another person by now.
         if !self.is_orphan(job) {
-            let named = wanted(job).filter(|it| match it.events.is_empty() {
-                true => DEFAULT_EVENTS.iter().any(|event| events.contains(event)),
-                false => it.events().any(|event| events.contains(&event)),
+            let named = wanted(job).filter(|it| {
+                if it.events.is_empty() {
+                    DEFAULT_EVENTS.iter().any(|event| events.contains(event))
+                } else {
+                    it.events().any(|event| events.contains(&event))
+                }
             });
             let named = named.map_or(&[][..], |it| &it.to);
             chosen.extend(self.notifications.subscriptions_of(&job.user).filter(|it| {

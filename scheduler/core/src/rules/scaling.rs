@@ -101,9 +101,10 @@ impl State {
 
     /// Whether the node has an attempt that can end without a reboot.
     pub(crate) fn delays_reboot(&self, node: &Node) -> bool {
-        let stuck = match self.has_feature(Feature::STUCK_PROCESSES) {
-            true => stuck_attempts(&node.conditions),
-            false => 0,
+        let stuck = if self.has_feature(Feature::STUCK_PROCESSES) {
+            stuck_attempts(&node.conditions)
+        } else {
+            0
         };
         let held = self.indexes.holdings.get(&node.name);
         held.is_some_and(|attempts| attempts.len() > stuck)

@@ -33,9 +33,10 @@ impl State {
 
     pub(crate) fn set_site_settings(&mut self, new: SiteSettings, earlier_leases_expired: bool) {
         let old = self.site_settings.replace(new);
-        let earlier = match earlier_leases_expired {
-            true => 0,
-            false => self.earlier_lease_ms,
+        let earlier = if earlier_leases_expired {
+            0
+        } else {
+            self.earlier_lease_ms
         };
         let longest = earlier.max(old.as_ref().map_or(0, span_ms));
         self.earlier_lease_ms = if longest > span_ms(&new) { longest } else { 0 };

@@ -107,15 +107,17 @@ pub(super) fn advance(
     let end = current.end_time.unwrap_or_default();
     // An end that is further ahead was set by a wrong clock.
     let is_over = time::passed(&end, now) || !time::are_near(&end, now, 2 * PROBATION_MS);
-    match current.on_probation {
-        true if is_over => None,
-        false if is_over || is_fixed => Some(NodeQuarantine {
+    if current.on_probation && is_over {
+        None
+    } else if !current.on_probation && (is_over || is_fixed) {
+        Some(NodeQuarantine {
             on_probation: true,
             start_time: Some(*now),
             end_time: Some(time::after_ms(now, PROBATION_MS)),
             ..current
-        }),
-        _ => Some(current),
+        })
+    } else {
+        Some(current)
     }
 }
 

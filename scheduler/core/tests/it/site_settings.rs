@@ -71,9 +71,10 @@ fn no_leader_loses_a_node_before_the_longest_lease_that_was_granted_has_expired(
             }
             let lost_at = table.next_check(&w.state, since).unwrap();
             assert!(lost_at >= dead_at, "seed {seed}: {lost_at} < {dead_at}");
-            let settings = match rng.bool() {
-                true => Some(file(rng.u64(1_000..100_000), None, 0)),
-                false => w.state.site_settings(),
+            let settings = if rng.bool() {
+                Some(file(rng.u64(1_000..100_000), None, 0))
+            } else {
+                w.state.site_settings()
             };
             let is_same = settings == w.state.site_settings();
             set(&mut w, settings, now - since >= earlier);

@@ -49,9 +49,10 @@ pub(crate) async fn page(
     let (period, now) = (Period::of(&query), now());
     let reads_site = visitor.rights().read_site();
     let members = async {
-        match reads_site {
-            true => calls::members(&calls).await.map(|it| Some(it.members)),
-            false => Ok(None),
+        if reads_site {
+            calls::members(&calls).await.map(|it| Some(it.members))
+        } else {
+            Ok(None)
         }
     };
     let state = async {

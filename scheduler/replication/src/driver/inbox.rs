@@ -463,9 +463,10 @@ impl Inbound {
     /// Fails if a snapshot of this size exceeds the limit.
     pub fn check_snapshot_size(&self, bytes: u64) -> Result<(), InboundError> {
         let limit = self.max_snapshot_bytes;
-        match bytes <= limit {
-            true => Ok(()),
-            false => Err(InboundError::TooLarge { bytes, limit }),
+        if bytes <= limit {
+            Ok(())
+        } else {
+            Err(InboundError::TooLarge { bytes, limit })
         }
     }
 }

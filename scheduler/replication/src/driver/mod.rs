@@ -133,10 +133,10 @@ fn work<S: StateMachine, D: Disk, T: Transport>(
             let took = begun.elapsed();
             let done = done.in_time(took);
             driver = sit_down(seat)?;
-            match applies {
-                true => driver.times.applies.observe(took),
-                false if upkeep => {}
-                false => driver.times.writes.observe(took),
+            if applies {
+                driver.times.applies.observe(took);
+            } else if !upkeep {
+                driver.times.writes.observe(took);
             }
             driver.finish(done)?;
             if upkeep || Instant::now() >= driver.next_tick {
@@ -366,9 +366,10 @@ impl<S: StateMachine, D: Disk, T: Transport> Driver<S, D, T> {
         let mut late = false;
         for transfer in transfers.extract_if(.., |transfer| !leads || transfer.deadline <= now) {
             late |= leads;
-            let result = match leads {
-                false => Ok(()),
-                true => Err(TransferError::TimedOut { to: transfer.to }),
+            let result = if leads {
+                Err(TransferError::TimedOut { to: transfer.to })
+            } else {
+                Ok(())
             };
             let _ = transfer.reply.send(result);
         }

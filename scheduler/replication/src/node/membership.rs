@@ -31,9 +31,10 @@ impl<P, R> Node<P, R> {
         };
         let plan = self.group(&conf, |group| group.plan(change, position.index))?;
         let born = plan.born;
-        match self.enter(plan) {
-            true => Ok(ChangeInProgress { position, born }),
-            false => Err(ChangeError::UnderWay),
+        if self.enter(plan) {
+            Ok(ChangeInProgress { position, born })
+        } else {
+            Err(ChangeError::UnderWay)
         }
     }
 

@@ -166,9 +166,10 @@ impl<P, R> Node<P, R> {
             .as_ref()
             .map_or(stored.truncated.index, |snapshot| snapshot.position.index);
         #[cfg(feature = "planted")]
-        let applied = match is_planted(Fault::AppliedFromCommit) {
-            true => stored.hard_state.commit,
-            false => applied,
+        let applied = if is_planted(Fault::AppliedFromCommit) {
+            stored.hard_state.commit
+        } else {
+            applied
         };
         let roster = stored.roster.clone();
         let durable = stored.hard_state.clone();
@@ -329,9 +330,10 @@ impl<P, R> Node<P, R> {
 
     /// Reports whether a snapshot reached the peer.
     pub fn report_snapshot(&mut self, peer: u64, arrived: bool) {
-        let status = match arrived {
-            true => raft::SnapshotStatus::Finish,
-            false => raft::SnapshotStatus::Failure,
+        let status = if arrived {
+            raft::SnapshotStatus::Finish
+        } else {
+            raft::SnapshotStatus::Failure
         };
         self.raw.report_snapshot(peer, status);
         self.settle();
@@ -416,9 +418,10 @@ impl<P, R> Node<P, R> {
     pub fn snapshot_info(&self) -> SnapshotInfo {
         let index = self.applied_index();
         #[cfg(feature = "planted")]
-        let index = match is_planted(Fault::SnapshotOfWrongIndex) {
-            true => self.last_index().min(index + 1),
-            false => index,
+        let index = if is_planted(Fault::SnapshotOfWrongIndex) {
+            self.last_index().min(index + 1)
+        } else {
+            index
         };
         let term = self.raw.raft.raft_log.term(index).unwrap_or(0);
         SnapshotInfo {

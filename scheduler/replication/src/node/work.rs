@@ -177,9 +177,10 @@ impl<P, R> Node<P, R> {
             Some(last) => {
                 let held = late.into_iter().map(|message| (message, true));
                 for (message, held) in early.into_iter().map(|m| (m, tells)).chain(held) {
-                    let (message, held) = match held {
-                        true => heartbeat(message, durable),
-                        false => (message, false),
+                    let (message, held) = if held {
+                        heartbeat(message, durable)
+                    } else {
+                        (message, false)
                     };
                     let list = if held {
                         &mut last.messages
@@ -221,9 +222,10 @@ impl<P, R> Node<P, R> {
             work.batches.extend(write.batches);
         }
         // Work that was returned after the last write needs no write of its own.
-        let number = match self.unwritten.is_empty() {
-            true => self.last_ready,
-            false => number,
+        let number = if self.unwritten.is_empty() {
+            self.last_ready
+        } else {
+            number
         };
         self.raw.on_persist_ready(number);
         self.settle();

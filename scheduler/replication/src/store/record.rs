@@ -323,9 +323,10 @@ impl Base {
 
     /// The whole value.
     pub(crate) fn seal(&self) -> Vec<u8> {
-        let format = match self.roster.is_original() {
-            true => OLDEST,
-            false => Self::WITH_ROSTER,
+        let format = if self.roster.is_original() {
+            OLDEST
+        } else {
+            Self::WITH_ROSTER
         };
         seal_as(format, Kind::Base, BASE_KEY, &[&self.encode()])
     }

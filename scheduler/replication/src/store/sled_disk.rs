@@ -149,9 +149,10 @@ impl SledDisk {
         self.waiting_bytes += change.bytes();
         self.waiting.push(change);
         let piled_up = removes && self.waiting.len() > REMOVALS;
-        match piled_up || self.waiting_bytes > journal::BATCH_BYTES {
-            true => self.pass_by(),
-            false => Ok(()),
+        if piled_up || self.waiting_bytes > journal::BATCH_BYTES {
+            self.pass_by()
+        } else {
+            Ok(())
         }
     }
 

@@ -106,9 +106,10 @@ fn acknowledged_commands_survive_crashes_of_busy_members() {
             for number in 0..10 {
                 let command = format!("round {round} number {number} {}", "x".repeat(50));
                 tokens.push((cluster.propose(leader, &command), command));
-                match cluster.random.bool() {
-                    true => cluster.deliver(),
-                    false => cluster.tick(),
+                if cluster.random.bool() {
+                    cluster.deliver()
+                } else {
+                    cluster.tick()
                 }
             }
             let victim = MEMBERS[cluster.random.usize(..3)];

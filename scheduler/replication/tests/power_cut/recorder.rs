@@ -213,9 +213,12 @@ unsafe extern "C" fn ftruncate64(file: c_int, length: off64_t) -> c_int {
 }
 
 fn sync(number: i64, file: c_int) -> c_int {
-    let call = || match ACTIVE.load(Ordering::Relaxed) || WITHOUT_SYNC.load(Ordering::Relaxed) {
-        true => 0,
-        false => unsafe { syscall(number, file) },
+    let call = || {
+        if ACTIVE.load(Ordering::Relaxed) || WITHOUT_SYNC.load(Ordering::Relaxed) {
+            0
+        } else {
+            unsafe { syscall(number, file) }
+        }
     };
     observe(call, |recording, _| {
         Some(Event::Sync(recording.path_of(file)?))
@@ -240,8 +243,9 @@ unsafe extern "C" fn sync_file_range(
     count: off64_t,
     flags: c_uint,
 ) -> c_int {
-    match ACTIVE.load(Ordering::Relaxed) || WITHOUT_SYNC.load(Ordering::Relaxed) {
-        true => 0,
-        false => unsafe { syscall(libc::SYS_sync_file_range, file, at, count, flags) as c_int },
+    if ACTIVE.load(Ordering::Relaxed) || WITHOUT_SYNC.load(Ordering::Relaxed) {
+        0
+    } else {
+        unsafe { syscall(libc::SYS_sync_file_range, file, at, count, flags) as c_int }
     }
 }

@@ -71,13 +71,14 @@ pub(super) fn refusal(error: &ApiError, is_head: bool) -> Response {
     let shown = error.to_json();
     let text = |key: &str| shown["error"][key].as_str().unwrap_or_default().to_owned();
     let (code, message) = (text("code"), text("message"));
-    let body = match is_head {
-        true => String::new(),
-        false => document(&format!(
+    let body = if is_head {
+        String::new()
+    } else {
+        document(&format!(
             "<Error><Code>{}</Code><Message>{}</Message></Error>",
             escape(&code),
             escape(&message)
-        )),
+        ))
     };
     let mut response = xml(body);
     *response.status_mut() = error.status();

@@ -65,9 +65,10 @@ pub fn end_of(config: &LoginConfig, token: &Token) -> Timestamp {
 
 /// When the token expires, if that is soon.
 pub fn warning(config: &LoginConfig, token: &Token, now: Timestamp) -> Option<Timestamp> {
-    let period = match token.single_sign_on {
-        true => HOUR_S,
-        false => (config.max_token_lifetime_s).map_or(WARNING_S, |most| WARNING_S.min(most / 4)),
+    let period = if token.single_sign_on {
+        HOUR_S
+    } else {
+        (config.max_token_lifetime_s).map_or(WARNING_S, |most| WARNING_S.min(most / 4))
     };
     Some(end_of(config, token)).filter(|end| end.seconds <= after(now, period).seconds)
 }

@@ -46,9 +46,10 @@ pub(super) struct FileLease {
 impl Config {
     /// How long a lease of `times` lasts while the group is at this feature level.
     pub fn lease_ms(&self, times: &LeaseTimes, group: Level) -> u64 {
-        match group.has(Feature::PATIENT_LEASES) || self.lease_is_set {
-            true => times.lease_ms,
-            false => times.lease_ms.min(OLDER_LEASE_MS),
+        if group.has(Feature::PATIENT_LEASES) || self.lease_is_set {
+            times.lease_ms
+        } else {
+            times.lease_ms.min(OLDER_LEASE_MS)
         }
     }
 }

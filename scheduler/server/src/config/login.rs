@@ -126,12 +126,13 @@ pub(super) fn check(
 
 fn seconds(text: &str, most: i64) -> Result<i64, String> {
     let seconds = duration::parse(text).map_err(|e| e.to_string())?.seconds;
-    match (1..=most).contains(&seconds) {
-        true => Ok(seconds),
-        false => Err(format!(
+    if (1..=most).contains(&seconds) {
+        Ok(seconds)
+    } else {
+        Err(format!(
             "must be between a second and {} days",
             most / DAY_S
-        )),
+        ))
     }
 }
 

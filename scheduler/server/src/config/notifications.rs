@@ -172,11 +172,12 @@ impl NotificationsConfig {
     pub fn allow_email(&self, address: &str) -> Result<(), String> {
         let domain =
             email_domain(address).ok_or("write a plain email address, such as ada@example.org")?;
-        match self.allows_domain(domain) {
-            true => Ok(()),
-            false => Err(format!(
+        if self.allows_domain(domain) {
+            Ok(())
+        } else {
+            Err(format!(
                 "email to {domain} is not allowed; an operator can add the domain to notifications.allowed_email_domains in scheduler.toml"
-            )),
+            ))
         }
     }
 
@@ -193,12 +194,13 @@ impl NotificationsConfig {
             entry.origin() == url.origin()
                 && rest.is_some_and(|it| it.is_empty() || it.starts_with('/'))
         });
-        match is_allowed {
-            true => Ok(url),
-            false => Err(format!(
+        if is_allowed {
+            Ok(url)
+        } else {
+            Err(format!(
                 "this URL at {} is not allowed; an operator can add it to notifications.allowed_webhooks in scheduler.toml",
                 url.origin().ascii_serialization()
-            )),
+            ))
         }
     }
 }

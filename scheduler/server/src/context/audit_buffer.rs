@@ -105,9 +105,10 @@ impl AuditBuffer {
             detail(&record.message),
         ];
         let mut pending = self.pending.lock();
-        let is_full = match is_change {
-            true => pending.changes >= MAX_CHANGES,
-            false => pending.records.len() - pending.changes >= MAX_REFUSALS,
+        let is_full = if is_change {
+            pending.changes >= MAX_CHANGES
+        } else {
+            pending.records.len() - pending.changes >= MAX_REFUSALS
         };
         if is_full && !pending.positions.contains_key(&alike) {
             alike = RecordKey::default();

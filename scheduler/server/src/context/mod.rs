@@ -207,9 +207,10 @@ impl Context {
         if let Err(refusal) = self.admit(&command) {
             // Another member's state may lag: only the leader can tell.
             let leader = self.log.status().borrow().leader;
-            return match leader == Some(self.config.member_id) {
-                true => Ok(Err(refusal)),
-                false => Err(ProposeError::NotLeader { leader }),
+            return if leader == Some(self.config.member_id) {
+                Ok(Err(refusal))
+            } else {
+                Err(ProposeError::NotLeader { leader })
             };
         }
         let begun = Instant::now();

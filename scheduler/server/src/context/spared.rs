@@ -15,9 +15,10 @@ impl SparedJobs {
     /// Replaces the jobs of a node.
     pub(crate) fn set(&self, node: &str, jobs: Vec<String>) {
         self.by_node.send_modify(|all| {
-            match jobs.is_empty() {
-                true => all.remove(node),
-                false => all.insert(node.to_owned(), jobs),
+            if jobs.is_empty() {
+                all.remove(node)
+            } else {
+                all.insert(node.to_owned(), jobs)
             };
         });
     }

@@ -50,9 +50,10 @@ pub(super) fn write(page: &mut Page, context: &Context, leadership: &Leadership)
     for ((name, label, _), rows) in METRICS.into_iter().zip(reports.iter()) {
         let mut sums: BTreeMap<&str, PerPart<f64>> = BTreeMap::new();
         for (place, row) in rows.iter().filter(|row| row.gpu_hours > 0.0).enumerate() {
-            let key = match place + 1 < MAX_ROWS {
-                true => row.name.trim_start_matches("workspaces/"),
-                false => OTHERS,
+            let key = if place + 1 < MAX_ROWS {
+                row.name.trim_start_matches("workspaces/")
+            } else {
+                OTHERS
             };
             let hours = parts(&row.goodput.unwrap_or_default());
             for (sum, hours) in sums.entry(key).or_default().iter_mut().zip(hours) {

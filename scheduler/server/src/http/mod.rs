@@ -133,9 +133,12 @@ pub fn serve(context: &Arc<Context>, ports: Ports, site: Site) -> JoinHandle<()>
     }
     let routes = routes(Arc::clone(context), site);
     let has_provider = context.logins.provider.is_some();
-    let routes = move |is_tls| match has_provider {
-        true => routes.clone().layer(Extension(SingleSignOn { is_tls })),
-        false => routes.clone(),
+    let routes = move |is_tls| {
+        if has_provider {
+            routes.clone().layer(Extension(SingleSignOn { is_tls }))
+        } else {
+            routes.clone()
+        }
     };
     let (main, local) = (routes(ports.certificate.is_some()), routes(false));
     spawn::spawn(async move {

@@ -99,16 +99,17 @@ fn adopt(context: &Context) -> Result<(), String> {
     };
     if own.authority() != bundle || own.issuer() != issuing.id {
         // In one step: who joins by a new token knows the new authority alone.
-        let trusting = match own.issuer() == issuing.id {
-            true => own.trusting(bundle),
-            false => own.request().and_then(|request| {
+        let trusting = if own.issuer() == issuing.id {
+            own.trusting(bundle)
+        } else {
+            own.request().and_then(|request| {
                 let signed = authority.sign_for_hosts(
                     own.role(),
                     &request,
                     &super::certificates::hosts(&context.config),
                 )?;
                 own.renewed(bundle, signed.certificate)
-            }),
+            })
         };
         let trusting = trusting.map_err(text)?;
         trusting.save(dir).map_err(text)?;
@@ -180,10 +181,11 @@ pub async fn replace(
 ) -> Result<proto::Authority, Status> {
     let old = certificates::authority(context)?;
     let unusable = |error: tls::TlsError| status::invalid_field("certificate", error.to_string());
-    let new = match request.certificate.is_empty() {
-        true => old.successor(),
-        false => Authority::parse(&request.certificate, request.chain, &request.key)
-            .and_then(|new| new.after(&old)),
+    let new = if request.certificate.is_empty() {
+        old.successor()
+    } else {
+        Authority::parse(&request.certificate, request.chain, &request.key)
+            .and_then(|new| new.after(&old))
     };
     let new = new.map_err(unusable)?;
     let sealed = context.secrets.seal(&SecretValues {
@@ -357,12 +359,13 @@ pub fn warning(context: &Context) -> Option<String> {
             .as_ref()
             .map_or_else(String::new, time::readable);
         let behind = outdated_certificates(context);
-        return Some(match behind.is_empty() {
-            true => format!(
+        return Some(if behind.is_empty() {
+            format!(
                 "the certificate authority was replaced at {since}, and all known certificates have been renewed: run `trainyard cert \
                  authority remove` to stop trusting the old CA"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "the replacement of the certificate authority started at {since}: {} {} a certificate from the old CA",
                 names(&behind),
                 if behind.len() == 1 {
@@ -370,7 +373,7 @@ pub fn warning(context: &Context) -> Option<String> {
                 } else {
                     "still have"
                 }
-            ),
+            )
         });
     }
     let end = newest.expire_time?;

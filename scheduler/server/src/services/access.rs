@@ -139,9 +139,10 @@ impl AccessService for Accesses {
             ));
         }
         let is_through_group = auth::is_group_grant_to_self(&self.0, &caller, "");
-        let administrators = match off || caller.is_empty() || is_through_group {
-            true => Vec::new(),
-            false => vec![format!("users/{caller}")],
+        let administrators = if off || caller.is_empty() || is_through_group {
+            Vec::new()
+        } else {
+            vec![format!("users/{caller}")]
         };
         let command = store::EnforceRoles {
             administrators,

@@ -185,9 +185,10 @@ impl Members {
                 address: member.address.clone(),
                 role: role.into(),
                 healthy: own || (leads && member.recent_active),
-                lag_entries: match leads && !own {
-                    true => log.last_index.saturating_sub(member.matched),
-                    false => 0,
+                lag_entries: if leads && !own {
+                    log.last_index.saturating_sub(member.matched)
+                } else {
+                    0
                 },
                 version: release.map_or_else(String::new, |release| release.version.clone()),
                 feature_level: release.map_or(0, |release| release.feature_level),

@@ -150,9 +150,10 @@ async fn a_new_group_continues_from_a_backup_that_was_taken_from_a_follower_unde
     for job in &jobs {
         let found = get_job(&admin, &job.name).await.unwrap();
         assert_eq!(found.uid, job.uid);
-        let expected = match job.name.ends_with("/done") {
-            true => ExecutionState::Succeeded,
-            false => ExecutionState::Queued,
+        let expected = if job.name.ends_with("/done") {
+            ExecutionState::Succeeded
+        } else {
+            ExecutionState::Queued
         };
         assert_eq!(found.execution_state(), expected, "{}", job.name);
     }

@@ -125,9 +125,10 @@ impl Overrides {
 pub fn through_agent(socket: &Path, servers: Vec<String>) -> Result<Discovered, ConfigError> {
     let credential = AgentCredential::get(socket)?;
     let config = ClientConfig {
-        servers: match servers.is_empty() {
-            true => credential.servers.clone(),
-            false => servers,
+        servers: if servers.is_empty() {
+            credential.servers.clone()
+        } else {
+            servers
         },
         credentials: Credentials::Agent(credential),
         timeout: DEFAULT_TIMEOUT,

@@ -192,15 +192,15 @@ async fn ask_one(
     })?;
     let mut client = CertificateServiceClient::new(channel);
     let answer = client.join_group(request.clone()).await;
-    answer
-        .map(tonic::Response::into_inner)
-        .map_err(|status| match repeatable(&status) {
-            true => silent(&status),
-            false if is_refused_for(&status, MEMBER_JOINING) => {
-                JoinError::NotYet(status.message().to_owned())
-            }
-            false => JoinError::Refused(status.message().to_owned()),
-        })
+    answer.map(tonic::Response::into_inner).map_err(|status| {
+        if repeatable(&status) {
+            silent(&status)
+        } else if is_refused_for(&status, MEMBER_JOINING) {
+            JoinError::NotYet(status.message().to_owned())
+        } else {
+            JoinError::Refused(status.message().to_owned())
+        }
+    })
 }
 
 pub(super) fn repeatable(status: &Status) -> bool {
@@ -264,9 +264,12 @@ pub fn with_schedulers(file: &str, schedulers: &[String]) -> Option<String> {
     if !file.starts_with(CLIENT) || file.lines().filter(|line| is_meant(line)).count() != 1 {
         return None;
     }
-    let lines = file.split_inclusive('\n').map(|line| match is_meant(line) {
-        true => format!("servers = {}\n", list(schedulers)),
-        false => line.to_owned(),
+    let lines = file.split_inclusive('\n').map(|line| {
+        if is_meant(line) {
+            format!("servers = {}\n", list(schedulers))
+        } else {
+            line.to_owned()
+        }
     });
     Some(lines.collect())
 }

@@ -150,13 +150,11 @@ pub async fn keep(
             let end = live.identity().expires();
             tracing::warn!(%end, "the certificate of this node could not be renewed yet: {error}");
         }
-        let pause = match now.is_met(&live) {
-            true => INTERVAL,
-            false => retry,
-        };
-        retry = match now.is_met(&live) {
-            true => RETRY,
-            false => (retry * 2).min(INTERVAL),
+        let pause = if now.is_met(&live) { INTERVAL } else { retry };
+        retry = if now.is_met(&live) {
+            RETRY
+        } else {
+            (retry * 2).min(INTERVAL)
         };
         tokio::select! {
             () = tokio::time::sleep(pause.mul_f64(0.8 + 0.4 * fastrand::f64())) => {}

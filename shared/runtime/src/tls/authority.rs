@@ -124,9 +124,10 @@ impl Authority {
         let certificates = files::read(&path, HINT)?;
         let key = files::read_key(&key_path, HINT)?;
         let chain = dir.join(CHAIN_FILE);
-        let chain = match chain.exists() {
-            true => files::read(&chain, HINT)?,
-            false => String::new(),
+        let chain = if chain.exists() {
+            files::read(&chain, HINT)?
+        } else {
+            String::new()
         };
         Self::assemble(&certificates, chain, &key).map_err(|unusable| {
             let (path, what) = match unusable {

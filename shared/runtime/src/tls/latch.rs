@@ -32,9 +32,10 @@ impl Latch {
             *reader = Some(cx.waker().clone());
         }
         drop(reader);
-        match self.is_closed.load(Ordering::Acquire) {
-            true => Err(io::ErrorKind::ConnectionAborted.into()),
-            false => Ok(()),
+        if self.is_closed.load(Ordering::Acquire) {
+            Err(io::ErrorKind::ConnectionAborted.into())
+        } else {
+            Ok(())
         }
     }
 }

@@ -155,10 +155,11 @@ fn check_order(chain: &[X509Certificate<'_>]) -> Result<(), String> {
 
 fn unread_key(text: &str, error: &rcgen::Error) -> String {
     let other = ["ENCRYPTED", "EC PRIVATE KEY", "RSA PRIVATE KEY"];
-    match other.iter().any(|label| text.contains(label)) {
-        true => "must be an unencrypted PKCS #8 key; convert it with `openssl pkcs8 -topk8 -nocrypt -in OLD -out ca.key`"
-            .to_owned(),
-        false => format!("not a PEM private key ({error})"),
+    if other.iter().any(|label| text.contains(label)) {
+        "must be an unencrypted PKCS #8 key; convert it with `openssl pkcs8 -topk8 -nocrypt -in OLD -out ca.key`"
+            .to_owned()
+    } else {
+        format!("not a PEM private key ({error})")
     }
 }
 

@@ -63,9 +63,10 @@ pub(super) fn normalized(name: &str) -> String {
         }
         previous = c;
         lower_run = (lower_run + 1) * usize::from(c.is_ascii_lowercase());
-        text.push(match c.is_ascii_alphanumeric() {
-            true => c.to_ascii_lowercase(),
-            false => '_',
+        text.push(if c.is_ascii_alphanumeric() {
+            c.to_ascii_lowercase()
+        } else {
+            '_'
         });
     }
     text
@@ -97,11 +98,11 @@ pub(super) fn classify(name: &str, has_fraction: bool) -> Class {
         // Gradient accumulation.
         Class::Setting
     } else if has(RESULTS) || has_fraction && has(AMBIGUOUS_RESULTS) {
-        match has(
-            "weight scale coef coeff factor lambda threshold every interval steps param target",
-        ) {
-            true => Class::Setting,
-            false => Class::Result,
+        if has("weight scale coef coeff factor lambda threshold every interval steps param target")
+        {
+            Class::Setting
+        } else {
+            Class::Result
         }
     } else if has(SETTINGS) || has(AMBIGUOUS_RESULTS) && !has("score objective return metric") {
         Class::Setting

@@ -317,9 +317,10 @@ impl<'a> Scanner<'a> {
             name.push_str(&qualifier.to_ascii_lowercase());
             name.push('_');
         }
-        match form != Form::Explicit && is_capitalized {
-            true => name + &word.to_ascii_lowercase(),
-            false => name + word,
+        if form != Form::Explicit && is_capitalized {
+            name + &word.to_ascii_lowercase()
+        } else {
+            name + word
         }
     }
 

@@ -322,9 +322,10 @@ fn name_with_split(class: Class, pair: Pair) -> String {
         return pair.name;
     };
     let names_split = |word| is_among(word, "train training val valid validation test eval");
-    match normalized(&pair.name).split('_').any(names_split) {
-        true => pair.name,
-        false => format!("{split}_{}", pair.name),
+    if normalized(&pair.name).split('_').any(names_split) {
+        pair.name
+    } else {
+        format!("{split}_{}", pair.name)
     }
 }
 

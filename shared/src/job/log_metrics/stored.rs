@@ -42,9 +42,10 @@ pub fn metrics(job: &Job) -> Vec<PrintedMetric> {
 /// The last value, which may be NaN or infinite.
 #[must_use]
 pub fn last_value(metric: &PrintedMetric) -> f64 {
-    match metric.last_is_nan {
-        true => f64::NAN,
-        false => metric.last,
+    if metric.last_is_nan {
+        f64::NAN
+    } else {
+        metric.last
     }
 }
 

@@ -88,10 +88,11 @@ impl Series {
     fn priority(&self) -> impl Ord + use<> {
         let is_metric = self.is_metric();
         let is_result = self.evidence == Evidence::Result;
-        let order = match is_metric {
-            true => u64::MAX - self.order,
+        let order = if is_metric {
+            u64::MAX - self.order
+        } else {
             // A new name must stay long enough to show that it changes.
-            false => self.order,
+            self.order
         };
         (
             is_metric,
@@ -236,9 +237,10 @@ impl Summary {
             .series
             .values()
             .any(|it| it.evidence == Evidence::Result);
-        let needed = match has_ended && !has_result {
-            true => Evidence::Weak,
-            false => Evidence::Context,
+        let needed = if has_ended && !has_result {
+            Evidence::Weak
+        } else {
+            Evidence::Context
         };
         let mut kept: Vec<_> = self.series.iter().collect();
         kept.retain(|(_, series)| series.has_changed || series.evidence >= needed);

@@ -318,13 +318,14 @@ mod tests {
                 continue;
             }
             assert!(!field.is_map(), "make some entries for {}", field.name());
-            let value = match field.is_list() {
-                true => Value::List(
+            let value = if field.is_list() {
+                Value::List(
                     (0..random.usize(..3))
                         .map(|_| any_value(&field, random, depth))
                         .collect(),
-                ),
-                false => any_value(&field, random, depth),
+                )
+            } else {
+                any_value(&field, random, depth)
             };
             message.set_field(&field, value);
         }

@@ -35,9 +35,12 @@ fn job_files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     paths
-        .flat_map(|path| match path.is_dir() {
-            true => job_files(&path),
-            false => vec![path],
+        .flat_map(|path| {
+            if path.is_dir() {
+                job_files(&path)
+            } else {
+                vec![path]
+            }
         })
         .filter(|path| path.ends_with("job.json"))
         .collect()

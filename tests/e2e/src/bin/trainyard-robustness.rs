@@ -36,9 +36,10 @@ fn main() -> ExitCode {
     if let Some(path) = &arguments.judge {
         return judge_file(path);
     }
-    let faults = match arguments.faults.is_empty() {
-        true => Fault::ALL.to_vec(),
-        false => arguments.faults.clone(),
+    let faults = if arguments.faults.is_empty() {
+        Fault::ALL.to_vec()
+    } else {
+        arguments.faults.clone()
     };
     println!("| fault | members | runs | calls | without an answer | result | repeat |");
     println!("|---|---|---|---|---|---|---|");

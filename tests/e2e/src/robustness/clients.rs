@@ -297,17 +297,19 @@ impl Worker {
             etag = Some(current);
         }
         let op = Op::Update { name, value, etag };
-        match self.rng.bool() {
-            true => self.once(op).await,
-            false => self.repeat(op).await,
+        if self.rng.bool() {
+            self.once(op).await
+        } else {
+            self.repeat(op).await
         }
     }
 
     async fn flicker(&mut self, value: String) -> Option<Answer> {
         let name = FLICKERING.to_owned();
-        let op = match self.rng.bool() {
-            true => Op::Create { name, value },
-            false => Op::Delete { name },
+        let op = if self.rng.bool() {
+            Op::Create { name, value }
+        } else {
+            Op::Delete { name }
         };
         self.once(op).await
     }

@@ -96,9 +96,10 @@ fn sync_returns(log: &str) -> Vec<f64> {
         };
         let (value, duration) = result.split_once('<').unwrap();
         let resumed = call.contains("resumed>");
-        let of_store = match resumed {
-            true => unfinished.remove(thread) == Some(true),
-            false => is_of_store(call),
+        let of_store = if resumed {
+            unfinished.remove(thread) == Some(true)
+        } else {
+            is_of_store(call)
         };
         if of_store && value.split_whitespace().next() == Some("0") {
             let time: f64 = time.parse().unwrap();

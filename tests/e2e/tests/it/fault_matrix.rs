@@ -94,9 +94,10 @@ fn script(cluster: &mut Cluster, node: &str, script: &str) -> Command {
 
 fn start(row: &Row) -> Cluster {
     let builder = Cluster::builder().nodes(NODES);
-    let builder = match row.has_driver {
-        true => builder.gpus_of_driver(),
-        false => builder.gpus(GPUS),
+    let builder = if row.has_driver {
+        builder.gpus_of_driver()
+    } else {
+        builder.gpus(GPUS)
     };
     let mut cluster = builder.prepare().unwrap();
     for name in ["home/project", "logs", "data/node-2"] {
@@ -209,9 +210,10 @@ fn check_job_files(cluster: &mut Cluster, row: &Row, job: &JobFile) {
         wait_until_named(cluster, row);
 
         let failed = finish(cluster);
-        let most = match row.fails_programs && retries == 0 {
-            true => GPUS as usize + 4,
-            false => 0,
+        let most = if row.fails_programs && retries == 0 {
+            GPUS as usize + 4
+        } else {
+            0
         };
         println!(
             "{} of {JOBS} jobs with {retries} retries failed",

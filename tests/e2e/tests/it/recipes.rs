@@ -48,9 +48,10 @@ fn shell(cluster: &Cluster, command: &str) -> String {
         }
     }
     let environment = repository("target/frameworks/torch");
-    let kind = match environment.join("conda-meta").exists() {
-        true => "CONDA_PREFIX",
-        false => "VIRTUAL_ENV",
+    let kind = if environment.join("conda-meta").exists() {
+        "CONDA_PREFIX"
+    } else {
+        "VIRTUAL_ENV"
     };
     let path = format!(
         "{}/bin:{}:{}",

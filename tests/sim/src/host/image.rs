@@ -21,9 +21,10 @@ impl Host {
         let (is_alone, asks) = (assignment.nodes.len() == 1, assignment.node_index == 0);
         let resolved = ImageVersion {
             name: assignment.image.clone(),
-            id: match asks {
-                true => format!("push {}", env.now / SECOND),
-                false => format!("copy of n{}", self.index),
+            id: if asks {
+                format!("push {}", env.now / SECOND)
+            } else {
+                format!("copy of n{}", self.index)
             },
             is_current: asks,
             ..ImageVersion::default()

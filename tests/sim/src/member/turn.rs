@@ -170,14 +170,17 @@ impl Member {
     /// at the end.
     fn work(&self, env: &mut Env, job: SimJob) {
         let disk = !job.applies();
-        let delay = match disk {
-            true => env.between(MS / 10, env.conditions.sync_max),
-            false if env.rng.u32(..400) == 0 => env.between(MS, 4_000 * MS),
-            false => env.between(MS / 100, MS / 5),
+        let delay = if disk {
+            env.between(MS / 10, env.conditions.sync_max)
+        } else if env.rng.u32(..400) == 0 {
+            env.between(MS, 4_000 * MS)
+        } else {
+            env.between(MS / 100, MS / 5)
         };
-        let work = match env.rng.bool() {
-            true => Work::Done(Box::new(job.run())),
-            false => Work::Job(Box::new(job)),
+        let work = if env.rng.bool() {
+            Work::Done(Box::new(job.run()))
+        } else {
+            Work::Job(Box::new(job))
         };
         let (member, life) = (self.id, self.life);
         let event = Event::Worked {

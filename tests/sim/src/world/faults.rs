@@ -123,9 +123,10 @@ impl World {
             Fault::Blackout => {
                 // Some are in the middle of a turn.
                 for member in self.members.values_mut() {
-                    match self.env.rng.bool() {
-                        true => member.doom = Some(Doom::BeforeSync),
-                        false => member.crash(&mut self.env, true, "no power anywhere"),
+                    if self.env.rng.bool() {
+                        member.doom = Some(Doom::BeforeSync)
+                    } else {
+                        member.crash(&mut self.env, true, "no power anywhere")
                     }
                 }
             }
@@ -170,9 +171,10 @@ impl World {
                 let full = self.env.rng.bool();
                 let member = self.any_member();
                 let id = member.id;
-                match full {
-                    true => member.platter.set_full(true),
-                    false => member.platter.set_failing(true),
+                if full {
+                    member.platter.set_full(true)
+                } else {
+                    member.platter.set_failing(true)
                 }
                 self.env
                     .note(|| format!("disk of member {id} fails, full: {full}"));

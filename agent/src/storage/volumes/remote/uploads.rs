@@ -58,9 +58,10 @@ async fn until_stored(daemon: &Daemon, files: Files) -> Result<(), String> {
         }
         // What a program has written to a mapping is not in the record before the daemon has it.
         if daemon.pid().is_none() {
-            return Err(match daemon.was_given_up() {
-                true => "the job was stopped while it waited for the store".to_owned(),
-                false => "the mount's daemon has exited".to_owned(),
+            return Err(if daemon.was_given_up() {
+                "the job was stopped while it waited for the store".to_owned()
+            } else {
+                "the mount's daemon has exited".to_owned()
             });
         }
         if is_confirmed && (files == Files::Finished || unsent.is_empty()) {

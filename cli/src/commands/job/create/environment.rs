@@ -195,9 +195,10 @@ fn add_file(
 /// cannot see the environment says so in the job preparation, and uses its own programs.
 pub(crate) fn use_venv(spec: &mut JobSpec, directory: &Path) {
     let name = directory.display().to_string();
-    let variable = match directory.join("conda-meta").is_dir() {
-        true => "CONDA_PREFIX",
-        false => "VIRTUAL_ENV",
+    let variable = if directory.join("conda-meta").is_dir() {
+        "CONDA_PREFIX"
+    } else {
+        "VIRTUAL_ENV"
     };
     set(spec, variable, literal(&name));
     let mut variables = spec.environment_variables.iter();
@@ -206,9 +207,10 @@ pub(crate) fn use_venv(spec: &mut JobSpec, directory: &Path) {
     let path = format!("{}/bin:{path}", literal(&name));
     set(spec, "PATH", path);
     // `python` is often a link to an interpreter elsewhere, which the node must have too.
-    let program = match directory.join("bin/python").exists() {
-        true => format!("{name}/bin/python"),
-        false => format!("{name}/bin"),
+    let program = if directory.join("bin/python").exists() {
+        format!("{name}/bin/python")
+    } else {
+        format!("{name}/bin")
     };
     let warning = format!(
         "trainyard: warning: the job cannot run {program} on this node, so it uses the node's own programs; put the environment on shared \

@@ -510,9 +510,10 @@ impl Follow {
     /// Handles Ctrl-C. Returns an error if the command should exit.
     async fn interrupted(&mut self) -> Result<(), Error> {
         self.console.done_waiting();
-        let choice = match self.options.asks && self.console.is_terminal() {
-            true => interrupt::choice().await,
-            false => Choice::Detach,
+        let choice = if self.options.asks && self.console.is_terminal() {
+            interrupt::choice().await
+        } else {
+            Choice::Detach
         };
         match choice {
             Choice::Detach => return Err(self.leave()),

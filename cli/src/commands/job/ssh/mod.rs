@@ -179,9 +179,10 @@ fn create_key(file: &Path) -> std::io::Result<()> {
         .stdin(Stdio::null())
         .output()?;
     let message = String::from_utf8_lossy(&output.stderr);
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(std::io::Error::other(message.trim().to_owned())),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(std::io::Error::other(message.trim().to_owned()))
     }
 }
 

@@ -171,9 +171,10 @@ impl State {
         command: &IssueCertificate,
         now: &Timestamp,
     ) -> Result<(), Refusal> {
-        let (kind, noun) = match holder.starts_with("member/") {
-            true => (JoinTokenKind::Member, "member"),
-            false => (JoinTokenKind::Node, "node"),
+        let (kind, noun) = if holder.starts_with("member/") {
+            (JoinTokenKind::Member, "member")
+        } else {
+            (JoinTokenKind::Node, "node")
         };
         let refuse = |why: String| {
             let way = format!("`trainyard {noun} token create` creates a new one");

@@ -222,9 +222,10 @@ impl State {
 }
 
 fn is_obsolete(permit: &LoginPermit, now: &Timestamp) -> bool {
-    let kept_ms = match permit.hash.is_empty() {
-        true => 0,
-        false => KEEP_EXPIRED_MS,
+    let kept_ms = if permit.hash.is_empty() {
+        0
+    } else {
+        KEEP_EXPIRED_MS
     };
     has_expired(permit.expire_time.as_ref(), &time::before_ms(now, kept_ms))
 }

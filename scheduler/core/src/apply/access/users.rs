@@ -119,9 +119,10 @@ impl State {
         }
         self.access.users.remove(name);
         self.drop_permits_of(name);
-        Ok(match revokes {
-            true => Reply::Count(self.revoke_user(context, id)),
-            false => Reply::None,
+        Ok(if revokes {
+            Reply::Count(self.revoke_user(context, id))
+        } else {
+            Reply::None
         })
     }
 

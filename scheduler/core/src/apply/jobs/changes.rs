@@ -87,19 +87,20 @@ impl State {
         if !has(CLUSTERS) {
             given.clusters.clear();
         }
-        let clusters = match has(CLUSTER) || has(CLUSTERS) {
+        let clusters = if has(CLUSTER) || has(CLUSTERS) {
             // What an attempt holds is counted by its cluster.
-            true if self.indexes.runs.contains(name) => {
+            if self.indexes.runs.contains(name) {
                 let text = format!(
                     "the last attempt of {name} is still stopping on its nodes; change its cluster after it has stopped"
                 );
                 return Err(Refusal::precondition(name, text));
             }
-            true => Some(
+            Some(
                 self.usable_clusters(&parsed, &given)
                     .map_err(|violation| Refusal::invalid(name, vec![violation]))?,
-            ),
-            false => None,
+            )
+        } else {
+            None
         };
         if has(HELD) && !wanted.held {
             self.check_may_start(&job)?;

@@ -129,9 +129,10 @@ impl State {
             .filter(|dependency| needs_result(dependency.condition()))
             .find_map(|dependency| {
                 let name = dependency.job.as_ref()?.id.as_str();
-                let is_known = match dependency.array {
-                    true => self.array_summary(context, name).has_known_result(),
-                    false => self.jobs.contains(name),
+                let is_known = if dependency.array {
+                    self.array_summary(context, name).has_known_result()
+                } else {
+                    self.jobs.contains(name)
                 };
                 (!is_known).then_some(name)
             })

@@ -116,9 +116,10 @@ impl State {
         self.access.audit.push(AuditRecord {
             revision: context.index,
             time: Some(context.now),
-            action: match idle.dry_run {
-                true => "StopIdleJobDryRun".to_owned(),
-                false => "StopIdleJob".to_owned(),
+            action: if idle.dry_run {
+                "StopIdleJobDryRun".to_owned()
+            } else {
+                "StopIdleJob".to_owned()
             },
             address: "scheduler".to_owned(),
             resource: stop.job.clone(),

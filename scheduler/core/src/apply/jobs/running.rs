@@ -173,9 +173,10 @@ pub(in crate::apply) fn check_update(job: &Job, command: &UpdateJob) -> Result<(
     if paths().any(|path| path != CONSTRAINTS && !is_label(path)) || wanted != allowed {
         return Err(Refusal::precondition(name, only_limits(name)));
     }
-    match changes_limit {
-        true => check_agents(name, live_attempt(job)?),
-        false => Ok(()),
+    if changes_limit {
+        check_agents(name, live_attempt(job)?)
+    } else {
+        Ok(())
     }
 }
 

@@ -70,9 +70,10 @@ impl State {
                 drain_time: node.reboot.as_ref().and_then(|it| it.drain_time),
                 ..NodeReboot::default()
             }));
-            let (first, message) = match is_live(node) {
-                true => (Phase::Waiting, ""),
-                false => (Phase::Skipped, "the node is lost or powered off"),
+            let (first, message) = if is_live(node) {
+                (Phase::Waiting, "")
+            } else {
+                (Phase::Skipped, "the node is lost or powered off")
             };
             self.set_reboot_phase(context, name, first, message);
         }

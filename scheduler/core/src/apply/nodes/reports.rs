@@ -359,13 +359,10 @@ impl State {
         let (state, reason) = if clean {
             setup::state(node)
         } else if registers || node.state() == NodeState::Cleaning {
-            let reason = match self.recovery.is_some() && self.level.has(Feature::SPARED_JOBS) {
-                true => {
-                    "it has jobs that the restored backup does not know; see `trainyard status`"
-                }
-                false => {
-                    "stopping the tasks of attempts that were requeued while the node was unreachable"
-                }
+            let reason = if self.recovery.is_some() && self.level.has(Feature::SPARED_JOBS) {
+                "it has jobs that the restored backup does not know; see `trainyard status`"
+            } else {
+                "stopping the tasks of attempts that were requeued while the node was unreachable"
             };
             (NodeState::Cleaning, reason.to_owned())
         } else {

@@ -150,9 +150,10 @@ impl State {
             return Err(Refusal::precondition(name, text));
         }
         if reboot::is_active(node) && !has_drain(&left, &context.now) {
-            let remedy = match reboot::is_ordered(node) {
-                true => "wait until `trainyard node reboot --status` shows that it has finished",
-                false => "cancel that with `trainyard node reboot --cancel`",
+            let remedy = if reboot::is_ordered(node) {
+                "wait until `trainyard node reboot --status` shows that it has finished"
+            } else {
+                "cancel that with `trainyard node reboot --cancel`"
             };
             let text = format!("{name} must stay drained while it is being rebooted; {remedy}");
             return Err(Refusal::precondition(name, text));

@@ -268,9 +268,10 @@ fn changes(old: &Job, new: &Job) -> Vec<Vec<Event>> {
 
 /// Why the job failed, or why its latest attempt stopped.
 fn cause(job: &Job) -> Option<&BatchAiError> {
-    match has_ended(job) {
-        true => job.execution_info.as_ref()?.errors.first(),
-        false => job.attempts.last()?.errors.first(),
+    if has_ended(job) {
+        job.execution_info.as_ref()?.errors.first()
+    } else {
+        job.attempts.last()?.errors.first()
     }
 }
 

@@ -453,12 +453,13 @@ pub(in crate::apply) fn blame(
     culprit: &Culprit,
     is_final: bool,
 ) {
-    let next = match is_final {
-        true => format!(
+    let next = if is_final {
+        format!(
             "Run `trainyard job retry --blamed-node {}` to queue these jobs again.",
             last_segment(node)
-        ),
-        false => "The job is queued again and keeps its retries.".to_owned(),
+        )
+    } else {
+        "The job is queued again and keeps its retries.".to_owned()
     };
     let mut details = vec![detail("node", node)];
     let finding = match culprit {
@@ -518,9 +519,10 @@ fn condition(
 ) -> NodeCondition {
     let (node, reason) = (last_segment(node), &quarantine.reason);
     let length = wording::length(length_s(quarantine.round), level);
-    let jobs = match quarantine.partial && !quarantine.user.is_empty() {
-        true => format!("jobs of {}", quarantine.user),
-        false => "jobs".to_owned(),
+    let jobs = if quarantine.partial && !quarantine.user.is_empty() {
+        format!("jobs of {}", quarantine.user)
+    } else {
+        "jobs".to_owned()
     };
     let what = if quarantine.reported_by_node {
         format!("it could not run several {jobs} in a row")
@@ -534,9 +536,10 @@ fn condition(
         (false, true) => format!("quarantined for such jobs for {length}"),
         (false, false) => format!("quarantined for {length}"),
     };
-    let severity = match quarantine.on_probation || quarantine.partial {
-        true => NodeConditionSeverity::Warning,
-        false => NodeConditionSeverity::Error,
+    let severity = if quarantine.on_probation || quarantine.partial {
+        NodeConditionSeverity::Warning
+    } else {
+        NodeConditionSeverity::Error
     };
     NodeCondition {
         name: JOBS_FAIL.to_owned(),

@@ -255,9 +255,12 @@ fn program(spec: &JobSpec) -> [Option<&String>; 12] {
             .or(spec.job_preparation.as_ref().map(|it| &it.command_line)),
         (spec.custom_toolkit_settings.as_ref()).map(|it| &it.command_line),
         (spec.custom_mpi_settings.as_ref()).map(|it| &it.command_line),
-        (spec.torchrun_settings.as_ref()).map(|it| match it.python_module.is_empty() {
-            true => &it.python_script_file_path,
-            false => &it.python_module,
+        (spec.torchrun_settings.as_ref()).map(|it| {
+            if it.python_module.is_empty() {
+                &it.python_script_file_path
+            } else {
+                &it.python_module
+            }
         }),
         (spec.py_torch_settings.as_ref()).map(|it| &it.python_script_file_path),
         (spec.tensor_flow_settings.as_ref()).map(|it| &it.python_script_file_path),

@@ -205,9 +205,10 @@ impl<'a> Availability<'a> {
     /// Whether there is such a part beside all that runs on a node.
     fn fits_beside_all(&self, part: Part, place: usize) -> bool {
         let fleet_node = self.fleet.fleet_nodes().get(place);
-        fleet_node.is_some_and(|FleetNode { size, held, .. }| match part.whole_node {
-            true => held.is_empty(),
-            false => {
+        fleet_node.is_some_and(|FleetNode { size, held, .. }| {
+            if part.whole_node {
+                held.is_empty()
+            } else {
                 let sum = held.iter().map(|held| held.part).fold(part, Part::and);
                 !sum.whole_node && sum.is_within(*size)
             }

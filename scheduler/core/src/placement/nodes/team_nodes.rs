@@ -33,9 +33,10 @@ impl<'a> TeamNodes<'a> {
         for node in reserved.filter_map(|fleet_node| state.nodes.get(&*fleet_node.name)) {
             for kept in node_reservations::foreign(node, "", now) {
                 if cluster.is_some_and(|cluster| teams::is_team(cluster, &kept.workspace)) {
-                    let wait = match node_reservations::has_begun(kept, now) {
-                        true => 0,
-                        false => (effective_start(kept).seconds.saturating_sub(now.seconds)).max(1),
+                    let wait = if node_reservations::has_begun(kept, now) {
+                        0
+                    } else {
+                        (effective_start(kept).seconds.saturating_sub(now.seconds)).max(1)
                     };
                     times.push((node.name.as_str(), kept.workspace.as_str(), wait));
                 }

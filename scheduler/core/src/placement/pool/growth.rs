@@ -214,9 +214,10 @@ impl<'a> Pool<'a, '_> {
         let most = most.min(short.missing);
         let mut fitting = std::mem::take(&mut short.kept);
         let is_mixed = self.state.indexes.architectures.are_mixed();
-        let enough = match (self.is_mapped || is_mixed) && most > 0 {
-            true => usize::MAX,
-            false => place(most),
+        let enough = if (self.is_mapped || is_mixed) && most > 0 {
+            usize::MAX
+        } else {
+            place(most)
         };
         for node in &self.nodes {
             if fitting.len() >= enough {

@@ -148,9 +148,10 @@ impl<'a, 'w> LentNodes<'a, 'w> {
                 party.held = party.held.saturating_sub(1);
             }
             self.released.insert(&node.name);
-            let option = match is_busy {
-                true => NodeDeallocationOption::Requeue,
-                false => NodeDeallocationOption::Waitforjobcompletion,
+            let option = if is_busy {
+                NodeDeallocationOption::Requeue
+            } else {
+                NodeDeallocationOption::Waitforjobcompletion
             };
             releases.push(NodeRelease {
                 node: node.name.clone(),

@@ -70,9 +70,10 @@ impl<'a> Walk<'a> {
     /// The jobs to preempt for the waiting job that the walk has just reached; none if that would
     /// not let it start. Claims their nodes.
     pub(crate) fn preempt_for(&mut self, waits: &Waiting<'a>) -> Vec<Preemption> {
-        let victims = match self.claimed_by(waits).is_some() {
-            true => Victims::new(),
-            false => self.victims(waits),
+        let victims = if self.claimed_by(waits).is_some() {
+            Victims::new()
+        } else {
+            self.victims(waits)
         };
         if victims.values().all(|victim| victim.cost == 0) {
             return Vec::new();

@@ -285,12 +285,13 @@ impl<'a> Walk<'a> {
         // The walk reserves only as far as it must. A claim that it has looked at and not renewed
         // is void.
         for old in &stored.reservations {
-            let holds = |waits: Waiting<'a>| match old.is_claim {
-                true => {
+            let holds = |waits: Waiting<'a>| {
+                if old.is_claim {
                     self.could_run(&waits, admission)
                         && self.blocked.iter().all(|it| it.job.name() != old.job)
+                } else {
+                    reservations.len() < self.policy.depth
                 }
-                false => reservations.len() < self.policy.depth,
             };
             if reservations.iter().all(|it| it.job != old.job)
                 && self.started.iter().all(|it| it.job.name() != old.job)

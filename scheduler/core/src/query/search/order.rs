@@ -116,9 +116,12 @@ impl SearchOrder {
 
     /// Rows without a value come last in both directions. Among equal rows, the newest comes first.
     pub(super) fn compare(&self, one: &Entry, other: &Entry) -> Ordering {
-        let directed = |order: Ordering| match self.descending {
-            true => order.reverse(),
-            false => order,
+        let directed = |order: Ordering| {
+            if self.descending {
+                order.reverse()
+            } else {
+                order
+            }
         };
         let first = match (&self.column, &one.key, &other.key) {
             (Column::CreationTime, ..) => directed(one.order.cmp(&other.order)),

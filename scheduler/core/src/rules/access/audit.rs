@@ -32,9 +32,10 @@ impl State {
 
     /// The oldest records, once there are more than are kept: to be exported and dropped.
     pub fn old_audit_records(&self, limit: usize) -> Vec<AuditRecord> {
-        match self.access.audit.len() >= KEPT + limit {
-            true => self.access.audit.slice(0, limit),
-            false => Vec::new(),
+        if self.access.audit.len() >= KEPT + limit {
+            self.access.audit.slice(0, limit)
+        } else {
+            Vec::new()
         }
     }
 

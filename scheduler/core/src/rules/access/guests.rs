@@ -31,12 +31,13 @@ impl Rights<'_> {
     pub fn limit_cluster(self, cluster: &mut Cluster) {
         if let Some(policy) = &mut cluster.idle_gpu_policy {
             let sees_users = self.read(&cluster.name);
-            policy
-                .exemptions
-                .retain(|it| match it.name.starts_with("users/") {
-                    true => sees_users,
-                    false => self.read(&it.name),
-                });
+            policy.exemptions.retain(|it| {
+                if it.name.starts_with("users/") {
+                    sees_users
+                } else {
+                    self.read(&it.name)
+                }
+            });
         }
         if !self.read(&cluster.name) {
             cluster.node_setup = None;

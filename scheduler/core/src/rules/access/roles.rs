@@ -167,9 +167,10 @@ impl fmt::Display for Denied {
         let user = &self.user;
         // `-` stands for all users.
         if let Some(owner) = self.owner.as_ref().filter(|it| *it != "-") {
-            let subject = match self.resource.contains("/jobs/") {
-                true => self.resource.as_str(),
-                false => "this",
+            let subject = if self.resource.contains("/jobs/") {
+                self.resource.as_str()
+            } else {
+                "this"
             };
             write!(f, "{subject} belongs to {owner}, and ")?;
         }
@@ -225,12 +226,13 @@ impl State {
             [] => !access.limited.contains(&name),
             _ => access.unlimited.contains(&name),
         };
-        match !enforced && !access.enforced && is_unlimited {
-            true => Rights::All,
-            false => match known.filter(|user| !user.memberships.is_empty()) {
+        if !enforced && !access.enforced && is_unlimited {
+            Rights::All
+        } else {
+            match known.filter(|user| !user.memberships.is_empty()) {
                 Some(user) => Rights::Member(grants, &user.memberships, None),
                 None => Rights::Roles(grants),
-            },
+            }
         }
     }
 
@@ -304,16 +306,22 @@ impl State {
                 in_any_workspace: false,
             })
         };
-        let role = |role, workspace: &str| match rights.include(role, workspace) {
-            true => Ok(()),
-            false => denied(role, workspace, None),
+        let role = |role, workspace: &str| {
+            if rights.include(role, workspace) {
+                Ok(())
+            } else {
+                denied(role, workspace, None)
+            }
         };
-        let any = || match rights.is_any() {
-            true => Ok(()),
-            false => denied(Role::Reader, "", None).map_err(|denied| Denied {
-                in_any_workspace: true,
-                ..denied
-            }),
+        let any = || {
+            if rights.is_any() {
+                Ok(())
+            } else {
+                denied(Role::Reader, "", None).map_err(|denied| Denied {
+                    in_any_workspace: true,
+                    ..denied
+                })
+            }
         };
         match need {
             Need::Nothing => Ok(()),

@@ -174,9 +174,12 @@ impl Ledger {
 
     /// Number of records at the front that all are `before` something.
     fn place(&self, before: impl Fn(&Record) -> bool) -> usize {
-        let (Ok(place) | Err(place)) = self.records.binary_search_by(|r| match before(r) {
-            true => std::cmp::Ordering::Less,
-            false => std::cmp::Ordering::Greater,
+        let (Ok(place) | Err(place)) = self.records.binary_search_by(|r| {
+            if before(r) {
+                std::cmp::Ordering::Less
+            } else {
+                std::cmp::Ordering::Greater
+            }
         });
         place
     }

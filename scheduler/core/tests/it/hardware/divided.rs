@@ -70,9 +70,10 @@ fn asking(gpus: u32, gpu_memory_gb: u32) -> JobSpec {
 /// Submits a job, and returns the GPUs that it gets at once.
 fn gets(w: &mut World, id: &str, spec: JobSpec) -> Vec<u32> {
     submit(w, id, spec);
-    let mut gpus = match is_queued(w, id) {
-        true => Vec::new(),
-        false => w.attempt(id).nodes[0].gpus.clone(),
+    let mut gpus = if is_queued(w, id) {
+        Vec::new()
+    } else {
+        w.attempt(id).nodes[0].gpus.clone()
     };
     gpus.sort_unstable();
     gpus

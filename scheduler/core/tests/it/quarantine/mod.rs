@@ -248,9 +248,12 @@ fn one_bad_node_costs_few_jobs_is_named_and_returns() {
         let mut site = Site::new(nodes, gpus);
         let started = site.w.now;
         site.submit("sweep", "ann", 40, retries);
-        site.run(|_, node| match node == bad {
-            true => fault,
-            false => End::Exit(good_s, 0),
+        site.run(|_, node| {
+            if node == bad {
+                fault
+            } else {
+                End::Exit(good_s, 0)
+            }
         });
 
         let failed = site.failed();
@@ -326,9 +329,12 @@ fn one_users_failures_take_no_node_from_another() {
     let mut site = Site::new(3, 2);
     site.submit("own", "ann", 20, 0);
     site.submit("other", "bob", 30, 0);
-    let end = |id: &str, node: &str| match id.starts_with("own") && node == "n1" {
-        true => End::NoStart("JobUserError"),
-        false => End::Exit(30, 0),
+    let end = |id: &str, node: &str| {
+        if id.starts_with("own") && node == "n1" {
+            End::NoStart("JobUserError")
+        } else {
+            End::Exit(30, 0)
+        }
     };
     site.run_for(50, end);
     let message = site.node("n1").conditions.remove(0).message;
@@ -455,9 +461,12 @@ fn a_gang_is_not_blamed_for_missing_a_node_that_could_not_start() {
 #[test]
 fn jobs_that_fail_one_at_a_time_do_not_wait_for_a_busy_node() {
     let mut site = Site::new(2, 1);
-    let end = |id: &str, _: &str| match id.starts_with("long") {
-        true => End::Exit(10_000, 0),
-        false => End::Exit(0, 1),
+    let end = |id: &str, _: &str| {
+        if id.starts_with("long") {
+            End::Exit(10_000, 0)
+        } else {
+            End::Exit(0, 1)
+        }
     };
     site.submit("long", "bob", 1, 0);
     site.run_for(1, end);
@@ -475,9 +484,12 @@ fn jobs_that_fail_one_at_a_time_do_not_wait_for_a_busy_node() {
 #[test]
 fn a_prolog_that_refuses_one_user_everywhere_holds_up_no_other() {
     let mut site = Site::new(4, 1);
-    let end = |id: &str, _: &str| match id.starts_with("refused") {
-        true => End::NoStart("NodeError"),
-        false => End::Exit(1, 0),
+    let end = |id: &str, _: &str| {
+        if id.starts_with("refused") {
+            End::NoStart("NodeError")
+        } else {
+            End::Exit(1, 0)
+        }
     };
     site.submit("refused", "ann", 20, 0);
     site.run_for(100, end);

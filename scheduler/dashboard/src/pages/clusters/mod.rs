@@ -108,9 +108,10 @@ pub(crate) async fn one(
         clusters.get_cluster(GetClusterRequest { name: name.clone() }),
         summaries.get_cluster_schedule(GetClusterScheduleRequest { name: name.clone() }),
         async {
-            match is_own {
-                true => Some(period.history(&calls, &name, &now).await),
-                false => None,
+            if is_own {
+                Some(period.history(&calls, &name, &now).await)
+            } else {
+                None
             }
         },
     );

@@ -24,9 +24,10 @@ pub(crate) fn of(job: &Job) -> impl Iterator<Item = (&str, &str)> {
 
 /// The ID of a job, with its workspace and experiment if another of the jobs has the same ID.
 pub(super) fn label<'a>(job: &Job, mut all: impl Iterator<Item = &'a Job>) -> String {
-    match all.any(|other| other.name != job.name && last(&other.name) == last(&job.name)) {
-        true => ids(&job.name),
-        false => last(&job.name).to_owned(),
+    if all.any(|other| other.name != job.name && last(&other.name) == last(&job.name)) {
+        ids(&job.name)
+    } else {
+        last(&job.name).to_owned()
     }
 }
 

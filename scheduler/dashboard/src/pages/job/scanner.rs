@@ -83,9 +83,10 @@ impl Scanner {
             self.search(end + 1);
         }
         if self.rest.len() > LONGEST_LINE && !self.is_full() {
-            let kept = match fold(&plain(&self.rest)).contains(&self.wanted) {
-                true => 0,
-                false => OVERLAP,
+            let kept = if fold(&plain(&self.rest)).contains(&self.wanted) {
+                0
+            } else {
+                OVERLAP
             };
             self.search(self.rest.len() - kept);
         }

@@ -79,9 +79,10 @@ impl JobQuery {
     }
 
     pub(super) fn address(&self) -> String {
-        match self.0.is_empty() {
-            true => "/ui/jobs".to_owned(),
-            false => format!("/ui/jobs?{}", self.encoded()),
+        if self.0.is_empty() {
+            "/ui/jobs".to_owned()
+        } else {
+            format!("/ui/jobs?{}", self.encoded())
         }
     }
 

@@ -101,9 +101,10 @@ fn comparison(field: &str, operator: &str, value: &str) -> Result<String, String
 
 /// The comparison for a word without an operator.
 pub(super) fn name_term(word: &str) -> String {
-    let word = match word.starts_with("workspaces/") && word.contains("/experiments/") {
-        true => ids(word),
-        false => word.to_owned(),
+    let word = if word.starts_with("workspaces/") && word.contains("/experiments/") {
+        ids(word)
+    } else {
+        word.to_owned()
     };
     let trimmed = word.trim_end_matches('/');
     match trimmed.matches('/').count() {

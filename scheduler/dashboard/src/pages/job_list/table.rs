@@ -142,12 +142,13 @@ impl Table<'_> {
 
     fn row(&self, row: &JobRow, parameters: &[&str], is_mixed: bool) -> Html {
         let is_array = row.jobs > 1;
-        let (field, label) = match is_array {
-            true => (format!("array:{}", array_key(row)), pattern(row)),
-            false => (
+        let (field, label) = if is_array {
+            (format!("array:{}", array_key(row)), pattern(row))
+        } else {
+            (
                 format!("job:{}", ids(&row.name)),
                 last(&row.name).to_owned(),
-            ),
+            )
         };
         let details = self.details(row);
         html! {

@@ -149,9 +149,10 @@ impl Plane {
                 .iter()
                 .map(|(x, y)| format!("{:.1} {:.1}", self.x(*x), self.y(*y)));
             let line = places.collect::<Vec<_>>().join("L");
-            Some(match is_area {
-                true => format!("M{first:.1} {HEIGHT}L{line}L{last:.1} {HEIGHT}Z"),
-                false => format!("M{line}h.01"),
+            Some(if is_area {
+                format!("M{first:.1} {HEIGHT}L{line}L{last:.1} {HEIGHT}Z")
+            } else {
+                format!("M{line}h.01")
             })
         });
         runs.collect()

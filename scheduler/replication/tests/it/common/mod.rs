@@ -296,9 +296,10 @@ impl Cluster {
                 }
                 self.snapshots_sent += 1;
                 let snapshot = InFlight::Snapshot(message, data.into());
-                match self.hold_snapshots {
-                    true => self.on_the_way.push((id, to, snapshot)),
-                    false => self.network.push_back((id, to, snapshot)),
+                if self.hold_snapshots {
+                    self.on_the_way.push((id, to, snapshot))
+                } else {
+                    self.network.push_back((id, to, snapshot))
                 }
             }
             if !more && !encode {
@@ -314,9 +315,10 @@ impl Cluster {
         let mut jobs = self.jobs.remove(&id).unwrap_or_default();
         let mut last = Vec::new();
         while let Some(job) = jobs.pop().or_else(|| engine.take_job(sent)) {
-            let held = match job.applies() {
-                true => &self.applying,
-                false => &self.hanging,
+            let held = if job.applies() {
+                &self.applying
+            } else {
+                &self.hanging
             };
             if held.contains(&id) || self.random.u8(..100) < self.slow_percent {
                 last.push(job);

@@ -173,9 +173,10 @@ impl Rig {
             });
             listeners.insert(id, listener);
         }
-        let kind = match grpc {
-            true => Kind::Grpc,
-            false => Kind::Channels(Channels::default()),
+        let kind = if grpc {
+            Kind::Grpc
+        } else {
+            Kind::Channels(Channels::default())
         };
         Rig {
             directory: tempfile::tempdir().unwrap(),

@@ -32,9 +32,10 @@ pub(crate) fn shared(
     };
     let own_cluster = job.spec.as_ref()?.cluster.as_ref()?.id.clone();
     let path = state.path_elsewhere(job, &written);
-    let places = match path.is_none() || nodes.is_empty() {
-        true => state.job_volume_places(job, &written, now),
-        false => Vec::new(),
+    let places = if path.is_none() || nodes.is_empty() {
+        state.job_volume_places(job, &written, now)
+    } else {
+        Vec::new()
     };
     let Some(first) = places.first().map(|place| place.directory.clone()) else {
         let nodes = nodes.into_iter();

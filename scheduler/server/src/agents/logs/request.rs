@@ -79,9 +79,10 @@ impl RequestedFile {
 
     /// The ID by which agents know the directory.
     pub(super) fn id_on_node(&self) -> String {
-        match self.is_named_workdir {
-            true => NAMED_WORKDIR.to_owned(),
-            false => self.output_directory_id.clone(),
+        if self.is_named_workdir {
+            NAMED_WORKDIR.to_owned()
+        } else {
+            self.output_directory_id.clone()
         }
     }
 

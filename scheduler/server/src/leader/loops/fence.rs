@@ -93,9 +93,10 @@ fn check(context: &Context, leadership: &Leadership, fencer: &mut Fencer) -> Vec
 
 /// Records the loss. False: the leadership is lost.
 async fn mark(context: &Context, lost: MarkNodesLost) -> bool {
-    let command = match context.changes.level.borrow().has(Feature::FENCING) {
-        true => Kind::MarkNodesFenced(lost),
-        false => Kind::MarkNodesLost(lost),
+    let command = if context.changes.level.borrow().has(Feature::FENCING) {
+        Kind::MarkNodesFenced(lost)
+    } else {
+        Kind::MarkNodesLost(lost)
     };
     let decided = decide(context, "fenced nodes", command, INTERVAL).await;
     decided.is_some()

@@ -41,10 +41,12 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
             tracing::info!(lease.lease_ms, lease.fence_ms, "the lease has changed");
             return leadership.ended.cancel();
         }
-        let mut next = match current == Some(own) {
-            true if earlier_ms == 0 => return,
-            true => current,
-            false => agreed(current, &files(&context, own).await),
+        let mut next = if current != Some(own) {
+            agreed(current, &files(&context, own).await)
+        } else if earlier_ms == 0 {
+            return;
+        } else {
+            current
         };
         if let Some(next) = &mut next {
             next.lease_witnesses &= knows_witnesses;

@@ -367,9 +367,12 @@ mod tests {
     }
 
     fn said(lines: &[&str]) -> Output {
-        let lines = lines.iter().map(|it| match it.contains('|') {
-            true => format!("{MARK}{}\n", it.replace('|', "\t")),
-            false => format!("{it}\n"),
+        let lines = lines.iter().map(|it| {
+            if it.contains('|') {
+                format!("{MARK}{}\n", it.replace('|', "\t"))
+            } else {
+                format!("{it}\n")
+            }
         });
         Output::parse(&lines.collect::<String>())
     }

@@ -235,9 +235,10 @@ impl Group {
                     let [here, there] =
                         [member, partner].map(|it| topology(&nodes[self.members[it]]));
                     let is_alone = self.pairing.reference() < threshold;
-                    let advice = match is_alone {
-                        true => "no pair does better, so either node or the network is at fault",
-                        false => "check the path between the two",
+                    let advice = if is_alone {
+                        "no pair does better, so either node or the network is at fault"
+                    } else {
+                        "check the path between the two"
                     };
                     // Links between switches may be oversubscribed on purpose.
                     let outcome = if automatic || here != there && !is_alone {
@@ -312,11 +313,10 @@ impl Group {
                 ),
             )
         } else if networks.contains("Socket") {
-            let advice = match ports.contains("ACTIVE") {
-                true => {
-                    "install libibverbs and its providers where the job runs, and check NCCL_IB_HCA"
-                }
-                false => "no port is active, so check the cables and the subnet manager",
+            let advice = if ports.contains("ACTIVE") {
+                "install libibverbs and its providers where the job runs, and check NCCL_IB_HCA"
+            } else {
+                "no port is active, so check the cables and the subnet manager"
             };
             (
                 Failed,

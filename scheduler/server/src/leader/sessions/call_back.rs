@@ -50,11 +50,10 @@ pub(super) async fn run(
 }
 
 fn describe(address: &str, cause: &str, is_relayed: bool) -> String {
-    let remedy = match is_relayed {
-        true => {
-            "check the firewall of the leader's host, or run `trainyard member transfer-leadership`"
-        }
-        false => "open this port in the node's firewall, or correct `address` in its agent.toml",
+    let remedy = if is_relayed {
+        "check the firewall of the leader's host, or run `trainyard member transfer-leadership`"
+    } else {
+        "open this port in the node's firewall, or correct `address` in its agent.toml"
     };
     format!("the leader cannot reach the agent at {address} ({cause}); {remedy}")
 }

@@ -203,11 +203,12 @@ impl Inside {
     {
         let (channels, node) = (&self.0.channels, &place.node);
         // Copies and steps are many, and their agent reads all that it is sent.
-        let (channel, hangup) = match place.may_repeat {
-            true => (channels.agent(node, &place.address)?, None),
-            false => channels
+        let (channel, hangup) = if place.may_repeat {
+            (channels.agent(node, &place.address)?, None)
+        } else {
+            channels
                 .exclusive(node, &place.address)
-                .map(|(channel, hangup)| (channel, Some(hangup)))?,
+                .map(|(channel, hangup)| (channel, Some(hangup)))?
         };
         // The stream is charged for one message.
         let (to, messages) = mpsc::channel(1);

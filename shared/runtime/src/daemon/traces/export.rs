@@ -273,9 +273,10 @@ impl Exporter {
 
     fn tell_ill(&mut self, why: &str, what: &str) {
         if std::mem::replace(&mut self.is_well, false) {
-            let hint = match self.endpoint.trim_end_matches('/').ends_with(":4318") {
-                true => " (port 4318 is usually OTLP over HTTP; OTLP over gRPC uses 4317)",
-                false => "",
+            let hint = if self.endpoint.trim_end_matches('/').ends_with(":4318") {
+                " (port 4318 is usually OTLP over HTTP; OTLP over gRPC uses 4317)"
+            } else {
+                ""
             };
             tracing::warn!(
                 "traces: {} does not accept spans: {why}{hint}; {what}",

@@ -159,9 +159,10 @@ impl<'a> FreeCapacity<'a> {
             let is_reserved = fleet_node.serves && fleet_node.is_reserved;
             let is_closed = is_reserved && room.close(index, now);
             let spot = NodeCapacity {
-                free: match serves && !is_closed {
-                    true => fleet_node.free,
-                    false => Part::default(),
+                free: if serves && !is_closed {
+                    fleet_node.free
+                } else {
+                    Part::default()
                 },
                 serves,
                 is_away,

@@ -40,9 +40,10 @@ pub(in crate::leader::loops) async fn run(context: Arc<Context>) {
             before_s: context.clock.now().seconds - i64::from(days) * DAY_S,
             needed: None,
         };
-        pause = match pass.run().await {
-            true => INTERVAL,
-            false => (pause * 2).min(INTERVAL),
+        pause = if pass.run().await {
+            INTERVAL
+        } else {
+            (pause * 2).min(INTERVAL)
         };
     }
 }

@@ -1,7 +1,7 @@
 //! The agent: the daemon on each host that receives assignments from the schedulers and runs them.
 //!
 //! The modules are layers, each of which uses only those below it. `ARCHITECTURE.md` lists them,
-//! and `tests/layers` checks them.
+//! and `tests/rules/layers` checks them.
 //!
 //! Everything that can hang (mounts, job directories, drivers, the user database) is accessed by a
 //! helper process with a deadline, never by the agent itself.

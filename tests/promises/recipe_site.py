@@ -1,4 +1,4 @@
-"""A site that runs the job sets of examples/recipes. Needs root, and `tests/setup-frameworks sets`."""
+"""A site that runs the job sets of examples/recipes. Needs root, and `tests/setup/frameworks sets`."""
 
 import contextlib
 import json
@@ -23,7 +23,7 @@ Json = dict[str, Any]
 @contextlib.contextmanager
 def start(programs: Path) -> Iterator[dev_site.Site]:
     if os.geteuid() != 0 or not (ENVIRONMENT / "installed").exists() or not (programs / "trainyard").exists():
-        sys.exit(f"{sys.argv[0]}: needs root, `tests/setup-frameworks sets`, and Trainyard's programs in {programs}")
+        sys.exit(f"{sys.argv[0]}: needs root, `tests/setup/frameworks sets`, and Trainyard's programs in {programs}")
     dev_site.isolate()
     # torchft's replicas fetch weights from each other by host name.
     socket.sethostname("localhost")

@@ -1,4 +1,4 @@
-"""Programs of earlier releases keep working: `releases.py DIRECTORY...`, with directories of `tests/older-release`, oldest first.
+"""Programs of earlier releases keep working: `releases.py DIRECTORY...`, with directories of `tests/setup/older-release`, oldest first.
 
 The command and the Python package of each release and of the checkout submit jobs, and each reads the jobs of all. That is done at the
 newest feature level, and with the level held at the last release's, where that release's own tests also run with the new clients.

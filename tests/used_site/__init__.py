@@ -1,1 +1,1 @@
-"""The parts of tests/used-site, which its tutorial run and tests/bench/real-sizes also use."""
+"""The parts of tests/used_site/run, which its tutorial run and tests/bench/real-sizes also use."""

@@ -186,7 +186,7 @@ def exit_with_stdin() -> None:
 
 def main(directory: str, schedulers: str, runtime: str, *groups: str) -> None:
     if os.getpid() != 1:
-        raise Failure("this module must run in new namespaces; use tests/used-site")
+        raise Failure("this module must run in new namespaces; use tests/used_site/run")
     threading.Thread(target=exit_with_stdin, daemon=True).start()
     os.environ.clear()
     os.environ.update(PATH=PATH, HOME=str(INSIDE / ADMIN), LANG="C.UTF-8")

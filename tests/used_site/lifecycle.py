@@ -121,7 +121,7 @@ def running(
             directory.mkdir()
         directory = (directory or Path(tempfile.mkdtemp(prefix="trainyard-used-site.", dir="/var/tmp"))).resolve()
     except OSError as error:
-        raise Failure(f"cannot create {error.filename}: {error.strerror}; `tests/used-site stop` removes an earlier site") from error
+        raise Failure(f"cannot create {error.filename}: {error.strerror}; `tests/used_site/run stop` removes an earlier site") from error
     groups = [str(group) for group in cgroups.planned(f"used-site-{os.urandom(4).hex()}")]
     record: dict[str, Any] = {"owner": [os.getpid(), start_time(os.getpid())], "cgroups": groups}
     write_record(directory, record)

@@ -75,7 +75,7 @@ def pipeline(site: Site, user: str, label: str) -> None:
 
 def check(site: Site) -> int:
     if not ENVIRONMENT.is_dir():
-        raise Failure(f"{ENVIRONMENT} is missing; run `tests/setup-frameworks torch`")
+        raise Failure(f"{ENVIRONMENT} is missing; run `tests/setup/frameworks torch`")
     # The site does not see every directory of the machine. Hard links are faster, but need one file system.
     copy = [f"{ENVIRONMENT}/.", site.directory / "home/torch"]
     if subprocess.run(["cp", "--archive", "--link", *copy], capture_output=True, check=False).returncode:

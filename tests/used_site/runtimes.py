@@ -51,7 +51,7 @@ DOCKER_CONFIG = {
 def check_installed(runtime: str) -> None:
     needed = {"podman": ["podman", "runc"], "docker": ["docker", "dockerd", "containerd", "runc"]}.get(runtime, [runtime])
     if missing := [name for name in ("docker-registry", *needed) if not shutil.which(name, path=PATH)]:
-        raise Failure(f"cannot find {', '.join(missing)}; tests/setup installs the registry, podman and docker")
+        raise Failure(f"cannot find {', '.join(missing)}; tests/setup/packages installs the registry, podman and docker")
 
 
 def store(runtime: str, node: str) -> Path:

@@ -1,4 +1,4 @@
-"""How much a site has accumulated. Each field becomes an option of tests/used-site, and its default is the full size."""
+"""How much a site has accumulated. Each field becomes an option of tests/used_site/run, and its default is the full size."""
 
 from dataclasses import dataclass, field, fields
 

@@ -1,7 +1,7 @@
 """Checks that jobs of the command and of the package run their context, and that both name what it lacks: `python3 contexts.py DIRECTORY`.
 
 Needs the installation of `parity.py`, whose jobs can read DIRECTORY. With a second argument, the environment `editable` of
-`tests/setup-frameworks`, it tests the editable installs of real build backends instead.
+`tests/setup/frameworks`, it tests the editable installs of real build backends instead.
 """
 
 import json

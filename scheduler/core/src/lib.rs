@@ -12,7 +12,7 @@
 //! # Layers
 //!
 //! From the bottom to the top. A layer may use only the layers with a lower number, whether through
-//! imports or through methods of [`State`]. `tests/layers` checks this.
+//! imports or through methods of [`State`]. `tests/rules/layers` checks this.
 //!
 //! | | layer | contents |
 //! |---|---|---|

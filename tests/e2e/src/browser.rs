@@ -54,7 +54,7 @@ impl Browser {
         let command = command.stdin(Stdio::null()).stdout(Stdio::null());
         let driver = command
             .spawn()
-            .cannot("start chromedriver; tests/setup installs it")?;
+            .cannot("start chromedriver; tests/setup/packages installs it")?;
         let mut browser = Self {
             driver,
             address: format!("{}:{PORT}", host.address()),

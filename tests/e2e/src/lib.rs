@@ -10,7 +10,7 @@
 //! Everything that a rig starts runs in PID namespaces that end with the rig, even if the test is
 //! killed: no process, mount or network link outlives its test. A rig must never touch the
 //! machine's network namespace or kill a process by name. The rigs need root and the packages that
-//! `tests/setup` installs.
+//! `tests/setup/packages` installs.
 
 pub mod browser;
 pub mod cluster;

@@ -53,7 +53,10 @@ fn start(folder: &Path, scheduler: SocketAddr, ca: &Path) -> (Child, SocketAddr)
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .spawn();
-    (started.expect("tests/setup installs prometheus"), address)
+    (
+        started.expect("tests/setup/packages installs prometheus"),
+        address,
+    )
 }
 
 /// All metrics that a file names.
@@ -157,7 +160,7 @@ async fn rules_and_metrics_pass_promtool() {
             .output();
         let checked = within("promtool", checked)
             .await
-            .expect("tests/setup installs prometheus");
+            .expect("tests/setup/packages installs prometheus");
         let said = String::from_utf8_lossy(&checked.stderr).into_owned();
         assert!(
             checked.status.success() && said.trim().is_empty(),

@@ -45,7 +45,7 @@ pub(crate) struct HangsArgs {
     /// tests/bench/hangs]
     #[arg(long, value_name = "DIR", default_value = PROGRAMS, hide_default_value = true)]
     programs: PathBuf,
-    /// The Python environment from `tests/setup-frameworks hangs` [default:
+    /// The Python environment from `tests/setup/frameworks hangs` [default:
     /// target/frameworks/hangs]
     #[arg(long, value_name = "DIR", default_value = ENVIRONMENT, hide_default_value = true)]
     venv: PathBuf,
@@ -55,7 +55,7 @@ pub(crate) struct HangsArgs {
 pub(crate) async fn run(rig_args: &RigArgs, args: &HangsArgs) -> Result<Value> {
     go_offline()?;
     let venv = args.venv.canonicalize().cannot(format_args!(
-        "find {}; run `tests/setup-frameworks hangs`",
+        "find {}; run `tests/setup/frameworks hangs`",
         args.venv.display()
     ))?;
     let programs = programs::load(&args.programs, &args.only)?;

@@ -106,7 +106,7 @@ impl Uml {
         let mut outer = self
             .kernel_command()
             .spawn()
-            .cannot("start linux.uml (see tests/setup)")?;
+            .cannot("start linux.uml (see tests/setup/packages)")?;
         let pipes = outer.stdin.take().zip(outer.stdout.take());
         let Some((input, from_console)) = pipes else {
             return Err(RigError::new("a spawned process lacks its pipes"));

@@ -28,12 +28,12 @@ fn repository() -> PathBuf {
     path.canonicalize().unwrap()
 }
 
-/// A program of `tests/setup-frameworks`.
+/// A program of `tests/setup/frameworks`.
 fn installed(environment: &str, program: &str) -> PathBuf {
     let path = repository().join(format!("target/frameworks/{environment}/bin/{program}"));
     assert!(
         path.exists(),
-        "{}: run tests/setup-frameworks",
+        "{}: run tests/setup/frameworks",
         path.display()
     );
     path
@@ -301,7 +301,7 @@ fn every_operation_of_the_sdk_works() {
 /// Runs public programs of 2018, from `TRAINYARD_BATCHAI_PROGRAMS`: each has a
 /// directory with a script `run`, and in `dev` the flags that say what its names mean here.
 #[test]
-#[ignore = "needs tests/setup-frameworks and TRAINYARD_BATCHAI_PROGRAMS"]
+#[ignore = "needs tests/setup/frameworks and TRAINYARD_BATCHAI_PROGRAMS"]
 fn public_programs_run_as_they_are() {
     let programs = PathBuf::from(std::env::var_os("TRAINYARD_BATCHAI_PROGRAMS").unwrap());
     let mut count = 0;

@@ -82,7 +82,7 @@ fn nightly_both_clients_refuse_copies_that_are_not_whole() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn the_editable_installs_of_real_build_backends_import_the_context() {
     let cluster = Cluster::builder().start().unwrap();
     cluster.open_workspace(1).unwrap();

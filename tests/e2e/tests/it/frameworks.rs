@@ -459,7 +459,7 @@ fn torchrun_begins_with_the_nodes_that_are_free_and_takes_others_as_they_come() 
     assert_eq!(job.end(&cluster), ["nodes/node-2", "nodes/node-1"]);
 }
 
-/// The interpreter of a framework that `tests/setup-frameworks` installed.
+/// The interpreter of a framework that `tests/setup/frameworks` installed.
 pub(crate) fn interpreter(framework: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let target = root.join("target/frameworks").canonicalize().unwrap();
@@ -484,7 +484,7 @@ fn train(
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn tensorflow_trains_with_mirrors_and_with_parameter_servers() {
     let (cluster, _) = open(2);
     let mirrored = ("tensorflow", "tf_mirrored.py");
@@ -520,7 +520,7 @@ fn tensorflow_trains_with_mirrors_and_with_parameter_servers() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn frameworks_of_ranks_sum_over_two_nodes() {
     let (cluster, _) = open(2);
     let horovod = ("horovod", "horovod_sum.py");
@@ -564,7 +564,7 @@ fn frameworks_of_ranks_sum_over_two_nodes() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn a_current_torchrun_starts_failed_ranks_again() {
     let (cluster, _) = open(2);
     for backend in ["static", "c10d"] {

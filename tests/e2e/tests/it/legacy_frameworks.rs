@@ -32,7 +32,7 @@ fn fit_a_line(cluster: &Cluster, framework: &str, environment: &[(&str, &str)]) 
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks and micromamba"]
+#[ignore = "needs tests/setup/frameworks and micromamba"]
 fn cntk_trains_on_one_and_two_nodes() {
     let libraries = interpreter("cntk").with_file_name("../lib/cntk");
     let environment = [("LD_LIBRARY_PATH", libraries.to_str().unwrap())];
@@ -40,13 +40,13 @@ fn cntk_trains_on_one_and_two_nodes() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks and micromamba"]
+#[ignore = "needs tests/setup/frameworks and micromamba"]
 fn caffe2_trains_on_one_and_two_nodes() {
     fit_a_line(&open(2).0, "caffe2", &[]);
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks and micromamba"]
+#[ignore = "needs tests/setup/frameworks and micromamba"]
 fn caffe_trains_on_one_and_two_nodes_and_saves_when_it_is_terminated() {
     let (cluster, programs) = open(2);
     fit_a_line(&cluster, "caffe", &[]);

@@ -243,7 +243,7 @@ impl Site {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn the_command_signs_in_at_a_provider_and_gets_the_roles_of_its_groups() {
     let mut site = Site::start();
     let line = admin(&site.cluster, "user invite --sso");
@@ -337,7 +337,7 @@ fn the_command_signs_in_at_a_provider_and_gets_the_roles_of_its_groups() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn the_dashboard_signs_in_at_a_provider_across_schedulers_and_refuses_a_replay() {
     let mut site = Site::start();
     site.start_provider();

@@ -84,19 +84,19 @@ fn run_recipe(heading: &str) {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn the_accelerate_recipe_runs_as_printed() {
     run_recipe("accelerate");
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn the_lightning_recipe_runs_as_printed() {
     run_recipe("Lightning");
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn the_ray_recipe_runs_as_printed() {
     run_recipe("Ray");
 }
@@ -127,7 +127,7 @@ fn losses(output: &str) -> Vec<f64> {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn a_preempted_fine_tuning_resumes_on_other_nodes() {
     let cluster = start(4);
     let policy = ["cluster", "policy", "-w", WORKSPACE, "-n", CLUSTER];

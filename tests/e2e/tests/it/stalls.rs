@@ -323,7 +323,7 @@ dist.destroy_process_group()
 ";
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn a_stuck_pytorch_rank_is_named_and_the_job_resumes_from_its_checkpoint() {
     let mut cluster = Cluster::builder().schedulers(1).nodes(2).prepare().unwrap();
     let mut config = fs::File::options()

@@ -69,7 +69,7 @@ fn nightly_a_slow_upload_is_no_stall() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks and micromamba"]
+#[ignore = "needs tests/setup/frameworks and micromamba"]
 fn two_nodes_save_and_load_with_the_usual_libraries() {
     let site = Site::start("s3", 2);
     let program = site

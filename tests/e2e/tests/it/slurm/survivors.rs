@@ -201,7 +201,7 @@ fn with_current_torch(launchers: &[Launcher]) -> Scene {
 
 /// torchrun stops its workers long before the node counts as lost.
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn a_current_torchrun_loses_its_rendezvous() {
     let line =
         "srun torchrun --rdzv_backend c10d --rdzv_endpoint $MASTER_ADDR:$MASTER_PORT --no_python @";
@@ -214,7 +214,7 @@ fn a_current_torchrun_loses_its_rendezvous() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn a_current_torchrun_loses_a_rank() {
     let mut scene = with_current_torch(&OTHERS[1..]);
     scene.strike("node-1", "KILL");

@@ -10,10 +10,10 @@ use super::Site;
 fn repository(path: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let found = root.join(path).canonicalize();
-    found.unwrap_or_else(|error| panic!("{path}: {error}; run tests/setup-frameworks"))
+    found.unwrap_or_else(|error| panic!("{path}: {error}; run tests/setup/frameworks"))
 }
 
-/// A site with two nodes, the test programs, and an environment of `tests/setup-frameworks` on the
+/// A site with two nodes, the test programs, and an environment of `tests/setup/frameworks` on the
 /// PATH.
 fn site(environment: Option<&str>) -> Site {
     let builder = Cluster::builder().schedulers(3).nodes(2).gpus(2);
@@ -158,7 +158,7 @@ fn nightly_slurm_gpustat_counts_the_gpus_of_running_jobs() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn lightning_requeues_itself_and_resumes_on_two_nodes() {
     let site = site(Some("torch"));
     let job = sbatch(&site, "lightning.sbatch");
@@ -177,7 +177,7 @@ fn lightning_requeues_itself_and_resumes_on_two_nodes() {
 }
 
 #[test]
-#[ignore = "needs tests/setup-frameworks"]
+#[ignore = "needs tests/setup/frameworks"]
 fn ray_starts_its_head_and_workers_as_steps() {
     let site = site(Some("torch"));
     let output = assert_completed(&site, &sbatch(&site, "ray.sbatch"));

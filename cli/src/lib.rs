@@ -37,6 +37,7 @@ mod output;
 mod remote_exec;
 mod storage;
 #[cfg(test)]
+#[path = "../tests/support/mod.rs"]
 mod testing;
 mod wait;
 

@@ -4,6 +4,7 @@
 //! Times are seconds since 1970, and memory is in MiB.
 
 #[cfg(test)]
+#[path = "../../tests/support/records.rs"]
 pub(crate) mod examples;
 mod viewer;
 

@@ -9,23 +9,23 @@
 )]
 #![allow(missing_docs, unreachable_pub)]
 
-#[path = "../../examples/pages/cluster.rs"]
+#[path = "../sample_site/cluster.rs"]
 mod cluster;
-#[path = "../../examples/pages/grpc.rs"]
+#[path = "../sample_site/grpc.rs"]
 mod grpc;
-#[path = "../../examples/pages/job_files.rs"]
+#[path = "../sample_site/job_files.rs"]
 mod job_files;
 mod job_page;
-#[path = "../../examples/pages/people.rs"]
+#[path = "../sample_site/people.rs"]
 mod people;
-#[path = "../../examples/pages/places.rs"]
+#[path = "../sample_site/places.rs"]
 mod places;
-#[path = "../../examples/pages/sample.rs"]
+#[path = "../sample_site/sample.rs"]
 mod sample;
-#[path = "../../examples/pages/search.rs"]
+#[path = "../sample_site/search.rs"]
 mod search;
 mod site;
-#[path = "../../examples/pages/summaries.rs"]
+#[path = "../sample_site/summaries.rs"]
 mod summaries;
 
 mod job_list;

@@ -135,8 +135,7 @@ impl Site {
             context.update(&(part.len() as u64).to_be_bytes());
             context.update(part.as_bytes());
         }
-        let tag = context.sign();
-        tag.as_ref().iter().map(|b| format!("{b:02x}")).collect()
+        hex::encode(context.sign())
     }
 
     /// The services, for a visitor who has not signed in. The schedulers take these calls for their

@@ -60,25 +60,6 @@ pub(crate) fn is_not_found(status: &Status) -> bool {
     status.code() == Code::NotFound
 }
 
-/// Whether the schedulers refused a request, without doing anything, because it has a field that
-/// their release lacks.
-pub(crate) fn has_newer_field(status: &Status) -> bool {
-    status.code() == Code::InvalidArgument && describe(status).contains("is from a newer release")
-}
-
-/// Whether the schedulers are too old for a method that any user may call. They reserve unknown
-/// methods for administrators.
-pub(crate) fn is_too_old(status: &Status) -> bool {
-    status.code() == Code::Unimplemented
-        || status.get_details_error_info().is_some_and(|info| {
-            info.reason == trainyard_shared::rpc::reason::FEATURE_LEVEL
-                || info
-                    .metadata
-                    .get("role")
-                    .is_some_and(|role| role == "administrator")
-        })
-}
-
 /// If the request was denied because the user is not a reader: the user, and the workspace (empty
 /// if the request named none).
 pub(crate) fn missing_reader(status: &Status) -> Option<(String, String)> {

@@ -66,11 +66,11 @@ pub(crate) async fn find(
     let parent = any_experiment(&within)?;
     let wanted = short_name(name)?;
     let api = context.api()?;
-    match meant(&api, &parent, wanted.id(), calling_job).await? {
-        Some(found) if !found.is_empty() || is_any(&parent) => only(wanted.id(), &found),
-        _ if is_any(&parent) => called(&api, parent, name).await,
-        _ => job_name(&within, name),
+    let found = meant(&api, &parent, wanted.id(), calling_job).await?;
+    if found.is_empty() && !is_any(&parent) {
+        return job_name(&within, name);
     }
+    only(wanted.id(), &found)
 }
 
 /// Validates a name without a slash, and removes the number of an attempt.
@@ -86,24 +86,22 @@ fn calling_job(within: &ExperimentArg) -> Option<String> {
     (is_own && within.experiment.is_none()).then(|| job.to_string())
 }
 
-/// See `FindJob`. `None` if the schedulers are too old for it, or refuse it: the next call then
+/// See `FindJob`. Finds nothing in an experiment that the caller may not list: the next call then
 /// reports what the caller lacks.
 async fn meant(
     api: &Api,
     parent: &str,
     id: &str,
     calling_job: Option<String>,
-) -> Result<Option<Vec<String>>, Status> {
+) -> Result<Vec<String>, Status> {
     let request = FindJobRequest {
         parent: parent.to_owned(),
         job_id: id.to_owned(),
         calling_job: calling_job.unwrap_or_default(),
     };
     match api.find_job(request).await {
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            Ok(None)
-        }
-        answer => Ok(Some(answer?.names)),
+        Err(status) if status.code() == Code::PermissionDenied && !is_any(parent) => Ok(Vec::new()),
+        answer => Ok(answer?.names),
     }
 }
 
@@ -140,9 +138,7 @@ async fn numbered(
         ..Default::default()
     };
     let jobs = match api.list_job_summaries(request).await {
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            return Ok(None);
-        }
+        Err(status) if status.code() == Code::PermissionDenied => return Ok(None),
         answer => answer?.jobs,
     };
     let Some(found) = jobs
@@ -180,10 +176,14 @@ async fn numbered(
 }
 
 /// The caller's job that a new job with this name would continue.
-pub(crate) async fn to_continue(api: &Api, experiment: &ExperimentName, id: &str) -> Option<Job> {
-    let found = meant(api, experiment.as_str(), id, None).await.ok()??;
+pub(crate) async fn continuation_source(
+    api: &Api,
+    experiment: &ExperimentName,
+    id: &str,
+) -> Option<Job> {
+    let found = meant(api, experiment.as_str(), id, None).await.ok()?;
     let job = api.get_job(found.first()?.as_str()).await.ok()?;
-    (caller(api).await.ok()?? == job.user).then_some(job)
+    (caller(api).await.ok()? == job.user).then_some(job)
 }
 
 /// Gives full names to the dependencies of a new job in `experiment` that are numbers, or jobs of
@@ -206,7 +206,7 @@ pub(crate) async fn name_dependencies(
                 calling.clone(),
             )
             .await?;
-            if let Some([name]) = found.as_deref()
+            if let [name] = &found[..]
                 && !name.starts_with(&format!("{experiment}/"))
             {
                 job.id.clone_from(name);
@@ -302,9 +302,7 @@ pub(crate) async fn find_anywhere(
     if !named(&api, &experiment, found.id(), "").await?.is_empty() {
         return Ok(found);
     }
-    let Some(candidates) = meant(&api, &everywhere, found.id(), None).await? else {
-        return only(found.id(), &own(&api, &everywhere, found.id()).await?);
-    };
+    let candidates = meant(&api, &everywhere, found.id(), None).await?;
     let mut owned = Vec::new();
     for job in candidates.iter().flat_map(|name| name.parse::<JobName>()) {
         owned.extend(own(&api, job.experiment().as_str(), job.id()).await?);
@@ -329,34 +327,16 @@ pub(crate) async fn with_workspace(
     Ok(within)
 }
 
-/// The caller's name as jobs record it. `None` if the schedulers are too old to tell.
-pub(crate) async fn caller(api: &Api) -> Result<Option<String>, Status> {
-    match api.who_am_i(WhoAmIRequest {}).await {
-        Ok(me) => Ok(me.user.map(|user| last_segment(&user.name).to_owned())),
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        Err(status) => Err(status),
-    }
-}
-
-/// The only job, or else the only array, of that name in any of the experiments. Among several, the
-/// caller's count. For schedulers without `FindJob`.
-async fn called(api: &Api, parent: String, name: &str) -> Result<JobName, Error> {
-    let wanted = short_name(name)?;
-    let id = wanted.id();
-    let all = named(api, &parent, id, "").await?;
-    let own = match all.len() {
-        0 | 1 => Vec::new(),
-        _ => own(api, &parent, id).await?,
-    };
-    only(id, if own.is_empty() { &all } else { &own })
+/// The caller's name as jobs record it.
+pub(crate) async fn caller(api: &Api) -> Result<String, Status> {
+    let user = api.who_am_i(WhoAmIRequest {}).await?.user;
+    Ok(last_segment(&user.unwrap_or_default().name).to_owned())
 }
 
 /// As [`named`], for the caller's jobs.
 async fn own(api: &Api, parent: &str, id: &str) -> Result<Vec<String>, Status> {
-    match caller(api).await? {
-        Some(user) => named(api, parent, id, &format!(" AND user = {user:?}")).await,
-        None => Ok(Vec::new()),
-    }
+    let user = caller(api).await?;
+    named(api, parent, id, &format!(" AND user = {user:?}")).await
 }
 
 /// Resource names of the jobs called `id`, or else of the arrays. `also` is appended to the filter.
@@ -455,21 +435,12 @@ pub(crate) fn flags(name: &JobName) -> String {
 
 #[cfg(test)]
 mod tests {
-    use trainyard_proto::v1::ExecutionState;
-
     use super::*;
-    use crate::testing::{name_of, start_scheduler};
 
-    #[tokio::test]
-    async fn the_only_job_of_a_name_is_found_without_its_experiment() {
-        let (scheduler, api) = start_scheduler().await;
-        scheduler.put("a", ExecutionState::Running);
-        let find = |name: &'static str| called(&api, "workspaces/-/experiments/-".into(), name);
-        assert_eq!(find("a").await.unwrap().to_string(), name_of("a"));
-        assert_eq!(find("a#2").await.unwrap().to_string(), name_of("a"));
-        let error = find("b").await.unwrap_err().to_string();
-        assert!(error.contains("no job b"), "{error}");
-        assert_eq!(find("a\" OR \"").await.unwrap_err().exit_status(), 2);
+    #[test]
+    fn a_short_name_is_validated_and_loses_its_attempt() {
+        assert_eq!(short_name("a#2").unwrap().id(), "a");
+        assert_eq!(short_name("a\" OR \"").unwrap_err().exit_status(), 2);
     }
 
     #[test]

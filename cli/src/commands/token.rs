@@ -9,7 +9,6 @@ use trainyard_runtime::client::new_request_id;
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
 use trainyard_shared::text::duration;
 use trainyard_shared::text::json::to_json;
-use trainyard_shared::text::time::from_seconds;
 
 use crate::api::Api;
 use crate::args::{Format, YesArg};
@@ -82,14 +81,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     let api = context.api()?;
     match command {
         Command::Create(args) => {
-            // For older schedulers, which ignore `lifetime`.
-            let end = |after: Duration| from_seconds(now().seconds.saturating_add(after.seconds));
             let request = CreateTokenRequest {
                 dashboard_session: false,
                 parent: whose(&api, args.user).await?,
                 token: Some(Token {
                     description: args.description.unwrap_or_default(),
-                    expire_time: args.expires_after.map(end),
                     workspace: args
                         .only_workspace
                         .map(|name| name.to_string())

@@ -172,7 +172,7 @@ fn month(text: &str) -> Result<std::ops::Range<i64>, &'static str> {
         .ok_or("write a year and a month, such as 2026-11")
 }
 
-/// The parts of a row's GPU-hours. They are empty if the scheduler is too old to know them.
+/// The parts of a row's GPU-hours.
 fn rounded_parts(row: &UsageRow) -> PerPart<String> {
     let parts = row
         .goodput

@@ -99,8 +99,8 @@ impl<'a> Session<'a> {
         let Some(exec_response::Kind::Begin(begin)) = first else {
             return Err(ended_early());
         };
-        if self.is_resumable && !(begin.resumable && self.input.can_resume(begin.received)) {
-            let text = "the session cannot continue, because input was lost or the scheduler is too old; run the command again";
+        if self.is_resumable && !self.input.can_resume(begin.received) {
+            let text = "the session cannot continue, because input was lost; run the command again";
             return Err(Status::data_loss(text).into());
         }
         self.is_resumable = begin.resumable;

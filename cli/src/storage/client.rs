@@ -17,7 +17,7 @@ use trainyard_proto::v1::{
     StorageStart, StorageWrite, storage_request, storage_response::Kind, storage_start::Operation,
 };
 use trainyard_runtime::copy::batch::attributes;
-use trainyard_runtime::copy::{CheckedReader, Flaw, has_log_name, source_mark};
+use trainyard_runtime::copy::{CheckedReader, Flaw, source_mark};
 
 use super::changes::Tries;
 use super::destination::PartialFile;
@@ -191,7 +191,6 @@ impl Storage {
             if let Some(Kind::Files(part)) = answer.kind {
                 listing.files.extend(part.files);
                 listing.unreadable.extend(part.unreadable);
-                listing.requested = listing.requested.or(part.requested);
             }
         }
         Ok(listing)
@@ -213,16 +212,9 @@ impl Storage {
 
     /// Fails if the path cannot be read.
     pub(crate) async fn open(&self, path: &str) -> Result<(), Error> {
-        let first = async {
-            let (_, mut answers) = self
-                .call(path, Operation::ReadFiles(ReadFiles::default()))
-                .await?;
-            Ok(answers.message().await.map(drop)?)
-        };
-        match first.await {
-            Err(error) if is_unknown_operation(&error) => self.list(path, false).await.map(drop),
-            found => found,
-        }
+        let operation = Operation::ReadFiles(ReadFiles::default());
+        let (_, mut answers) = self.call(path, operation).await?;
+        Ok(answers.message().await.map(drop)?)
     }
 
     pub(crate) async fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
@@ -427,14 +419,6 @@ impl Storage {
         drop(to);
         loop {
             match answers.message().await?.and_then(|answer| answer.kind) {
-                Some(Kind::Begin(begin)) => {
-                    // Older agents report no other permissions.
-                    if begin.executable {
-                        let mode = file.metadata().map_err(local)?.permissions().mode();
-                        let mode = std::fs::Permissions::from_mode(mode | (mode & 0o444) >> 2);
-                        file.set_permissions(mode).map_err(local)?;
-                    }
-                }
                 Some(Kind::Data(data)) => {
                     file.write_all(&data).map_err(local)?;
                     digest.update(&data);
@@ -442,11 +426,7 @@ impl Storage {
                     progress.add(data.len());
                 }
                 Some(Kind::End(end)) if digest.clone().finish().as_ref() == end.sha256 => {
-                    let unchecked = FileCheck {
-                        is_log: has_log_name(remote),
-                        ..FileCheck::default()
-                    };
-                    return Ok(end.check.unwrap_or(unchecked));
+                    return Ok(end.check.unwrap_or_default());
                 }
                 Some(Kind::End(_)) => return Err(CopyFailure::Changed),
                 Some(_) => {}
@@ -454,12 +434,6 @@ impl Storage {
             }
         }
     }
-}
-
-/// Whether a scheduler or an agent refused an operation because its release does not have it. Both
-/// then see a request without one.
-pub(super) fn is_unknown_operation(error: &Error) -> bool {
-    matches!(error, Error::Remote(status) if status.code() == Code::InvalidArgument && status.message().contains("operation"))
 }
 
 fn write_request(status: &Metadata, sha256: Vec<u8>) -> StorageWrite {

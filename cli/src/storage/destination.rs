@@ -186,12 +186,12 @@ impl Destination {
         .is_ok())
     }
 
-    /// Starts or resumes a file. With `is_private`, other users cannot open it.
-    pub(crate) fn begin_file(&self, below: &Path, is_private: bool) -> Result<PartialFile, Error> {
+    /// Starts or resumes a file, which other users cannot open until it is finished.
+    pub(crate) fn begin_file(&self, below: &Path) -> Result<PartialFile, Error> {
         let (directory, name) = self.parent(below)?;
         let path = self.path.join(below);
         let flags = FLAGS | OFlag::O_RDWR | OFlag::O_APPEND | OFlag::O_CREAT;
-        let mode = Mode::from_bits_truncate(if is_private { 0o600 } else { 0o644 });
+        let mode = Mode::from_bits_truncate(0o600);
         let file = openat(&directory, &part_name(name), flags, mode);
         Ok(PartialFile {
             file: file.map_err(|error| failed(&path, &error.into()))?.into(),
@@ -367,7 +367,7 @@ mod tests {
         let old = to.path().join("file.incomplete");
         for (before, after) in [("", "data"), ("da", "data"), ("other", "other")] {
             std::fs::write(&old, before).unwrap();
-            let mut part = destination.begin_file("file".as_ref(), false).unwrap();
+            let mut part = destination.begin_file("file".as_ref()).unwrap();
             part.file.write_all(b"data").unwrap();
             assert_eq!(part.keep_incomplete().is_ok(), after == "data");
             assert_eq!(std::fs::read_to_string(&old).unwrap(), after);
@@ -395,7 +395,7 @@ mod tests {
             "..".as_ref(),
             &kept,
         ] {
-            assert!(destination.begin_file(path, false).is_err(), "{path:?}");
+            assert!(destination.begin_file(path).is_err(), "{path:?}");
             assert!(destination.put_directory(path, None).is_err(), "{path:?}");
             assert!(link(path, &kept).is_err(), "{path:?}");
         }
@@ -404,8 +404,8 @@ mod tests {
                 .put_directory("out".as_ref(), Some(attributes))
                 .is_err()
         );
-        assert!(destination.begin_file("next".as_ref(), false).is_err());
-        let mut part = destination.begin_file("file".as_ref(), true).unwrap();
+        assert!(destination.begin_file("next".as_ref()).is_err());
+        let mut part = destination.begin_file("file".as_ref()).unwrap();
         part.file.write_all(b"new").unwrap();
         assert!(part.finish(Some(attributes)).unwrap());
         let written = to.path().join("in/file").symlink_metadata().unwrap();

@@ -32,18 +32,10 @@ pub(crate) async fn download(
         mut files,
         index,
         listings,
-        mut tally,
+        tally,
         has_deleted,
-        of_older_release,
         ..
     } = selection;
-    if let Some(first) = of_older_release {
-        tally.warnings.add(
-            first,
-            "comes from an older release, which does not report permissions, exact times, symbolic links, names that are not UTF-8, \
-             or more than 10,000 entries of a directory; upgrade the schedulers and the node for an exact copy",
-        );
-    }
     let destination = Destination::open(to)?;
     for item in directories.items() {
         let item = item?;
@@ -128,7 +120,7 @@ async fn copy(
     progress: &Progress,
 ) -> Result<Outcome, Error> {
     progress.name(&item.remote);
-    let part = match destination.begin_file(item.local(), item.info.attributes.is_some()) {
+    let part = match destination.begin_file(item.local()) {
         Ok(part) => part,
         Err(error) => return Ok(error.into()),
     };

@@ -175,7 +175,7 @@ impl Receiver {
         let (_, part, digest) = match &mut self.current {
             Some(current) => current,
             None => {
-                let part = match self.destination.begin_file(item.local(), true) {
+                let part = match self.destination.begin_file(item.local()) {
                     Ok(part) => part,
                     Err(error) => {
                         self.download.record(&self.destination, item, error.into());

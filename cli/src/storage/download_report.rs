@@ -28,7 +28,7 @@ pub(super) struct Files {
     /// What was deleted or changed during the download.
     pub(super) changed: Warnings,
     pub(super) deleted: usize,
-    /// Whether an older node has sent a file without checking it.
+    /// Whether a file came without a check, as a node's own copy of a task's output does.
     pub(super) has_unchecked: bool,
 }
 

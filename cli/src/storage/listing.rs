@@ -1,7 +1,7 @@
-//! Lists a remote tree in one stream, or one directory at a time where a release lacks that.
+//! Lists a remote tree in one stream, or, for a job's logs, one directory at a time.
 
 use tonic::Code;
-use trainyard_proto::v1::{FileBatch, FileFailure, ReadFiles};
+use trainyard_proto::v1::{FileBatch, FileFailure, FileInfo, ReadFiles};
 
 use super::changes::is_deleted;
 use super::client::Retries;
@@ -11,9 +11,6 @@ use crate::error::Error;
 
 /// The depth of a listing that has everything.
 pub(super) const WHOLE_TREE: u32 = u32::MAX;
-/// The deepest nesting of directories. It ends loops of links on older agents, which report a link
-/// as the directory that it points to.
-const MAX_DEPTH: usize = 128;
 
 /// Passes the parts of the listing to `take`. An entry may come twice, from two nodes or after a
 /// broken connection. Refuses a name that leads out of the directory.
@@ -53,7 +50,7 @@ pub(super) async fn list(
         tries.again(broken.into(), false).await?;
     }
     if depth == 0 {
-        let requested = source.describe_by_listing(directory).await?;
+        let requested = describe(source, directory).await?;
         return take(FileBatch {
             requested,
             ..FileBatch::default()
@@ -76,6 +73,13 @@ pub(super) async fn list(
     Ok(())
 }
 
+/// Finds a file or directory in the listing of its parent.
+async fn describe(source: &impl Source, path: &str) -> Result<Option<FileInfo>, Error> {
+    let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
+    let mut entries = source.entries(above).await?.files.into_iter();
+    Ok(entries.find(|file| file.name == name))
+}
+
 fn is_no_name(part: &str) -> bool {
     matches!(part, "" | "." | "..")
 }
@@ -83,11 +87,6 @@ fn is_no_name(part: &str) -> bool {
 /// The entries of the directory `below` of the tree at `top`.
 async fn list_one(source: &impl Source, top: &str, below: &str) -> Result<FileBatch, Error> {
     let directory = join(top, below);
-    if directory.matches('/').count() > MAX_DEPTH {
-        return Err(Error::failure(format!(
-            "{directory} is nested too deeply, possibly because a symbolic link points to a parent directory; name the files that you want"
-        )));
-    }
     let mut batch = FileBatch::default();
     match source.entries(&directory).await {
         Err(error) if !below.is_empty() && is_deleted(source, &directory, &error).await => {

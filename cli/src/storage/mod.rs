@@ -7,7 +7,7 @@
 //! [`destination`] writes the local files.
 //!
 //! A copy first lists its entries into a [`spool`], and then sends them in batches. A file that is
-//! large or changing gets a request of its own, as do all files where a release lacks batches.
+//! large or changing gets a request of its own, as does each of a job's logs.
 
 pub(crate) mod changes;
 pub(crate) mod client;

@@ -36,8 +36,6 @@ pub(crate) struct Selection {
     pub(super) tally: Tally,
     /// Whether a directory was gone when its turn came.
     pub(super) has_deleted: bool,
-    /// The first entry without attributes.
-    pub(super) of_older_release: Option<PathBuf>,
 }
 
 /// One listing, and the local path of what it lists.
@@ -243,10 +241,6 @@ impl Selection {
         }
         if kind == Kind::File && info.attributes.is_some_and(|it| has_special_bits(it.mode)) {
             self.tally.warnings.add(local, SPECIAL_BITS);
-        }
-        if kind != Kind::Link && info.attributes.is_none() {
-            self.of_older_release
-                .get_or_insert_with(|| local.to_owned());
         }
         spool.push(item).map(|()| Some(kind))
     }

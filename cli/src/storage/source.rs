@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::io::Write;
 
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::storage_start::Operation;
@@ -14,13 +14,12 @@ use trainyard_proto::v1::{
 use trainyard_runtime::copy::Received;
 use trainyard_shared::text::file_name;
 
-use super::client::{Storage, is_unknown_operation};
+use super::client::Storage;
 use super::destination::PartialFile;
 use super::progress::Progress;
 use super::tree::failed;
 use super::warnings::Warnings;
 use crate::api::Api;
-use crate::api::errors::is_too_old;
 use crate::error::Error;
 use crate::output::console::note;
 use crate::output::text::copy_notice;
@@ -32,8 +31,6 @@ pub(crate) struct Listing {
     pub(crate) files: Vec<FileInfo>,
     /// Special files, and links that dangle or lead outside.
     pub(crate) unreadable: Vec<FileInfo>,
-    /// The listed file or directory itself, if the node reports it.
-    pub(crate) requested: Option<FileInfo>,
     /// Why entries may be missing.
     pub(crate) warnings: Vec<String>,
 }
@@ -99,7 +96,8 @@ pub(crate) trait Source: Clone + Send + Sync + 'static {
     /// Lists a directory.
     fn entries(&self, directory: &str) -> impl Future<Output = Result<Listing, Error>> + Send;
 
-    /// Lists a tree, or reads many files through `node`. `None`: the release lacks that.
+    /// Lists a tree, or reads many files through `node`. `None` for a job's logs, which are
+    /// read with `entries` and `fetch` alone.
     fn read_files(
         &self,
         _path: &str,
@@ -107,14 +105,6 @@ pub(crate) trait Source: Clone + Send + Sync + 'static {
         _request: ReadFiles,
     ) -> impl Future<Output = Result<Option<Batches>, Error>> + Send {
         async { Ok(None) }
-    }
-
-    /// Describes a file or directory without `read_files`. `None`: it does not exist.
-    async fn describe_by_listing(&self, path: &str) -> Result<Option<FileInfo>, Error> {
-        let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let listing = self.entries(above).await?;
-        let mut entries = listing.files.into_iter();
-        Ok(entries.find(|file| file.name == name))
     }
 
     /// Downloads the content of a file, and returns what happened to the file meanwhile.
@@ -141,38 +131,9 @@ impl Source for Storage {
         _: &str,
         request: ReadFiles,
     ) -> Result<Option<Batches>, Error> {
-        let start = async {
-            let (_, mut responses) = self.call(path, Operation::ReadFiles(request)).await?;
-            Ok(Batches::OfStorage(
-                responses.message().await?.into(),
-                responses.into(),
-            ))
-        };
-        match start.await {
-            Err(error) if is_unknown_operation(&error) => Ok(None),
-            batches => batches.map(Some),
-        }
-    }
-
-    async fn describe_by_listing(&self, path: &str) -> Result<Option<FileInfo>, Error> {
-        let listing = self.list(path, false).await?;
-        if listing.requested.is_some() {
-            return Ok(listing.requested);
-        }
-        // An older agent lists a file in the same way as a directory whose only file has the
-        // directory's name.
-        let name = path.rsplit('/').next().unwrap_or_default();
-        if let [one] = &listing.files[..]
-            && !one.is_directory
-            && one.name == name
-            && !self.has(&join(path, name)).await?
-        {
-            return Ok(Some(one.clone()));
-        }
-        Ok(Some(FileInfo {
-            is_directory: true,
-            ..FileInfo::default()
-        }))
+        let (_, mut responses) = self.call(path, Operation::ReadFiles(request)).await?;
+        let first = responses.message().await?;
+        Ok(Some(Batches::OfStorage(first.into(), responses.into())))
     }
 
     async fn fetch(
@@ -240,7 +201,8 @@ impl Source for JobDirectory {
             async move { JobServiceClient::new(channel).copy_job_files(request).await }
         };
         match self.api.client().unary(call).await {
-            Err(status) if is_too_old(&status) => Ok(None),
+            // The method does not serve `stdouterr`.
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
             batches => Ok(Some(Batches::OfJob(batches?.into()))),
         }
     }
@@ -262,7 +224,7 @@ impl Source for JobDirectory {
             ..StreamLogsRequest::default()
         };
         let local = |error| failed(&to.path, &error);
-        // Logs and older agents have no checksum that could verify the data of an earlier download.
+        // Logs have no checksum that could verify the data of an earlier download.
         to.file.set_len(0).map_err(local)?;
         let copied = async {
             let mut chunks = self.api.client().stream_logs(request);

@@ -6,15 +6,14 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use tonic::Code;
 use trainyard_proto::v1::storage_start::Operation;
-use trainyard_proto::v1::{FileAttributes, FileInfo, FileLink, StorageMake, WriteFiles};
+use trainyard_proto::v1::{FileInfo, FileLink, WriteFiles};
 use trainyard_runtime::copy::batch::{attributes, changed_nanos};
 use trainyard_runtime::copy::{Flaw, has_log_name, source_mark};
 use trainyard_shared::text::file_name;
 
 use super::changes::{GROWING, MIXED};
-use super::client::{Storage, is_unknown_operation};
+use super::client::Storage;
 use super::progress::Progress;
 use super::spool::{Item, Spool};
 use super::transfer::{Tally, Transfer};
@@ -167,7 +166,8 @@ pub(crate) async fn upload(
             0 => String::new(),
             count => format!("and {count} more "),
         };
-        let text = "did not keep permissions and modification times, because the storage refused them or the node runs an older release";
+        let text =
+            "did not keep permissions and modification times, because the storage refused them";
         (tally.warnings).add(file_name::decode(first), &format!("{others}{text}"));
     }
     drop(state);
@@ -237,8 +237,7 @@ impl Upload {
     fn record(&self, item: &Item, outcome: Outcome) -> Result<(), Error> {
         let mut state = self.transfer.lock();
         let (tally, files) = &mut *state;
-        let (local, remote) = (item.local(), || file_name::decode(&item.remote));
-        let old_link = "is a symbolic link, which the installation's older release cannot create";
+        let local = item.local();
         if matches!(outcome, Outcome::Flawed(_) | Outcome::Growing) {
             files.changing.insert(local.to_owned());
         }
@@ -250,25 +249,11 @@ impl Upload {
             }
             Outcome::Present | Outcome::Sent => {}
             Outcome::Growing => tally.warnings.add(local, GROWING),
-            Outcome::LinkReplaced => {
-                (tally.warnings).add(
-                    remote(),
-                    &format!("{old_link}; its content is sent instead"),
-                );
-            }
-            Outcome::LinkSkipped => tally
-                .warnings
-                .add(remote(), &format!("{old_link}; it is skipped")),
             Outcome::WithoutAttributes => {
                 files
                     .plain
                     .get_or_insert_with(|| (item.remote.clone(), 0))
                     .1 += 1;
-                if remote().to_str().is_none() {
-                    let text =
-                        "is not valid UTF-8; an older release stores the name as it is shown here";
-                    tally.warnings.add(remote(), text);
-                }
             }
         }
         if !item.info.is_directory && !matches!(outcome, Outcome::Failed(_) | Outcome::Flawed(_)) {
@@ -283,62 +268,24 @@ impl Upload {
 async fn send(storage: &Storage, item: &Item, progress: &Progress) -> Result<Outcome, Error> {
     let remote = &item.remote;
     progress.name(remote);
-    let put = async || {
-        let (applied, check) = storage.put_file(item.local(), remote, progress).await?;
-        Ok::<_, Error>(match Flaw::of(&check) {
-            Some(flaw) => Outcome::Flawed(flaw),
-            None if check.is_being_written => Outcome::Growing,
-            None if applied => Outcome::Sent,
-            None => Outcome::WithoutAttributes,
-        })
-    };
-    let applied = match item.info.link.clone() {
-        Some(link) => match storage.change(remote, Operation::Link(link)).await {
-            Err(error) if is_unknown_operation(&error) && item.local().is_file() => {
-                return put().await.map(|outcome| match outcome {
-                    Outcome::Flawed(_) => outcome,
-                    _ => Outcome::LinkReplaced,
-                });
-            }
-            Err(error) if is_unknown_operation(&error) => return Ok(Outcome::LinkSkipped),
-            changed => changed?,
-        },
+    let operation = match item.info.link.clone() {
+        Some(link) => Operation::Link(link),
         None if item.info.is_directory => {
-            directory(storage, remote, item.info.attributes.unwrap_or_default()).await?
+            Operation::Directory(item.info.attributes.unwrap_or_default())
         }
-        None => return put().await,
+        None => {
+            let (applied, check) = storage.put_file(item.local(), remote, progress).await?;
+            return Ok(match Flaw::of(&check) {
+                Some(flaw) => Outcome::Flawed(flaw),
+                None if check.is_being_written => Outcome::Growing,
+                None if applied => Outcome::Sent,
+                None => Outcome::WithoutAttributes,
+            });
+        }
     };
-    Ok(if applied {
+    Ok(if storage.change(remote, operation).await? {
         Outcome::Present
     } else {
         Outcome::WithoutAttributes
     })
-}
-
-/// Creates a directory, and returns whether it has the attributes.
-async fn directory(
-    storage: &Storage,
-    remote: &str,
-    attributes: FileAttributes,
-) -> Result<bool, Error> {
-    match storage
-        .change(remote, Operation::Directory(attributes))
-        .await
-    {
-        Err(error) if is_unknown_operation(&error) => {}
-        changed => return changed,
-    }
-    let parents = remote.match_indices('/').map(|(at, _)| &remote[..at]);
-    let paths: Vec<&str> = parents
-        .chain([remote])
-        .filter(|path| *path != ".")
-        .collect();
-    for path in paths {
-        match storage.change(path, Operation::Make(StorageMake {})).await {
-            Err(Error::Remote(status)) if status.code() == Code::AlreadyExists => {}
-            Err(error) => return Err(error),
-            Ok(_) => {}
-        }
-    }
-    Ok(false)
 }

@@ -16,7 +16,7 @@ use trainyard_proto::v1::{
 use trainyard_runtime::copy::Flaw;
 use trainyard_runtime::copy::batch::{MAX_FILE_BYTES, PIECE_BYTES, read_pieces};
 
-use super::client::{CopyFailure, Retries, Storage, examine, is_unknown_operation};
+use super::client::{CopyFailure, Retries, Storage, examine};
 use super::progress::Progress;
 use super::spool::Item;
 use super::transfer::unexpected;
@@ -29,17 +29,13 @@ pub(super) enum Outcome {
     Present,
     Sent,
     WithoutAttributes,
-    /// The node cannot create links, so a link to a file was replaced with the file.
-    LinkReplaced,
-    /// The node cannot create links.
-    LinkSkipped,
     /// The first part of a log was uploaded.
     Growing,
     /// The file changed, and was not uploaded.
     Flawed(Flaw),
     /// It cannot be read or written.
     Failed(String),
-    /// It needs a request of its own: it is large or changing, or the node's release is older.
+    /// It needs a request of its own: it is large or changing.
     Single,
 }
 
@@ -81,7 +77,6 @@ impl Batch {
                 .await
             {
                 Ok(()) => return Ok(()),
-                Err(CopyFailure::Fatal(error)) if is_unknown_operation(&error) => return Ok(()),
                 Err(broken) => {
                     tries
                         .again(broken, self.outcomes.contains(&Outcome::Sent))

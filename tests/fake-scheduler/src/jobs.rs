@@ -214,7 +214,7 @@ impl JobService for FakeScheduler {
         Ok(Response::new(job))
     }
 
-    /// Missing as in an older scheduler, so that the command uses its fallback.
+    /// Can only terminate jobs.
     async fn change_jobs(
         &self,
         request: Request<ChangeJobsRequest>,

@@ -105,6 +105,17 @@ impl Logs {
         let (sender, receiver) = mpsc::channel(4);
         tokio::spawn(async move {
             let mut offset = request.offset;
+            if let Some(lines) = request.tail_lines {
+                offset = start_of_tail(&files.borrow()[&key].data, lines);
+                let first = StreamLogsResponse {
+                    offset,
+                    is_tail: true,
+                    attempt: key.0,
+                    file: key.1.clone(),
+                    ..Default::default()
+                };
+                let _ = sender.send(Ok(first)).await;
+            }
             loop {
                 let file = files.borrow_and_update().get(&key).cloned().unwrap();
                 let start = usize::try_from(offset).unwrap();
@@ -136,4 +147,10 @@ impl Logs {
         });
         Ok(Box::pin(ReceiverStream::new(receiver)))
     }
+}
+
+fn start_of_tail(data: &[u8], lines: u64) -> u64 {
+    let last = data.split_inclusive(|byte| *byte == b'\n').rev();
+    let last = last.take(usize::try_from(lines).unwrap());
+    (data.len() - last.map(<[u8]>::len).sum::<usize>()) as u64
 }

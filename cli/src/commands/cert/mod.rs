@@ -60,9 +60,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Authority(command) => return authority::run(context, command).await,
         Command::List => {
             let answer = api.list_certificates(ListCertificatesRequest {}).await?;
-            let known = api.list_authorities(ListAuthoritiesRequest {}).await;
-            // Older schedulers have one CA, and do not support this request.
-            let known = known.map(|known| known.authorities).unwrap_or_default();
+            let known = api.list_authorities(ListAuthoritiesRequest {}).await?;
+            let known = known.authorities;
             let newest = known.first().filter(|_| known.len() > 1);
             let newest = newest.map(|newest| newest.id.as_str());
             let now = now();

@@ -116,7 +116,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                     name: cluster.name.clone(),
                     ..GetClusterQueueRequest::default()
                 };
-                // Older schedulers do not report the queue.
+                // The cluster is shown even if its queue cannot be read.
                 queue = api.get_cluster_queue(request).await.unwrap_or_default();
                 // Not every user may list nodes.
                 let nodes = api

@@ -7,7 +7,6 @@ use trainyard_proto::v1::{ChangeJobsRequest, ChangeJobsResponse, Job, JobAction,
 use super::selection::Target;
 use super::wait::many::fetch;
 use crate::api::Api;
-use crate::api::errors::is_too_old;
 use crate::args::Format;
 use crate::context::Context;
 use crate::error::Error;
@@ -63,12 +62,7 @@ pub(super) async fn send(
         _ if request.names.is_empty() => api.change_jobs(request).await,
         _ => api.client().change_named_jobs(request).await,
     };
-    match answer {
-        Err(status) if is_too_old(&status) => Err(Error::failure(
-            "the schedulers are too old for this command; upgrade all of them (`trainyard member list` shows their versions)",
-        )),
-        answer => Ok(answer?),
-    }
+    Ok(answer?)
 }
 
 /// Applies a change and prints the changed jobs. `verb` is what was done to them, such as `held`.

@@ -10,7 +10,6 @@ use super::bulk::{self, action};
 use super::selection::{SelectionArgs, Target};
 use super::terminate::wait_for_ends;
 use crate::api::Api;
-use crate::api::errors::has_newer_field;
 use crate::args::YesArg;
 use crate::context::Context;
 use crate::error::Error;
@@ -98,12 +97,7 @@ async fn delete_all(
         remove_contexts: !args.keep_context,
         ..ChangeJobsRequest::default()
     };
-    let result = match bulk::send(api, target, request).await {
-        Err(Error::Remote(status)) if has_newer_field(&status) => {
-            bulk::apply(api, target, &action(JobAction::Delete)).await?
-        }
-        result => result?,
-    };
+    let result = bulk::send(api, target, request).await?;
     let contexts = result.contexts.clone().unwrap_or_default();
     let stays = "what a job wrote or changed stays";
     if contexts.jobs > 0 {

@@ -37,7 +37,7 @@ pub(crate) async fn ps(context: &Context, mut args: PsArgs) -> Result<u8, Error>
     let given = std::mem::take(&mut args.list.filter);
     let user = match args.user {
         None if args.all_users || compares(&given, "user") => None,
-        None => caller(&context.api()?).await?,
+        None => Some(caller(&context.api()?).await?),
         user => user,
     };
     let is_all = args.all || compares(&given, "state");
@@ -87,7 +87,7 @@ pub(super) async fn own_jobs(
     let user = if compares(filter, "user") {
         None
     } else {
-        caller(&context.api()?).await?
+        Some(caller(&context.api()?).await?)
     };
     let within = with_workspace(context, &every_experiment(within)).await?;
     Ok(Query {

@@ -389,9 +389,7 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
             "Requires",
             spec.map(|spec| {
                 let mut stated = Requirements::of(spec);
-                stated
-                    .0
-                    .retain(|it| !matches!(it, Requirement::AllGpus | Requirement::SlurmAgent));
+                stated.0.retain(|it| !matches!(it, Requirement::AllGpus));
                 stated
             })
             .unwrap_or_default()

@@ -457,14 +457,12 @@ fn details(node: &Node, now: &Timestamp) -> String {
 
 /// Whether jobs can open only their own GPUs; `None` for a node without GPUs.
 fn gpu_filter(inventory: &Inventory) -> Option<String> {
-    match &inventory.gpu_filter {
-        Some(filter) if filter.active() => Some(format!("active ({})", filter.mechanism)),
-        Some(filter) => Some(format!("not active: {}", filter.reason)),
-        None if inventory.gpus.is_empty() => None,
-        None => {
-            Some("not reported, because the agent or a scheduler runs an older release".to_owned())
-        }
-    }
+    let filter = inventory.gpu_filter.as_ref()?;
+    Some(if filter.active() {
+        format!("active ({})", filter.mechanism)
+    } else {
+        format!("not active: {}", filter.reason)
+    })
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health::effective_start;
 use trainyard_shared::text::duration;
-use trainyard_shared::text::time::from_seconds;
 
 use super::drain_wait;
 use super::hardware::change_gpus;
@@ -101,18 +100,13 @@ pub(crate) struct ReleaseArgs {
 /// Stops new jobs from starting on the nodes.
 pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<u8, Error> {
     let targets = args.nodes.targets(context).await?;
-    // For older schedulers, which ignore `deadline_after`.
-    let deadline_after = args.deadline.and_then(|it| it.0);
-    let deadline =
-        deadline_after.map(|after| from_seconds(now().seconds.saturating_add(after.seconds)));
     let reservation = NodeReservation {
         reason: args.reason.clone(),
-        deadline,
         ..NodeReservation::default()
     };
     let request = ReserveNodeRequest {
         reservation: Some(reservation),
-        deadline_after,
+        deadline_after: args.deadline.and_then(|limit| limit.0),
         clear_deadline: args.deadline == Some(Limit(None)),
         ..ReserveNodeRequest::default()
     };

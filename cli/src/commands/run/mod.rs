@@ -22,7 +22,7 @@ use trainyard_shared::text::json;
 
 use super::job::create::{Submission, literal, slurm_directives, use_venv};
 use crate::args::Format;
-use crate::args::job_name::{name_dependencies, to_continue};
+use crate::args::job_name::{continuation_source, name_dependencies};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::Output;
@@ -61,7 +61,7 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
     name_dependencies(context, (&args.experiment, &experiment), spec).await?;
     // The command refers to a file of the earlier job's context, not to the one in this directory.
     if let (WorkingDir::Here(..), true, Some(id)) = (&place, args.job.continues, &args.name)
-        && let Some(earlier) = to_continue(&api, &experiment, id).await
+        && let Some(earlier) = continuation_source(&api, &experiment, id).await
         && earlier.spec.is_some_and(|spec| spec.context.is_some())
     {
         spec.working_directory.clear();

@@ -89,8 +89,7 @@ pub(super) fn clusters(
     Ok(known)
 }
 
-/// Whether the caller is an operator. Schedulers of a release without roles do not answer, and let
-/// everyone create clusters.
+/// Whether the caller is an operator. True if the schedulers do not answer.
 pub(super) async fn may_create_clusters(api: &Api) -> bool {
     api.who_am_i(WhoAmIRequest {}).await.ok().is_none_or(|me| {
         let mut grants = me.user.iter().flat_map(|user| &user.grants);

@@ -27,8 +27,7 @@ pub(super) struct Current {
     pub(super) caller: User,
     /// Whether the caller has all permissions.
     pub(super) unrestricted: bool,
-    /// Keys of the file that the caller cannot read, or that the schedulers do not support, each
-    /// with the reason.
+    /// Keys of the file that the caller cannot read, each with the reason.
     pub(super) unavailable: Vec<(&'static str, String)>,
 }
 
@@ -143,9 +142,7 @@ impl Current {
         listed: Result<T, Status>,
     ) -> Result<T, Status> {
         match listed {
-            Err(status)
-                if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
-            {
+            Err(status) if status.code() == Code::PermissionDenied => {
                 let why = crate::api::errors::describe(&status);
                 self.unavailable.push((key, why));
                 Ok(T::default())

@@ -178,7 +178,7 @@ impl Merger<'_> {
         merged.complete(current);
         let (old, new) = (current.json(), merged.json());
         let mut violations = merged.violations(false);
-        // An earlier release may have accepted settings that today's checks refuse.
+        // Old data: stored settings may be ones that today's checks refuse.
         if old == new && !current.violations(false).is_empty() {
             violations.clear();
         }

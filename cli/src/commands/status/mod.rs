@@ -8,7 +8,6 @@ mod queues;
 use clap::Args;
 use prost_types::Timestamp;
 use serde_json::{Value, json};
-use tonic::Code;
 use trainyard_proto::v1::{
     GetSitePauseRequest, ListMembersRequest, ListMembersResponse, Member, MemberRole, Node,
     NodeState, SitePause,
@@ -58,7 +57,7 @@ async fn ask(api: &Api) -> Result<Site, Error> {
         None
     };
     let pause = if rest.is_some() {
-        pause(api).await?
+        api.get_site_pause(GetSitePauseRequest {}).await?.pause
     } else {
         None
     };
@@ -68,17 +67,6 @@ async fn ask(api: &Api) -> Result<Site, Error> {
         rest,
         pause,
     })
-}
-
-async fn pause(api: &Api) -> Result<Option<SitePause>, Error> {
-    match api.get_site_pause(GetSitePauseRequest {}).await {
-        Ok(response) => Ok(response.pause),
-        // An older scheduler cannot be paused, and reserves unknown methods for administrators.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            Ok(None)
-        }
-        Err(status) => Err(status.into()),
-    }
 }
 
 pub(crate) async fn run(context: &Context, _: &StatusArgs) -> Result<u8, Error> {

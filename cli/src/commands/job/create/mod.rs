@@ -20,13 +20,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_proto::v1::{
-    CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, IfExists, Job, JobSpec,
-    ParameterSweep,
+    CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, Job, JobSpec, ParameterSweep,
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::accessors::{array_name, set_clusters};
-use trainyard_shared::job::{expansion, sweep};
+use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::text::json;
 use trainyard_shared::validate::{self, FieldViolation};
@@ -34,7 +33,6 @@ use trainyard_shared::validate::{self, FieldViolation};
 use super::follow::{Follow, Options};
 use super::wait::wait_for;
 use crate::api::Api;
-use crate::api::errors::has_newer_field;
 use crate::args::Format;
 use crate::args::defaults::{self, Key};
 use crate::args::job_name::{NameArg, flags, name_dependencies, with_workspace};
@@ -143,32 +141,9 @@ impl Submission {
         id: &str,
         validate_only: bool,
     ) -> Result<Created, tonic::Status> {
-        // Older schedulers know neither `arguments` nor `umask`.
-        let mut spec = self.spec.clone();
-        if spec.if_exists() == IfExists::Unspecified {
-            expansion::append(&mut spec);
-        }
-        let target = (experiment, id, validate_only);
-        match self.send(api, spec.clone(), target).await {
-            Err(status) if has_newer_field(&status) && !spec.umask.is_empty() => {
-                spec.umask.clear();
-                let created = self.send(api, spec, target).await?;
-                warn(&["the job gets the umask 022 until all schedulers are upgraded".to_owned()]);
-                Ok(created)
-            }
-            created => created,
-        }
-    }
-
-    async fn send(
-        &self,
-        api: &Api,
-        spec: JobSpec,
-        (experiment, id, validate_only): (&ExperimentName, &str, bool),
-    ) -> Result<Created, tonic::Status> {
         let (parent, job_id) = (experiment.to_string(), id.to_owned());
         let job = Some(Job {
-            spec: Some(spec),
+            spec: Some(self.spec.clone()),
             ..Job::default()
         });
         if self.sweep.is_none() {
@@ -269,14 +244,12 @@ async fn submit(
     Ok(0)
 }
 
-/// The error if the schedulers could not fill in what the job leaves out.
+/// The error if the job names no cluster, and the schedulers could not choose one.
 pub(crate) fn missing_default(status: &tonic::Status) -> Option<Error> {
-    crate::api::errors::violations(status).into_iter().find_map(|(field, message)| match &*field {
-  "cluster" if message.starts_with("no cluster is selected") => Some(Error::usage(message)),
-  "cluster" | "stdOutErrPathPrefix" if message.starts_with("required") => Some(Error::failure(
-    "the schedulers are too old to fill in the defaults of a job; upgrade them, or use the command of their release")),
-  _ => None,
- })
+    crate::api::errors::violations(status)
+        .into_iter()
+        .find(|(field, text)| field == "cluster" && text.starts_with("no cluster is selected"))
+        .map(|(_, text)| Error::usage(text))
 }
 
 /// Reports a job that was created without following it, and how to follow it.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use tonic::Code;
 use trainyard_proto::v1::{CreateJobSetRequest, JobSetEntry, JobSpec};
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::names::JobName;
@@ -63,12 +62,7 @@ pub(super) async fn run(
     let set = api
         .create_job_set(request)
         .await
-        .map_err(|status| match status.code() {
-            Code::Unimplemented => {
-                Error::failure("the schedulers are too old for job sets; upgrade them")
-            }
-            _ => parsed.explain(status),
-        })?;
+        .map_err(|status| parsed.explain(status))?;
     warn(&set.warnings);
     let name = set.set.parse().unwrap_or(name);
     report_array(context, &api, &name, &set, args.follow, args.dry_run).await

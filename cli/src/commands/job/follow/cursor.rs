@@ -1,6 +1,6 @@
 //! How far a log has been printed. In an elastic attempt, a log's writer can change: a node that
-//! returns appends to the logs of its job preparation, and below feature level 16, a new node
-//! starts its own copy of its position's logs.
+//! returns appends to the logs of its job preparation, and another node can take the place of one
+//! that could not join.
 
 use std::collections::BTreeMap;
 

@@ -16,7 +16,7 @@ const JOBS: usize = 1_000;
 /// Estimates by resource name of the job.
 pub(super) type StartEstimates = BTreeMap<String, StartEstimate>;
 
-/// Fetches estimates for the queued jobs. Errors are ignored, because older schedulers have no
+/// Fetches estimates for the queued jobs. Errors are ignored, because the list is useful without
 /// estimates.
 pub(super) async fn starts(api: &Api, jobs: &[Job]) -> StartEstimates {
     let mut waiting: BTreeMap<&str, Vec<String>> = BTreeMap::new();

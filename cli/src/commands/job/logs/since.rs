@@ -69,7 +69,7 @@ pub(crate) async fn begin(
     };
     match timeout(RECORDS_TIMEOUT, read(api, wanted)).await {
         Ok(Ok(text)) => Ok(offset(&text, &request.file, since)),
-        // A job that has just started, or a node of an older release.
+        // The job has just started. Old data: attempts of early releases have no such records.
         Ok(Err(status)) if is_no_file(&status) => Ok(0),
         Ok(Err(status)) if status.code() != Code::FailedPrecondition => Err(status),
         // The log itself may be on a share.

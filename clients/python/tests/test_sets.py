@@ -21,11 +21,10 @@ from trainyard import (
     JobFailedError,
     JobSet,
     NotFoundError,
-    TrainyardError,
 )
 from trainyard._schedulers import Schedulers
 from trainyard._submit import Created
-from trainyard.v1 import job_pb2, job_set_pb2, services_pb2
+from trainyard.v1 import job_pb2
 
 OFFLINE = Config(servers=("127.0.0.1:1",), authority=b"", workspace="w")
 NAME = "workspaces/w/experiments/runs/jobs/rl"
@@ -65,17 +64,6 @@ class Offline(unittest.TestCase):
             with self.subTest(key), self.assertRaises(InvalidArgumentError) as caught:
                 Client(OFFLINE, timeout=0).jobs.create("rl", keys, **options)
             self.assertEqual(list(caught.exception.fields), [key])
-
-    def test_older_schedulers_are_named_as_the_cause(self) -> None:
-        def answer(request: Any) -> Any:
-            if isinstance(request, job_set_pb2.CreateJobSetRequest):
-                raise TrainyardError("UNIMPLEMENTED", code="UNIMPLEMENTED")
-            return services_pb2.JobFile(spec={"node_count": 1}, warnings=["rl.yaml:1:1: jobs: unknown key, ignored"])
-
-        with tempfile.NamedTemporaryFile() as file, mock.patch.object(Schedulers, "call", side_effect=answer):
-            for source in {"jobs": [entry("a")]}, file.name:
-                with self.subTest(source), self.assertRaisesRegex(TrainyardError, "too old for job sets"):
-                    Client(OFFLINE).jobs.create("rl", source)
 
     def test_a_job_that_has_succeeded_is_awaited_until_it_cannot_restart(self) -> None:
         early = member("a", "SUCCEEDED", phase="STARTED")

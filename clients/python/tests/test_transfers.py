@@ -32,7 +32,7 @@ class Fake(grpc.GenericRpcHandler):
     def __init__(self):
         self.files, self.links, self.failures, self.checks = {}, {}, {}, {}
         self.requests, self.breaks, self.warnings = [], [], []
-        self.changed_nanos, self.is_old = 1, False
+        self.changed_nanos, self.refusal = 1, None
         self.uids, self.lost_changes = [], 0
 
     def service(self, details):
@@ -83,8 +83,8 @@ class Fake(grpc.GenericRpcHandler):
             yield self.failure(path) if path in self.failures else pb.FileBatch(pieces=[last])
 
     def CopyJobFiles(self, request, context):
-        if self.is_old:
-            context.abort(self.is_old, "unknown method")
+        if self.refusal:
+            context.abort(self.refusal, "cause")
         limit = self.breaks.pop(0) if self.breaks else None
         for count, batch in enumerate(self.batches(request, context)):
             if count == limit:
@@ -113,8 +113,6 @@ class Fake(grpc.GenericRpcHandler):
     def ChangeJobs(self, request, context):
         if len(self.sent(pb.ChangeJobsRequest)) <= self.lost_changes:
             context.abort(Code.UNAVAILABLE, "the leader is gone")
-        if self.is_old and request.remove_contexts:
-            context.abort(Code.INVALID_ARGUMENT, "field 6 is from a newer release than the schedulers run")
         contexts = pb.ContextRemoval(jobs=1, removed_files=2, kept_jobs=1, reasons=["in use"]) if request.remove_contexts else None
         return pb.ChangeJobsResponse(changed=1, contexts=contexts)
 
@@ -241,12 +239,14 @@ class Downloads(Served):
         self.fake.files = {"..": b"x"}
         self.assertRaisesRegex(TrainyardError, "outside the target", self.download)
 
-    def test_older_releases_are_read_file_by_file(self):
+    def test_logs_and_refused_trees_are_read_file_by_file(self):
         self.fake.files |= {"d": None, "d/x": b"x"}
         self.fake.warnings = ["a node is silent"]
-        for self.fake.is_old in Code.UNIMPLEMENTED, Code.PERMISSION_DENIED:
-            self.assertEqual((self.download(ignore_times=True), self.said), (["a", "b", "c", "d/x"], self.fake.warnings))
-            self.assertEqual(len(self.fake.sent(pb.CopyJobFilesRequest)), 1)
+        self.fake.refusal = Code.FAILED_PRECONDITION
+        for directory, refusals in ("stdouterr", 0), ("workdir", 1):
+            paths = self.download(directory=directory, ignore_times=True)
+            self.assertEqual((paths, self.said), (["a", "b", "c", "d/x"], self.fake.warnings))
+            self.assertEqual(len(self.fake.sent(pb.CopyJobFilesRequest)), refusals)
         self.assertWarnsRegex(UserWarning, "a node is silent", self.job.files, attempt=1)
 
 
@@ -268,11 +268,6 @@ class Deletions(Served):
             with mock.patch("logging.Logger.warning"):
                 self.job.delete()
             self.assertEqual(len(self.fake.sent(pb.ChangeJobsRequest)), expected)
-
-    def test_older_schedulers_delete_the_job_and_keep_its_context(self):
-        self.job.message.spec.context.sha256, self.fake.uids, self.fake.is_old = "0", ["u"], True
-        self.job.delete()
-        self.assertEqual([request.remove_contexts for request in self.fake.sent(pb.ChangeJobsRequest)], [True, False])
 
     def test_an_array_is_selected_by_a_range_of_names(self):
         array = JobArray(self.schedulers, Created(NAME, "u", []))

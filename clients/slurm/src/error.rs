@@ -1,6 +1,6 @@
 //! Errors of the commands, and their exit statuses.
 
-use tonic::Status;
+use tonic::{Code, Status};
 use trainyard_runtime::client::is_outage;
 
 /// Printed to stderr as `COMMAND: error: MESSAGE`.
@@ -48,6 +48,11 @@ impl Error {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Error {
+        if status.code() == Code::Unimplemented {
+            return Error::failure(
+                "the site is older than this command; ask an administrator to upgrade it",
+            );
+        }
         Error {
             is_outage: is_outage(&status),
             ..Error::failure(status.message())

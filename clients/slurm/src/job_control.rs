@@ -134,8 +134,7 @@ async fn requeue(words: &[&str], hold: bool) -> Result<Vec<String>, Error> {
     let own = changes::own_job();
     // The requeue stops this process with the rest of its job. It must report the success first.
     let _ignored = own.map(|_| signal(SignalKind::terminate()));
-    // An array from before feature level 14 shares its number with its first job, which means only
-    // itself.
+    // Old data: an array may share its number with its first job, which means only itself.
     for id in ids.iter_mut().filter(|id| id.indexes.is_empty()) {
         id.exact = Some(id.number) == own;
     }

@@ -21,7 +21,7 @@ pub(crate) async fn signal(
         };
         async move { StepServiceClient::new(channel).signal_step(request).await }
     });
-    Ok(!call.await.map_err(explain)?.steps.is_empty())
+    Ok(!call.await?.steps.is_empty())
 }
 
 pub(crate) async fn running(site: &Site, job: &JobSummary) -> Result<RunningSteps, Status> {
@@ -35,14 +35,5 @@ pub(crate) async fn running(site: &Site, job: &JobSummary) -> Result<RunningStep
                 .await
         }
     });
-    call.await.map_err(explain)
-}
-
-fn explain(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented {
-        return Status::failed_precondition(
-            "the schedulers are too old for this request; ask an administrator to upgrade them",
-        );
-    }
-    status
+    call.await
 }

@@ -239,16 +239,15 @@ class Partial:
         self._is_published = False
 
     def publish(self, version: Version, mark: bytes) -> None:
-        """Gives the file its final name, with its permissions and modification time if the node reports them."""
+        """Gives the file its final name, with its permissions and modification time."""
         self.file.close()
         if hasattr(os, "setxattr"):
             with contextlib.suppress(OSError):
                 os.setxattr(self.file.name, MARK, mark)
-        if version.mode is not None:
-            # Some file systems store neither.
-            with contextlib.suppress(PermissionError):
-                os.chmod(self.file.name, version.mode)
-                os.utime(self.file.name, ns=(version.modified_ns, version.modified_ns))
+        # Some file systems store neither.
+        with contextlib.suppress(PermissionError):
+            os.chmod(self.file.name, version.mode)
+            os.utime(self.file.name, ns=(version.modified_ns, version.modified_ns))
         os.replace(self.file.name, self.target)
         self._is_published = True
 

@@ -11,7 +11,7 @@ import grpc
 from ._status import JobStatus
 
 BROKEN_STREAM = re.compile("RST_STREAM|GOAWAY|Stream removed|Socket closed|h2 protocol error|transport error", re.IGNORECASE)
-"""How gRPC describes a stream that broke. An older follower resets the streams that it relays when the leader dies."""
+"""How gRPC describes a stream that broke."""
 
 
 class TrainyardError(Exception):

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Union
 
-from ._errors import TrainyardError, invalid
+from ._errors import invalid
 from ._messages import fill, is_list, kind, meant, warn
 from ._parameters import keep_points
 from ._steps import Steps
@@ -20,7 +19,6 @@ Spec = Union[job_pb2.JobSpec, Mapping[str, Any], str, "os.PathLike[str]"]
 
 SWEEP, JOBS = "parameterSweep", "jobs"
 NO_SWEEP = "a set cannot be a sweep; use replicas, or create one set for each value"
-TOO_OLD = "the schedulers are too old for job sets; upgrade them"
 ENTRY_KEYS = {key for it in job_set_pb2.JobSetEntry.DESCRIPTOR.fields for key in (it.name, it.json_name)} - {"spec"}
 TOOLKITS = {
     key
@@ -38,9 +36,6 @@ def read_job_file(source: Spec, workspace: str) -> Steps[services_pb2.JobFile]:
     if isinstance(source, (str, os.PathLike)):
         name, text = os.fsencode(source).decode(errors="replace"), read_text(Path(source), "spec")
         file: services_pb2.JobFile = yield services_pb2.ReadJobFileRequest(parent=workspace, file_name=name, text=text)
-        has_toolkit = any(field.name in TOOLKITS for field, _ in file.spec.ListFields())
-        if file.HasField("spec") and not has_toolkit and any(re.search(f"(^| ){JOBS}: unknown key", it) for it in file.warnings):
-            raise TrainyardError(TOO_OLD, code="UNIMPLEMENTED")
         for warning in file.warnings:
             warn(warning)
     elif JOBS in (keys := keys_of(source)) and not TOOLKITS & keys.keys():

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from collections.abc import Sequence
 from typing import Any, Callable, Generic, TypeVar, overload
 
 from ._changes import Changes, change_request, changes_of
-from ._errors import InvalidArgumentError, JobFailedError, NotFoundError, PermissionDeniedError, TrainyardError, UnavailableError
+from ._errors import JobFailedError, NotFoundError, PermissionDeniedError, TrainyardError, UnavailableError
 from ._ranking import best
 from ._status import JobStatus
 from ._steps import Emit, Next, Once, Pause, Steps
@@ -100,16 +99,8 @@ def send_change(request: services_pb2.ChangeJobsRequest) -> Steps[Changes]:
 
 
 def send_once(request: services_pb2.ChangeJobsRequest) -> Steps[Changes]:
-    """Sends a change without retries. Older schedulers refuse `remove_contexts`, and then get the request without it."""
-    try:
-        return changes_of((yield Once(request)))
-    except InvalidArgumentError as error:
-        if not request.remove_contexts or "is from a newer release" not in str(error):
-            raise
-    request.remove_contexts = False
-    changes = changes_of((yield Once(request)))
-    logging.getLogger("trainyard").info("context: the schedulers run an older release, which removes no files of deleted jobs")
-    return changes
+    """Sends a change without retries."""
+    return changes_of((yield Once(request)))
 
 
 def change(job: JobStatus, action: str, values: dict[str, Any]) -> Steps[None]:

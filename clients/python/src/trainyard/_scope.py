@@ -62,7 +62,7 @@ class Scope:
         except UnavailableError:
             raise
         except TrainyardError:
-            # The schedulers are older, or the next request reports the same error.
+            # The next request reports the same error.
             found = []
         return str(found[0]) if found else f"{parent}/jobs/{name}"
 

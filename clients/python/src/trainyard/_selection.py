@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import grpc
 
-from ._errors import NotFoundError, TrainyardError, UnauthenticatedError, UnavailableError, error_of
+from ._errors import FailedPreconditionError, NotFoundError, TrainyardError, UnauthenticatedError, UnavailableError, error_of
 from ._logs import LOGS, listing
 from ._status import JobStatus
 from ._steps import Next, Steps
@@ -23,10 +23,10 @@ CODES = {code.value[0]: code.name for code in grpc.StatusCode}
 
 
 class Version(NamedTuple):
-    """What a copy preserves of a file, apart from its content. Older agents report no mode."""
+    """What a copy preserves of a file, apart from its content."""
 
     size: int
-    mode: int | None
+    mode: int
     modified_ns: int
 
     @staticmethod
@@ -70,16 +70,14 @@ def failure_of(failure: services_pb2.FileFailure) -> TrainyardError:
 
 
 def select(job: JobStatus, directory: str, pattern: list[str], attempt: int, *, is_batched: bool = True) -> Steps[Selection]:
-    """Lists the matches in one stream if possible, and otherwise one directory at a time."""
+    """Lists the matches in one stream, or one directory at a time for the logs, which `CopyJobFiles` does not serve."""
     if is_batched and directory != LOGS:
         selection = Selection(job, directory, pattern, attempt, is_batched=True)
         try:
             yield from selection.fill()
             return selection
-        except (NotFoundError, UnavailableError):
-            raise
-        except TrainyardError:
-            # Older releases refuse the method in several ways. Any other cause is found again below.
+        except FailedPreconditionError:
+            # The pattern may lead through a file, or a link that cannot be followed. The listing of its directory tells which.
             pass
     selection = Selection(job, directory, pattern, attempt, is_batched=False)
     yield from selection.fill()
@@ -175,10 +173,7 @@ class Selection:
                 self._waiting.append(parts)
             if not fits(self.pattern, parts, is_directory=False):
                 return
-        if file.HasField("attributes"):
-            version = Version.of(file.size_bytes, file.attributes)
-        else:
-            version = Version(file.size_bytes, None, file.modified_seconds * 10**9)
+        version = Version.of(file.size_bytes, file.attributes)
         self.entries[path] = Entry(file.is_directory, version, file.changed_nanos, sys.intern(file.node))
 
     def _fail(self, parts: list[str], error: TrainyardError) -> None:

@@ -11,9 +11,9 @@ from google.protobuf import json_format
 from ._command import Command, command_job
 from ._config import Config
 from ._context import send_context
-from ._errors import InvalidArgumentError, NotFoundError, PermissionDeniedError, TrainyardError, invalid
+from ._errors import InvalidArgumentError, NotFoundError, PermissionDeniedError, invalid
 from ._hardware import entries, set_clusters
-from ._job_file import NO_SWEEP, SWEEP, TOO_OLD, Spec, read_job_file
+from ._job_file import NO_SWEEP, SWEEP, Spec, read_job_file
 from ._messages import warn, word
 from ._operations import array_filter, each_job
 from ._options import SWEEP_KEYS, JobOptions, RunOptions, apply, given, spelled_out, sweep_of
@@ -85,12 +85,7 @@ def create_set(
         except InvalidArgumentError as error:
             error.args = (f"jobs[{index}]: {error}",)
             raise
-    try:
-        answer = yield job_set_pb2.CreateJobSetRequest(parent=experiment, job_id=name, jobs=jobs)
-    except TrainyardError as error:
-        if error.code == "UNIMPLEMENTED":
-            error.args = (TOO_OLD,)
-        raise
+    answer = yield job_set_pb2.CreateJobSetRequest(parent=experiment, job_id=name, jobs=jobs)
     created = yield from members(answer.set, answer.uid)
     report(created, answer.warnings, [entry.spec for entry in jobs])
     return created

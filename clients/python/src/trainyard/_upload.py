@@ -15,13 +15,11 @@ from ._schedulers import Schedulers
 from .v1 import inside_pb2
 
 CHUNK_BYTES = 64 << 10
-LOCK_WAIT_S, LOCK_POLL_S = 150.0, 0.5
-"""How long to wait for another writer of the file, where an older agent does not wait itself."""
 
 
 def upload(schedulers: Schedulers, start: inside_pb2.StorageStart, file: IO[bytes]) -> None:
     """Writes the file as `start` describes. Sends nothing if the storage already has the content."""
-    backoff, lock_deadline = None, time.monotonic() + LOCK_WAIT_S
+    backoff = None
     while True:
         index, channel = schedulers.channel(grpc.secure_channel)
         send = channel.stream_stream(
@@ -41,9 +39,6 @@ def upload(schedulers: Schedulers, start: inside_pb2.StorageStart, file: IO[byte
         finally:
             offsets.put(None)
             responses.cancel()
-        if refusal.code == "ABORTED" and not refusal.is_unanswered() and time.monotonic() < lock_deadline:
-            time.sleep(LOCK_POLL_S)
-            continue
         backoff = schedulers.stream_backoff(backoff, started)
         try:
             time.sleep(schedulers.retry_delay(index, refusal, backoff))

@@ -254,7 +254,7 @@ fn parse<T>(
 
 fn credential(text: &str) -> Result<JobCredential, String> {
     match text.to_ascii_lowercase().as_str() {
-        // The default, which needs no feature level.
+        // The default.
         "contributor" => Ok(JobCredential::Unspecified),
         "reader" => Ok(JobCredential::Reader),
         "none" => Ok(JobCredential::None),

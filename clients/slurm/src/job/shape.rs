@@ -2,7 +2,7 @@
 //! node gets the same resources.
 
 use trainyard_proto::v1::{NodeShape, ResourcesPerNode};
-use trainyard_shared::job::memory::{self, GB};
+use trainyard_shared::job::memory;
 use trainyard_shared::job::shapes::MAX_SHAPES;
 use trainyard_shared::limits::{MAX_NODES, MAX_PROCESSES_PER_NODE};
 use trainyard_shared::text::plural;
@@ -91,11 +91,6 @@ impl Shape {
                 ))
             })?,
         };
-        if shape.all_memory && !target.accepts_shapes && !options.exclusive {
-            warnings.push(
-                "--mem=0 is ignored until all schedulers are upgraded: use --exclusive".to_owned(),
-            );
-        }
         let total_gpus = count(options.gpus.as_ref());
         if (1..shape.total_gpus()).contains(&total_gpus) {
             let each = counted(shape.gpus, "GPU");
@@ -148,7 +143,7 @@ impl Shape {
                 last = shape;
             }
         }
-        if all.len() == 1 || !target.accepts_shapes {
+        if all.len() == 1 {
             return Vec::new();
         }
         if all.len() > MAX_SHAPES {
@@ -266,23 +261,13 @@ impl Shape {
         )
     }
 
-    pub(super) fn resources(&self, target: &Target) -> ResourcesPerNode {
+    pub(super) fn resources(&self) -> ResourcesPerNode {
         let mut resources = ResourcesPerNode {
             gpus: Some(self.gpus),
             cpus: self.cpus,
             ..ResourcesPerNode::default()
         };
-        if !target.accepts_shapes {
-            // Older schedulers count whole gigabytes. Rounding up must not exclude a node that has
-            // the requested memory.
-            let sizes = target
-                .shapes
-                .iter()
-                .filter(|node| self.fits(node))
-                .map(|node| node.memory_bytes / GB);
-            let memory_gb = sizes.fold(self.memory_bytes.div_ceil(GB), u64::min);
-            resources.memory_gb = u32::try_from(memory_gb).unwrap_or(u32::MAX);
-        } else if self.memory_bytes > 0 || self.all_memory {
+        if self.memory_bytes > 0 || self.all_memory {
             memory::set_mib(
                 &mut resources,
                 u32::try_from(self.memory_bytes >> 20).unwrap_or(u32::MAX),
@@ -353,7 +338,7 @@ pub(super) mod tests {
             ..Target::default()
         };
         let shape = Shape::choose(&JobOptions::from_line(line)?, &target, &mut warnings)?;
-        let each = shape.resources(&target);
+        let each = shape.resources();
         Ok((
             [
                 shape.nodes,
@@ -392,7 +377,7 @@ pub(super) mod tests {
             ("-G2 --cpus-per-gpu=6 --mem-per-gpu=10G", [1, 0, 12, 2, 22]),
             ("-n4 --mem-per-cpu=20G", [2, 4, 2, 0, 43]),
             ("--mem=1GB", [1, 0, 1, 0, 2]),
-            ("--mem=64G", [1, 0, 1, 0, 68]),
+            ("--mem=64G", [1, 0, 1, 0, 69]),
         ] {
             assert_eq!(choose(line, &hardware()), Ok((wanted, 0)), "{line}");
         }
@@ -404,17 +389,16 @@ pub(super) mod tests {
     }
 
     /// On 40 nodes with a default of 6 CPUs for each GPU.
-    fn on_current_site(line: &str) -> (ResourcesPerNode, Vec<Shape>) {
+    fn on_large_site(line: &str) -> (ResourcesPerNode, Vec<Shape>) {
         let target = Target {
             shapes: hardware(),
             max_nodes: 40,
             cpus_per_gpu: 6,
-            accepts_shapes: true,
             ..Target::default()
         };
         let options = JobOptions::from_line(line).unwrap();
         let shape = Shape::choose(&options, &target, &mut Vec::new()).unwrap();
-        (shape.resources(&target), shape.choices(&options, &target))
+        (shape.resources(), shape.choices(&options, &target))
     }
 
     #[test]
@@ -428,7 +412,7 @@ pub(super) mod tests {
             ("-G2 -c1", (1, 0, false)),
             ("-G1 -n8", (8, 0, false)),
         ] {
-            let (each, _) = on_current_site(line);
+            let (each, _) = on_large_site(line);
             assert_eq!(
                 (each.cpus, each.memory_mib, each.all_memory),
                 wanted,
@@ -453,14 +437,14 @@ pub(super) mod tests {
             ("-n3 --gpus-per-task=1", &[1, 3, 2]),
             ("-n12", &[1, 2, 3, 4, 6, 12]),
         ] {
-            let nodes: Vec<u32> = on_current_site(line)
+            let nodes: Vec<u32> = on_large_site(line)
                 .1
                 .iter()
                 .map(|shape| shape.nodes)
                 .collect();
             assert_eq!(nodes, wanted, "{line}");
         }
-        let (_, many) = on_current_site("-N2-99");
+        let (_, many) = on_large_site("-N2-99");
         assert_eq!(
             (many.len(), many[0].nodes, many[MAX_SHAPES - 1].nodes),
             (MAX_SHAPES, 40, 2)
@@ -517,7 +501,6 @@ pub(super) mod tests {
             ("-N4 -n2", [2, 2, 1, 0, 0]),
             ("-G5", [2, 0, 1, 3, 0]),
             ("-G14", [4, 0, 1, 4, 0]),
-            ("--mem=0", [1, 0, 1, 0, 0]),
             ("-N2 -G3", [2, 0, 1, 2, 0]),
             ("--mem-per-gpu=1G", [1, 0, 1, 0, 0]),
         ] {

@@ -121,7 +121,7 @@ pub(super) fn build(
         warnings
             .push("a GPU model in --constraint is ignored: the job requests no GPUs".to_owned());
     }
-    let resources = |shape: Shape| (!options.exclusive).then(|| shape.resources(target));
+    let resources = |shape: Shape| (!options.exclusive).then(|| shape.resources());
     let choices = shape
         .choices(options, target)
         .into_iter()
@@ -258,7 +258,6 @@ pub(crate) mod tests {
         let target = Target {
             clusters: vec!["workspaces/w/clusters/c".to_owned()],
             shapes: hardware(),
-            accepts_shapes: true,
             gpu_models: wanted(options)
                 .unwrap()
                 .gpu_type

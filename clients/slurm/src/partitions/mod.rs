@@ -37,7 +37,6 @@ pub(crate) struct Partitions {
     pub(crate) config: SlurmConfig,
     pub(crate) accounts: Vec<SlurmAccount>,
     pub(crate) all: Vec<Partition>,
-    accepts_shapes: bool,
     defaults: UserDefaults,
 }
 
@@ -83,8 +82,6 @@ pub(crate) struct Target {
     pub(crate) cpus_per_gpu: u32,
     /// The most nodes that one of the clusters can have; 0 while all are scaled to zero.
     pub(crate) max_nodes: u32,
-    /// See `ListPartitionsResponse.accepts_shapes`.
-    pub(crate) accepts_shapes: bool,
 }
 
 /// A partition under one of its names.
@@ -130,7 +127,6 @@ impl Partitions {
             config: response.config.unwrap_or_default(),
             accounts: response.accounts,
             all: response.partitions,
-            accepts_shapes: response.accepts_shapes,
             defaults,
         }
     }
@@ -191,7 +187,6 @@ impl Partitions {
                 .map(|(_, partition)| partition.max_nodes)
                 .max()
                 .unwrap_or(0),
-            accepts_shapes: self.accepts_shapes,
             nodes: fit
                 .partitions
                 .iter()
@@ -442,7 +437,7 @@ impl Partitions {
             let account = self.accounts.iter().find(|it| it.workspace == workspace);
             Some(vec![usable.min_by_key(|it| {
                 let is_default = account.is_some_and(|own| own.default_cluster == it.1.cluster);
-                // Below feature level 21, no cluster is the default.
+                // Decides if the account has no default cluster.
                 let since = it.1.shared_since.get(workspace);
                 (
                     !is_default,

@@ -1,6 +1,6 @@
 //! Decides what a step holds of its job, and what it waits for. Pure.
 
-use trainyard_proto::v1::{StepClaim, StepMpi, StepStart};
+use trainyard_proto::v1::{StepClaim, StepStart};
 
 use crate::allocation::immediate;
 use crate::error::Error;
@@ -63,19 +63,6 @@ pub(super) fn apply(
     }
     (start.claim, start.wait_for_gpus) = (Some(claim), !overlap);
     Ok(())
-}
-
-/// Whether the step has an option that an older agent or scheduler would ignore.
-pub(super) fn needs_new_release(start: &StepStart) -> bool {
-    let claim = start.claim.unwrap_or_default();
-    let memory = [
-        claim.memory_mib,
-        claim.memory_mib_per_cpu,
-        claim.memory_mib_per_gpu,
-    ];
-    !claim.overlap && (claim.wait_for_cpus || memory != [0; 3])
-        || start.gpu_binding.is_some()
-        || matches!(start.mpi(), StepMpi::Pmi2 | StepMpi::Pmix)
 }
 
 #[cfg(test)]

@@ -16,7 +16,6 @@ use trainyard_runtime::client::step_socket::OTHER_JOB;
 use trainyard_runtime::client::terminal::{self, RawMode};
 use trainyard_shared::rpc::backoff::Backoff;
 
-use super::claim::needs_new_release;
 use super::input;
 use super::lines::Stream;
 use super::link::{Link, Route, is_temporary};
@@ -78,7 +77,6 @@ struct Session {
     raw: Option<RawMode>,
     has_started: bool,
     has_waited: bool,
-    needs_new_release: bool,
     has_write_error: bool,
     broken: Option<Break>,
     backoff: Backoff,
@@ -101,7 +99,6 @@ pub(super) async fn run(
         target,
         has_terminal: step.start.terminal.is_some(),
         has_waited: false,
-        needs_new_release: needs_new_release(&step.start),
         resume: Resume::new(step.start),
         policy: Policy::new(step.rules),
         sinks: Sinks::new(step.plan).map_err(cannot_start)?,
@@ -277,10 +274,6 @@ impl Session {
         self.policy.start(self.target.number, begin, Instant::now());
         self.sinks
             .open(&self.target.fields(Some(begin.number)), &begin.task_nodes)?;
-        if self.needs_new_release && !begin.knows_claims {
-            let warning = "warning: --exclusive, --exact, --mem, --gpu-bind and --mpi are ignored in steps until the agents and schedulers are upgraded";
-            self.sinks.remark(warning, false);
-        }
         if self.verbose {
             let (job, step) = (self.target.number, begin.number);
             for (rank, node) in begin.task_nodes.iter().enumerate() {

@@ -67,7 +67,7 @@ impl Visitor {
     }
 }
 
-/// The session in the cookie. Cookies of earlier releases hold an API token.
+/// The session in the cookie.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     let first = |name: &str| cookies(headers, name).find(|token| fits(token));
     first(&link_cookie(headers)).or_else(|| first(NAME))

@@ -54,7 +54,7 @@ pub(crate) async fn members(calls: &Calls) -> Result<ListMembersResponse, Status
     Ok(response.into_inner())
 }
 
-/// The site's current pause. Also `None` if the request fails, as with an older leader.
+/// The site's current pause. Also `None` if the request fails.
 pub(crate) async fn pause(calls: &Calls) -> Option<v1::SitePause> {
     let mut client = calls.nodes();
     let response = client.get_site_pause(v1::GetSitePauseRequest {}).await;

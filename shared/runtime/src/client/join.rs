@@ -41,7 +41,7 @@ pub enum JoinError {
     /// The scheduler's CA does not match the token's fingerprint.
     #[error(
         "{0} does not have the certificate authority that this join token was created for, so the token was not sent. It belongs to \
-         another installation or runs an older release; check the address, or create a token on that scheduler"
+         another installation; check the address, or create a token on that scheduler"
     )]
     Stranger(String),
     /// TLS refuses the scheduler for another reason, such as the time.
@@ -280,7 +280,7 @@ pub fn with_schedulers(file: &str, schedulers: &[String]) -> Option<String> {
 pub fn what_to_keep(key_file: &str) -> String {
     match key_file {
         "" => "this backup contains no keys or settings, so hosts and users need new certificates after a restore; to include keys and \
-            settings, the scheduler needs a current release and a secrets.pem"
+            settings, the scheduler needs a secrets.pem"
             .to_owned(),
         _ => format!(
             "to recover from the loss of all schedulers, keep two things on other hosts, separately from each other: a recent backup, \

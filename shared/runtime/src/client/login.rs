@@ -66,10 +66,6 @@ impl Anonymous {
                 let why = match timeout(RESPONSE_WAIT, call(LoginServiceClient::new(channel))).await
                 {
                     Ok(Ok(response)) => return Ok(response.into_inner()),
-                    // An older release asks for credentials for every method that it does not know.
-                    Ok(Err(status)) if status.code() == Code::Unauthenticated => {
-                        "it runs an older release, without `trainyard login`".to_owned()
-                    }
                     Ok(Err(status)) if repeatable(&status) => status.message().to_owned(),
                     Ok(Err(status)) => return Err(status),
                     Err(_) => "connected, but no response".to_owned(),

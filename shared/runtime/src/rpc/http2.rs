@@ -27,7 +27,7 @@ pub const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const ANSWER_WINDOW_BYTES: u32 = 1 << 20;
 /// How much of one request may be buffered unread.
 pub const REQUEST_WINDOW_BYTES: u32 = 256 << 10;
-/// Size limit for response headers. The peer may be an older release that does not shorten them.
+/// Size limit for response headers, which carry the message and the details of an error.
 pub const MAX_ANSWER_HEADERS: u32 = 256 << 10;
 /// In bytes.
 const MAX_REQUEST_HEADERS: u32 = 16 << 10;

@@ -24,8 +24,8 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 pub(super) const RENEWED: Duration = DAY.saturating_mul(90);
 /// Lifetime of the CA and of certificates that are never renewed: longer than the hardware's.
 const LASTING: Duration = DAY.saturating_mul(3_652);
-/// The path length constraint that marks a CA whose key the schedulers hold. The offline CAs of
-/// earlier releases have 0.
+/// The path length constraint that marks a CA whose key the schedulers hold. Old data: an offline
+/// CA has 0.
 const SHARED_DEPTH: u8 = 1;
 /// The file that contains the CA's private key.
 pub const KEY_FILE: &str = "ca.key";

@@ -236,7 +236,7 @@ async fn scheduler_addresses_are_learnt_only_if_they_include_the_one_in_use() {
     let address = member(&authority, &scheduler).await;
     let client = client(&authority, &[address], LONG);
     list(&client).await.unwrap();
-    assert_eq!(client.schedulers(), None, "an older one says nothing");
+    assert_eq!(client.schedulers(), None, "it has named none");
     let hear = async |text: String| {
         *scheduler.schedulers.lock().unwrap() = text;
         list(&client).await.unwrap();

@@ -251,9 +251,7 @@ impl<'a> Submission<'a> {
         };
         let preview = match calls.jobs().preview_job(request).await {
             Ok(preview) => Some(preview.into_inner()),
-            Err(status) if is_new && status.code() != Code::Unimplemented => {
-                return Err(self.explain(&status));
-            }
+            Err(status) if is_new => return Err(self.explain(&status)),
             Err(_) => None,
         };
         if is_new {

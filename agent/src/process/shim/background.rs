@@ -11,17 +11,6 @@ use crate::os::file::{load_json, replace_json};
 
 const NAME: &str = "result";
 
-/// What happens to the processes that the first process leaves behind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Background {
-    /// They end with it.
-    Refused,
-    /// They may continue.
-    Allowed,
-    /// They continue, and the result is recorded.
-    Running,
-}
-
 pub(super) fn write_result(dir: &Path, record: &ExitRecord) -> io::Result<()> {
     replace_json(&dir.join(NAME), record)
 }

@@ -13,7 +13,6 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid, getppid, getsid, setsid};
 
-use super::background::Background;
 use super::copier::Copier;
 use super::exit::{ExitFile, ExitReason, ExitRecord, Leftover};
 use super::filters::Filters;
@@ -37,6 +36,7 @@ use super::usage::Usage;
 use super::{job_groups, limits, relay, slurm_exec, stop, task};
 use crate::os::processes::{self, Process, descendants, signal_all};
 use crate::os::{clock, sys};
+use remaining::Remaining;
 
 /// Time between two looks for processes that were forked while the others were killed.
 const KILL_AGAIN: Duration = Duration::from_millis(20);
@@ -132,11 +132,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         lease,
         attendant,
         session,
-        background: if spec.lingers {
-            Background::Allowed
-        } else {
-            Background::Refused
-        },
+        remaining: Remaining::WithFirst,
         guard: Some(guard),
         membership: Membership::new(spec),
         copiers: (copier.iter().chain(relay.iter().map(|it| &it.process)))
@@ -146,15 +142,12 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
         step_signals: StepSignals::default(),
         ending: None,
         stop: None,
-        had_survivors: false,
         overdue: Vec::new(),
         torchrun: Torchrun::default(),
         logs: LogLimit::new(spec),
         delivery,
         kill_until: None,
         status: None,
-        detached: false,
-        unrecorded: None,
         oom_kills,
     };
     let leftover = supervisor.watch(spool_watch);
@@ -215,7 +208,7 @@ struct Supervisor<'a> {
     /// The process with which the task ends.
     attendant: Option<OwnedFd>,
     session: Option<Session>,
-    background: Background,
+    remaining: Remaining,
     /// Not part of the task.
     guard: Option<Guard>,
     membership: Membership,
@@ -228,9 +221,7 @@ struct Supervisor<'a> {
     ending: Option<ExitReason>,
     /// A graceful stop is under way.
     stop: Option<Stop>,
-    /// Whether a stop followed the exit of the first process.
-    had_survivors: bool,
-    /// Names of those that were killed when its grace was over.
+    /// Names of those that were killed when the grace of that stop was over.
     overdue: Vec<String>,
     torchrun: Torchrun,
     logs: LogLimit,
@@ -242,10 +233,6 @@ struct Supervisor<'a> {
     pipes: LogPipes,
     /// Set when the first process has ended.
     status: Option<Status>,
-    /// Whether background processes continue without the first process. See [`TaskSpec::detaches`].
-    detached: bool,
-    /// The exit status of the first process, until the relay has stored its output.
-    unrecorded: Option<i32>,
     oom_kills: OomKills,
 }
 
@@ -271,17 +258,19 @@ impl Supervisor<'_> {
                 let stop = self.stop.take();
                 self.stop = stop.filter(|stop| stop.has_savers(self.spec, &self.living()));
             }
-            self.detach();
             let now = Instant::now();
-            let (lingering, serving) = (self.linger(now), self.serve_session(now));
+            let (lingering, serving) = (self.advance_remaining(now), self.serve_session(now));
             // What the first process left behind gets the rest of a graceful stop.
             let stop_over = self.stop.as_ref().is_none_or(|stop| stop.until <= now);
-            let has_exited = self.is_over() && self.ending.is_none() && self.stop.is_none();
+            let has_exited =
+                self.remaining.must_end() && self.ending.is_none() && self.stop.is_none();
             let task = || living(&self.copiers, self.guard.as_ref());
             let drain = has_exited.then(|| self.filters.wait(now, task)).flatten();
             let must_kill = match self.ending {
                 None if drain.is_some() || self.stop.is_some() => false,
-                None | Some(ExitReason::Exited | ExitReason::NotStarted) => self.is_over(),
+                None | Some(ExitReason::Exited | ExitReason::NotStarted) => {
+                    self.remaining.must_end()
+                }
                 Some(ExitReason::Stopped) => stop_over,
                 Some(ExitReason::Killed | ExitReason::Lease) => true,
             };
@@ -304,7 +293,7 @@ impl Supervisor<'_> {
             let guard = self.guard.as_mut();
             let replaced = guard.and_then(|it| it.replace_when_due(self.spec, &self.pipes, now));
             let task = || living(&self.copiers, self.guard.as_ref());
-            let checked = self.logs.check(now, self.detached, task);
+            let checked = self.logs.check(now, self.remaining.is_detached(), task);
             let watch = spool_watch.as_mut();
             let until = until
                 .into_iter()
@@ -329,7 +318,7 @@ impl Supervisor<'_> {
 
     /// Sends the signals that are due, and says when the next one is.
     fn deliver(&mut self, now: Instant) -> Option<Instant> {
-        let has_ended = self.ending.is_some() || self.background == Background::Running;
+        let has_ended = self.ending.is_some() || self.remaining == Remaining::Lingering;
         if has_ended && !self.delivery.is_in_progress() {
             return None;
         }
@@ -403,10 +392,8 @@ impl Supervisor<'_> {
                 signal,
                 time_ms: clock::unix_ms(),
             });
-            if self.ending.is_none() && (code != 0 || self.step_signals.is_terminated) {
-                self.stop_survivors();
-            }
-            if !self.is_over() {
+            self.remaining = self.after_exit(code);
+            if self.remaining == Remaining::AwaitingFilters {
                 self.pipes.flush();
                 // Without the file the agent gives the task up at its deadline.
                 let _ = File::create(self.spec.dir.join(READY));
@@ -414,27 +401,12 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Stops the ranks that a failed launcher or wrapper has left behind. As in Slurm, a batch
-    /// script ends with all its processes, and as with SSH, those of a remote command continue.
-    fn stop_survivors(&mut self) {
-        let slurm = self.spec.slurm.as_ref();
-        if self.session.is_some() || slurm.map_or(self.spec.detaches, |task| task.is_script) {
-            return;
-        }
-        let task = self.living();
-        let mut stop = Stop::start(self.spec, &task);
-        if self.step_signals.is_terminated {
-            stop.skip_sigterm(self.spec);
-        }
-        self.had_survivors = stop.has_savers(self.spec, &task);
-        self.stop = self.had_survivors.then_some(stop);
-    }
-
     /// Waits for a signal, the lease's deadline or the time, and copies the logs meanwhile.
     fn sleep(&mut self, until: Option<Instant>) {
         let mut events = vec![self.signals.as_fd()];
         events.extend(self.lease.as_ref().map(Lease::alarm));
-        let relay = self.relay.iter().filter(|_| self.unrecorded.is_some());
+        let is_flushing = matches!(self.remaining, Remaining::Flushing(_));
+        let relay = self.relay.iter().filter(|_| is_flushing);
         events.extend(relay.filter_map(relay::Relay::flush_reply));
         events.extend(self.attendant.as_ref().map(AsFd::as_fd));
         events.extend(self.session.iter().flat_map(Session::awaited));
@@ -452,13 +424,13 @@ impl Supervisor<'_> {
                 Ok(Signal::SIGUSR2) if !self.hang_up() => signal = Ok(Signal::SIGTERM),
                 // The task has its result, which this request must not change.
                 Ok(Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT)
-                    if self.status.is_some() && self.background == Background::Allowed =>
+                    if self.remaining == Remaining::AwaitingFilters =>
                 {
-                    self.background = Background::Refused;
+                    self.remaining = Remaining::Ending;
                 }
                 _ => {}
             }
-            let has_exited = self.is_over() && self.ending.is_none();
+            let has_exited = self.remaining.must_end() && self.ending.is_none();
             match signal {
                 Ok(Signal::SIGINT | Signal::SIGQUIT) if has_exited => self.stop = None,
                 Ok(Signal::SIGHUP) if has_exited && self.stop.is_none() => {}
@@ -571,7 +543,7 @@ impl Supervisor<'_> {
             overdue: self.overdue.clone(),
             warned: self.delivery.was_warning_received(),
             failed_ms: (failed_ms.filter(|_| self.spec.has_ranks))
-                .or(self.had_survivors.then_some(status.time_ms)),
+                .or((self.remaining == Remaining::Saving).then_some(status.time_ms)),
             out_of_memory: self.oom_kills.explain_end(self.spec, has_sigkill),
             written_bytes: processes::written_bytes().saturating_sub(self.pipes.copied_bytes()),
             usage: self.spec.slurm.as_ref().and_then(|_| Usage::of_children()),

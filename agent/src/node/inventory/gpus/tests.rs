@@ -1,7 +1,10 @@
 //! How the offer follows the driver's responses within one boot.
 
-use super::*;
+use std::time::Duration;
+
 use trainyard_proto::v1::NodeConditionSeverity;
+
+use super::*;
 
 /// As the driver counts them.
 fn gpus(uuids: &[&str]) -> Vec<FoundGpu> {

@@ -156,7 +156,7 @@ fn cannot_record(image: &str, error: &io::Error) -> ContainerError {
 
 #[cfg(test)]
 mod tests {
-    use crate::container::test_node::{Node, job};
+    use crate::container::tests::{Node, job};
 
     #[tokio::test]
     async fn an_image_serves_the_workspaces_that_have_pulled_it_under_any_name() {

@@ -48,7 +48,7 @@ mod selection;
 mod start;
 pub(crate) mod steps;
 #[cfg(test)]
-mod test_node;
+mod tests;
 mod unpack;
 mod versions;
 pub(crate) mod working_directory;

@@ -23,8 +23,6 @@ mod lines;
 mod losses;
 mod monitor;
 mod output;
-#[cfg(test)]
-mod scripted;
 mod states;
 #[cfg(test)]
 mod tests;
@@ -99,21 +97,13 @@ impl Monitors {
     ) -> Vec<AttemptProgress> {
         let checks = &host.hung_storage.checks;
         let (has_outage, mounts) = (host.observed.has_outage(), host.mounted.targets());
-        let watched = request.attempts.iter().map(|target| {
-            let uid = target.uid.clone();
-            let is_excused = has_outage || request.suspended.contains(&uid);
+        let watched = request.attempts.iter().filter_map(|target| {
+            let is_excused = has_outage || request.suspended.contains(&target.uid);
             let watch = request
                 .watches
                 .iter()
-                .find(|watch| watch.uid == uid)
-                .cloned();
-            // An older scheduler stops a quiet job without proof, so it must learn of any movement.
-            let default = || ProgressWatch {
-                uid,
-                sample_after_ms: 1,
-                ..ProgressWatch::default()
-            };
-            (key(target), watch.unwrap_or_else(default), is_excused)
+                .find(|watch| watch.uid == target.uid)?;
+            Some((key(target), watch.clone(), is_excused))
         });
         let mut attempts = self.poll(host, registry, watched.collect()).await;
         if attempts

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::container::records::hash;
-use crate::container::test_node::{Node, id, job};
+use crate::container::tests::{Node, id, job};
 use crate::os::clock;
 
 async fn pull(node: &Node, name: &str, version: u32) {

@@ -1,6 +1,6 @@
 //! Which version a job gets, and how often the registry is asked.
 
-use crate::container::test_node::{Node, id, job};
+use crate::container::tests::{Node, id, job};
 
 #[tokio::test]
 async fn a_job_gets_the_latest_push_and_its_sweep_keeps_the_first() {

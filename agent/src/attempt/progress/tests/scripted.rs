@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use trainyard_proto::v1::ProgressWatch;
 use trainyard_shared::job::samples::{Python, Sample, Sleep, Wait};
 
-use super::lines::Shown;
-use super::monitor::{Monitor, Observation};
-use super::threads::Counters;
+use crate::attempt::progress::lines::Shown;
+use crate::attempt::progress::monitor::{Monitor, Observation};
+use crate::attempt::progress::threads::Counters;
 use crate::attempt::ranks::{Member, Role};
 use crate::node::inventory::gpus::GpuLoad;
 use crate::os::processes::{self, Process};

@@ -1,12 +1,14 @@
 //! Which jobs are proven to hang, and how their pace is learned.
 
+mod scripted;
+
 use trainyard_proto::v1::ProgressWatch;
 
+use self::scripted::Does::{self, *};
+use self::scripted::Outcome::*;
+use self::scripted::{Scripted, outcome, outcome_with, python, rank};
 use super::lines::Shown;
 use super::monitor::{Monitor, Observation, rest_ms};
-use super::scripted::Does::{self, *};
-use super::scripted::Outcome::*;
-use super::scripted::{Scripted, outcome, outcome_with, python, rank};
 use crate::attempt::ranks::Role;
 use crate::node::inventory::gpus::GpuLoad;
 

@@ -4,8 +4,6 @@
 //! variable.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use crate::error::StartError;
 
@@ -58,24 +56,20 @@ pub struct Options {
     pub retain_log_bytes: u64,
     /// Bytes of log above which proposals are refused until a snapshot has made room (512 MiB).
     pub max_log_bytes: u64,
-    /// Whether small writes may use the faster journal. Releases up to feature level 7 cannot read
-    /// it, so set this only once they can no longer start on the data. May be set while the member
-    /// runs.
-    pub may_journal: Arc<AtomicBool>,
     /// The release that this member announces to its peers.
     pub release: Release,
+    /// Peers that announce a lower feature level are refused.
+    pub oldest_peer_level: u32,
     /// Size limits for all queues.
     pub limits: Limits,
 }
 
-/// A member's software version, sent at the start of each stream to a peer. The default represents
-/// an older release that sends none.
+/// A member's software version, sent at the start of each stream to a peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Release {
     /// Its version, such as `0.1.0`.
     pub version: String,
-    /// The newest feature level that the member supports, or 0 if unknown. Only the state machine
-    /// interprets levels.
+    /// The newest feature level that the member supports, or 0 if it announces none.
     pub feature_level: u32,
 }
 
@@ -150,7 +144,7 @@ impl Options {
             snapshot_after_applying_ms: 200,
             retain_log_bytes: 16 * MIB,
             max_log_bytes: 512 * MIB,
-            may_journal: Arc::default(),
+            oldest_peer_level: 0,
             release: Release::default(),
             limits: Limits::default(),
         }

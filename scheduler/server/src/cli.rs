@@ -236,25 +236,22 @@ struct ConfigArgs {
         env = "TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL"
     )]
     max_feature_level: Option<u32>,
-    /// For tests of rolling upgrades: support only this feature level, as an older release would
-    #[arg(
-        long,
-        value_name = "LEVEL",
-        env = "TRAINYARD_SCHEDULER_TEST_FEATURE_LEVEL",
-        hide = true
-    )]
-    test_feature_level: Option<u32>,
 }
 
 impl ConfigArgs {
     fn load(&self) -> Result<Config, String> {
+        let floor = Level::FLOOR.number();
+        if let Some(held) = self.max_feature_level.filter(|held| *held < floor) {
+            return Err(format!(
+                "this release cannot hold the site at feature level {held}; remove TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL from every \
+                 scheduler or set it to {floor}, or go back to the release that ran before"
+            ));
+        }
         let overrides = Overrides {
             listen: self.listen.clone(),
             data_dir: self.data_dir.clone(),
             tls_dir: self.tls_dir.clone(),
-            feature_level: self.test_feature_level.or(self
-                .max_feature_level
-                .map(|level| level.min(Level::NEWEST.number()))),
+            feature_level: (self.max_feature_level).map(|held| held.min(Level::NEWEST.number())),
         };
         Config::load(&self.config, &overrides).map_err(|e| e.to_string())
     }

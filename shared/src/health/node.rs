@@ -1,8 +1,8 @@
 //! The problems of one node. Conditions are handled only by their severity, so a new condition
 //! needs no change here.
 //!
-//! Condition `JobsFailOnGpu` (warning): One GPU is quarantined or on probation. Only below feature
-//! level 20. Fix: Check the GPU. Drain it with `trainyard node drain --gpu` until it is repaired.
+//! Condition `JobsFailOnGpu` (warning): One GPU is still quarantined or on probation from before an
+//! upgrade. Fix: Check the GPU. Drain it with `trainyard node drain --gpu` until it is repaired.
 
 use std::cmp::Reverse;
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use trainyard_proto::v1::{Gpu, GpuSource, Inventory, JobSpec, Node};
+use trainyard_proto::v1::{Gpu, JobSpec, Node};
 
 use super::hardware::{is_model, least_gpu_memory_gb, memory_gb};
 
@@ -38,26 +38,6 @@ pub fn divided(node: &Node) -> Option<&[Gpu]> {
 #[must_use]
 pub fn for_whole_node(gpus: &[Gpu]) -> Vec<&Gpu> {
     WantedGpus::default().candidates(gpus.iter())
-}
-
-/// Whether an inventory has MIG instances, replicas or AMD GPUs, which older schedulers cannot
-/// store.
-#[must_use]
-pub fn has_kinds(inventory: &Inventory) -> bool {
-    inventory.gpu_source() == GpuSource::Kfd || inventory.gpus.iter().any(|gpu| gpu.card.is_some())
-}
-
-/// Reduces an inventory to what older schedulers can store: each unsplit card once.
-pub fn remove_kinds(inventory: &mut Inventory) {
-    if inventory.gpu_source() == GpuSource::Kfd {
-        inventory.set_gpu_source(GpuSource::Unspecified);
-    }
-    let is_first =
-        |gpu: &Gpu| gpu.mig_profile.is_empty() && gpu.card.is_none_or(|it| it == gpu.index);
-    inventory.gpus.retain(is_first);
-    for gpu in &mut inventory.gpus {
-        (gpu.card, gpu.replicas) = (None, 0);
-    }
 }
 
 /// What a job asks of the GPUs of each node.
@@ -123,35 +103,5 @@ impl<'a> WantedGpus<'a> {
     #[must_use]
     pub fn allows(&self, node: &Node) -> bool {
         divided(node).is_none_or(|gpus| self.is_among(gpus.iter()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn older_schedulers_get_each_unsplit_card_once() {
-        let gpu = |index, profile: &str, replicas| Gpu {
-            index,
-            card: Some(card_of(index)),
-            mig_profile: profile.to_owned(),
-            replicas,
-            ..Gpu::default()
-        };
-        let mut inventory = Inventory {
-            gpus: vec![gpu(0, "7g.40gb", 0), gpu(1, "", 2), gpu(1001, "", 2)],
-            gpu_source: GpuSource::Kfd.into(),
-            ..Inventory::default()
-        };
-        assert!(has_kinds(&inventory));
-        assert_eq!(cards(&inventory.gpus), 2);
-        remove_kinds(&mut inventory);
-        assert!(!has_kinds(&inventory));
-        let plain = Gpu {
-            index: 1,
-            ..Gpu::default()
-        };
-        assert_eq!(inventory.gpus, [plain]);
     }
 }

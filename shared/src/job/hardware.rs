@@ -4,7 +4,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use trainyard_proto::v1::{Gpu, IfExists, JobSpec, Node, WithheldGpu};
+use trainyard_proto::v1::{Gpu, JobSpec, Node, WithheldGpu};
 
 use super::gpu_sharing::{WantedGpus, divided};
 use crate::names::host_list::{number, range};
@@ -18,6 +18,12 @@ pub const MAX_LABEL_BYTES: usize = 63;
 pub const LABEL_RULE: &str = "1 to 63 letters, digits, '-', '_', '.', '/' and '='";
 
 const GB: u64 = 1_000_000_000;
+
+type AgentRule = (u32, fn(&JobSpec) -> bool);
+
+/// The fields of a job that an agent of the last release would ignore, each with its feature level.
+/// Test only fields of that level: a site that is held below it stores no agent's level.
+const AGENT_RULES: &[AgentRule] = &[];
 
 /// Whether a text can be a label of a node.
 #[must_use]
@@ -39,16 +45,11 @@ pub fn is_selective(spec: &JobSpec) -> bool {
     spec.node_selector.is_some() || least_gpu_memory_gb(spec) > 0 || spec.segment > 1
 }
 
-/// Whether an older agent would run the job without its files or its environment.
+/// The feature level that the agents of a job must have; 0: any.
 #[must_use]
-pub fn needs_context_agent(spec: &JobSpec) -> bool {
-    spec.context.is_some() || spec.inherit_environment
-}
-
-/// Whether an older agent would give the job the wrong output directories.
-#[must_use]
-pub fn needs_continuing_agent(spec: &JobSpec) -> bool {
-    spec.if_exists() == IfExists::Continue || spec.set_member.is_some()
+pub fn agent_level(spec: &JobSpec) -> u32 {
+    let used = AGENT_RULES.iter().filter(|(_, is_used)| is_used(spec));
+    used.map(|(level, _)| *level).max().unwrap_or(0)
 }
 
 /// Whether a job takes whole nodes, with all their GPUs.
@@ -86,12 +87,8 @@ pub enum Requirement<'a> {
     NotAmong(Vec<NodePattern<'a>>),
     /// The node's name matches one of these.
     Among(Vec<NodePattern<'a>>),
-    /// The node's agent can run jobs with `slurm_settings`.
-    SlurmAgent,
-    /// The node's agent knows `context` and `inherit_environment`.
-    ContextAgent,
-    /// The node's agent can give a job the files of an earlier job or of its set.
-    ContinuingAgent,
+    /// The node's agent has at least this feature level.
+    Agent(u32),
     /// No GPU of the node is out of service.
     AllGpus,
 }
@@ -118,9 +115,7 @@ impl Requirement<'_> {
             }
             Self::NotAmong(patterns) => !patterns.iter().any(|it| it.matches(&node.name)),
             Self::Among(patterns) => patterns.iter().any(|it| it.matches(&node.name)),
-            Self::SlurmAgent => inventory.is_some_and(|it| it.runs_slurm_jobs),
-            Self::ContextAgent => inventory.is_some_and(|agent| agent.unpacks_contexts),
-            Self::ContinuingAgent => inventory.is_some_and(|agent| agent.continues_jobs),
+            Self::Agent(level) => inventory.map_or(0, |agent| agent.feature_level) >= *level,
             Self::AllGpus => lacking_gpus(node).next().is_none(),
         }
     }
@@ -135,9 +130,7 @@ impl Requirement<'_> {
             Self::Label(_) => "nodeSelector.labels",
             Self::NotAmong(_) => "nodeSelector.excludeNodes",
             Self::Among(_) => "nodeSelector.nodes",
-            Self::SlurmAgent => "slurmSettings",
-            Self::ContextAgent => "context",
-            Self::ContinuingAgent => "ifExists",
+            Self::Agent(_) => "cluster",
             Self::AllGpus => "resourcesPerNode.gpus",
         }
     }
@@ -166,21 +159,15 @@ impl fmt::Display for Requirement<'_> {
                 let names: Vec<&str> = patterns.iter().map(|it| it.text).collect();
                 write!(f, "the name {}", names.join(" or "))
             }
-            Self::SlurmAgent => f.write_str("an agent that is new enough for Slurm jobs"),
-            Self::ContinuingAgent => {
-                f.write_str("an agent that is new enough for --continue and job sets")
-            }
-            Self::ContextAgent => {
-                f.write_str("an agent that is new enough for --context and --here")
-            }
+            Self::Agent(_) => f.write_str("an upgraded agent"),
         }
     }
 }
 
-/// All hardware requirements of a job: those that it states, and what it needs of a node with
-/// divided cards.
+/// All hardware requirements of a job: those that it states, what it needs of a node with divided
+/// cards, and its [`agent_level`]. The last two are shown only if they block the job.
 #[derive(Debug, Clone, Default)]
-pub struct Requirements<'a>(pub Vec<Requirement<'a>>, WantedGpus<'a>);
+pub struct Requirements<'a>(pub Vec<Requirement<'a>>, WantedGpus<'a>, u32);
 
 impl<'a> Requirements<'a> {
     /// Collects the requirements of a validated job.
@@ -205,17 +192,38 @@ impl<'a> Requirements<'a> {
                 all.push(Requirement::Among(patterns.collect()));
             }
         }
-        all.extend((spec.slurm_settings.is_some()).then_some(Requirement::SlurmAgent));
-        all.extend(needs_context_agent(spec).then_some(Requirement::ContextAgent));
-        all.extend(needs_continuing_agent(spec).then_some(Requirement::ContinuingAgent));
         all.extend(takes_whole_nodes(spec).then_some(Requirement::AllGpus));
-        Self(all, WantedGpus::of(spec))
+        Self(all, WantedGpus::of(spec), agent_level(spec))
+    }
+
+    /// The same for agents of at least this feature level.
+    #[must_use]
+    pub fn with_agent_level(self, level: u32) -> Self {
+        Self(self.0, self.1, level)
+    }
+
+    /// Those that some of the nodes do not meet. The one that rules out the most comes first.
+    #[must_use]
+    pub fn unmet_by(mut self, nodes: &[&Node]) -> Self {
+        let lacks_only_gpus =
+            |node: &&Node| !self.1.allows(node) && self.0.iter().all(|it| it.is_met_by(node));
+        if nodes.iter().any(lacks_only_gpus) {
+            self.0.push(Requirement::UsableGpus(self.1));
+        }
+        self.0.push(Requirement::Agent(self.2));
+        let failing =
+            |it: &Requirement<'_>| nodes.iter().filter(|node| !it.is_met_by(node)).count();
+        self.0.retain(|it| failing(it) > 0);
+        (self.0).sort_by_cached_key(|it| std::cmp::Reverse(failing(it)));
+        self
     }
 
     /// Whether the node meets all of them.
     #[must_use]
     pub fn allow(&self, node: &Node) -> bool {
-        self.0.iter().all(|it| it.is_met_by(node)) && self.1.allows(node)
+        self.0.iter().all(|it| it.is_met_by(node))
+            && self.1.allows(node)
+            && Requirement::Agent(self.2).is_met_by(node)
     }
 }
 
@@ -349,5 +357,24 @@ mod tests {
         }
         let list: Vec<&str> = split_node_list("a,gpu[1,3],b").collect();
         assert_eq!(list, ["a", "gpu[1,3]", "b"]);
+    }
+
+    #[test]
+    fn the_level_of_the_agent_is_shown_only_if_it_blocks_the_job() {
+        let [old, new] = [0, 22].map(|feature_level| {
+            let mut node = Node::default();
+            node.inventory.get_or_insert_default().feature_level = feature_level;
+            node
+        });
+        let spec = JobSpec::default();
+        let any = Requirements::of(&spec);
+        let next = any.clone().with_agent_level(22);
+        assert!(any.allow(&old) && next.allow(&new) && !next.allow(&old));
+        assert_eq!(next.to_string(), any.to_string());
+        assert_eq!(next.clone().unmet_by(&[&new]).to_string(), "");
+        assert_eq!(
+            next.unmet_by(&[&new, &old]).to_string(),
+            "an upgraded agent"
+        );
     }
 }

@@ -139,7 +139,7 @@ pub fn show_directories(spec: &mut JobSpec, workspace: Option<&Workspace>) {
 
 /// Undoes [`show_directories`], so that a job can be read, changed and submitted again.
 pub fn hide_directories(spec: &mut JobSpec) {
-    // Older clients wrote the same directories themselves, together with this variable.
+    // Old data: clients once wrote the same directories themselves, together with this variable.
     let is_own =
         (spec.environment_variables.iter()).any(|variable| variable.name == OUTPUT_VARIABLE);
     let Some(output) = directory(spec, OUTPUT)

@@ -3,8 +3,7 @@
 //! A leader must assume that every Welcome granted a lease. The agent therefore sends its highest
 //! term when it requests a session, and a leader that the agent would refuse sends no Welcome.
 
-/// Request metadata of a session: the highest term that the agent has seen, in decimal. Older
-/// agents leave it out.
+/// Request metadata of a session: the highest term that the agent has seen, in decimal.
 pub const HEADER: &str = "trainyard-highest-term";
 
 /// A leader that the node must not follow.

@@ -9,3 +9,6 @@ pub mod redact;
 pub mod session;
 pub mod unknown_fields;
 pub mod wire_field;
+
+/// The feature level of this release's schedulers and agents.
+pub const FEATURE_LEVEL: u32 = 22;

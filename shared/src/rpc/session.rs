@@ -1,4 +1,4 @@
-//! Request metadata of an agent's session. Older agents send none of it.
+//! Request metadata of an agent's session.
 
 /// The address of a leader that the agent could not reach. A follower of that leader relays the
 /// session.

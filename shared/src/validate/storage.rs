@@ -70,7 +70,7 @@ fn context(c: &mut Checker, spec: &JobSpec, context: &JobContext) {
     if UnpackPlace::try_from(context.unpack_on).is_err() {
         c.wrong("unpackOn", "unknown value; write storage or node");
     }
-    // Older clients wrote this preparation, which would put the old code over the new.
+    // Old data: a stored job may have this preparation, which would put the old code over the new.
     if spec
         .job_preparation
         .iter()

@@ -354,6 +354,7 @@ fn hello(node: &str, gpus: u32) -> Hello {
             os: "Debian GNU/Linux 12 (bookworm)".to_owned(),
             kernel: "6.1.0-28-amd64".to_owned(),
             gpus: gpus.collect(),
+            continues_jobs: true,
             ..Inventory::default()
         }),
         agent_address: "127.0.0.1:1".to_owned(),

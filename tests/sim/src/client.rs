@@ -65,9 +65,9 @@ struct Current {
 
 impl Client {
     /// A client; the first one sets the cluster up.
-    pub(crate) fn new(index: usize, nodes: u32, shared: bool, rises: bool) -> Self {
+    pub(crate) fn new(index: usize, nodes: u32, shared: bool) -> Self {
         let wishes = match index {
-            0 => setup::steps(nodes, shared, rises)
+            0 => setup::steps(nodes, shared)
                 .into_iter()
                 .map(Wish::SetUp)
                 .collect(),
@@ -286,9 +286,6 @@ impl Client {
     }
 
     fn wish(&mut self, env: &mut Env) -> Option<Wish> {
-        if env.conditions.sets && self.index == 0 && self.number == 0 {
-            return Some(Wish::SetUp(setup::Step::Level(Level::NEWEST.number())));
-        }
         if let Some(wish) = self.wishes.pop() {
             return Some(wish);
         }

@@ -13,7 +13,7 @@ use std::task::{Context, Waker};
 
 use prost_types::Timestamp;
 use tokio::sync::Notify;
-use trainyard_core::deadlines::Deadlines;
+use trainyard_core::deadlines;
 use trainyard_core::fence::{FencePolicy, Fencer};
 use trainyard_core::lease::LeaseTimes;
 use trainyard_core::placement::{Next, Planner};
@@ -62,7 +62,6 @@ pub(crate) struct Duties {
     pub(crate) decided: Vec<(Duty, Result<Applied<Decision>, ProposeError>)>,
     table: SessionTable<u64>,
     planner: Planner,
-    limits: Deadlines,
     placement: Loop,
     leases: Loop,
     deadlines: Loop,
@@ -143,7 +142,6 @@ impl Duties {
             decided: Vec::new(),
             table: SessionTable::new(lease, now_ms),
             planner: Planner::default(),
-            limits: Deadlines::default(),
             placement: Loop::Looks,
             leases: Loop::Looks,
             deadlines: Loop::Looks,
@@ -425,14 +423,13 @@ impl Duties {
         {
             return;
         }
-        let (time, now_ms) = (desk.time, desk.now_ms);
-        let (overdue, next) = desk.state(|state| self.limits.look(state, &time, now_ms));
+        let overdue = desk.state(deadlines::overdue);
         self.deadlines = match overdue.into_iter().next() {
             Some(job) => {
                 desk.propose(Duty::Overdue, Kind::TerminateJob(job));
                 Loop::Decides
             }
-            None => Loop::Waits(next.unwrap_or(u64::MAX)),
+            None => Loop::Waits(u64::MAX),
         };
     }
 

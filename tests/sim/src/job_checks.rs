@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_types::Timestamp;
 use trainyard_agent::layout::AttemptKey;
 use trainyard_core::State;
-use trainyard_core::levels::{Feature, Level};
 use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, Job, JobSpec, NodeState,
 };
@@ -27,8 +26,6 @@ pub(crate) struct Timing {
     pub(crate) starts: BTreeMap<AttemptKey, Nanos>,
     /// Attempts with a task that exited before the limit.
     pub(crate) in_time: BTreeSet<AttemptKey>,
-    /// Attempts from before the feature level at which the nodes' measurements count.
-    unmeasured: BTreeSet<AttemptKey>,
 }
 
 impl Timing {
@@ -38,18 +35,12 @@ impl Timing {
 
     /// What is wrong with the times of a job's latest attempt, if anything. Clocks of hosts run up
     /// to 5 % fast.
-    pub(crate) fn judge(&mut self, job: &Job, level: Level, now: Nanos) -> Option<String> {
+    pub(crate) fn judge(&mut self, job: &Job, now: Nanos) -> Option<String> {
         let attempt = job.attempts.last()?;
         let key = AttemptKey {
             uid: job.uid.clone(),
             attempt: attempt.number,
         };
-        if !level.has(Feature::NODE_CLOCKS) {
-            self.unmeasured.insert(key.clone());
-        }
-        if self.unmeasured.contains(&key) {
-            return None;
-        }
         let elapsed = self.starts.get(&key).map_or(0, |start| now - start);
         let most = elapsed + elapsed / 16;
         let first_error = attempt.errors.first();
@@ -142,11 +133,10 @@ pub(crate) struct Numbers(BTreeMap<u32, String>);
 
 impl Numbers {
     /// What is wrong with the number of a job, if anything.
-    pub(crate) fn judge(&mut self, job: &Job, level: Level) -> Option<String> {
+    pub(crate) fn judge(&mut self, job: &Job) -> Option<String> {
         let Job { name, number, .. } = job;
         if *number == 0 {
-            return (level.has(Feature::SLURM) && !has_ended(job))
-                .then(|| format!("{name} has no number"));
+            return (!has_ended(job)).then(|| format!("{name} has no number"));
         }
         let owner = self.0.entry(*number).or_insert_with(|| job.uid.clone());
         (*owner != job.uid).then(|| format!("{name} has the number {number} of another job"))

@@ -85,7 +85,6 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
     } else {
         SchedulingPriority::Unspecified
     };
-    // Histories with shared nodes run at the newest feature level.
     let singleton = env.conditions.shared && run_ms == 300;
     // In these histories a job that runs without end has hung, and only its stall timeout stops it.
     let stall_timeout = env.conditions.stalling.then_some(STALL_TIMEOUT);
@@ -114,8 +113,8 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
     with_choices(env, spec, run_ms)
 }
 
-/// Lets some gangs also run on one node, adds an image, and delays some short jobs. Only histories
-/// with shared nodes have the feature level for that.
+/// Lets some gangs also run on one node, adds an image, and delays some short jobs, in histories
+/// with shared nodes.
 fn with_choices(env: &Env, mut spec: JobSpec, run_ms: u64) -> JobSpec {
     if !env.conditions.shared {
         return spec;
@@ -173,7 +172,7 @@ pub(crate) fn script(spec: Option<&JobSpec>) -> (u64, i32) {
 const PASSES_ON: &str = "step";
 pub(crate) const HANDLES: &str = "step || true";
 
-/// Gives most gangs a step. Only histories with shared nodes have the feature level for that.
+/// Gives most gangs a step, in histories with shared nodes.
 fn with_step(env: &mut Env, mut spec: JobSpec) -> JobSpec {
     if env.conditions.shared && spec.node_count > 1 && spec.torchrun_settings.is_none() {
         let comments = ["", HANDLES, PASSES_ON, PASSES_ON, PASSES_ON];

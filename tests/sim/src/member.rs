@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use prost::Message as _;
 use prost_types::Timestamp;
+use trainyard_core::State;
 use trainyard_core::clocks::onwards;
-use trainyard_core::{State, levels};
+use trainyard_core::levels::{self, Level};
 use trainyard_replication::engine::{Engine, SnapshotPolicy};
 use trainyard_replication::node::{Node, NodeConfig};
 use trainyard_replication::store::{DurableImage, LogStore, MemoryDisk, Owner};
@@ -379,10 +380,13 @@ impl Member {
         self.wake(env);
     }
 
-    /// The term that the member leads by the log's account.
+    /// The term that the member leads by the log's account. As in the daemon, none starts below the
+    /// floor.
     pub(crate) fn leading(&self) -> Option<u64> {
-        let node = self.process.as_ref()?.engine.node();
-        node.is_ready().then(|| node.term())
+        let process = self.process.as_ref()?;
+        let node = process.engine.node();
+        let is_open = process.state().feature_level().supports(Level::FLOOR);
+        (node.is_ready() && is_open).then(|| node.term())
     }
 
     /// Who leads, as far as the member knows.

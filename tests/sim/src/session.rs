@@ -85,10 +85,7 @@ impl Host {
             return self.crash(env);
         }
         let now_ns = self.now_ns(env);
-        let hello = self.hello(
-            env.conditions.racks,
-            env.conditions.continues || env.conditions.sets,
-        );
+        let hello = self.hello(env.conditions.racks);
         let (index, life) = (self.index, self.life);
         let Some(agent) = &mut self.agent else {
             return;
@@ -131,7 +128,7 @@ impl Host {
         self.later(env, WELCOME_MAX, AgentStep::Quiet(link));
     }
 
-    fn hello(&self, has_racks: bool, continues_jobs: bool) -> Hello {
+    fn hello(&self, has_racks: bool) -> Hello {
         let name = format!("n{}", self.node);
         Hello {
             node: name.clone(),
@@ -139,7 +136,8 @@ impl Host {
                 self.withhold(Inventory {
                     address: name.clone(),
                     cpus: 8,
-                    continues_jobs,
+                    runs_slurm_jobs: true,
+                    continues_jobs: true,
                     topology: match (has_racks, self.node) {
                         (false, _) => "",
                         (true, 1) => "small",

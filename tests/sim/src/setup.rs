@@ -5,7 +5,7 @@
 //! from each other.
 
 use trainyard_core::State;
-use trainyard_core::levels::Feature;
+use trainyard_core::levels::Level;
 use trainyard_proto::v1::{
     AutoScaleSettings, Cluster, Experiment, IdleGpuPolicy, ManualScaleSettings, PreemptionSettings,
     ScaleSettings, SchedulingPolicy, Workspace,
@@ -29,9 +29,9 @@ pub(crate) enum Step {
     Cluster(&'static str, u32, bool),
 }
 
-/// All steps, the first one last. `rises`: the history starts at the feature level of the previous
-/// release, as one with shared nodes does anyway. Clients raise it to the newest during the run.
-pub(crate) fn steps(nodes: u32, shared: bool, rises: bool) -> Vec<Step> {
+/// All steps, the first one last. A history starts at the feature level of the last release, and
+/// clients raise it to the newest during the run.
+pub(crate) fn steps(nodes: u32, shared: bool) -> Vec<Step> {
     let [first, second] = WORKSPACES;
     let of = |workspace, guaranteed| {
         [
@@ -45,9 +45,7 @@ pub(crate) fn steps(nodes: u32, shared: bool, rises: bool) -> Vec<Step> {
         steps.extend(of(second, 1));
     }
     steps.extend(of(first, 0));
-    // A later rise then moves the verdicts to the leader in the middle of the history.
-    let level = Feature::VERDICTS.level().number() - 1;
-    steps.extend((shared || rises).then_some(Step::Level(level)));
+    steps.push(Step::Level(Level::FLOOR.number()));
     steps
 }
 

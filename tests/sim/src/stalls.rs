@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_types::Timestamp;
 use trainyard_agent::layout::AttemptKey;
 use trainyard_core::State;
-use trainyard_core::levels::Feature;
 use trainyard_core::stalls::{Stalls, Verdict, Watched, timed_out};
 use trainyard_proto::v1::{
     AttemptProgress, JobStacks, PauseSiteRequest, RankActivity, ResumeSiteRequest,
@@ -111,7 +110,7 @@ impl Watch {
         let mut commands = Vec::new();
         {
             let state = process.state();
-            if state.has_feature(Feature::PAUSES) && state.pause().is_some() != self.wants_pause {
+            if state.pause().is_some() != self.wants_pause {
                 commands.push(if self.wants_pause {
                     Kind::PauseSite(PauseSiteRequest::default())
                 } else {

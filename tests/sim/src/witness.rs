@@ -257,9 +257,8 @@ impl Witness {
         let mut violation = None;
         for name in changed {
             let job = ledger.state.job(&name);
-            let level = ledger.state.feature_level();
-            violation = violation.or_else(|| self.timing.judge(job.as_ref()?, level, now));
-            violation = violation.or_else(|| self.numbers.judge(job.as_ref()?, level));
+            violation = violation.or_else(|| self.timing.judge(job.as_ref()?, now));
+            violation = violation.or_else(|| self.numbers.judge(job.as_ref()?));
             violation = violation.or_else(|| {
                 let job = job.as_ref()?;
                 wrongly_requeued(job, |number| {

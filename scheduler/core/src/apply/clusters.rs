@@ -12,11 +12,13 @@ use trainyard_store::v1::{CreateCluster, Delete, TerminateCause, UpdateCluster};
 
 use crate::apply::context::{Applied, Context, Prepared, check_etag, parse, paths_of, required};
 use crate::model::job::workspace_of;
-use crate::model::levels::POLICY;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::quota::most_nodes;
 use crate::rules::{idle_gpus, job_limits, node_class, resolve, scaling, teams};
 use crate::state::State;
+
+/// Path of a cluster's scheduling policy in an update.
+const POLICY: &str = "scheduling_policy";
 
 /// Jobs that the answer to a forced deletion names.
 const NAMED_JOBS: usize = 100;

@@ -17,6 +17,7 @@ use crate::model::attempt::{keep_history, vacancy};
 use crate::model::capacity::{self, Part};
 use crate::model::job::{charged_on, clusters_of, is_startable, queue_key, workspace_of};
 use crate::model::levels::Feature;
+use crate::model::replay::agents;
 use crate::model::sets::starts_with_set;
 use crate::rules::admission::Admission;
 use crate::rules::node_reservations;
@@ -25,37 +26,47 @@ use crate::state::State;
 /// What the jobs of a set that are verified so far take of their nodes.
 type Taken<'a> = Vec<(&'a StartNode, Part)>;
 
+/// The next starts of a plan, which are taken or skipped together.
+enum Group<'a> {
+    Job(&'a Start),
+    Set(&'a [Start]),
+    /// One start that lacks the others of its set.
+    PartOfSet,
+}
+
 impl State {
     pub(super) fn apply_starts(&mut self, context: &mut Context, mut starts: &[Start]) {
         let mut admission = None;
-        while let Some(first) = starts.first() {
-            let job = self
-                .jobs
-                .model(&first.job)
-                .filter(|job| starts_with_set(job));
-            let size = job.map(|job| {
-                self.open_jobs_of_set(job)
-                    .filter(|it| starts_with_set(it))
-                    .count()
-            });
-            let together = size.and_then(|size| starts.get(..size));
-            let together = together.filter(|all| self.are_of_one_set(all));
-            let (now, later) = starts.split_at(together.map_or(1, <[Start]>::len));
-            starts = later;
-            let fits = match together {
-                Some(all) => self.set_fits(context, all, &mut admission),
-                None => {
-                    size.is_none()
-                        && self.start_fits(context, first, &mut admission, &mut Vec::new())
+        while let Some(group) = self.next_group(starts) {
+            let (taken, fits) = match group {
+                Group::Job(start) => {
+                    let fits = self.start_fits(context, start, &mut admission, &mut Vec::new());
+                    (1, fits)
                 }
+                Group::Set(all) => (all.len(), self.set_fits(context, all, &mut admission)),
+                Group::PartOfSet => (1, false),
             };
-            for start in now.iter().filter(|_| fits) {
+            let (group, later) = starts.split_at(taken);
+            for start in group.iter().filter(|_| fits) {
                 self.start_attempt(context, start);
                 if let Some(admission) = &mut admission {
                     self.count_start(start, admission);
                 }
             }
+            starts = later;
         }
+    }
+
+    fn next_group<'a>(&self, starts: &'a [Start]) -> Option<Group<'a>> {
+        let first = starts.first()?;
+        let job = self.jobs.model(&first.job);
+        let Some(job) = job.filter(|job| starts_with_set(job)) else {
+            return Some(Group::Job(first));
+        };
+        let set = self.open_jobs_of_set(job).filter(|it| starts_with_set(it));
+        let all = starts.get(..set.count());
+        let all = all.filter(|all| self.are_of_one_set(all));
+        Some(all.map_or(Group::PartOfSet, Group::Set))
     }
 
     fn are_of_one_set(&self, starts: &[Start]) -> bool {
@@ -188,6 +199,7 @@ impl State {
             capacity::is_ready(node)
                 && node.cluster == cluster
                 && Requirements::of(spec).allow(node)
+                && agents::can_run(node, spec, self.level)
                 && node_reservations::closed(node, workspace_of(&job.name), &context.now).is_none()
                 && capacity::fits(spec, node, &free, part)
         })

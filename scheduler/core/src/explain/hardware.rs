@@ -18,7 +18,6 @@ use trainyard_shared::validate::{FieldViolation, violation};
 use crate::explain::phrases::amount;
 use crate::model::architecture::Architecture;
 use crate::model::capacity::{self, Part};
-use crate::model::levels::Feature;
 use crate::placement::nodes::selection::Selection;
 use crate::rules::teams::is_team;
 use crate::state::State;
@@ -52,7 +51,7 @@ impl State {
         let may_lack_cards = WantedGpus::of(spec).is_several() && !self.indexes.divided.is_empty();
         let has_requirements = hardware::is_selective(spec) || may_lack_cards;
         let is_slurm = spec.slurm_settings.is_some();
-        if !(has_requirements || is_slurm) || !self.level.has(Feature::HARDWARE_CHOICE) {
+        if !has_requirements && !is_slurm {
             return None;
         }
         let find = |id: &str| {
@@ -62,11 +61,8 @@ impl State {
         let named = clusters(spec).iter().map(|cluster| find(&cluster.id));
         let named: Vec<&Cluster> = named.collect::<Option<_>>()?;
         let mut member = spec.clone();
-        // The job may wait for upgraded agents.
-        (member.context, member.inherit_environment) = (None, false);
         if is_slurm {
-            // As in Slurm, the job is refused only if no node suits it. It may wait for more nodes,
-            // or for upgraded agents.
+            // As in Slurm, the job is refused only if no node suits it. It may wait for more nodes.
             member.slurm_settings = None;
             if spec.segment < 2 {
                 member.node_count = 1;
@@ -267,18 +263,10 @@ impl State {
             });
             all.extend(nodes);
         }
-        let mut needed = unmet(spec, &all);
+        let mut needed = Requirements::of(spec).unmet_by(&all);
         if needed.0.is_empty() {
             needed = Requirements::of(spec);
-            needed.0.retain(|it| {
-                !matches!(
-                    it,
-                    Requirement::AllGpus
-                        | Requirement::SlurmAgent
-                        | Requirement::ContextAgent
-                        | Requirement::ContinuingAgent
-                )
-            });
+            needed.0.retain(|it| !matches!(it, Requirement::AllGpus));
         }
         let field = needed.0.first().map_or(
             if spec.segment > 1 {
@@ -314,22 +302,6 @@ impl State {
             format!("the job needs {nodes}{with}{needs}, but {offers}"),
         )
     }
-}
-
-/// The requirements of a job that some of the nodes do not meet. The one that rules out the most
-/// comes first.
-pub(crate) fn unmet<'a>(spec: &'a JobSpec, nodes: &[&Node]) -> Requirements<'a> {
-    let failing = |it: &Requirement<'_>| nodes.iter().filter(|node| !it.is_met_by(node)).count();
-    let mut requirements = Requirements::of(spec);
-    let (wanted, stated) = (WantedGpus::of(spec), &requirements.0);
-    let lacks_only_gpus =
-        |node: &&Node| !wanted.allows(node) && stated.iter().all(|it| it.is_met_by(node));
-    if nodes.iter().any(lacks_only_gpus) {
-        requirements.0.push(Requirement::UsableGpus(wanted));
-    }
-    requirements.0.retain(|it| failing(it) > 0);
-    (requirements.0).sort_by_cached_key(|it| std::cmp::Reverse(failing(it)));
-    requirements
 }
 
 /// The different node selectors of the jobs that a create makes.

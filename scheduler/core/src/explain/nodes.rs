@@ -86,7 +86,7 @@ impl State {
         found.scattered = with_room.saturating_sub(found.free + found.avoided);
         let in_service = capacity::count(Shape::of(spec).all_usable(in_service).len());
         found.unsuitable = u32::try_from(unsuitable.len()).unwrap_or(u32::MAX);
-        found.unmet = hardware::unmet(spec, &unsuitable).to_string();
+        found.unmet = requirements.unmet_by(&unsuitable).to_string();
         // An auto-scaling cluster asks for the rest in the next plan.
         let goal = match scaling::auto(cluster) {
             Some(_) => scaling::ceiling(cluster).min(scaling::goal(cluster).max(wanted)),

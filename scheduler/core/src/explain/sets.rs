@@ -6,7 +6,6 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::blocker::Reason;
 use trainyard_proto::v1::{Blocker, Job, SetPhase, WaitingForSet};
 use trainyard_shared::job::accessors::{clusters, has_ended, set_clusters};
-use trainyard_shared::job::hardware::Requirement;
 use trainyard_shared::job::set;
 use trainyard_shared::names::{JobName, last_segment};
 use trainyard_shared::validate::{FieldViolation, violation};
@@ -129,8 +128,8 @@ impl State {
     /// Why a set with these jobs could never start. Each is given with the index of its entry, and
     /// only its name, user and spec are read. Wrong clusters are left to the create.
     pub fn impossible_set(&self, entries: &[(usize, Job)]) -> Option<FieldViolation> {
-        // Nothing is known before the first agent that can run a set has reported.
-        (self.nodes.values()).find(|node| Requirement::ContinuingAgent.is_met_by(node))?;
+        // Nothing is known before the first agent has reported.
+        self.nodes.values().next()?;
         let mut jobs = Vec::new();
         for (index, job) in entries {
             let is_first = set::member(job).is_some_and(|it| it.replica.unwrap_or(0) == 0);

@@ -3,81 +3,30 @@
 //! The nodes measure the time, each with its monotonic clock. An attempt is overdue once every node
 //! that is still working on it has reported the limit. So no wall clock matters, and a node that is
 //! out of reach is waited for: its tasks may have exited in time.
-//!
-//! Agents of older releases do not measure. For their attempts the leader takes the remaining time
-//! from the log once, when it first sees the attempt, and counts it down with its own monotonic
-//! clock. It must never grant an attempt more than its whole limit.
-
-use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, Job};
-use trainyard_shared::text::time::ms_between;
 use trainyard_store::v1::{ApplyPlan, TerminateCause, TerminateJob};
 
 use crate::model::job::{is_underway, limit_s};
-use crate::model::levels::Feature;
 use crate::model::sets::is_service;
 use crate::model::time;
 use crate::rules::idle_gpus::is_overdue;
 use crate::rules::job_limits::reached_limit;
 use crate::state::State;
 
-/// Which attempt: UUID of the job and number, and its limit in milliseconds, which can change.
-type Key = (String, u32, u64);
-
-/// The time limits that the leader tracks. Each new leader starts with an empty table.
-#[derive(Debug, Default)]
-pub struct Deadlines {
-    /// When each attempt that its nodes do not measure has used up its limit, in milliseconds of
-    /// the leader's clock.
-    ends: BTreeMap<Key, u64>,
-}
-
-impl Deadlines {
-    /// Jobs whose attempt has run for too long, and when the next one will have. `now` is the time
-    /// of the log, `now_ms` that of a clock that never jumps.
-    pub fn look(
-        &mut self,
-        state: &State,
-        now: &Timestamp,
-        now_ms: u64,
-    ) -> (Vec<TerminateJob>, Option<u64>) {
-        let mut ends = BTreeMap::new();
-        let mut overdue = Vec::new();
-        for running in state.limited() {
-            if ends_with_other_job(state, running.job) {
-                continue;
-            }
-            let measured = reached_limit(running.attempt, running.limit_ms);
-            let measured = measured.filter(|_| state.has_feature(Feature::NODE_CLOCKS));
-            let is_overdue = measured.unwrap_or_else(|| {
-                let key = (
-                    running.job.uid.clone(),
-                    running.attempt.number,
-                    running.limit_ms,
-                );
-                let end = self.ends.get(&key).copied().unwrap_or_else(|| {
-                    let left = running
-                        .limit_ms
-                        .saturating_sub(ms_between(&running.start, now));
-                    now_ms.saturating_add(left)
-                });
-                ends.insert(key, end);
-                end <= now_ms
-            });
-            if is_overdue {
-                overdue.push(TerminateJob {
-                    name: running.job.name.clone(),
-                    cause: TerminateCause::WallClock.into(),
-                    uid: running.job.uid.clone(),
-                });
-            }
-        }
-        let next = ends.values().copied().filter(|end| *end > now_ms).min();
-        self.ends = ends;
-        (overdue, next)
-    }
+/// The commands that stop the jobs whose attempt has run for too long.
+pub fn overdue(state: &State) -> Vec<TerminateJob> {
+    let overdue = state.limited().filter(|running| {
+        reached_limit(running.attempt, running.limit_ms) == Some(true)
+            && !ends_with_other_job(state, running.job)
+    });
+    let terminate = |running: Limited<'_>| TerminateJob {
+        name: running.job.name.clone(),
+        cause: TerminateCause::WallClock.into(),
+        uid: running.job.uid.clone(),
+    };
+    overdue.map(terminate).collect()
 }
 
 /// Whether this is a service, and another job of its set runs with a limit that is no longer. That

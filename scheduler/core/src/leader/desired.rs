@@ -127,7 +127,7 @@ impl State {
             .as_ref()
             .map(|mounts| self.volumes_or_gaps(workspace, mounts, "mountVolumes"))
             .unwrap_or_default();
-        let inputs = inputs::order(self, job, node, &mut job_volumes);
+        let inputs = inputs::order(self, job, &mut job_volumes);
         let (_, earlier) = job.attempts.split_last()?;
         let image = resolve::image(workspace, &spec).unwrap_or_default();
         Some(Assignment {

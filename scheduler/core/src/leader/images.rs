@@ -9,7 +9,6 @@ use trainyard_shared::job::image::qualified;
 use trainyard_shared::job::image_version::{is_same, of_attempt, of_job, of_node};
 
 use crate::model::attempt::{is_vacant, phase_of};
-use crate::model::levels::Feature;
 use crate::state::State;
 
 /// How many members of an array are searched for a version on each side of a job, besides the
@@ -23,7 +22,7 @@ pub(super) fn order(
     mine: &AttemptNode,
     image: &str,
 ) -> Option<ImageOrder> {
-    if image.is_empty() || !state.has_feature(Feature::IMAGE_VERSIONS) {
+    if image.is_empty() {
         return None;
     }
     let attempt = job.attempts.last()?;
@@ -49,7 +48,7 @@ pub(super) fn order(
     })
 }
 
-/// An older agent reports no version, and a node with an image file has none.
+/// A node with an image file has no version to report.
 fn has_answered(part: &AttemptNode) -> bool {
     use AttemptNodePhase::{Preparing, Unspecified};
     is_vacant(part) || of_node(part).is_some() || !matches!(phase_of(part), Unspecified | Preparing)

@@ -1,24 +1,13 @@
 //! Tells a node where the inputs of a job are, and adds the volumes that they need.
 
 use trainyard_proto::v1::{Job, JobInput, JobSpec, Volume};
-use trainyard_shared::job::hardware::Requirement;
 use trainyard_shared::job::storage::expand;
 
 use crate::model::job::workspace_of;
 use crate::rules::resolve;
 use crate::state::State;
 
-/// An older agent gets no inputs, because it would fail the job for a volume that it cannot mount.
-pub(super) fn order(
-    state: &State,
-    job: &Job,
-    node: &str,
-    volumes: &mut Vec<Volume>,
-) -> Vec<JobInput> {
-    let node = state.nodes.get(node).filter(|_| !job.inputs.is_empty());
-    if !node.is_some_and(|node| Requirement::ContinuingAgent.is_met_by(node)) {
-        return Vec::new();
-    }
+pub(super) fn order(state: &State, job: &Job, volumes: &mut Vec<Volume>) -> Vec<JobInput> {
     let mut inputs = job.inputs.clone();
     for input in inputs.iter_mut().filter(|it| !it.storage.is_empty()) {
         let Some(wanted) = volume_of(state, job, &input.storage) else {

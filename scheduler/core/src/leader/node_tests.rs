@@ -10,7 +10,6 @@ use trainyard_shared::health;
 
 use crate::apply::nodes::health::JOBS_FAIL_IN_A_ROW;
 use crate::model::job::{NODE_TEST_CLUSTER, is_automatic_test, is_node_test};
-use crate::model::levels::Feature;
 use crate::rules::node_tests::{is_held, is_newly_quarantined};
 use crate::state::State;
 
@@ -54,7 +53,7 @@ pub fn orders(
     now: &Timestamp,
 ) -> Orders {
     let mut orders = Orders::default();
-    if policy == Policy::default() || !state.has_feature(Feature::NODE_TESTS) {
+    if policy == Policy::default() {
         return orders;
     }
     let is_testable = |node: &&Node| {

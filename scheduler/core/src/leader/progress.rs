@@ -14,7 +14,6 @@ const LONGEST_TIMEOUT: u64 = 3;
 /// A job that is probably working, as in one long computation, is reported after this multiple of
 /// the time.
 const PATIENCE: u64 = 4;
-const OLDER_AGENT: &str = "an agent of an older release cannot sample its ranks";
 
 /// The progress of all nodes together.
 #[derive(Debug)]
@@ -48,17 +47,12 @@ impl<'a> Progress<'a> {
     pub(super) fn of(reports: &'a [AttemptProgress]) -> Self {
         let has_signal = reports.iter().any(|report| report.signal_age_ms.is_some());
         let has_steps = reports.iter().any(|report| report.has_steps);
-        let last = |report: &'a AttemptProgress| match &report.ranks {
-            _ if has_signal => Some((report.signal_age_ms?, "its progress signal")),
-            Some(ranks) => Some((report.progress_age_ms?, ranks.last_progress.as_str())),
-            // Without a step to compare with, a repeated line may be all that a healthy job prints.
-            None => {
-                let output = report.output_age_ms.filter(|_| !has_steps);
-                Some((
-                    report.progress_age_ms.into_iter().chain(output).min()?,
-                    "output or work",
-                ))
+        let last = |report: &'a AttemptProgress| {
+            if has_signal {
+                return Some((report.signal_age_ms?, "its progress signal"));
             }
+            let cause = report.ranks.as_ref()?.last_progress.as_str();
+            Some((report.progress_age_ms?, cause))
         };
         let quiet = |report| last(report).map_or(report.watched_ms, |(age_ms, _)| age_ms);
         let quiet_ms = reports.iter().map(quiet).min().unwrap_or(0);
@@ -133,16 +127,12 @@ impl<'a> Progress<'a> {
     /// Why the hang is only suspected. A doubt from the first half of the quiet time is no longer
     /// mentioned.
     pub(super) fn doubt(&self) -> &'a str {
-        let of_node = |report: &'a AttemptProgress| match &report.ranks {
-            Some(ranks) => Some(ranks.doubt.as_str()).filter(|doubt| {
-                !doubt.is_empty() && still_ms(ranks, self.awaits_peers) < self.quiet_ms / 2
-            }),
-            None => Some(OLDER_AGENT),
+        let of_node = |ranks: &'a RankActivity| {
+            let is_recent = still_ms(ranks, self.awaits_peers) < self.quiet_ms / 2;
+            Some(ranks.doubt.as_str()).filter(|doubt| !doubt.is_empty() && is_recent)
         };
         let has_ranks = activities(self.reports).any(|ranks| ranks.has_ranks);
-        let found = self
-            .reports
-            .iter()
+        let found = activities(self.reports)
             .find_map(of_node)
             .or(self
                 .awaits_server
@@ -153,15 +143,8 @@ impl<'a> Progress<'a> {
 
     /// Why the job is not watched closely.
     pub(super) fn limitation(&self) -> Option<&'a str> {
-        let of_node = |report: &'a AttemptProgress| {
-            report
-                .ranks
-                .as_ref()
-                .map_or(OLDER_AGENT, |ranks| &ranks.limitation)
-        };
-        self.reports
-            .iter()
-            .map(of_node)
+        activities(self.reports)
+            .map(|ranks| ranks.limitation.as_str())
             .find(|limitation| !limitation.is_empty() && !self.has_signal)
     }
 }
@@ -171,7 +154,6 @@ fn activities(reports: &[AttemptProgress]) -> impl Iterator<Item = &RankActivity
 }
 
 fn still_ms(ranks: &RankActivity, awaits_peers: bool) -> u64 {
-    // Older agents report no `waiting_ms`.
     ranks
         .still_ms
         .max(if awaits_peers { ranks.waiting_ms } else { 0 })

@@ -18,7 +18,6 @@ use trainyard_shared::text::shorten::cut;
 use trainyard_store::v1::AdvanceRepair;
 
 use super::reboots::{CHECK_GRACE_S, Schedulers};
-use crate::model::levels::Feature;
 use crate::rules::power::serves_files;
 pub use crate::rules::repairs::REMEDY_TIMEOUT_S;
 use crate::rules::repairs::{DAY_S, has_own_drain, is_within, revision};
@@ -98,9 +97,6 @@ pub struct Findings {
 /// The nodes that have an open repair or may need one. Idle nodes come first, so that they get the
 /// budget.
 pub fn orders(state: &State, policy: &Policy) -> Vec<Order> {
-    if !state.has_feature(Feature::REPAIRS) {
-        return Vec::new();
-    }
     let is_subject = |node: &&Node| {
         repair::is_open(repair::phase(node))
             || policy.is_on() && is_live(node) && broken(node).next().is_some()

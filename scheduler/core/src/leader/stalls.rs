@@ -27,7 +27,6 @@ use super::progress::Progress;
 use super::stall_settings::{POLLS, Settings};
 use crate::model::attempt::phase_of;
 use crate::model::job::open_attempt;
-use crate::model::levels::Feature;
 use crate::model::sets::is_service;
 use crate::model::time;
 use crate::state::State;
@@ -63,8 +62,6 @@ pub struct Watched {
     /// What its nodes need to know.
     pub watch: ProgressWatch,
     epoch: u64,
-    /// Whether all schedulers can store the evidence of a stall.
-    stores_evidence: bool,
     stall: Option<Stall>,
     settings: Settings,
     /// A loss among the stored metrics that is not finite. These include TensorBoard scalars, which
@@ -121,8 +118,7 @@ impl Stalls {
     /// [`Stalls::finish`].
     pub fn due(&mut self, state: &State, now_ms: u64) -> (Vec<Watched>, Option<u64>) {
         let (mut polls, mut due, mut next) = (BTreeMap::new(), Vec::new(), None::<u64>);
-        let is_supported = state.has_feature(Feature::STALLS);
-        for running in state.limited().take_while(|_| is_supported) {
+        for running in state.limited() {
             let (job, attempt) = (running.job, running.attempt);
             if !is_launched(attempt) || job.spec.as_ref().is_some_and(stall::is_interactive) {
                 continue;
@@ -243,15 +239,13 @@ impl Stalls {
             ..Stall::default()
         });
         stall.timeout_seconds = seconds(limits.timeout_ms.unwrap_or(0));
-        if watched.stores_evidence {
-            let evidence = stall.evidence.get_or_insert_with(|| {
-                Box::new(StallEvidence {
-                    last_progress: sentence(progress.last.map_or("", |(_, cause)| cause)),
-                    ..StallEvidence::default()
-                })
-            });
-            evidence.doubt = sentence(if is_proven { "" } else { progress.doubt() });
-        }
+        let evidence = stall.evidence.get_or_insert_with(|| {
+            Box::new(StallEvidence {
+                last_progress: sentence(progress.last.map_or("", |(_, cause)| cause)),
+                ..StallEvidence::default()
+            })
+        });
+        evidence.doubt = sentence(if is_proven { "" } else { progress.doubt() });
         // The mark is written again only if it promises something else, not each time the words of
         // a doubt change.
         let promise = |stall: &Stall| {
@@ -427,7 +421,6 @@ fn watched(
                 .unwrap_or_default(),
         },
         epoch: attempt.epoch,
-        stores_evidence: state.has_feature(Feature::PROVEN_HANGS),
         stall: attempt.stall.clone(),
         settings,
         stored_nan: stored_nan.map(|metric| metric.name.clone()),

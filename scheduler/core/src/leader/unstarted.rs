@@ -3,7 +3,6 @@
 
 use trainyard_store::v1::{LostNode, MarkNodesLost, command::Kind};
 
-use crate::model::levels::Feature;
 use crate::model::stops::is_unstarted_on;
 use crate::rules::lease::{LeaseTable, as_lost, live_nodes};
 use crate::state::State;
@@ -11,7 +10,7 @@ use crate::state::State;
 /// The command that is due, if any. `now_ms` is a time of the leader's monotonic clock.
 pub fn next_command(state: &State, leases: &LeaseTable, now_ms: u64) -> Option<Kind> {
     // The lost schedulers may have started an attempt that a backup shows as unstarted.
-    if !state.has_feature(Feature::ABANDONED_STARTS) || state.recovery().is_some() {
+    if state.recovery().is_some() {
         return None;
     }
     let silent = live_nodes(state).filter(|node| leases.has_missed_heartbeats(&node.name, now_ms));

@@ -10,7 +10,6 @@ use trainyard_shared::names::last_segment;
 use trainyard_store::v1::{LostNode, MarkNodesLost, SetWitnesses, command::Kind};
 
 use crate::apply::nodes::witnesses::{MAX_SETS, NOT_RESPONDING};
-use crate::model::levels::Feature;
 use crate::rules::lease::{LeaseTable, as_lost, live_nodes};
 use crate::state::State;
 use crate::state::index::topology::label_of;
@@ -26,20 +25,8 @@ pub fn next_command(
     schedulers: &[String],
     now_ms: u64,
 ) -> Option<Kind> {
-    if !state.has_feature(Feature::WITNESSES) {
-        return None;
-    }
     let change = change(state, leases, schedulers, now_ms).map(Kind::SetWitnesses);
     change.or_else(|| unconfirmed(state, leases, now_ms).map(Kind::MarkNodesUnconfirmed))
-}
-
-/// Live nodes whose agents are too old to keep their jobs during an outage.
-pub fn outdated_nodes<'a>(
-    state: &'a State,
-    leases: &'a LeaseTable,
-) -> impl Iterator<Item = &'a str> {
-    let names = live_nodes(state).map(|node| node.name.as_str());
-    names.filter(|name| leases.reports().is_supported(name) == Some(false))
 }
 
 fn change(
@@ -83,18 +70,15 @@ fn wanted(
     };
     let nodes: Vec<&Node> = live_nodes(state).collect();
     let unresponsive = leases.unresponsive(state, now_ms);
-    let supported = |node: &Node| leases.reports().is_supported(&node.name);
-    let responds =
-        |node: &Node| supported(node) == Some(true) && !unresponsive.contains(&node.name);
+    let has_reported = |node: &Node| leases.reports().has_reported(&node.name);
+    let responds = |node: &Node| has_reported(node) && !unresponsive.contains(&node.name);
     let is_leaving =
         |node: &Node| node.power_state() == PowerState::Stopping || node.deletion_time.is_some();
     // A witness stays while it is merely silent: most silences are short.
     let stays = |node: &Node| {
         let is_named =
             |named: &Witness| named.node == node.name && named.address == node.agent_address;
-        current.witnesses.iter().any(is_named)
-            && supported(node) != Some(false)
-            && now_ms < leases.expiry_ms(&node.name)
+        current.witnesses.iter().any(is_named) && now_ms < leases.expiry_ms(&node.name)
     };
     let usable = nodes.iter().copied();
     let usable: Vec<&Node> = usable
@@ -109,7 +93,7 @@ fn wanted(
     // Each new set must also agree before a silent node is lost, so a complete one stays meanwhile.
     let is_any_silent = nodes
         .iter()
-        .any(|node| unresponsive.contains(&node.name) || supported(node).is_none());
+        .any(|node| unresponsive.contains(&node.name) || !has_reported(node));
     let chosen = if is_any_silent && size == Some(kept.len()) {
         kept
     } else {

@@ -12,6 +12,11 @@ use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::job::hardware;
 pub(crate) use trainyard_shared::limits::DEFAULT_WALL_CLOCK_S;
 
+/// Path of a job's display name in an update.
+pub(crate) const DISPLAY_NAME: &str = "spec.display_name";
+/// Path of a job's comment in an update.
+pub(crate) const COMMENT: &str = "spec.comment";
+
 /// Place of a job in the queue of its cluster: higher priority first, then older first, then by its
 /// place in its array.
 pub(crate) type QueueKey = (Reverse<i32>, u64, u32);

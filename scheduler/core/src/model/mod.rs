@@ -19,6 +19,7 @@ pub(crate) mod joins;
 pub mod levels;
 pub(crate) mod maps;
 pub(crate) mod memory;
+pub(crate) mod new_jobs;
 pub(crate) mod outcome;
 pub(crate) mod removal;
 pub(crate) mod replay;

@@ -2,19 +2,12 @@
 
 use trainyard_proto::v1::{AttemptNodePhase, AttemptNodeStatus};
 
-use crate::model::levels::{Feature, Level};
-
 /// Most failures, and most warnings, that are kept of one node's report.
 const REPORTED_MAX: usize = 8;
 
 /// Brings an agent's report into the form that is stored.
-pub(crate) fn prepare_report(status: &mut AttemptNodeStatus, group: Level) {
-    if !group.has(Feature::SUBTASKS) {
-        (status.standby, status.subtasks) = (false, None);
-        return;
-    }
-    // Agents report a node without a task of its own as exited, which schedulers of every release
-    // understand.
+pub(crate) fn prepare_report(status: &mut AttemptNodeStatus) {
+    // Agents report a node without a task of its own as exited.
     if status.phase() == AttemptNodePhase::Exited
         && status.exit_code.is_none()
         && status.errors.is_empty()

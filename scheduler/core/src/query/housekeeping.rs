@@ -21,7 +21,7 @@ pub fn archive_digest(name: &str) -> Option<&str> {
     (digest.len() == 64 && digest.bytes().all(is_digit)).then_some(digest)
 }
 
-/// The archives that the preparation of an older client's job reads, as `USER/SHA256.tar`.
+/// Old data: the archives that the preparation of a job reads, as `USER/SHA256.tar`.
 fn archives(job: &Job) -> impl Iterator<Item = &str> {
     let preparation = job.spec.iter().flat_map(|it| &it.job_preparation);
     let mentions = preparation.flat_map(|it| it.command_line.split(CONTEXTS).skip(1));

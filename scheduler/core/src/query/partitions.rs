@@ -13,7 +13,6 @@ use trainyard_shared::job::hardware::lacking_gpus;
 use trainyard_shared::job::memory;
 use trainyard_shared::names::last_segment;
 
-use crate::model::levels::Feature;
 use crate::model::{capacity, time};
 use crate::rules::access::roles::Rights;
 use crate::rules::node_tests::WORKSPACE_UID;
@@ -79,18 +78,6 @@ impl State {
         self.slurm_config.as_deref().cloned().unwrap_or_default()
     }
 
-    /// Whether a new Slurm array gets a number of its own. An older agent would give its jobs a
-    /// wrong `SLURM_ARRAY_JOB_ID`.
-    pub fn numbers_arrays(&self) -> bool {
-        let nodes = self
-            .nodes
-            .values()
-            .filter(|node| node.state() != NodeState::Lost);
-        let mut agents = nodes.filter_map(|node| node.inventory.as_ref());
-        self.level.has(Feature::ARRAY_NUMBERS)
-            && agents.all(|agent| agent.reads_array_numbers || !agent.runs_slurm_jobs)
-    }
-
     /// The workspaces and clusters that these rights allow to see, without those that are being
     /// deleted.
     pub fn partitions(
@@ -124,7 +111,7 @@ impl State {
         ListPartitionsResponse {
             user: String::new(),
             config: Some(self.slurm_config()),
-            accepts_shapes: self.level.has(Feature::JOB_SHAPES),
+            accepts_shapes: true,
             accounts,
             partitions,
         }

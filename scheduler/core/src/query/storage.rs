@@ -275,8 +275,7 @@ impl State {
     }
 }
 
-/// The same places, whose nodes mount the storage for the request. An older agent refuses their
-/// relative path.
+/// The same places, whose nodes mount the storage for the request.
 fn mounting(remote: &RemoteVolume, mut places: Vec<StoragePlace>) -> Vec<StoragePlace> {
     for place in &mut places {
         place.directory.remote = Some(Box::new(remote.clone()));

@@ -18,7 +18,13 @@ use crate::model::levels::Feature;
 use crate::model::time;
 use crate::state::State;
 
-pub use crate::model::levels::IDLE_POLICY_PATHS as PATHS;
+/// Paths of the idle-GPU policy in an update of a cluster.
+pub const PATHS: [&str; 4] = [
+    "idle_gpu_policy.timeout",
+    "idle_gpu_policy.warning",
+    "idle_gpu_policy.dry_run",
+    "idle_gpu_policy.exemptions",
+];
 
 /// The `current` policy with the fields that `is_named` selects taken from `wanted`. `None` if
 /// nothing is set.

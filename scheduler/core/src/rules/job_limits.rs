@@ -24,8 +24,16 @@ use crate::model::job::{DEFAULT_WALL_CLOCK_S, limit_s, workspace_of};
 use crate::model::levels::{Feature, Level};
 use crate::state::State;
 
-pub use crate::model::levels::JOB_LIMIT_PATHS as PATHS;
-pub use crate::model::levels::STALL_PATHS;
+/// Paths of the job limits in an update of a cluster.
+pub const PATHS: [&str; 4] = [
+    "job_limits.default_time",
+    "job_limits.max_time",
+    "job_limits.cpus_per_gpu",
+    "job_limits.memory_gb_per_gpu",
+];
+
+/// Paths of the stall settings in an update of a cluster.
+pub const STALL_PATHS: [&str; 2] = ["job_limits.stall_timeout", "job_limits.stall_warning_time"];
 
 /// The `current` limits with the fields that `is_named` selects taken from `wanted`. `None` if no
 /// limit is left.

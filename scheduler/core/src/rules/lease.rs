@@ -171,7 +171,6 @@ impl LeaseTable {
     /// Protects a node for one lease after its Hello, so that it cannot be declared lost between
     /// its registration and the start of its session.
     pub fn hello_received(&mut self, node: &str, now_ms: u64) {
-        self.reports.hello_received(node);
         self.renewed
             .entry(node.to_owned())
             .and_modify(|known| {

@@ -9,7 +9,23 @@ use crate::model::outcome::Refusal;
 use crate::rules::quota::quota_name;
 use crate::state::State;
 
-pub use crate::model::levels::{SUBMISSION_LIMIT_PATHS, USER_LIMIT_PATHS as PATHS};
+/// Paths of the limits for users in an update of a quota.
+pub const PATHS: [&str; 6] = [
+    "each_user.gpus",
+    "each_user.running_jobs",
+    "each_user.max_priority",
+    "users.gpus",
+    "users.running_jobs",
+    "users.max_priority",
+];
+
+/// Paths of the limits for users that refuse a submission.
+pub const SUBMISSION_LIMIT_PATHS: [&str; 4] = [
+    "each_user.queued_jobs",
+    "each_user.stored_mib",
+    "users.queued_jobs",
+    "users.stored_mib",
+];
 
 /// Copies the limit at one of [`PATHS`] or [`SUBMISSION_LIMIT_PATHS`] from `wanted`, and drops
 /// entries that limit nothing.

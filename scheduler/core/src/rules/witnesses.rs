@@ -43,9 +43,7 @@ impl State {
 /// The agents' reports in one term.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reports {
-    /// By node. `None`: its agent is of an older release, which neither extends leases nor acts as
-    /// a witness.
-    by_node: BTreeMap<String, Option<Period>>,
+    by_node: BTreeMap<String, Period>,
 }
 
 /// A period in which an agent confirmed no outage.
@@ -65,8 +63,11 @@ struct Period {
 impl Reports {
     /// Records the report in a heartbeat.
     pub(crate) fn take(&mut self, node: &str, report: Option<WitnessReport>, now_ms: u64) {
+        let Some(report) = report else {
+            return;
+        };
         let known = self.period(node);
-        let period = report.map(|report| Period {
+        let period = Period {
             token: report.token,
             from_ms: known
                 .filter(|known| known.token == report.token)
@@ -74,32 +75,21 @@ impl Reports {
             until_ms: report.leader_ms.min(now_ms),
             heard_ms: now_ms,
             generation: report.generation,
-        });
+        };
         match self.by_node.get_mut(node) {
             Some(entry) => *entry = period,
             None => drop(self.by_node.insert(node.to_owned(), period)),
         }
     }
 
-    /// A new session starts, possibly with an upgraded agent.
-    pub(crate) fn hello_received(&mut self, node: &str) {
-        if self.is_supported(node) == Some(false) {
-            self.by_node.remove(node);
-        }
-    }
-
-    /// Whether the node's agent knows about witnesses. `None`: it has sent no heartbeat.
-    pub(crate) fn is_supported(&self, node: &str) -> Option<bool> {
-        self.by_node.get(node).map(Option::is_some)
+    /// Whether the node has sent a heartbeat.
+    pub(crate) fn has_reported(&self, node: &str) -> bool {
+        self.by_node.contains_key(node)
     }
 
     /// The earliest generation that the node may still use.
     pub(crate) fn generation(&self, node: &str) -> u64 {
-        match self.by_node.get(node) {
-            None => 0,
-            Some(None) => u64::MAX,
-            Some(Some(period)) => period.generation,
-        }
+        self.period(node).map_or(0, |period| period.generation)
     }
 
     /// Whether the witnesses prove that a lease has expired permanently. The node uses no set
@@ -132,7 +122,7 @@ impl Reports {
     }
 
     fn period(&self, node: &str) -> Option<Period> {
-        self.by_node.get(node).copied().flatten()
+        self.by_node.get(node).copied()
     }
 
     /// The periods of a set's witnesses. A node that has moved does not count, because another

@@ -41,7 +41,9 @@ impl State {
         let has_own_files = model.continuation.is_none() && set::name(model).is_none();
         if is_startable(model) && model.attempts.is_empty() && has_own_files {
             let name = self.jobs.insert_unordered(job.clone(), variables);
-            self.indexes.namesakes.insert(model, job.order_key(), &name);
+            self.indexes
+                .singletons
+                .insert(model, job.order_key(), &name);
             let amount = Amount::submitted(1, model.size);
             (self.indexes.user_totals).add(&model.user, workspace_of(&name), amount);
             if model.number > 0 {

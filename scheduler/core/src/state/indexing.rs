@@ -10,6 +10,7 @@ use trainyard_shared::job::continuation::files_uid;
 use trainyard_shared::job::hardware::{Requirement, lacking_gpus};
 use trainyard_shared::job::set::was_stopped_for_set;
 use trainyard_shared::job::{gpu_sharing, set};
+use trainyard_shared::rpc::FEATURE_LEVEL;
 
 use crate::model::architecture::Architecture;
 use crate::model::attempt::{is_cleaned, missing_nodes, release_time};
@@ -160,9 +161,9 @@ impl State {
             self.indexes.numbers.insert(kept.number(), Arc::clone(name));
         }
         if has_ended(job) {
-            self.indexes.namesakes.remove(job, kept.order_key());
+            self.indexes.singletons.remove(job, kept.order_key());
         } else {
-            self.indexes.namesakes.insert(job, kept.order_key(), name);
+            self.indexes.singletons.insert(job, kept.order_key(), name);
         }
         let key = kept.queue_key();
         for cluster in clusters_of(job) {
@@ -267,7 +268,7 @@ impl State {
         }
         self.indexes.numbers.remove(&job.number);
         self.indexes.sets.remove(&job);
-        self.indexes.namesakes.remove(&job, order_key(&job));
+        self.indexes.singletons.remove(&job, order_key(&job));
         let key = Arc::from(name);
         set_name(&mut self.indexes.continuing, files_uid(&job), &key, false);
         for cluster in clusters_of(&job) {
@@ -324,7 +325,6 @@ impl State {
 
     /// Takes note of the nodes that have changed: to be called once a command has been applied.
     pub(crate) fn update_fleets(&mut self) {
-        use Requirement::{ContextAgent, ContinuingAgent, SlurmAgent};
         for name in self.nodes.take_touched() {
             let node = self.nodes.get(&name);
             let mark = |set: &mut BTreeSet<String>, belongs: fn(&Node) -> bool| {
@@ -339,10 +339,8 @@ impl State {
             mark(&mut sets.incomplete, |it| lacking_gpus(it).next().is_some());
             mark(&mut sets.quarantined, |node| node.quarantine.is_some());
             mark(&mut sets.divided, |it| gpu_sharing::divided(it).is_some());
-            mark(&mut sets.without_slurm, |it| !SlurmAgent.is_met_by(it));
-            mark(&mut sets.without_contexts, |it| !ContextAgent.is_met_by(it));
-            mark(&mut sets.without_continuation, |it| {
-                !ContinuingAgent.is_met_by(it)
+            mark(&mut sets.older_agents, |node| {
+                !Requirement::Agent(FEATURE_LEVEL).is_met_by(node)
             });
             self.indexes
                 .architectures
@@ -366,9 +364,7 @@ impl State {
         self.indexes.quarantined.clear();
         self.indexes.incomplete.clear();
         self.indexes.divided.clear();
-        self.indexes.without_slurm.clear();
-        self.indexes.without_contexts.clear();
-        self.indexes.without_continuation.clear();
+        self.indexes.older_agents.clear();
         self.indexes.architectures.clear();
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         for name in names {

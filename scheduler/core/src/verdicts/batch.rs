@@ -14,7 +14,6 @@ use super::{backoff, jobs, record, retries};
 use crate::apply::nodes::health::reports_error;
 use crate::model::attempt::ran_too_long;
 use crate::model::job::{cluster_of, is_node_test};
-use crate::model::levels::Feature;
 use crate::state::State;
 
 /// The failure of a larger gang is recorded only for the node that it names.
@@ -176,8 +175,7 @@ impl Batch<'_> {
     /// Notes an attempt that may have ended like this on any node.
     fn add_inconclusive(&mut self, job: &Job, attempt: &Attempt) {
         let (state, now) = (self.state, self.now.seconds);
-        if !state.has_feature(Feature::INCONCLUSIVE_FAILURES) || attempt.nodes.len() > LARGEST_GANG
-        {
+        if attempt.nodes.len() > LARGEST_GANG {
             return;
         }
         for part in &attempt.nodes {

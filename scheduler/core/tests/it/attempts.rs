@@ -2,7 +2,7 @@
 
 use AttemptNodePhase::{Cleaned, Failed, Prepared, Preparing, Running};
 use trainyard_core::RefusalKind;
-use trainyard_core::deadlines::Deadlines;
+use trainyard_core::deadlines;
 use trainyard_proto::v1::*;
 use trainyard_store::v1 as store;
 use trainyard_store::v1::command::Kind;
@@ -447,38 +447,11 @@ fn the_wall_clock_limit_has_a_code_of_its_own() {
         ..world::spec(1)
     };
     w.try_job("j", spec, "").unwrap();
-    let mut deadlines = Deadlines::default();
-    let begin = w.time();
-    let queued = deadlines.look(&w.state, &begin, 0);
-    assert_eq!(queued, (vec![], None), "a queued job has no deadline");
     w.plan();
     w.report("n1", "j", Running);
-    let start = w.job("j").attempts[0].start_time.unwrap();
-    assert_eq!(deadlines.look(&w.state, &start, 5), (vec![], Some(60_005)));
-    // The host's clock is set while the job runs: an hour ahead, then back to long before the
-    // start.
-    for jump in [3_600, -3_600] {
-        let now = prost_types::Timestamp {
-            seconds: start.seconds + jump,
-            nanos: start.nanos,
-        };
-        let looked = deadlines.look(&w.state, &now, 60_004);
-        assert_eq!(looked, (vec![], Some(60_005)));
-    }
-    // The next leader grants what is left, and never more than the whole.
-    let halfway = prost_types::Timestamp {
-        seconds: start.seconds + 30,
-        nanos: start.nanos,
-    };
-    let next = Deadlines::default().look(&w.state, &halfway, 0);
-    assert_eq!(next, (vec![], Some(30_000)));
-    let behind = Deadlines::default().look(&w.state, &prost_types::Timestamp::default(), 0);
-    assert_eq!(behind, (vec![], Some(60_000)));
-
-    let (overdue, _) = deadlines.look(&w.state, &start, 60_005);
-    assert_eq!(overdue.len(), 1);
-    w.ok(Kind::TerminateJob(overdue[0].clone()));
-    assert_eq!(deadlines.look(&w.state, &start, 60_006), (vec![], None));
+    assert_eq!(deadlines::overdue(&w.state), []);
+    w.expire("n1", "j");
+    assert_eq!(deadlines::overdue(&w.state), []);
     w.report("n1", "j", Cleaned);
     assert_eq!(
         w.job("j").execution_info.as_ref().unwrap().errors[0].code,

@@ -3,7 +3,7 @@
 use AttemptNodePhase::{Cleaned, Preparing, Running};
 use DependencyCondition::{End, Failure, Success};
 use ExecutionState::{Failed, Queued};
-use trainyard_core::deadlines::Deadlines;
+use trainyard_core::deadlines;
 use trainyard_core::{Refusal, Reply, Selection};
 use trainyard_proto::v1::*;
 use trainyard_store::v1::{self as store, command::Kind};
@@ -90,7 +90,7 @@ fn started() -> World {
 }
 
 fn overdue(w: &World) -> Option<store::TerminateJob> {
-    Deadlines::default().look(&w.state, &w.time(), 0).0.pop()
+    deadlines::overdue(&w.state).pop()
 }
 
 fn assignment(w: &World) -> Assignment {

@@ -107,7 +107,7 @@ fn create_token(w: &mut World, by: &Caller, user: &str, id: &str, limits: Token)
     let token = Some(Token {
         name: format!("users/{user}/tokens/{id}"),
         expire_time: Some(at(w, 30 * DAY_S).now),
-        origin: w.state.origin_of(by, Some(user)),
+        origin: Some(w.state.origin_of(by, Some(user))),
         ..limits
     });
     let token = Some(store::ApiToken {
@@ -210,7 +210,7 @@ fn credentials(w: &mut World) -> Vec<(&'static str, Works)> {
                 kind: kind.into(),
                 user: by.user.clone(),
                 // The first is as an earlier release stored it.
-                origin: w.state.origin_of(by, None).filter(|_| id != "node"),
+                origin: (id != "node").then(|| w.state.origin_of(by, None)),
                 expire_time,
                 ..JoinToken::default()
             }),
@@ -230,7 +230,7 @@ fn credentials(w: &mut World) -> Vec<(&'static str, Works)> {
                 id: id.into(),
                 user: "users/root".into(),
                 hash: HASH.into(),
-                origin: w.state.origin_of(by, None),
+                origin: Some(w.state.origin_of(by, None)),
                 expire_time,
                 ..store::LoginPermit::default()
             }),
@@ -294,7 +294,7 @@ fn credentials(w: &mut World) -> Vec<(&'static str, Works)> {
         ("token from such a token", token("root", "token/derived")),
         ("subscription from such a token", {
             let subscription = Subscription {
-                origin: w.state.origin_of(&as_root, Some("root")),
+                origin: Some(w.state.origin_of(&as_root, Some("root"))),
                 ..Subscription::default()
             };
             Box::new(move |w, present| {

@@ -1,6 +1,5 @@
 //! The limit on failures of an array: which failures count, and which jobs are cancelled.
 
-use trainyard_core::levels::{Feature, level_of};
 use trainyard_proto::v1::*;
 use trainyard_shared::job::accessors::is_cancelled;
 use trainyard_store::v1 as store;
@@ -39,7 +38,6 @@ fn array(
         }),
         ..Default::default()
     });
-    assert_eq!(level_of(&create), Feature::FAILURE_LIMITS.level());
     w.ok(create);
     w.plan();
     w

@@ -71,7 +71,9 @@ fn blame_before_level_20_passes_through_the_same_states() {
         assert_eq!(hash.to_le_bytes(), bytes[..8], "{}", path.display());
 
         let mut nodes = state.nodes("", usize::MAX);
-        let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level: 20 });
+        let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel {
+            level: Level::FLOOR.number(),
+        });
         state.apply(
             state.index() + 1,
             &levels::command(raise, Default::default()),
@@ -110,18 +112,9 @@ fn same_state(release: &str, newest: Level, known: usize) {
             .kind
             .as_ref()
             .expect("a kind that this release knows");
-        assert!(newest.supports(level_of(kind)), "{kind:?}");
-        let mut today = levels::command(kind.clone(), Default::default());
-        if let Some(caller) = &command.caller {
-            today = levels::asked_by(caller.clone(), today);
-        }
-        if !command.request_id.is_empty() {
-            today = levels::with_request_id(today, &command.request_id, newest);
-        }
-        assert_eq!(
-            today.format, command.format,
-            "{release}: the level of {kind:?}"
-        );
+        assert!(newest.supports(Level::new(command.format)), "{kind:?}");
+        // No rule of a later level takes a field of a released one for its own.
+        assert_eq!(level_of(kind), Level::FLOOR, "{release}: {kind:?}");
         if !kinds.contains(&discriminant(kind)) {
             kinds.push(discriminant(kind));
         }

@@ -1,7 +1,6 @@
 //! How GPU-hours are split, from the reports of nodes to usage reports.
 
 use prost_types::Timestamp;
-use trainyard_core::levels::{Feature, Level, level_of};
 use trainyard_core::{Samples, State, sessions};
 use trainyard_proto::v1::AttemptNodePhase::{Cleaned, Running};
 use trainyard_proto::v1::{
@@ -154,29 +153,6 @@ fn work_that_a_checkpoint_may_have_saved_is_unknown() {
 }
 
 #[test]
-fn doubt_and_partly_idle_gpus_reach_the_log_only_at_their_level() {
-    let mut doubting = running("b", 0);
-    doubting.usage.as_mut().unwrap().possible_checkpoint_seconds = 1;
-    let partly_idle = AttemptNodeStatus {
-        idle_gpu_count: 1,
-        ..running("b", 0)
-    };
-    for status in [doubting, partly_idle] {
-        let mut observed = Observed::default();
-        observed.attempts.push(Default::default());
-        observed.attempts[0].status = Some(status);
-        for level in [Feature::UNKNOWN_GOODPUT.level(), Feature::GOODPUT.level()] {
-            sessions::leave_out_news(&mut observed, level);
-            let report = store::ReportAttempts {
-                attempts: observed.attempts.clone(),
-                ..Default::default()
-            };
-            assert_eq!(level_of(&Kind::ReportAttempts(report)), level);
-        }
-    }
-}
-
-#[test]
 fn stalled_time_is_not_productive_even_if_the_job_recovers() {
     let mut w = launched();
     for (now, since) in [(400, Some(300)), (600, None)] {
@@ -243,28 +219,17 @@ fn short_jobs_store_no_usage_and_share_their_gpu_model() {
 }
 
 #[test]
-fn older_schedulers_and_the_log_get_no_curve_that_they_cannot_keep() {
+fn the_log_gets_no_damaged_curve() {
     let (w, good) = (launched(), running("b", 0));
     let mut damaged = good.clone();
     damaged.usage.as_mut().unwrap().startup_gpu_seconds = f32::NAN;
-    for (status, level, expected) in [
-        (
-            good.clone(),
-            Feature::GOODPUT.level(),
-            Feature::GOODPUT.level(),
-        ),
-        (good, Level::new(12), Level::LOWEST),
-        (damaged, Feature::GOODPUT.level(), Level::LOWEST),
-    ] {
+    for (status, is_kept) in [(good, true), (damaged, false)] {
         let mut observed = Observed {
             attempts: vec![w.observed("j", status)],
             ..Observed::default()
         };
-        sessions::leave_out_news(&mut observed, level);
-        let report = Kind::ReportAttempts(store::ReportAttempts {
-            attempts: observed.attempts,
-            ..Default::default()
-        });
-        assert_eq!(level_of(&report), expected);
+        sessions::prepare_report(&mut observed);
+        let status = observed.attempts[0].status.as_ref().unwrap();
+        assert_eq!(status.usage.is_some(), is_kept);
     }
 }

@@ -2,7 +2,6 @@
 
 use prost_types::{Duration, FieldMask};
 use trainyard_core::access::Rights;
-use trainyard_core::levels::{Feature, level_of};
 use trainyard_core::{Refusal, Reply, placement};
 use trainyard_proto::v1::*;
 use trainyard_store::v1 as store;
@@ -338,7 +337,6 @@ fn each_option_changes_alone_and_the_result_is_checked() {
     w.set_policy(QueueOrder::Fifo, 0);
     w.ok(update("dry_run", |it| it.dry_run = true));
     let too_short = update("timeout", |it| it.timeout = seconds(10));
-    assert_eq!(level_of(&too_short), Feature::IDLE_GPUS.level());
     assert!(w.apply(too_short).reply.is_err());
     let cluster = w.state.cluster(C).unwrap();
     let policy = cluster.idle_gpu_policy.unwrap();

@@ -494,10 +494,7 @@ fn a_long_history_is_compressed_once_every_member_can_read_that() {
         }
         store::Snapshot::decode(bytes.as_slice()).unwrap()
     };
-    let (plain, compressed) = (
-        written(Feature::JOURNAL.level()),
-        written(Feature::JOB_BLOCKS.level()),
-    );
+    let (plain, compressed) = (written(Level::new(8)), written(Feature::JOB_BLOCKS.level()));
     assert_eq!(plain.jobs.len(), 3_000);
     assert!(compressed.encoded_len() < plain.encoded_len() / 4);
     let damages: [fn(&mut Vec<u8>); 3] = [

@@ -108,7 +108,7 @@ fn encode(field: &FieldDescriptorProto, number: i32, content: &[u8]) -> Vec<u8> 
     bytes
 }
 
-/// The stored fields that are newer than this level, and raise no command above it.
+/// The stored fields that are newer than this level, and raise no command above the floor.
 fn without_level(released: u32) -> BTreeSet<String> {
     let formats = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/formats");
     let old =
@@ -119,7 +119,7 @@ fn without_level(released: u32) -> BTreeSet<String> {
     let mut names: BTreeSet<String> = added.map(|(name, _)| name).collect();
     for (name, command) in new.additions(&old, &[&format!("{STORE}Command")]) {
         let kind = Command::decode(&*command).unwrap().kind;
-        if kind.is_some_and(|kind| level_of(&kind).number() > released) {
+        if kind.is_some_and(|kind| !Level::FLOOR.supports(level_of(&kind))) {
             names.remove(&name);
         }
     }
@@ -132,6 +132,11 @@ fn a_new_stored_field_has_an_unreleased_level() {
     assert!(
         Level::NEWEST.number() <= released + 1,
         "list the release in tests/data/releases"
+    );
+    assert_eq!(
+        Level::FLOOR.number(),
+        released,
+        "raise the floor to the last release"
     );
     let mut names = without_level(released);
     for (name, feature) in GUARDED {
@@ -149,13 +154,10 @@ fn a_new_stored_field_has_an_unreleased_level() {
 
 #[test]
 fn a_field_without_a_rule_is_found() {
-    let names = without_level(19);
+    let names = without_level(20);
+    assert!(names.contains(".trainyard.v1.JobSpec.umask"), "{names:?}");
     assert!(
-        names.contains(".trainyard.v1.Job.held_by_operator"),
-        "{names:?}"
-    );
-    assert!(
-        !names.contains(".trainyard.v1.JobSpec.segment"),
+        !names.contains(".trainyard.v1.Inventory.feature_level"),
         "{names:?}"
     );
 }

@@ -1,7 +1,6 @@
 //! The scheduling policy of a cluster: set when it is created, changed and taken away later.
 
 use prost_types::{Duration, FieldMask};
-use trainyard_core::levels::{Feature, Level, level_of};
 use trainyard_proto::v1::*;
 use trainyard_store::v1 as store;
 use trainyard_store::v1::command::Kind;
@@ -45,38 +44,4 @@ fn a_policy_changes_without_the_size_of_the_cluster() {
     w.ok(update(None, &["scheduling_policy"]));
     assert_eq!(w.state.cluster(C).unwrap().scheduling_policy, None);
     assert!(w.apply(update(None, &["vm_size"])).reply.is_err());
-}
-
-#[test]
-fn a_policy_needs_its_feature_level_and_all_else_does_not() {
-    let create = |policy| {
-        Kind::CreateCluster(store::CreateCluster {
-            cluster: Some(Cluster {
-                scheduling_policy: policy,
-                ..Default::default()
-            }),
-            ..Default::default()
-        })
-    };
-    let policy = Some(SchedulingPolicy::default());
-    let bounded = Some(SchedulingPolicy {
-        max_set_back: Some(Duration::default()),
-        ..SchedulingPolicy::default()
-    });
-    for (kind, level) in [
-        (create(bounded), Feature::MAX_SET_BACK.level()),
-        (
-            update(bounded, &["scheduling_policy"]),
-            Feature::MAX_SET_BACK.level(),
-        ),
-        (create(policy), Feature::SCHEDULING_POLICY.level()),
-        (create(None), Level::LOWEST),
-        (
-            update(None, &["scheduling_policy"]),
-            Feature::SCHEDULING_POLICY.level(),
-        ),
-        (update(None, &["scale_settings"]), Level::LOWEST),
-    ] {
-        assert_eq!(level_of(&kind), level);
-    }
 }

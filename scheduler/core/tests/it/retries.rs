@@ -2,7 +2,7 @@
 //! attempts.
 
 use AttemptNodePhase::{Cleaned, Failed, Preparing, Running};
-use trainyard_core::deadlines::Deadlines;
+use trainyard_core::deadlines;
 use trainyard_proto::v1::*;
 use trainyard_store::v1 as store;
 use trainyard_store::v1::command::Kind;
@@ -52,13 +52,6 @@ fn fail(w: &mut World, code: &str, exit_code: Option<i32>) {
         },
     );
     w.report(&node, "j", Cleaned);
-}
-
-fn expire(w: &mut World) {
-    let mut deadlines = Deadlines::default();
-    let (_, end) = deadlines.look(&w.state, &w.time(), 0);
-    let (overdue, _) = deadlines.look(&w.state, &w.time(), end.unwrap());
-    w.ok(Kind::TerminateJob(overdue[0].clone()));
 }
 
 fn retries(w: &World) -> (ExecutionState, u32) {
@@ -251,22 +244,20 @@ fn terminate_and_delete_end_a_job_that_waits_to_run_again() {
 fn the_wall_clock_is_retried_only_by_name_and_is_measured_again() {
     let mut w = world(1, 1, |_| ());
     w.report("n1", "j", Running);
-    expire(&mut w);
+    w.expire("n1", "j");
     w.report("n1", "j", Cleaned);
     assert_eq!(retries(&w), (ExecutionState::Failed, 0));
     assert_eq!(w.error_code("j"), "JobWallClockTimeExceeded");
 
     let mut w = world(1, 1, |c| c.retry_on = vec![RetryCause::Wallclock.into()]);
     w.report("n1", "j", Running);
-    let mut deadlines = Deadlines::default();
-    let (_, first) = deadlines.look(&w.state, &w.time(), 0);
-    expire(&mut w);
+    w.expire("n1", "j");
     assert_eq!(w.execution("j"), ExecutionState::Terminating);
     w.report("n1", "j", Cleaned);
     assert_eq!(retries(&w), (ExecutionState::Queued, 1));
     w.plan();
-    let (overdue, second) = deadlines.look(&w.state, &w.time(), first.unwrap());
-    assert!(overdue.is_empty() && second > first);
+    w.report("n1", "j", Running);
+    assert_eq!(deadlines::overdue(&w.state), []);
 }
 
 #[test]
@@ -274,7 +265,7 @@ fn terminate_and_delete_override_the_end_by_wall_clock() {
     for delete in [false, true] {
         let mut w = world(1, 1, |c| c.retry_on = vec![RetryCause::Wallclock.into()]);
         w.report("n1", "j", Running);
-        expire(&mut w);
+        w.expire("n1", "j");
         if delete {
             w.delete(&job("j")).unwrap();
         } else {
@@ -294,7 +285,7 @@ fn terminate_and_delete_override_the_end_by_wall_clock() {
 fn a_loss_during_the_end_by_wall_clock_changes_nothing() {
     let mut w = world(1, 1, |_| ());
     w.report("n1", "j", Running);
-    expire(&mut w);
+    w.expire("n1", "j");
     w.lose("n1");
     assert_eq!(retries(&w), (ExecutionState::Failed, 0));
     assert_eq!(w.error_code("j"), "JobWallClockTimeExceeded");

@@ -1,9 +1,8 @@
 //! What agents say beside their attempts: that the host shuts down, and which results they keep.
 
-use trainyard_core::levels::Feature;
 use trainyard_core::sessions::Session;
 use trainyard_proto::v1::*;
-use trainyard_store::v1::{RaiseFeatureLevel, command::Kind};
+use trainyard_store::v1::command::Kind;
 
 use crate::world::{World, job};
 
@@ -14,6 +13,7 @@ fn session(w: &World, node: &str) -> Session {
 #[test]
 fn the_jobs_of_a_host_that_shuts_down_move_at_once_and_keep_their_retries() {
     let mut w = World::new(2, 4);
+    w.rise();
     w.submit("j", 1);
     w.plan();
     let id = w.nodes_of("j").remove(0);
@@ -27,9 +27,6 @@ fn the_jobs_of_a_host_that_shuts_down_move_at_once_and_keep_their_retries() {
         });
         session.next_report(&w.state)
     };
-    assert_eq!(says(&w), None, "older schedulers would not apply it");
-    let level = Feature::SHUTDOWN.level().number();
-    w.ok(Kind::RaiseFeatureLevel(RaiseFeatureLevel { level }));
     assert!(!w.state.desired(&name).lost);
 
     let report = says(&w).unwrap();

@@ -2,7 +2,6 @@
 
 use AttemptNodePhase::{Cleaned, Prepared, Running};
 use prost_types::Duration;
-use trainyard_core::levels::{Feature, level_of};
 use trainyard_core::stalls::{Stalls, Verdict, timed_out, with_stacks};
 use trainyard_proto::v1::*;
 use trainyard_store::v1::{ReportProgress, command::Kind};
@@ -145,10 +144,6 @@ fn by_default_a_stall_is_marked_once_and_cleared_once() {
 #[test]
 fn a_stalled_attempt_fails_is_retried_and_blames_no_node() {
     let mut site = Site::new(timeout(10));
-    assert_eq!(
-        level_of(&Kind::ReportProgress(Default::default())),
-        Feature::STALLS.level()
-    );
     for state in [ExecutionState::Queued, ExecutionState::Failed] {
         if state == ExecutionState::Failed {
             site.start();
@@ -239,33 +234,15 @@ fn a_job_that_is_probably_working_is_reported_later() {
 }
 
 #[test]
-fn older_agents_and_nodes_without_ranks_prove_nothing() {
-    let older = |now| AttemptProgress {
-        ranks: None,
-        output_age_ms: Some(0),
-        ..silent(now)
-    };
-    assert!(
-        Site::new(timeout(10))
-            .run(99, |now| vec![older(now), silent(now)])
-            .is_empty()
-    );
+fn nodes_without_ranks_prove_nothing() {
     let empty = |now| {
         let mut report = stepped(5, now);
         report.ranks.as_mut().unwrap().has_ranks = false;
         report
     };
-    for (first, second) in [
-        (
-            &older as &dyn Fn(u64) -> _,
-            &(|now| stepped(5, now)) as &dyn Fn(u64) -> _,
-        ),
-        (&empty, &empty),
-    ] {
-        let mut site = Site::new(timeout(10));
-        assert_eq!(site.run(99, |now| vec![first(now), second(now)]), [15]);
-        assert_eq!(site.w.attempt("j").phase(), AttemptPhase::Run);
-    }
+    let mut site = Site::new(timeout(10));
+    assert_eq!(site.run(99, |now| vec![empty(now), empty(now)]), [15]);
+    assert_eq!(site.w.attempt("j").phase(), AttemptPhase::Run);
 }
 
 #[test]

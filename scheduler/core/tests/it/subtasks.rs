@@ -4,8 +4,7 @@
 use AttemptNodePhase::{Cleaned, Exited, Prepared, Running};
 use SubtaskFailureKind::{Node, Program, Start};
 use prost_types::Timestamp;
-use trainyard_core::levels::{Feature, Level};
-use trainyard_core::sessions::leave_out_news;
+use trainyard_core::sessions::prepare_report;
 use trainyard_proto::v1::*;
 use trainyard_shared::job::accessors::detail;
 
@@ -54,12 +53,12 @@ fn step(number: u32, start: i64, end: i64, exit_code: i32) -> Step {
 }
 
 /// What the log gets of an agent's report.
-fn stored(w: &World, status: AttemptNodeStatus, level: Level) -> AttemptNodeStatus {
+fn stored(w: &World, status: AttemptNodeStatus) -> AttemptNodeStatus {
     let mut observed = Observed {
         attempts: vec![w.observed("j", status)],
         ..Observed::default()
     };
-    leave_out_news(&mut observed, level);
+    prepare_report(&mut observed);
     observed.attempts.remove(0).status.unwrap()
 }
 
@@ -72,7 +71,7 @@ fn running() -> World {
     w.report("n1", "j", Prepared);
     w.report("n2", "j", Prepared);
     w.report("n1", "j", Running);
-    let standby = stored(&w, status(Exited), Level::NEWEST);
+    let standby = stored(&w, status(Exited));
     w.report_status("n2", "j", standby);
     w
 }
@@ -220,11 +219,6 @@ fn a_node_without_a_task_is_shown_as_running_but_is_not_waited_for() {
     let mut w = running();
     let second = w.attempt("j").nodes[1].status.clone().unwrap();
     assert_eq!((second.phase(), second.standby), (Running, true));
-    let reported = AttemptNodeStatus {
-        subtasks: Some(Box::default()),
-        ..status(Exited)
-    };
-    assert_eq!(stored(&w, reported, Feature::SLURM.level()), status(Exited));
     w.exit("n1", "j", 0);
     assert_eq!(w.attempt("j").outcome(), AttemptOutcome::Succeeded);
 }

@@ -1,6 +1,6 @@
 //! Pauses of the site, and outages that nodes report: what they suspend, and what they do not.
 
-use trainyard_core::levels::{self, Feature, level_of};
+use trainyard_core::levels;
 use trainyard_core::{Reply, State, placement};
 use trainyard_proto::v1::*;
 use trainyard_store::v1::{self as store, command::Kind};
@@ -90,7 +90,6 @@ fn a_second_pause_replaces_the_reason_and_a_bad_reason_is_refused() {
     pause(&mut w, "second");
     for reason in ["two\nlines".to_owned(), "x".repeat(201)] {
         let command = Kind::PauseSite(PauseSiteRequest { reason });
-        assert_eq!(level_of(&command), Feature::PAUSES.level());
         assert!(w.apply(command).reply.is_err());
     }
     let pause = w.state.pause().unwrap();

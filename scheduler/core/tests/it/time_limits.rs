@@ -2,9 +2,7 @@
 
 use AttemptNodePhase::{Cleaned, Prepared, Preparing, Running};
 use prost_types::{Duration, Timestamp};
-use trainyard_core::deadlines::Deadlines;
-use trainyard_core::levels::Feature;
-use trainyard_core::sessions::leave_out_news;
+use trainyard_core::deadlines;
 use trainyard_proto::v1::*;
 
 use crate::world::{self, World, status};
@@ -39,13 +37,7 @@ fn report(w: &mut World, node: &str, phase: AttemptNodePhase, reached: bool) {
 
 /// As judged by a leader whose clock is a day ahead and who has led for an hour.
 fn is_overdue(w: &World) -> bool {
-    let now = Timestamp {
-        seconds: w.now + 86_400,
-        nanos: 0,
-    };
-    let mut deadlines = Deadlines::default();
-    deadlines.look(&w.state, &now, 0);
-    !deadlines.look(&w.state, &now, 3_600_000).0.is_empty()
+    !deadlines::overdue(&w.state).is_empty()
 }
 
 #[test]
@@ -106,30 +98,6 @@ fn a_gang_waits_for_a_node_that_may_have_failed_in_time() {
     assert!(!is_overdue(&w));
     w.exit("n2", "j", 0);
     assert!(is_overdue(&w));
-}
-
-#[test]
-fn the_leader_counts_for_an_older_agent() {
-    let mut w = world(2);
-    report(&mut w, "n1", Prepared, false);
-    w.report("n2", "j", Preparing);
-    assert!(is_overdue(&w));
-}
-
-#[test]
-fn older_schedulers_are_not_sent_what_they_would_drop() {
-    let measured = AttemptNodeStatus {
-        run_time: seconds(1),
-        time_limit_reached: Some(false),
-        oom_kills: 1,
-        ..status(Running)
-    };
-    let mut observed = Observed {
-        attempts: vec![world(1).observed("j", measured)],
-        ..Observed::default()
-    };
-    leave_out_news(&mut observed, Feature::REVOCATION.level());
-    assert_eq!(observed.attempts[0].status, Some(status(Running)));
 }
 
 #[test]

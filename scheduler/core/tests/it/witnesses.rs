@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trainyard_core::State;
 use trainyard_core::lease::{LeaseTable, LeaseTimes};
-use trainyard_core::witnesses::{next_command, outdated_nodes};
+use trainyard_core::witnesses::next_command;
 use trainyard_proto::v1::{NodeState, SiteSettings, WitnessReport, WitnessSet};
 use trainyard_store::v1::{SetSiteSettings, SetWitnesses, StartRecovery, command::Kind};
 
@@ -258,19 +258,6 @@ fn turning_witnesses_off_or_shortening_the_lease_does_not_reach_a_silent_node() 
     assert!(!leader.is_lost(2));
     leader.pass(12);
     assert!(leader.is_lost(2));
-}
-
-#[test]
-fn an_older_agent_is_no_witness_and_is_lost_after_its_lease() {
-    let mut leader = Leader::new(4);
-    leader.agents.insert(3, None);
-    leader.pass(10);
-    assert_eq!(leader.sets(), ["n1 n2 n4"]);
-    let outdated: Vec<_> = outdated_nodes(&leader.w.state, &leader.leases).collect();
-    assert_eq!(outdated, ["nodes/n3"]);
-    leader.silence(&[1, 2, 3]);
-    leader.pass(346);
-    assert!(leader.is_lost(3) && !leader.is_lost(1));
 }
 
 #[test]

@@ -42,7 +42,7 @@ impl Replication {
         };
         let data_dir = options.data_dir.clone();
         owner::check(&data_dir, &owner)?;
-        let disk = SledDisk::open(&data_dir)?.journaled(options.may_journal.clone());
+        let disk = SledDisk::open(&data_dir)?.journaled(true);
         let handle = Self::start_on(disk, options, machine, transport)?;
         if let Err(error) = owner::note(&data_dir, &owner) {
             tracing::warn!(%error, "cannot record the owner of {}", data_dir.display());

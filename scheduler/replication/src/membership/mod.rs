@@ -112,7 +112,7 @@ impl Roster {
     }
 
     /// Whether all members are founders. Their addresses come from the configuration, so the roster
-    /// need not be stored, and older releases can read the log.
+    /// need not be stored.
     pub(crate) fn is_original(&self) -> bool {
         self.peers().all(|peer| birth_of(peer.raft_id) == 0)
     }
@@ -139,7 +139,7 @@ impl Roster {
         }
     }
 
-    /// Fills in addresses that are missing, because an older release does not pass them on.
+    /// Fills in addresses that are missing, as the founders' are in a snapshot without a roster.
     pub(crate) fn complete(&mut self, known: &Roster) {
         for peer in self.0.values_mut().filter(|peer| peer.address.is_empty()) {
             if let Some(known) = known.get(peer.raft_id) {

@@ -14,8 +14,6 @@ use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use nix::fcntl::{Flock, FlockArg};
@@ -57,8 +55,8 @@ pub struct SledDisk {
     synced_end: i64,
     mark: MarkFile,
     opened_mark: u64,
-    /// Whether the journal may be used: releases before it do not read it.
-    may_journal: Arc<AtomicBool>,
+    /// Whether the journal may be used.
+    may_journal: bool,
     journal: Option<Journal>,
     /// Changes since the last sync that are to go into the journal.
     waiting: Vec<Change>,
@@ -89,7 +87,7 @@ impl SledDisk {
             unsynced: 0,
             opened_mark: mark.value(),
             mark,
-            may_journal: Arc::default(),
+            may_journal: false,
             journal: None,
             waiting: Vec::new(),
             waiting_bytes: 0,
@@ -100,9 +98,9 @@ impl SledDisk {
         Ok(disk)
     }
 
-    /// Enables the journal once the flag becomes true.
+    /// Says whether small writes use the journal.
     #[must_use]
-    pub fn journaled(self, may_journal: Arc<AtomicBool>) -> Self {
+    pub fn journaled(self, may_journal: bool) -> Self {
         SledDisk {
             may_journal,
             ..self
@@ -172,12 +170,12 @@ impl SledDisk {
     /// Whether the journal is available. If there is no space to create it, batches go to the
     /// database.
     fn has_journal(&mut self) -> bool {
-        if self.journal.is_none() && self.may_journal.load(Ordering::Relaxed) {
+        if self.journal.is_none() && self.may_journal {
             match Journal::open(&self.directory.join("log").join(journal::NAME)) {
                 Ok(journal) => self.journal = Some(journal),
                 Err(error) => {
                     tracing::warn!(%error, "cannot create a journal, so small writes will be slower");
-                    self.may_journal = Arc::default();
+                    self.may_journal = false;
                 }
             }
         }

@@ -92,8 +92,6 @@ async fn attempt(
     let asked = tokio::time::timeout(ANSWER, client.resume_snapshot(header.clone())).await;
     let offset = match asked {
         Ok(Ok(reply)) => reply.into_inner().offset,
-        // An older release cannot resume a transfer.
-        Ok(Err(status)) if status.code() == Code::Unimplemented => 0,
         Ok(Err(status)) => return (0, Err(broken(&status))),
         Err(_) => {
             let why = format!("no response within {} s", ANSWER.as_secs());

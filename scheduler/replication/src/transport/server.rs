@@ -36,18 +36,13 @@ pub struct CallerMember(pub u64);
 pub struct PeerServer {
     cluster_id: String,
     inbound: Inbound,
-    may_join: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
+    oldest_peer_level: u32,
     taking: SnapshotReceiver,
 }
 
 impl PeerServer {
     /// The service for this member, to be added to a tonic server.
-    /// `may_join` says why no member can join now, if none can.
-    pub fn service(
-        options: &Options,
-        inbound: Inbound,
-        may_join: impl Fn() -> Result<(), String> + Send + Sync + 'static,
-    ) -> PeerServiceServer<PeerServer> {
+    pub fn service(options: &Options, inbound: Inbound) -> PeerServiceServer<PeerServer> {
         let limits = &options.limits;
         let largest = limits
             .max_command_bytes
@@ -55,7 +50,7 @@ impl PeerServer {
         PeerServiceServer::new(PeerServer {
             cluster_id: options.cluster_id.clone(),
             inbound,
-            may_join: Box::new(may_join),
+            oldest_peer_level: options.oldest_peer_level,
             taking: SnapshotReceiver::default(),
         })
         .max_decoding_message_size(2 * largest + ENVELOPE_BYTES)
@@ -99,6 +94,27 @@ impl PeerServer {
         }
         Ok(())
     }
+
+    /// Records the release of a peer, and refuses one that is too old. It then counts as
+    /// unreachable.
+    async fn greet(&self, from: u64, release: Release) -> Result<(), Status> {
+        let (member, level) = (member_of(from), release.feature_level);
+        let is_new = self.inbound.status().borrow().releases.get(&member) != Some(&release);
+        let recorded = self.inbound.release(from, release).await;
+        recorded.map_err(to_status)?;
+        if level >= self.oldest_peer_level {
+            return Ok(());
+        }
+        let text = format!(
+            "scheduler {member} runs at feature level {level}, but this release needs at least {}; upgrade that scheduler, and remove its \
+             TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL if that is set",
+            self.oldest_peer_level
+        );
+        if is_new {
+            tracing::warn!("{text}");
+        }
+        Err(Status::failed_precondition(text))
+    }
 }
 
 #[tonic::async_trait]
@@ -128,12 +144,8 @@ impl PeerService for PeerServer {
                     .map_err(to_status)?;
             }
             if !known {
-                // An older release reports nothing. Record that too, because it may have replaced a
-                // newer one.
-                self.inbound
-                    .release(batch.from, release(batch.release, batch.feature_level))
-                    .await
-                    .map_err(to_status)?;
+                let release = release(batch.release, batch.feature_level);
+                self.greet(batch.from, release).await?;
                 known = true;
             }
             self.inbound
@@ -196,7 +208,6 @@ impl PeerService for PeerServer {
             )));
         }
         check_caller(caller, member_id)?;
-        (self.may_join)().map_err(Status::failed_precondition)?;
         let change = Change::Join {
             member: member_id,
             data_lost,

@@ -4,7 +4,6 @@
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 
 use raft::eraftpb::{ConfState, Entry, HardState};
 use trainyard_replication::StartError;
@@ -22,7 +21,7 @@ fn open(path: &Path) -> Result<(SledStore, Stored), StartError> {
         member_id: 1,
     };
     let journal = std::env::var_os(JOURNAL).is_some();
-    let disk = SledDisk::open(path)?.journaled(Arc::new(journal.into()));
+    let disk = SledDisk::open(path)?.journaled(journal);
     LogStore::open(disk, &owner, &[1])
 }
 

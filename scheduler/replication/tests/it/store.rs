@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
 
 use raft::eraftpb::{ConfState, Entry, HardState};
 use trainyard_replication::store::{
@@ -170,7 +169,7 @@ fn everything_survives_on_sled() {
     story(&|| open_sled(directory.path()));
     let directory = tempfile::tempdir().unwrap();
     story(&|| {
-        let disk = SledDisk::open(directory.path())?.journaled(Arc::new(true.into()));
+        let disk = SledDisk::open(directory.path())?.journaled(true);
         LogStore::open(disk, &owner(), &VOTERS)
     });
 }
@@ -179,7 +178,7 @@ fn everything_survives_on_sled() {
 fn removals_do_not_pile_up_for_the_next_batch() {
     let directory = tempfile::tempdir().unwrap();
     let disk = SledDisk::open(directory.path()).unwrap();
-    let mut disk = disk.journaled(Arc::new(true.into()));
+    let mut disk = disk.journaled(true);
     let key = |number: u8| [b's', number];
     for number in 0..200 {
         disk.put(&key(number), vec![1]).unwrap();

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -205,7 +204,7 @@ pub(crate) fn open(
     founders: &[u64],
     journaled: bool,
 ) -> Result<(LogStore<SledDisk>, Stored), StartError> {
-    let disk = SledDisk::open(path)?.journaled(Arc::new(journaled.into()));
+    let disk = SledDisk::open(path)?.journaled(journaled);
     LogStore::open(disk, &owner(member), founders)
 }
 

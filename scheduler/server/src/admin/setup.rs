@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use prost::Message as _;
-use trainyard_proto::v1::{JoinGroupRequest, JoinToken as Token, JoinTokenKind, PortableSettings};
+use trainyard_proto::v1::{JoinGroupRequest, JoinToken as Token, JoinTokenKind};
 use trainyard_replication::store::data_dir;
 use trainyard_runtime::client::join::{self, JoinError, client_toml, list, what_to_keep};
 use trainyard_runtime::client::{ConfigFile, site_file};
@@ -276,11 +276,7 @@ pub async fn join(args: &JoinArgs) -> Result<(), InitError> {
         .filter(|other| *other != address)
         .collect();
     let id = answer.member_id;
-    // A leader of an older release sends none.
-    let copied = answer.settings.unwrap_or_else(|| PortableSettings {
-        administrator: ADMINISTRATOR.to_owned(),
-        ..PortableSettings::default()
-    });
+    let copied = answer.settings.unwrap_or_default();
     let (mut table, notes) = settings_transfer::install(&copied, &place.dir, &listen_at(&address))?;
     table.entry("restrict_local_metrics").or_insert(true.into());
     let all = [others.as_slice(), std::slice::from_ref(&address)].concat();

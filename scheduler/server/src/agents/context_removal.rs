@@ -77,9 +77,6 @@ impl JobCopy {
                 Ok((_, end)) => *removed.get_or_insert(0) += end.removed_files,
                 // Another node has removed it, or the job did not get as far as unpacking it.
                 Err(error) if error.code() == Code::NotFound => removed = removed.or(Some(0)),
-                Err(error) if error.code() == Code::InvalidArgument => {
-                    problem = Some(format!("{} runs an older release", place.node));
-                }
                 Err(error) => problem = Some(format!("{}: {}", place.node, error.message())),
             }
         }

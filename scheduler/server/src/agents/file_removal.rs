@@ -119,19 +119,12 @@ impl Outcome {
                 }
                 // Another node has removed it, or the job did not get as far as creating it.
                 Err(error) if error.code() == Code::NotFound => is_reached = true,
-                Err(error) => problem = Some(node_problem(&place.node, &error)),
+                Err(error) => problem = Some(format!("{}: {}", place.node, error.message())),
             }
         }
         if let Some(problem) = problem.filter(|_| !is_reached) {
             self.problem = Some(format!("{problem}; they are in {} on its storage", at.path));
         }
-    }
-}
-
-fn node_problem(node: &str, error: &Status) -> String {
-    match error.code() {
-        Code::InvalidArgument | Code::Unimplemented => format!("{node} runs an older release"),
-        _ => format!("{node}: {}", error.message()),
     }
 }
 
@@ -279,7 +272,7 @@ impl Files {
                     progress.bytes += removed.bytes;
                 }),
                 Err(error) => {
-                    let problem = node_problem(&node, &error);
+                    let problem = format!("{node}: {}", error.message());
                     let text =
                         format!("{problem}; it removes its own copies when it needs the space");
                     problems.insert(node, text);

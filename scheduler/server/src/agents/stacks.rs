@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tonic::{Code, Status};
+use tonic::Status;
 use trainyard_core::stacks::combine;
 use trainyard_core::stalls::RunningAttempt;
 use trainyard_grpc::node_inside_service_client::NodeInsideServiceClient;
@@ -33,10 +33,7 @@ pub async fn collect(context: &Context, attempt: &RunningAttempt) -> JobStacks {
             Ok(agent.get_stacks_here(target).await?.into_inner())
         }
     });
-    let reason = |status: Status| match status.code() {
-        Code::Unimplemented => "the agent is too old to collect stacks; upgrade it".to_owned(),
-        _ => status.message().to_owned(),
-    };
+    let reason = |status: Status| status.message().to_owned();
     let answers = answers.await.into_iter();
     let answers = answers.map(|(node, answer)| (node, answer.map_err(reason)));
     combine(attempt.target.attempt, answers.collect())

@@ -13,7 +13,6 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use tonic::Status;
 use trainyard_core::State;
 use trainyard_core::access::{Credential, TokenRefusal};
-use trainyard_core::levels::Feature;
 use trainyard_proto::v1::Token;
 use trainyard_runtime::client::TOKEN_EXPIRY;
 use trainyard_runtime::rpc::http2::REQUEST_WINDOW_BYTES;
@@ -181,7 +180,7 @@ impl PresentedToken {
     fn use_now(&self, context: &Context) -> Result<String, TokenRefusal> {
         let (now_s, state) = (context.clock.now().seconds, context.state());
         let token = self.token(context, &state)?;
-        if state.has_feature(Feature::CREDENTIALS) && context.audit.token_uses.note(token, now_s) {
+        if context.audit.token_uses.note(token, now_s) {
             context.audit.some.notify_one();
         }
         Ok(user_of(&token.name).to_owned())

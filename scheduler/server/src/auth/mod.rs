@@ -70,7 +70,7 @@ pub fn check_active(context: &Context, user: &str) -> Result<(), Status> {
 /// The origin of a credential that the current request creates. `holder`: the user of a new API
 /// token.
 pub fn origin(context: &Context, holder: Option<&str>) -> Option<Origin> {
-    context.state().origin_of(&*caller()?, holder)
+    Some(context.state().origin_of(&*caller()?, holder))
 }
 
 /// Whether the current request is of this user, who may grant roles in the workspace only through

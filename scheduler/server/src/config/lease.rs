@@ -1,21 +1,16 @@
 //! The table `[lease]`: how long nodes may run tasks without contact with the schedulers.
 //!
 //! If only `lease_ms` is set, the fencing time is scaled to match: with a short fencing time and a
-//! long lease, slight clock drift could start a job twice. While a scheduler of an older release
-//! can become the leader, no node gets a longer lease than that release assumes.
+//! long lease, slight clock drift could start a job twice.
 
 use serde::Deserialize;
 use toml::Spanned;
 use trainyard_core::lease::LeaseTimes;
-use trainyard_core::levels::{Feature, Level};
 
-use super::Config;
 use super::error::ConfigError;
 
 /// Long enough for a switch to be restarted.
 const LEASE_MS: u64 = 300_000;
-/// What it was before [`Feature::PATIENT_LEASES`].
-const OLDER_LEASE_MS: u64 = 20_000;
 const HEARTBEAT_MS: u64 = 2_000;
 /// Least fencing time: with less, no majority could confirm the leader often enough for any lease
 /// to be renewed.
@@ -43,22 +38,10 @@ pub(super) struct FileLease {
     heartbeat_ms: Option<u64>,
 }
 
-impl Config {
-    /// How long a lease of `times` lasts while the group is at this feature level.
-    pub fn lease_ms(&self, times: &LeaseTimes, group: Level) -> u64 {
-        if group.has(Feature::PATIENT_LEASES) || self.lease_is_set {
-            times.lease_ms
-        } else {
-            times.lease_ms.min(OLDER_LEASE_MS)
-        }
-    }
-}
-
-/// Gives also whether the length of the lease is in the file.
 pub(super) fn check(
     section: Option<&Spanned<FileLease>>,
     at: &dyn Fn(usize, String) -> ConfigError,
-) -> Result<(LeaseTimes, bool), ConfigError> {
+) -> Result<LeaseTimes, ConfigError> {
     let file = section.map_or_else(FileLease::default, |section| *section.get_ref());
     let lease_ms = file.lease_ms.unwrap_or(LEASE_MS);
     let times = LeaseTimes {
@@ -70,7 +53,7 @@ pub(super) fn check(
     };
     match (section, problem(&times)) {
         (Some(section), Some(problem)) => Err(at(section.span().start, problem)),
-        _ => Ok((times, file.lease_ms.is_some())),
+        _ => Ok(times),
     }
 }
 
@@ -108,7 +91,7 @@ mod tests {
                 .map(|table| Spanned::new(0..0, table.try_into().unwrap()))
                 .unwrap();
             let checked = check(Some(&section), &|_, problem| panic!("{problem}"));
-            checked.unwrap().0
+            checked.unwrap()
         };
         let times = |lease_ms, fence_ms, heartbeat_ms| LeaseTimes {
             lease_ms,

@@ -62,8 +62,6 @@ pub struct Config {
     pub join: Vec<String>,
     /// Leases of nodes.
     pub lease: LeaseTimes,
-    /// Whether the file says how long a lease lasts.
-    pub lease_is_set: bool,
     /// Clock and log of the replication.
     pub raft: RaftConfig,
     /// How much clients may ask for at a time.
@@ -440,7 +438,7 @@ impl Config {
         {
             wrong.add(at(log.span().start, format!("log: {error}")));
         }
-        let Some((lease, lease_is_set)) = lease.filter(|_| wrong.0.is_empty()) else {
+        let Some(lease) = lease.filter(|_| wrong.0.is_empty()) else {
             return Err(wrong.into_error());
         };
         let below =
@@ -458,7 +456,6 @@ impl Config {
             members,
             join,
             lease,
-            lease_is_set,
             raft,
             limits,
             stop_grace_ms: file.stop_grace_ms.map_or(10_000, Spanned::into_inner),

@@ -1,7 +1,5 @@
 //! Valid configurations, and the error messages for invalid ones.
 
-use trainyard_core::levels::{Feature, Level};
-
 use super::*;
 
 const GOOD: &str = r#"member_id = 1
@@ -37,7 +35,6 @@ fn paths_are_relative_to_the_file_and_defaults_fill_the_rest() {
     assert_eq!(config.members[0].id, 1);
     assert_eq!(config.lease.lease_ms, 6_000);
     assert_eq!(config.lease.fence_ms, 10_000);
-    assert_eq!(config.lease_ms(&config.lease, Level::LOWEST), 6_000);
     assert_eq!(config.raft, RaftConfig::default());
     assert_eq!(config.members[1].address, "b.example:7700");
 }
@@ -331,19 +328,4 @@ fn mistakes_of_power_are_named_with_their_place() {
         let error = parse(&format!("{GOOD}[power]\n{section}")).unwrap_err();
         assert!(error.contains(expected), "{section}: {error}");
     }
-}
-
-#[test]
-fn leases_grow_only_when_no_member_of_an_older_release_can_lead() {
-    let mut config = parse(GOOD).unwrap();
-    config.lease_is_set = false;
-    config.lease.lease_ms = 300_000;
-    assert_eq!(
-        config.lease_ms(&config.lease, Feature::JOB_FIELDS.level()),
-        20_000
-    );
-    assert_eq!(
-        config.lease_ms(&config.lease, Feature::PATIENT_LEASES.level()),
-        300_000
-    );
 }

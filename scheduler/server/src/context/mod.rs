@@ -23,13 +23,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
-use trainyard_core::levels::{self, Feature, Level, MemberRelease};
+use trainyard_core::levels::{self, Level, MemberRelease};
 use trainyard_core::{Refusal, Reply, Search, State};
 use trainyard_http::Cache;
 use trainyard_proto::v1::Job;
 use trainyard_replication::ProposeError;
 use trainyard_runtime::daemon::traces::Traces;
 use trainyard_runtime::tls::Live;
+use trainyard_shared::rpc::reason::NOT_LEADER;
 use trainyard_store::v1::{Caller, Command, command::Kind};
 
 use crate::config::Config;
@@ -224,13 +225,11 @@ impl Context {
     pub fn command(&self, kind: Kind) -> Command {
         let mut command = levels::command(kind, self.clock.now());
         if let Ok(Some(id)) = current_request::ID.try_with(Clone::clone) {
-            command = levels::with_request_id(command, &id, *self.changes.level.borrow());
+            command = levels::with_request_id(command, &id);
         }
         match current_request::caller() {
-            Some(caller) if self.changes.level.borrow().has(Feature::USERS) => {
-                levels::asked_by((*caller).clone(), command)
-            }
-            _ => command,
+            Some(caller) => levels::asked_by((*caller).clone(), command),
+            None => command,
         }
     }
 
@@ -247,12 +246,6 @@ impl Context {
         }
         let group = self.state().feature_level();
         levels::admit(command, group, &self.releases())
-    }
-
-    /// Refuses a request early if its command needs a higher feature level.
-    pub fn require_level(&self, kind: Kind) -> Result<(), Status> {
-        let admitted = self.admit(&self.command(kind));
-        admitted.map_err(|refusal| status::refusal(&refusal))
     }
 
     /// The status of a request whose proposal failed.
@@ -283,6 +276,27 @@ impl Context {
     pub fn not_leader(&self) -> Status {
         let leader = self.leader();
         status::not_leader(leader.as_ref().map(|(_, address)| address.as_str()))
+    }
+
+    /// Whether the site has never been open.
+    pub fn is_new_site(&self) -> bool {
+        let state = self.state();
+        state.feature_level() == Level::LOWEST && state.workspaces("", 1).is_empty()
+    }
+
+    /// The status of a request that has waited in vain for a term to start.
+    pub fn no_leader(&self) -> Status {
+        let leads = self.log.status().borrow().leader == Some(self.config.member_id);
+        let mut members = self.releases().into_iter();
+        match members.find(|member| member.knows.is_none()) {
+            Some(MemberRelease { member, .. }) if leads && self.is_new_site() => {
+                let text = format!(
+                    "a new site opens when all its initial schedulers are running; start {member}"
+                );
+                status::unavailable(NOT_LEADER, text)
+            }
+            _ => status::not_leader(None),
+        }
     }
 
     /// The nodes whose agents do not respond. A follower knows of none.

@@ -64,7 +64,6 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "members": members,
         "join": join,
         "lease": lease,
-        "lease": lease_is_set,
         "lease_witnesses": lease_witnesses,
         "user_queued_jobs, user_stored_mib or restrict_bindings": user_limits,
         "raft": raft,

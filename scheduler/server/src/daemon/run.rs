@@ -5,7 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -18,6 +18,7 @@ use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tonic_reflection::server::Builder;
+use trainyard_core::levels::Level;
 use trainyard_grpc::peer_service_server::PeerServiceServer;
 use trainyard_http::Site;
 use trainyard_replication::store::data_dir;
@@ -216,13 +217,7 @@ impl Daemon {
         let options = options(&config, &identity);
         let log = start_log(options.clone(), live.clone(), machine).await?;
         lost_data::mark(&config, identity.cluster_id());
-        let (known, members) = (Arc::clone(&state), log.status());
-        let peers = PeerServer::service(&options, log.inbound(), move || {
-            let state = known.read().unwrap_or_else(PoisonError::into_inner);
-            let group = state.feature_level();
-            drop(state);
-            feature_level::admit_membership(group, &feature_level::releases(&members.borrow()))
-        });
+        let peers = PeerServer::service(&options, log.inbound());
         let (published, leadership) = watch::channel(None);
         let context = Arc::new(Context {
             cluster_id: identity.cluster_id().to_owned(),
@@ -252,7 +247,6 @@ impl Daemon {
         let levels = spawn::spawn(feature_level::follow(
             context.changes.level.subscribe(),
             context.config.data_dir.clone(),
-            options.may_journal.clone(),
             context.stopping.clone(),
         ));
         let reports = spawn::spawn(auth::audit::report::run(Arc::clone(&context)));
@@ -374,6 +368,7 @@ fn options(config: &Config, identity: &Identity) -> Options {
         version: feature_level::VERSION.to_owned(),
         feature_level: config.feature_level.number(),
     };
+    options.oldest_peer_level = Level::FLOOR.number();
     options.tick_ms = config.raft.tick_ms;
     options.election_ticks = config.raft.election_ticks;
     options.heartbeat_ticks = config.raft.heartbeat_ticks;

@@ -10,9 +10,7 @@ use std::sync::atomic::Ordering;
 use nix::sys::statvfs::statvfs;
 use prost_types::Timestamp;
 use trainyard_core::levels::Level;
-use trainyard_core::witnesses;
 use trainyard_runtime::proc;
-use trainyard_shared::names::last_segment;
 use trainyard_shared::text::size;
 use trainyard_shared::text::time;
 
@@ -60,7 +58,7 @@ pub fn user_notices(context: &Context) -> Vec<String> {
 
 /// The leader's advice on settings that new sites have.
 pub fn notices(context: &Context) -> Vec<String> {
-    let mut notices = of_outages(context);
+    let mut notices = Vec::from_iter(of_outages(context));
     notices.extend(token_lifetime::notice(context));
     let allowed = context.config.feature_level;
     if !allowed.supports(Level::NEWEST) {
@@ -70,35 +68,16 @@ pub fn notices(context: &Context) -> Vec<String> {
 }
 
 /// The leader's advice on what would not survive an outage of the schedulers.
-fn of_outages(context: &Context) -> Vec<String> {
-    let Some(leadership) = context.leadership.borrow().clone() else {
-        return Vec::new();
-    };
-    let lease = format!("{} s", leadership.lease.lease_ms.div_ceil(1000));
-    if !site_settings::in_force(context).lease_witnesses {
-        let advice = format!(
-            "an outage of all schedulers stops every job after {lease}: add `lease_witnesses = true` at the top of each \
-             scheduler.toml, and restart the schedulers one at a time"
-        );
-        let is_unset = context.config.lease_witnesses.is_none();
-        return is_unset.then_some(advice).into_iter().collect();
-    }
-    let state = context.state();
-    let outdated = leadership.read(|table, _| {
-        let mut nodes = witnesses::outdated_nodes(&state, table.leases());
-        Some((last_segment(nodes.next()?).to_owned(), nodes.count()))
-    });
-    let advice = outdated.map(|(node, others)| {
-        let others = match others {
-            0 => String::new(),
-            count => format!(" and {count} more"),
-        };
+fn of_outages(context: &Context) -> Option<String> {
+    let lease_ms = context.leadership.borrow().as_ref()?.lease.lease_ms;
+    let is_unset = context.config.lease_witnesses.is_none();
+    (is_unset && !site_settings::in_force(context).lease_witnesses).then(|| {
         format!(
-            "an outage of all schedulers stops the jobs on {node}{others} after {lease}: upgrade the agents, which are too old for \
-             `lease_witnesses`"
+            "an outage of all schedulers stops every job after {} s: add `lease_witnesses = true` at the top of each \
+             scheduler.toml, and restart the schedulers one at a time",
+            lease_ms.div_ceil(1000)
         )
-    });
-    advice.into_iter().collect()
+    })
 }
 
 /// A recovery in progress, what keeps silent hosts from being fenced, and undelivered

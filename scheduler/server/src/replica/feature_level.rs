@@ -5,12 +5,10 @@
 //! an older release stops when it reads them.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use trainyard_core::levels::{self, Feature, Level, MemberRelease};
+use trainyard_core::levels::{Level, MemberRelease};
 use trainyard_replication::{MemberProgress, Status};
 use trainyard_runtime::daemon::atomic_file;
 
@@ -67,11 +65,10 @@ pub fn releases(log: &Status) -> Vec<MemberRelease> {
 }
 
 /// Tells the log of this daemon when the group has risen, and keeps the note, until the daemon
-/// stops. Sets `may_journal` once no release can start on the data that does not read a journal.
+/// stops.
 pub async fn follow(
     mut group: watch::Receiver<Level>,
     data_dir: PathBuf,
-    may_journal: Arc<AtomicBool>,
     stopping: CancellationToken,
 ) {
     loop {
@@ -80,12 +77,8 @@ pub async fn follow(
             tracing::info!("the schedulers are at {level}");
             let data_dir = data_dir.clone();
             let noted = tokio::task::spawn_blocking(move || note(&data_dir, level)).await;
-            match noted {
-                Ok(Ok(())) => may_journal.store(level.has(Feature::JOURNAL), Ordering::Relaxed),
-                Ok(Err(error)) => {
-                    tracing::warn!(%error, "cannot record the feature level in the data directory");
-                }
-                Err(_) => {}
+            if let Ok(Err(error)) = noted {
+                tracing::warn!(%error, "cannot record the feature level in the data directory");
             }
         }
         tokio::select! {
@@ -103,39 +96,9 @@ fn note(data_dir: &Path, level: Level) -> std::io::Result<()> {
     atomic_file::replace_durably(&data_dir.join(NAME), text.as_bytes(), 0o644)
 }
 
-/// Refuses a change of the membership while a member's release finds its peers only through its
-/// configuration. Unreachable members are ignored, because the change may be meant to replace one.
-pub fn admit_membership(group: Level, members: &[MemberRelease]) -> Result<(), String> {
-    if group.has(Feature::MEMBERSHIP) {
-        return Ok(());
-    }
-    match levels::older_member(Feature::MEMBERSHIP.level(), members) {
-        None => Ok(()),
-        Some(older) => Err(format!(
-            "schedulers cannot be added or removed while {} runs an older release, which does not support {}: upgrade it first",
-            older.member,
-            Feature::MEMBERSHIP.level()
-        )),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_older_member_holds_changes_of_the_membership_back_but_not_one_that_is_away() {
-        let member = |id: u32, knows: Option<u32>| MemberRelease {
-            member: format!("members/{id}"),
-            version: String::new(),
-            knows: knows.map(Level::new),
-        };
-        let group = Level::LOWEST;
-        let refused = admit_membership(group, &[member(1, Some(2)), member(2, Some(1))]);
-        assert!(refused.unwrap_err().contains("members/2"));
-        admit_membership(group, &[member(1, Some(2)), member(2, None)]).unwrap();
-        admit_membership(Feature::MEMBERSHIP.level(), &[member(1, Some(1))]).unwrap();
-    }
 
     #[test]
     fn only_a_note_above_what_is_known_refuses() {

@@ -39,7 +39,7 @@ impl Machine {
         Self::knowing(Level::NEWEST, changes)
     }
 
-    /// As [`Machine::new`], for a member that stands in for an older release in a test.
+    /// As [`Machine::new`], for a member that holds the site at a lower level.
     pub fn knowing(knows: Level, changes: Arc<Changes>) -> (Self, SharedState) {
         let state = SharedState::default();
         let machine = Self {
@@ -258,21 +258,23 @@ mod tests {
     #[test]
     fn an_older_release_stops_where_the_group_has_risen_above_it() {
         let raise = levels::command(
-            Kind::RaiseFeatureLevel(RaiseFeatureLevel { level: 2 }),
+            Kind::RaiseFeatureLevel(RaiseFeatureLevel {
+                level: Level::NEWEST.number(),
+            }),
             prost_types::Timestamp::default(),
         )
         .encode_to_vec();
         let changes = Arc::new(Changes::default());
         let (mut new, _) = Machine::new(Arc::clone(&changes));
         assert_eq!(new.apply(&[entry(1, &raise)]), [Ok(Reply::None)]);
-        assert_eq!(changes.level.borrow().number(), 2);
+        assert_eq!(*changes.level.borrow(), Level::NEWEST);
 
         let changes = Arc::new(Changes::default());
-        let (mut old, state) = Machine::knowing(Level::LOWEST, Arc::clone(&changes));
+        let (mut old, state) = Machine::knowing(Level::FLOOR, Arc::clone(&changes));
         assert!(old.apply(&[entry(1, &raise)]).is_empty());
         assert!(changes.halted.get().unwrap().contains("start the release"));
         let refused = old.restore(1, &new.capture()()).unwrap_err();
-        assert!(refused.contains("feature level 2"), "{refused}");
+        assert!(refused.contains(&Level::NEWEST.to_string()), "{refused}");
         assert_eq!(*state.read().unwrap(), State::default());
     }
 }

@@ -420,7 +420,7 @@ impl Router {
                 changed = leadership.changed() => if changed.is_err() { return Err(status::stopping()); },
                 changed = log.changed() => if changed.is_err() { return Err(status::stopping()); },
                 () = context.stopping.cancelled() => return Err(status::stopping()),
-                () = &mut deadline => return Err(status::not_leader(None)),
+                () = &mut deadline => return Err(context.no_leader()),
             }
         }
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use trainyard_core::access::Need;
 use trainyard_core::filter::Kind as FilterKind;
-use trainyard_core::levels::Feature;
 use trainyard_core::{ClustersQuery, MOST_QUEUED_JOBS, idle_gpus, job_limits};
 use trainyard_grpc::cluster_service_server::ClusterService;
 use trainyard_proto::v1::{
@@ -181,19 +180,10 @@ impl ClusterService for Clusters {
         let given = required("cluster", request.cluster)?;
         let name: ClusterName = name("cluster.name", &given.name)?;
         check_etag(&given.etag)?;
-        // `*` of a client that knows no policy asks older schedulers for nothing that they lack: no
-        // cluster of theirs has one.
-        let has_policies = self.0.state().has_feature(Feature::SCHEDULING_POLICY)
-            || given.scheduling_policy.is_some();
-        let mutable = if has_policies {
-            &MUTABLE[..]
-        } else {
-            &MUTABLE[..1]
-        };
         let mask = request.update_mask.as_ref();
         let mutable = update_mask::with_newer(
             mask,
-            mutable,
+            &MUTABLE,
             &job_limits::PATHS,
             given.job_limits.is_some(),
         );

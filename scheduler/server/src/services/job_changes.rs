@@ -49,8 +49,6 @@ pub(super) async fn run(
     let change = required("change", request.change.clone())?;
     check(&"change", &validate::job_change(&change))?;
     check_options(&request, change.action())?;
-    // Before anything is skipped, so that a client can fall back to the calls for single jobs.
-    context.require_level(Kind::ChangeJobs(ChangeJobs::default()))?;
     context.catch_up(&MetadataMap::new()).await?;
     if let Some(request) = &change.request {
         let unknown = context.state().unknown_node(&validate::requested(request));

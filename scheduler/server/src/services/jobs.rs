@@ -142,13 +142,12 @@ impl JobService for Jobs {
             .spec
             .iter()
             .any(|spec| spec.slurm_settings.is_some());
-        let own_number = is_slurm && self.0.state().numbers_arrays();
         let warnings = [self.0.state().warnings(&new.job), new.warnings].concat();
         let command = Kind::CreateJobArray(store::CreateJobArray {
             secrets: new.secrets,
             job: Some(new.job),
             sweep: Some(required("sweep", new.sweep)?),
-            own_number,
+            own_number: is_slurm,
             append_number: new.append_number,
             request_id,
         });

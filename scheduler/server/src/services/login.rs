@@ -229,7 +229,7 @@ impl LoginService for Logins {
             description: escape::bounded(&request.description, 200),
             expire_time: Some(end_of_login(config, lifetime_s, now)),
             single_sign_on: session.is_some(),
-            origin: self.0.state().origin_of(&caller, None),
+            origin: Some(self.0.state().origin_of(&caller, None)),
             ..Token::default()
         });
         let token =

@@ -28,7 +28,6 @@ use crate::context::{Context, wants_stale};
 use crate::monitoring::warnings;
 use crate::peers;
 use crate::peers::site_settings;
-use crate::replica::feature_level;
 use crate::rpc::status;
 
 /// How long the next leader may take to be known here.
@@ -329,9 +328,6 @@ impl Members {
     }
 
     async fn change(&self, change: Change) -> Result<(), Status> {
-        let members = feature_level::releases(&self.0.log.status().borrow());
-        feature_level::admit_membership(self.0.state().feature_level(), &members)
-            .map_err(|why| status::precondition(reason::FEATURE_LEVEL, "", why))?;
         match self.0.log.change(change).await {
             Ok(_) => Ok(()),
             Err(error) => Err(self.change_error(&error)),

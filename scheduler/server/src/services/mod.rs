@@ -9,7 +9,7 @@ mod access;
 pub mod backup;
 mod certificates;
 mod clusters;
-mod continued_job;
+mod continuation;
 pub mod create_and_start;
 mod experiments;
 mod fields;

@@ -4,7 +4,6 @@
 use tokio::sync::Semaphore;
 use tonic::Status;
 use trainyard_core::access::Need;
-use trainyard_core::levels::Feature;
 use trainyard_proto::v1::{
     CreateJobArrayRequest, Experiment, Job, JobContinuation, JobFile, JobSpec, ParameterSweep,
     Role, SchedulingPriority,
@@ -19,7 +18,7 @@ use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceNam
 use trainyard_shared::validate;
 use trainyard_store::v1::{CreateExperiment, command::Kind};
 
-use super::continued_job::Earlier;
+use super::continuation::Earlier;
 use super::fields::{check, check_request_id, child, name, required};
 use crate::agents::storage::write_problem;
 use crate::auth;
@@ -84,10 +83,6 @@ pub(super) async fn prepare(
     if !request.validate_only && parent.as_str() != request.parent {
         create_experiment(context, &parent).await?;
     }
-    // During an upgrade, the older fields can express everything but a context.
-    if spec.context.is_none() && !context.changes.level.borrow().has(Feature::JOB_CONTEXTS) {
-        spec = storage::expand(spec, context.state().workspace(name.workspace().as_str()));
-    }
     Ok(NewJob {
         secrets: context.secrets.take(&mut spec)?,
         job: Job {
@@ -131,10 +126,6 @@ pub(super) async fn complete_job(
         (&name.experiment(), user),
         spec,
     ));
-    if !context.changes.level.borrow().has(Feature::JOB_SEQUENCES) && !spec.umask.is_empty() {
-        spec.umask.clear();
-        warnings.push("the job gets the umask 022 until all schedulers are upgraded".to_owned());
-    }
     if let Some(sweep) = &mut sweep {
         // Before the command is made: what is applied from the log never changes.
         sweep::as_typed(spec, sweep);

@@ -2,7 +2,6 @@
 //! checked like a single job.
 
 use tonic::Status;
-use trainyard_core::levels::Feature;
 use trainyard_proto::v1::{
     CreateJobSetRequest, IfExists, Job, JobContinuation, JobSetEntry, JobSetMember,
 };
@@ -12,7 +11,7 @@ use trainyard_shared::names::JobName;
 use trainyard_shared::validate;
 use trainyard_store::v1::{CreateJobSet, NewSetJob};
 
-use super::continued_job::Earlier;
+use super::continuation::Earlier;
 use super::fields::{check, check_request_id, child};
 use super::new_job::{self, read_file};
 use crate::context::Context;
@@ -89,10 +88,8 @@ pub(super) async fn prepare(
                     --output-storage to share one";
         warnings.push(text.to_owned());
     }
-    // At an older level no agent counts as new enough, and the command is refused for its level.
-    let is_known = context.changes.level.borrow().has(Feature::JOB_SETS);
-    let impossible = is_known.then(|| context.state().impossible_set(&members));
-    check(&name, impossible.flatten().as_slice())?;
+    let impossible = context.state().impossible_set(&members);
+    check(&name, impossible.as_slice())?;
     if !request.validate_only && parent.as_str() != request.parent {
         new_job::create_experiment(context, &parent).await?;
     }

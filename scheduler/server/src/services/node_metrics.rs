@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
-use tonic::{Code, Status};
+use tonic::Status;
 use trainyard_core::filter::Kind as FilterKind;
 use trainyard_core::{ListCursor, NodesQuery, State};
 use trainyard_grpc::node_metrics_service_client::NodeMetricsServiceClient;
@@ -126,13 +126,7 @@ fn complete(
     job: &str,
 ) -> NodeMetrics {
     let mut metrics = answer.unwrap_or_else(|status| NodeMetrics {
-        error: match status.code() {
-            Code::Unimplemented => format!(
-                "the node's agent ({}) is too old to report metrics: upgrade it",
-                node.agent_version
-            ),
-            _ => status.message().to_owned(),
-        },
+        error: status.message().to_owned(),
         ..NodeMetrics::default()
     });
     let inventory = node.inventory.as_ref();
@@ -195,7 +189,7 @@ mod tests {
         );
         let own = complete(&node, &holders, Ok(answer), "j");
         assert_eq!((own.gpus.len(), own.attempts.len()), (1, 1));
-        let old = complete(&node, &holders, Err(Status::unimplemented("")), "");
-        assert!(old.error.contains("upgrade it"), "{old:?}");
+        let away = complete(&node, &holders, Err(Status::unavailable("no route")), "");
+        assert_eq!(away.error, "no route");
     }
 }

@@ -9,7 +9,6 @@ use trainyard_core::access::Need;
 use trainyard_proto::v1::{Role, TestNodesRequest, TestNodesResponse};
 use trainyard_runtime::daemon::spawn;
 use trainyard_shared::names::NodeName;
-use trainyard_store::v1::{StartNodeTest, command::Kind};
 
 use super::fields::name;
 use crate::auth::open_streams;
@@ -30,7 +29,6 @@ pub(super) fn start(
 ) -> Result<TestStream, Status> {
     open_streams::require(context, Need::Role(Role::Operator), "")?;
     let leadership = context.leading()?;
-    context.require_level(Kind::StartNodeTest(StartNodeTest::default()))?;
     let test = Test::new(Arc::clone(context), complete(context, request)?, false);
     let (sender, receiver) = mpsc::channel(OUTBOUND);
     spawn::spawn(async move {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use trainyard_core::filter::Kind as FilterKind;
-use trainyard_core::levels::Feature;
 use trainyard_core::{NodesQuery, Refusal, State, remarks};
 use trainyard_grpc::node_service_server::NodeService;
 use trainyard_proto::v1::{
@@ -232,13 +231,10 @@ impl NodeService for Nodes {
             reservation.deadline = Some(deadline);
         }
         reservation.user = by;
-        // Below this level, every drain replaces the deadline.
-        let is_lasting = self.0.state().has_feature(Feature::LASTING_DRAINS);
-        reservation.ends_on_release &= is_lasting;
         let command = store::ReserveNode {
             node: request.name,
             reservation: Some(reservation),
-            clear_deadline: request.clear_deadline && is_lasting,
+            clear_deadline: request.clear_deadline,
         };
         respond(self.0.propose(Kind::ReserveNode(command)).await?)
     }

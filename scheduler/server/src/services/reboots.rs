@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use prost_types::Duration;
-use tonic::{Code, Status};
+use tonic::Status;
 use trainyard_core::Refusal;
 use trainyard_core::lease::is_live;
 use trainyard_grpc::node_maintenance_service_client::NodeMaintenanceServiceClient;
@@ -54,12 +54,10 @@ pub(super) async fn start(
     context.leading()?;
     // No job runs elsewhere if the installation has one node.
     request.allow_outage |= context.state().node_count() == 1;
-    let mut command = RebootNodes {
+    let command = RebootNodes {
         request: Some(request.clone()),
-        scheduler_hosts: BTreeMap::new(),
+        scheduler_hosts: ask_agents(context, &request).await?,
     };
-    context.require_level(Kind::RebootNodes(command.clone()))?;
-    command.scheduler_hosts = ask_agents(context, &request).await?;
     let id = u64::from_reply(context.propose(Kind::RebootNodes(command)).await?)?;
     let nodes = compress(request.nodes.iter().map(|it| last_segment(it)));
     tracing::info!(id, nodes, "a rolling reboot was requested");
@@ -122,7 +120,6 @@ async fn ask_agents(
     let mut problems: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (node, answer) in fanout::ask_all(context, agents, ask).await {
         let problem = match answer {
-            Err(error) if error.code() == Code::Unimplemented => "the agent is too old; upgrade it",
             Err(_) => "the agent does not respond; check it, or leave the node out",
             Ok(plan) if !plan.has_command => {
                 "agent.toml has no reboot_command; add reboot_command = [\"/usr/bin/systemctl\", \"reboot\"] and reload the agent"

@@ -1,14 +1,15 @@
 //! The data directory of an earlier release opens with this one: its snapshot, its log, and the
 //! state that they gave.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use prost::Message;
 use tokio::net::TcpListener;
 use trainyard_core::State;
-use trainyard_core::levels::Level;
-use trainyard_proto::v1::Workspace;
+use trainyard_core::levels::{self, Level};
+use trainyard_proto::v1::{ProvisioningState, Workspace};
 use trainyard_replication::transport::GrpcTransport;
 use trainyard_replication::{Handle, Member, Options, Replication};
 use trainyard_runtime::tls::{Authority, Role};
@@ -16,7 +17,7 @@ use trainyard_scheduler::config::{Config, Overrides};
 use trainyard_scheduler::daemon::run::Daemon;
 use trainyard_scheduler::replica::changes::Changes;
 use trainyard_scheduler::replica::state_machine::{Decision, Machine, SharedState};
-use trainyard_store::v1::{Command, CreateWorkspace, command::Kind};
+use trainyard_store::v1::{Command, CreateWorkspace, RaiseFeatureLevel, command::Kind};
 
 use crate::common::within;
 
@@ -37,7 +38,6 @@ fn start(data: &Path) -> (Handle<Decision>, SharedState) {
     options.retain_log_bytes = 16 * 1024;
     // On a busy machine a snapshot would take the place of the log that is to be read.
     options.snapshot_after_applying_ms = 3_600_000;
-    options.may_journal = Arc::new(true.into());
     let runtime = tokio::runtime::Handle::current();
     let transport = GrpcTransport::new(&options, runtime, |_: &trainyard_replication::Peer| {
         Err(String::new())
@@ -97,9 +97,59 @@ async fn same_state(release: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_from_before_feature_levels_is_replayed_and_raised() {
+async fn the_data_of_earlier_releases_rises_and_keeps_its_jobs_users_and_tokens() {
+    let mut kept = [0; 3];
+    for (_, release) in trainyard_builders::releases::fixtures() {
+        let counts = rises(&release).await;
+        kept = std::array::from_fn(|kind| kept[kind] + counts[kind]);
+    }
+    assert!(kept.iter().all(|count| *count > 0), "{kept:?}");
+}
+
+/// The jobs that are not being deleted, the users and the tokens.
+fn contents(state: &State) -> [BTreeSet<String>; 3] {
+    let jobs = state.jobs("workspaces/-/experiments/-", "", usize::MAX);
+    let jobs = jobs
+        .into_iter()
+        .filter(|job| job.provisioning_state() != ProvisioningState::Deleting);
+    let users = state.users("", usize::MAX);
+    let tokens = users
+        .iter()
+        .flat_map(|user| state.tokens(&user.name, "", usize::MAX));
+    [
+        jobs.map(|job| {
+            format!(
+                "{} {} {:?}",
+                job.name,
+                job.uid,
+                job.spec.map(|spec| spec.custom_toolkit_settings)
+            )
+        })
+        .collect(),
+        users.iter().map(|user| user.name.clone()).collect(),
+        tokens.map(|token| token.name).collect(),
+    ]
+}
+
+/// Returns how many jobs, users and tokens the data has.
+async fn rises(release: &str) -> [usize; 3] {
     let folder = tempfile::tempdir().unwrap();
-    unpack("level-1", folder.path());
+    let data = unpack(release, folder.path());
+    let then =
+        State::from_snapshot(&std::fs::read(files(release).join("member-state")).unwrap()).unwrap();
+    // The first thing that a leader does to the state. Its loops then expire these ancient jobs.
+    let mut risen = then.clone();
+    for level in [Level::FLOOR, Level::NEWEST].map(Level::number) {
+        let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level });
+        let outcome = risen.apply(
+            risen.index() + 1,
+            &levels::command(raise, Default::default()),
+        );
+        outcome.reply.unwrap();
+    }
+    let risen = State::from_snapshot(&risen.to_snapshot()).unwrap();
+    assert_eq!(contents(&risen), contents(&then), "{release}");
+
     let authority = Authority::create(GROUP).unwrap();
     let identity = authority.issue(&Role::Member(1)).unwrap();
     identity.save(&folder.path().join("tls")).unwrap();
@@ -108,13 +158,15 @@ async fn a_log_from_before_feature_levels_is_replayed_and_raised() {
     let config = Config::parse(&file, text, &Overrides::default()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let daemon = Daemon::start(config, Some(listener)).await.unwrap();
-    let mut level = daemon.context.changes.level.subscribe();
-    within(
-        "the new level",
-        level.wait_for(|level| *level == Level::NEWEST),
-    )
-    .await
-    .unwrap();
+    let mut site = daemon.context.changes.level.subscribe();
+    let newest = site.wait_for(|level| *level == Level::NEWEST);
+    within("the new level", newest).await.unwrap();
+    let level = then.feature_level().number();
+    assert!(
+        data.join(format!("level-{level}.backup")).exists(),
+        "{release}"
+    );
+    assert_eq!(contents(&daemon.context.state())[1], contents(&then)[1]);
     let created = daemon
         .context
         .propose(Kind::CreateWorkspace(CreateWorkspace {
@@ -127,6 +179,7 @@ async fn a_log_from_before_feature_levels_is_replayed_and_raised() {
         }));
     within("a create", created).await.unwrap();
     daemon.stop().await;
+    contents(&then).map(|all| all.len())
 }
 
 /// Makes the files for the release that this is: `member.tar.gz` and `member-state`. See the README

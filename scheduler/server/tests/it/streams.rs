@@ -231,7 +231,7 @@ async fn steps_are_for_the_user_of_the_job_and_are_audited_without_their_environ
     user(&site.group, "bob", &[(Role::Contributor, W)]).await;
     // The agent of this site does not have the service.
     for (name, code, text) in [
-        ("ann", Code::FailedPrecondition, "nodes/node-1 is too old"),
+        ("ann", Code::Unimplemented, "nodes/node-1"),
         ("bob", Code::PermissionDenied, "bob"),
     ] {
         let token = new_token(&site.group, 0, name).await.value;

@@ -134,7 +134,7 @@ impl Member {
             hello.observed = Some(observed.clone());
         }
         if let Some(observed) = &mut hello.observed {
-            trainyard_core::sessions::leave_out_news(observed, state.feature_level());
+            trainyard_core::sessions::prepare_report(observed);
         }
         drop(state);
         let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });

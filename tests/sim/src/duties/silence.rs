@@ -1,7 +1,6 @@
 //! What the leader does about silent hosts before their leases expire: it chooses witnesses,
 //! abandons unstarted attempts, and runs the fence command.
 
-use trainyard_core::levels::Feature;
 use trainyard_core::{State, witnesses};
 use trainyard_proto::v1::SiteSettings;
 use trainyard_store::v1::command::Kind;
@@ -49,7 +48,7 @@ impl Duties {
             (false, true) => 1_000,
             (false, false) => 300,
         });
-        if toggles && desk.state(State::feature_level).has(Feature::WITNESSES) {
+        if toggles {
             let settings = SiteSettings {
                 lease_ms: lease.lease_ms,
                 fence_ms: lease.fence_ms,

@@ -223,9 +223,7 @@ impl Host {
         };
         record.launched = true;
         let assignment = record.assignment.clone();
-        // An attempt that began at an earlier feature level has no agreed version.
-        let is_agreed = assignment.image_order.iter().any(|it| it.version.is_some());
-        if let Some(image) = record.status.image.as_ref().filter(|_| is_agreed) {
+        if let Some(image) = &record.status.image {
             env.witness.image_used(&assignment.job, &key.uid, &image.id);
         }
         self.put(key, At::Runs);

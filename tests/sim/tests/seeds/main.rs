@@ -45,11 +45,11 @@ fn rare_histories_hold() {
     for (seed, situation) in [
         (9, Situation::SmallGangNeedsLentNodes),
         (44_743_526_940_451, Situation::SmallGangNeedsLentNodes),
-        (49, Situation::CleanupNotReported),
-        (2514, Situation::StepFailsUnderWrongClock),
+        (57, Situation::CleanupNotReported),
+        (383, Situation::StepFailsUnderWrongClock),
         (110, Situation::RepeatedQuarantine),
-        (139, Situation::RepeatedQuarantine),
-        (16_397, Situation::OutdatedAssignment),
+        (35, Situation::RepeatedQuarantine),
+        (29, Situation::OutdatedAssignment),
     ] {
         assert!(
             check(seed, 1).situations.contains_key(&situation),
@@ -183,7 +183,7 @@ fn histories_with_changing_images_hold() {
 
 #[test]
 fn a_history_with_an_abandoned_start_holds() {
-    let outcome = run_one(100, true);
+    let outcome = run_one(52, true);
     assert_eq!(outcome.violation, None);
     assert!(
         outcome

@@ -201,7 +201,7 @@ impl State {
         {
             return Ok(());
         }
-        let way_out = if self.has_feature(Feature::JOB_SEQUENCES) {
+        let way_out = if self.has_feature(Feature::CONTINUATION) {
             "delete them first, or pass --new (ifExists: new) to use the name again"
         } else {
             "or delete them first"

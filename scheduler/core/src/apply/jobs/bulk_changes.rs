@@ -12,7 +12,7 @@ use trainyard_store::v1::{ChangeJobs, JobReference, TerminateCause, UpdateJob};
 use crate::apply::context::{Applied, Context, required};
 use crate::apply::jobs::changes::{CLUSTER, CLUSTERS, CONSTRAINTS, HELD, PRIORITY, does};
 use crate::apply::jobs::running::{can_requeue_while_stopping, only_limits};
-use crate::model::levels::{COMMENT, DISPLAY_NAME};
+use crate::model::job::{COMMENT, DISPLAY_NAME};
 use crate::model::outcome::{Refusal, Reply};
 use crate::rules::job_admission::Request;
 use crate::state::State;

@@ -19,8 +19,9 @@ use crate::apply::context::{
 };
 use crate::apply::jobs::dependencies::{CONDITION, Waits};
 use crate::apply::jobs::running::check_update;
+use crate::model::job::{COMMENT, DISPLAY_NAME};
 use crate::model::job::{has_secrets, is_batch_job, is_early, is_over, limit_s, order_key};
-use crate::model::levels::{COMMENT, DISPLAY_NAME, Feature};
+use crate::model::levels::Feature;
 use crate::model::outcome::{Refusal, Reply};
 use crate::model::sets::is_service;
 use crate::rules::job_admission::Request;
@@ -146,7 +147,7 @@ impl State {
         if let Some(job) = self.jobs.get_mut(name) {
             sequence = job.sequence;
             if is_renamed {
-                self.indexes.namesakes.remove(job, order_key(job));
+                self.indexes.singletons.remove(job, order_key(job));
             }
             if has(HELD) {
                 (job.held, job.held_by_suspension) = (wanted.held, false);
@@ -281,7 +282,7 @@ impl State {
             ));
         }
         if has_secrets(&spec) && secrets.is_empty() {
-            let way_out = if self.has_feature(Feature::JOB_SEQUENCES) {
+            let way_out = if self.has_feature(Feature::CONTINUATION) {
                 "pass them again, as in `trainyard job retry --secret NAME`"
             } else {
                 "create the job again with its secrets"

@@ -44,7 +44,7 @@ impl State {
         for (i, dependency) in dependencies.iter_mut().enumerate() {
             let id = dependency.job.as_ref().map_or("", |r| r.id.as_str());
             let checked = dependency_name(job, id).and_then(|name| {
-                let is_short = !id.contains('/') && self.level.has(Feature::JOB_SEQUENCES);
+                let is_short = !id.contains('/') && self.level.has(Feature::CONTINUATION);
                 let meant = is_short.then(|| {
                     let mut known = context.names.borrow_mut();
                     let meant = known.entry(name.clone());

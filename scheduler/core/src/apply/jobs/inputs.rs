@@ -23,7 +23,7 @@ impl State {
         written: &[JobDependency],
         resolved: &[JobDependency],
     ) -> Vec<JobInput> {
-        if !self.level.has(Feature::JOB_SEQUENCES) {
+        if !self.level.has(Feature::CONTINUATION) {
             return Vec::new();
         }
         let found = written.iter().zip(resolved).filter_map(|(written, full)| {

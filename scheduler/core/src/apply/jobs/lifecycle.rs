@@ -135,7 +135,7 @@ impl State {
         if let Some(existing) = self.jobs.lean(&name) {
             alive(&name, existing.provisioning_state())?;
             let mut refusal = Refusal::already_exists(&name);
-            if self.has_feature(Feature::JOB_SEQUENCES) {
+            if self.has_feature(Feature::CONTINUATION) {
                 refusal.message.push_str(REUSE_HINT);
             }
             return Err(refusal);

@@ -25,7 +25,7 @@ impl State {
     ) -> Option<String> {
         let group = self
             .indexes
-            .namesakes
+            .singletons
             .of(is_singleton(job).then_some(job)?)?;
         let earlier = group.range(..(job.sequence, 0)).next_back();
         let had_turn = |other: &Job| is_singleton(other) && entry_of(other).is_none();

@@ -15,7 +15,7 @@ use trainyard_store::v1::command::Kind;
 use trainyard_store::v1::{Command, CreateSubscription, Delete, SettleNotification};
 
 use crate::apply::context::{Applied, Context, required};
-use crate::model::levels::asks_for_notifications;
+use crate::model::new_jobs;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::state::State;
 use crate::state::jobs::JobTable;
@@ -157,4 +157,10 @@ impl State {
         }
         Ok(Reply::None)
     }
+}
+
+/// Whether the command creates jobs that ask for notifications.
+fn asks_for_notifications(kind: &Kind) -> bool {
+    let first = new_jobs::specs(kind).next();
+    first.is_some_and(|spec| spec.notifications.is_some())
 }

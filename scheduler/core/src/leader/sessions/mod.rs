@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trainyard_proto::v1::{Hello, WitnessReport};
 use trainyard_store::v1::LostNode;
 
-pub use self::session::{Session, leave_out_news};
+pub use self::session::{Session, prepare_report};
 use crate::leader::identity::{self, Doubt, Twin};
 use crate::rules::lease::{LeaseTable, LeaseTimes, Silence, as_lost};
 use crate::state::State;

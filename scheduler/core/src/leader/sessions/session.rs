@@ -13,7 +13,6 @@ use trainyard_shared::validate::stop_grace_ms;
 use trainyard_store::v1::ReportAttempts;
 
 use super::steps;
-use crate::model::levels::{Feature, Level, strip_status};
 use crate::state::State;
 
 /// One session, without its connection.
@@ -139,7 +138,7 @@ impl Session {
     /// its way: the state lacks what that one will say.
     pub fn next_report(&mut self, state: &State) -> Option<ReportAttempts> {
         let mut observed = self.observed.take()?;
-        leave_out_news(&mut observed, state.feature_level());
+        prepare_report(&mut observed);
         self.note_deleted_jobs(state, &observed.kept);
         self.note_spared_jobs(state, &observed);
         if !state.report_differs(&self.node, self.epoch, &observed) {
@@ -208,28 +207,23 @@ impl Session {
     }
 }
 
-/// Takes out of a view what members of older releases would not keep. To be done to each view
-/// before the log learns of it.
-pub fn leave_out_news(observed: &mut Observed, group: Level) {
-    observed.shut_down &= group.has(Feature::SHUTDOWN);
+/// Brings a view into the form that is stored, and bounds its size. To be done to each view before
+/// the log learns of it.
+pub fn prepare_report(observed: &mut Observed) {
     let statuses = observed.attempts.iter_mut();
     for status in statuses.filter_map(|attempt| attempt.status.as_mut()) {
         status
             .usage
             .take_if(|usage| !crate::model::goodput::is_valid(usage));
         steps::bound(status);
-        crate::model::subtasks::prepare_report(status, group);
+        crate::model::subtasks::prepare_report(status);
         // Linux limits the name of an account to 256 bytes.
         if status.account.len() > 256 {
             status.account.clear();
         }
-        if !group.has(Feature::IMAGE_VERSIONS) {
-            (status.image, status.step_images) = (None, Vec::new());
-        }
         let missing = &mut status.missing_files;
-        missing.retain(|text| group.has(Feature::JOB_SEQUENCES) && text.len() <= 1024);
+        missing.retain(|text| text.len() <= 1024);
         missing.truncate(4);
-        strip_status(status, |feature| group.has(feature));
     }
 }
 

@@ -12,7 +12,7 @@ use crate::model::outcome::{Refusal, RefusalKind};
 pub struct MemberRelease {
     /// Its resource name, such as `members/3`.
     pub member: String,
-    /// Such as `0.1.0`; empty for a release that does not report it.
+    /// Such as `0.2.0`; empty if it has not connected.
     pub version: String,
     /// The highest level that it supports; `None` while it is unreachable.
     pub knows: Option<Level>,
@@ -27,21 +27,13 @@ pub fn next(group: Level, members: &[MemberRelease]) -> Option<Level> {
         .filter(|lowest| !group.supports(*lowest))
 }
 
-/// The first reachable member that does not support this level. Replacing a dead member uses this
-/// instead of the installation's level, which cannot rise while that member is unreachable.
-pub fn older_member(level: Level, members: &[MemberRelease]) -> Option<&MemberRelease> {
-    members
-        .iter()
-        .find(|member| member.knows.is_some_and(|knows| !knows.supports(level)))
-}
-
 /// Refuses a command above the installation's level, and names the member that prevents a raise.
+/// The rise to the floor waits for no one, because members below it are refused.
 pub fn admit(command: &Command, group: Level, members: &[MemberRelease]) -> Result<(), Refusal> {
     let needed = Level::new(command.format);
     let raises = matches!(command.kind, Some(Kind::RaiseFeatureLevel(_)));
-    if group.supports(needed)
-        || raises && next(group, members).is_some_and(|next| next.supports(needed))
-    {
+    let reachable = next(group, members).unwrap_or_default().max(Level::FLOOR);
+    if group.supports(needed) || raises && reachable.supports(needed) {
         return Ok(());
     }
     let behind = members
@@ -68,12 +60,8 @@ pub fn admit(command: &Command, group: Level, members: &[MemberRelease]) -> Resu
             version,
             knows: Some(level),
         }) => {
-            let release = match version.as_str() {
-                "" => "an older release",
-                version => version,
-            };
             let why = format!(
-                "{member} runs {release}, which supports levels up to {}: upgrade it, or remove its TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL if that is set",
+                "{member} runs {version}, which supports levels up to {}: upgrade it, or remove its TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL if that is set",
                 level.0
             );
             (member.as_str(), why)

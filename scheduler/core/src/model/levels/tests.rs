@@ -1,7 +1,7 @@
 //! Tests of feature levels: which level a command needs, and when the group rises.
 
 use super::*;
-use trainyard_store::v1::{RaiseFeatureLevel, Sweep};
+use trainyard_store::v1::{RaiseFeatureLevel, RegisterNode, Sweep};
 
 use crate::model::outcome::RefusalKind;
 use crate::state::State;
@@ -37,76 +37,62 @@ fn the_group_rises_to_what_its_oldest_member_knows() {
         "one that is away may be old"
     );
     assert_eq!(next(Level(1), &[]), None);
-    assert_eq!(older_member(Level(2), &members), None);
-    assert_eq!(
-        older_member(Level(3), &[member(1, "", Some(2))])
-            .unwrap()
-            .member,
-        "members/1"
-    );
 }
 
 #[test]
 fn a_command_above_the_level_is_refused_and_names_the_older_member() {
-    let old = [member(1, "0.2.0", Some(2)), member(2, "", Some(1))];
-    let away = [member(1, "0.2.0", Some(2)), member(3, "0.2.0", None)];
-    for (members, words) in [
-        (
-            &old,
-            "members/2 runs an older release, which supports levels up to 1: upgrade it",
-        ),
-        (&away, "members/3 is unreachable"),
-    ] {
-        let refusal = admit(&raise(2), Level(1), members).unwrap_err();
+    let (floor, newest) = (Level::FLOOR, Level::NEWEST);
+    let new = member(1, "0.3.0", Some(newest.0));
+    let old = [new.clone(), member(2, "0.2.0", Some(floor.0))];
+    let away = [new.clone(), member(3, "0.3.0", None)];
+    let older = format!(
+        "members/2 runs 0.2.0, which supports levels up to {}: upgrade it",
+        floor.0
+    );
+    for (members, words) in [(&old, &*older), (&away, "members/3 is unreachable")] {
+        let refusal = admit(&raise(newest.0), floor, members).unwrap_err();
         assert_eq!(refusal.kind, RefusalKind::FeatureLevel);
         assert!(refusal.message.contains(words), "{refusal}");
     }
-    let new = [member(1, "0.2.0", Some(2))];
-    assert_eq!(admit(&raise(2), Level(1), &new), Ok(()));
-    assert!(admit(&raise(3), Level(1), &new).is_err());
+    let new = [new];
+    assert_eq!(admit(&raise(newest.0), floor, &new), Ok(()));
+    assert!(admit(&raise(newest.0 + 1), floor, &new).is_err());
     let sweep = command(Kind::Sweep(Sweep { limit: 1 }), Timestamp::default());
-    assert_eq!(admit(&sweep, Level(1), &old), Ok(()));
-    let other = Command { format: 2, ..sweep };
+    assert_eq!(admit(&sweep, floor, &old), Ok(()));
+    let other = Command {
+        format: newest.0,
+        ..sweep
+    };
     assert!(
-        admit(&other, Level(1), &new).is_err(),
+        admit(&other, floor, &new).is_err(),
         "not before the group has risen"
     );
-    assert_eq!(admit(&other, Level(2), &old), Ok(()));
+    assert_eq!(admit(&other, newest, &old), Ok(()));
 }
 
 #[test]
-fn a_grace_time_of_the_jobs_own_needs_its_level() {
-    let constraints = trainyard_proto::v1::JobConstraints {
-        stop_grace_time: Some(prost_types::Duration::default()),
-        ..Default::default()
-    };
-    let job = |constraints| Job {
-        spec: Some(trainyard_proto::v1::JobSpec {
-            constraints,
-            ..Default::default()
-        }),
-        ..Job::default()
-    };
-    assert_eq!(
-        of_job(Some(&job(Some(Box::new(constraints))))),
-        Feature::STOP_GRACE.level()
-    );
-    assert_eq!(of_job(Some(&job(None))), Level::LOWEST);
-    let mut everywhere = job(None);
-    let spec = everywhere.spec.get_or_insert_default();
-    spec.custom_toolkit_settings
-        .get_or_insert_default()
-        .each_node = true;
-    assert_eq!(of_job(Some(&everywhere)), Feature::LAUNCH_OPTIONS.level());
-    let constraints = trainyard_proto::v1::JobConstraints {
-        stop_signal: "SIGINT".into(),
-        ..Default::default()
-    };
-    let constraints = Some(Box::new(constraints));
-    assert_eq!(
-        of_job(Some(&job(constraints))),
-        Feature::RUN_SETTINGS.level()
-    );
+fn below_the_floor_only_the_rise_is_admitted_and_it_waits_for_no_dead_member() {
+    let members = [
+        member(1, "0.3.0", Some(Level::NEWEST.0)),
+        member(2, "", None),
+    ];
+    let sweep = command(Kind::Sweep(Sweep { limit: 1 }), Timestamp::default());
+    for level in (1..Level::FLOOR.0).map(Level) {
+        assert!(admit(&sweep, level, &members).is_err());
+        assert_eq!(admit(&raise(Level::FLOOR.0), level, &members), Ok(()));
+        assert!(admit(&raise(Level::NEWEST.0), level, &members).is_err());
+    }
+}
+
+#[test]
+fn a_site_at_the_floor_registers_a_newer_agent_without_its_level() {
+    for level in [Level::FLOOR, Level::NEWEST] {
+        let mut hello = Hello::default();
+        hello.inventory.get_or_insert_default().feature_level = FEATURE_LEVEL;
+        assert_eq!(strip_inventory(&mut hello, level), level == Level::FLOOR);
+        let register = Kind::RegisterNode(RegisterNode { hello: Some(hello) });
+        assert_eq!(level_of(&register), level);
+    }
 }
 
 #[test]

@@ -116,17 +116,14 @@ mod tests {
     fn each_phrase_converts_to_exactly_its_earlier_text() {
         assert!(phrases(BEFORE_12).count() > 50);
         for (today, earlier) in phrases(BEFORE_12) {
-            assert_eq!(
-                stored(today.to_owned(), Feature::HARDWARE_CHOICE.level()),
-                earlier
-            );
+            assert_eq!(stored(today.to_owned(), Level::new(11)), earlier);
             assert_eq!(
                 stored(today.to_owned(), Feature::PLAIN_MESSAGES.level()),
                 today
             );
         }
         for (today, earlier) in phrases(BEFORE_14) {
-            assert_eq!(stored(today.to_owned(), Feature::STALLS.level()), earlier);
+            assert_eq!(stored(today.to_owned(), Level::new(13)), earlier);
             assert_eq!(
                 stored(today.to_owned(), Feature::READABLE_TIMES.level()),
                 today
@@ -143,10 +140,7 @@ mod tests {
         };
         let refusal = Refusal::invalid_field("j", "limit", text("1d1.5s", "4h"));
         let earlier = Refusal::invalid_field("j", "limit", text("P1DT1.5S", "PT4H"));
-        assert_eq!(
-            stored_refusal(&refusal, Feature::STALLS.level()),
-            earlier.message
-        );
+        assert_eq!(stored_refusal(&refusal, Level::new(13)), earlier.message);
         assert_eq!(
             stored_refusal(&refusal, Feature::READABLE_TIMES.level()),
             refusal.message

@@ -13,8 +13,8 @@ use std::rc::Rc;
 use trainyard_proto::v1::{Cluster, JobSpec, Node, NodeSelector};
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::{
-    Requirement, Requirements, is_selective, lacking_gpus, least_gpu_memory_gb,
-    needs_context_agent, needs_continuing_agent, takes_whole_nodes,
+    Requirement, Requirements, agent_level, is_selective, lacking_gpus, least_gpu_memory_gb,
+    takes_whole_nodes,
 };
 
 use crate::model::capacity::{self, Part, Shape, count};
@@ -30,16 +30,16 @@ pub(crate) struct Selection<'a> {
     cluster: &'a Cluster,
     fleet_nodes: &'a [FleetNode],
     known: RefCell<Known>,
-    /// Whether GPUs that are out of service count.
+    /// Whether GPUs that are out of service count, and older agents.
     is_repaired: bool,
     /// The only nodes that the cluster can get. `None`: any that is available.
     offered: Option<&'a [&'a Node]>,
 }
 
 /// Least GPU memory, number of GPUs (where the cluster can have nodes with divided cards), and
-/// whether all GPUs of a node are needed; and whether the job rules out older agents, and whether
-/// it cannot use all nodes together.
-type Need = (u32, Option<u32>, bool, [bool; 3], bool);
+/// whether all GPUs of a node are needed; the feature level of its agents; and whether the job
+/// cannot use all nodes together.
+type Need = (u32, Option<u32>, bool, u32, bool);
 
 #[derive(Debug, Clone, Default)]
 struct Known {
@@ -151,22 +151,12 @@ impl<'a> Selection<'a> {
         let (spec, has_divided) = (spec?, self.has_divided());
         let gpus = has_divided.then(|| WantedGpus::of(spec));
         let needs_all = takes_whole_nodes(spec) && self.has_incomplete();
-        let needs_slurm =
-            spec.slurm_settings.is_some() && !self.state.indexes.without_slurm.is_empty();
-        let needs_context =
-            needs_context_agent(spec) && !self.state.indexes.without_contexts.is_empty();
-        let needs_continuation =
-            needs_continuing_agent(spec) && !self.state.indexes.without_continuation.is_empty();
+        let has_older = !self.is_repaired && !self.state.indexes.older_agents.is_empty();
+        let agent_level = if has_older { agent_level(spec) } else { 0 };
         let needs_several = gpus.is_some_and(|it| it.is_several());
         let is_constrained =
             spec.segment > 1 || spec.node_count > 1 && self.state.indexes.architectures.are_mixed();
-        if !(is_selective(spec)
-            || needs_several
-            || needs_all
-            || needs_slurm
-            || needs_context
-            || needs_continuation
-            || is_constrained)
+        if !(is_selective(spec) || needs_several || needs_all || agent_level > 0 || is_constrained)
         {
             return None;
         }
@@ -177,7 +167,7 @@ impl<'a> Selection<'a> {
             least_gpu_memory_gb(spec),
             gpus.and_then(|it| it.count),
             needs_all,
-            [needs_slurm, needs_context, needs_continuation],
+            agent_level,
             is_constrained,
         );
         let supplies = known.supplies.entry(key).or_default();
@@ -185,7 +175,7 @@ impl<'a> Selection<'a> {
             return Some(Rc::clone(supply));
         }
         known.count += 1;
-        let mut requirements = Requirements::of(spec);
+        let mut requirements = Requirements::of(spec).with_agent_level(agent_level);
         (requirements.0).retain(|it| needs_all || !matches!(it, Requirement::AllGpus));
         let supply = Rc::new(Supply {
             is_constrained,
@@ -228,7 +218,7 @@ impl<'a> Selection<'a> {
                 .get_or_insert_with(can_have)
     }
 
-    /// The same selection as if all GPUs were repaired.
+    /// The same selection as if all GPUs were repaired, and all agents upgraded.
     pub(crate) fn after_repairs(self) -> Self {
         self.known.borrow_mut().has_incomplete = Some(false);
         Self {
@@ -253,8 +243,10 @@ impl<'a> Selection<'a> {
             id,
             ..Supply::default()
         };
-        let suits_all =
-            requirements.0.is_empty() && !self.is_repaired && self.state.indexes.divided.is_empty();
+        let suits_all = requirements.0.is_empty()
+            && !self.is_repaired
+            && self.state.indexes.divided.is_empty()
+            && self.state.indexes.older_agents.is_empty();
         for (place, fleet_node) in self.fleet_nodes.iter().enumerate() {
             if suits_all && fleet_node.serves {
                 supply.held.push((place, fleet_node.size));

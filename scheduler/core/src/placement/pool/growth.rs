@@ -20,7 +20,6 @@ use trainyard_proto::v1::{Cluster, Node, NodeDeallocationOption, PowerState};
 use trainyard_store::v1::{NodeAssignment, NodeRelease, ReleaseCause};
 
 use crate::model::capacity::{self, Part, Shape, count, place};
-use crate::model::levels::Feature;
 use crate::placement::pool::reclaim::LentNodes;
 use crate::placement::pool::shares::{Shares, are_shared};
 use crate::placement::pool::short_cluster::{KEPT_AFTER_S, ShortCluster, first_waiting};
@@ -340,7 +339,7 @@ pub(crate) fn pooled(
     admission: &Admission,
     now: &Timestamp,
 ) -> Vec<NodeRelease> {
-    if lacking.len() < 2 || !state.has_feature(Feature::POOLED_GANGS) {
+    if lacking.len() < 2 {
         return Vec::new();
     }
     let spare: Vec<Vec<&Node>> = lacking

@@ -19,7 +19,6 @@ use trainyard_store::v1::{NodeRelease, ReleaseCause};
 
 use crate::model::capacity::{count, place};
 use crate::model::job::workspace_of;
-use crate::model::levels::Feature;
 use crate::placement::policy::Policy;
 use crate::placement::pool::shares::Shares;
 use crate::placement::pool::short_cluster::{ShortCluster, first_waiting};
@@ -188,10 +187,7 @@ impl<'a, 'w> LentNodes<'a, 'w> {
     fn idle_node(&self, shares: &mut Shares<'a>, short: &ShortCluster<'a>) -> Option<&'a Node> {
         let (state, name) = (self.state, &short.cluster.name);
         let (_, waited) = short.first.filter(|_| short.waits_long())?;
-        if !state.has_feature(Feature::SHARED_POOL)
-            || shares.party(name)?.held > 0
-            || shares.others_hold(name)?
-        {
+        if shares.party(name)?.held > 0 || shares.others_hold(name)? {
             return None;
         }
         let others: Vec<&'a str> = shares.others(name).collect();
@@ -213,9 +209,6 @@ impl<'a, 'w> LentNodes<'a, 'w> {
     /// first, and whether jobs run on them.
     fn borrowed(&self, shares: &mut Shares<'a>, short: &ShortCluster<'a>) -> Vec<(&'a Node, bool)> {
         let cluster = short.cluster;
-        if !self.state.has_feature(Feature::SHARED_POOL) {
-            return Vec::new();
-        }
         let mut found: Vec<(Place<'a>, &'a Node)> = Vec::new();
         let others: Vec<&Cluster> = shares
             .others(&cluster.name)

@@ -127,13 +127,7 @@ impl<'a> SuitableNodes<'a> {
             && indexes.divided.is_empty()
             && !indexes.architectures.are_mixed()
             && indexes.incomplete.is_empty()
-            && [
-                &indexes.without_slurm,
-                &indexes.without_contexts,
-                &indexes.without_continuation,
-            ]
-            .iter()
-            .all(|lacking| lacking.is_empty() || lacking.len() == state.node_count());
+            && [0, state.node_count()].contains(&indexes.older_agents.len());
         if scaling::auto(cluster).is_none() || is_any_node {
             return intake;
         }

@@ -12,7 +12,6 @@ use trainyard_store::v1::{ApplyPlan, NodeRelease, ReleaseCause};
 
 use crate::model::capacity::{self, Shape, count, place};
 use crate::model::job::workspace_of;
-use crate::model::levels::Feature;
 use crate::placement::pool::shares::Shares;
 use crate::placement::pool::short_cluster::first_waiting;
 use crate::placement::pool::suitable_nodes::Source;
@@ -72,9 +71,7 @@ impl<'a> Turn<'a> {
         waiting.sort_by_key(|(cluster, (job, waited))| {
             Reverse((has_had_turn(state, &cluster.name, job), *waited))
         });
-        let mut overdue = waiting
-            .iter()
-            .filter(|(_, (_, waited))| *waited >= TURN_S && state.has_feature(Feature::TURNS));
+        let mut overdue = waiting.iter().filter(|(_, (_, waited))| *waited >= TURN_S);
         overdue.find_map(|&(cluster, (job, _))| {
             let spec = job.spec.as_ref()?;
             let demand = Demand::of(state, job, admission)?;

@@ -18,7 +18,6 @@ use trainyard_store::v1::Preemption;
 
 use crate::model::capacity::{Part, Shape, place};
 use crate::model::job::{is_automatic_test, is_underway, open_attempt, queue_key, workspace_of};
-use crate::model::levels::Feature;
 use crate::model::sets::is_service;
 use crate::placement::policy::Policy;
 use crate::placement::pool::reclaim::left_alone_for;
@@ -60,10 +59,8 @@ pub(super) type Victims<'a> = BTreeMap<&'a str, Victim<'a>>;
 
 /// Whether running jobs of this cluster can be preempted.
 pub(crate) fn preempts(state: &State, cluster: &Cluster) -> bool {
-    let level = state.feature_level();
     let has_guarantees = || state.workspaces.values().any(|it| it.guaranteed_nodes > 0);
-    Policy::of(cluster).preempts_by_priority && level.has(Feature::PREEMPTION)
-        || is_shared(cluster) && level.has(Feature::QUEUE_RESERVATIONS) && has_guarantees()
+    Policy::of(cluster).preempts_by_priority || is_shared(cluster) && has_guarantees()
 }
 
 impl<'a> Walk<'a> {

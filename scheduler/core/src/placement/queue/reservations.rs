@@ -21,7 +21,6 @@ use super::order::Waiting;
 use super::preemption::fits_without;
 use super::walk::Walk;
 use crate::model::job::workspace_of;
-use crate::model::levels::Feature;
 use crate::placement::nodes::fit::{Hold, Reservation};
 use crate::rules::admission::Admission;
 use crate::state::State;
@@ -266,9 +265,6 @@ impl<'a> Walk<'a> {
 
     /// What the state must remember after this walk; `None`: it does already.
     pub(crate) fn remembered(&self, admission: &Admission) -> Option<QueueReservations> {
-        if !self.state.has_feature(Feature::QUEUE_RESERVATIONS) {
-            return None;
-        }
         let mut reservations: Vec<JobReservation> = self
             .made
             .iter()

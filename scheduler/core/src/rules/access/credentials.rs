@@ -11,7 +11,6 @@ use trainyard_proto::v1::{JobCredential, JoinTokenKind, Origin, Role, Subscripti
 use trainyard_store::v1::Caller;
 
 use crate::model::job::workspace_of;
-use crate::model::levels::Feature;
 use crate::rules::access::roles::{Denied, Need, Rights, name_of};
 use crate::state::State;
 
@@ -129,12 +128,11 @@ impl State {
     /// The value of `Job.only_workspace` for the jobs that this request creates.
     pub fn limits_jobs(&self, caller: &Caller) -> bool {
         let token = token_id(caller).and_then(|id| self.token_with_id(id));
-        let is_limited = token.is_some_and(|token| !token.workspace.is_empty())
+        token.is_some_and(|token| !token.workspace.is_empty())
             || self
                 .jobs
                 .model(&caller.job)
-                .is_some_and(|job| job.only_workspace);
-        is_limited && self.level.has(Feature::LIMITED_JOBS)
+                .is_some_and(|job| job.only_workspace)
     }
 
     fn limit_of(&self, caller: &Caller) -> Result<Option<Limit<'_>>, Lapsed> {
@@ -215,20 +213,19 @@ impl State {
         Ok(())
     }
 
-    /// The origin of a credential that this request creates; `None` while the log cannot store it.
-    /// `holder`: the user of a new API token.
-    pub fn origin_of(&self, caller: &Caller, holder: Option<&str>) -> Option<Origin> {
+    /// The origin of a credential that this request creates. `holder`: the user of a new API token.
+    pub fn origin_of(&self, caller: &Caller, holder: Option<&str>) -> Origin {
         let mut issuers = self.issuers_of(caller).to_vec();
         if holder.is_some_and(|holder| holder != caller.user) && !issuers.contains(&caller.user) {
             issuers.push(caller.user.clone());
         }
         // A token has its own user's rights anyway.
         issuers.retain(|issuer| Some(issuer.as_str()) != holder);
-        self.level.has(Feature::CREDENTIALS).then(|| Origin {
+        Origin {
             user: caller.user.clone(),
             credential: caller.credential.clone(),
             issuers,
-        })
+        }
     }
 
     /// The administrators on whom the API token of this request depends.

@@ -13,7 +13,6 @@ use trainyard_shared::names::{UserName, last_segment};
 use trainyard_shared::text::{escape, time};
 use trainyard_store::v1::{MembershipUpdate, Ticket};
 
-use crate::model::levels::Feature;
 use crate::rules::access::groups::membership;
 use crate::state::State;
 
@@ -299,10 +298,6 @@ impl State {
         wanted: &VouchForJobRequest,
         now: &Timestamp,
     ) -> Result<Ticket, VouchRefusal> {
-        if !self.level.has(Feature::GROUPS) {
-            let text = "jobs get no credential until all schedulers run a release that supports it; ask an administrator to upgrade them";
-            return refuse("NO_JOB_CREDENTIAL", text.to_owned());
-        }
         let node = format!("nodes/{host}");
         let running = self.live_attempt(&wanted.job, &wanted.uid, wanted.attempt);
         let here = running.filter(|(job, attempt)| {

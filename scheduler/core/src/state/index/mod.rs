@@ -7,11 +7,11 @@ pub(crate) mod end_times;
 pub(crate) mod failed_checks;
 pub(crate) mod failed_dependents;
 pub(crate) mod fleet;
-pub(crate) mod namesakes;
 pub(crate) mod queue;
 pub(crate) mod running;
 pub(crate) mod scripts;
 pub(crate) mod sets;
+pub(crate) mod singletons;
 pub(crate) mod topology;
 pub(crate) mod user_totals;
 
@@ -24,10 +24,10 @@ use crate::model::maps::{edit_nested, remove_nested};
 use crate::state::index::failed_checks::FailedChecks;
 use crate::state::index::failed_dependents::FailedDependents;
 use crate::state::index::fleet::Fleet;
-use crate::state::index::namesakes::Namesakes;
 use crate::state::index::queue::QueueIndex;
 use crate::state::index::running::RunningJobs;
 use crate::state::index::scripts::KeptScripts;
+use crate::state::index::singletons::Singletons;
 use crate::state::index::user_totals::UserTotals;
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::ledger::{PeriodTotals, UserHistories};
@@ -61,12 +61,8 @@ pub(crate) struct Indexes {
     pub(crate) incomplete: BTreeSet<String>,
     /// Nodes with MIG instances or replicas. As up to date as `fleets`.
     pub(crate) divided: BTreeSet<String>,
-    /// Nodes whose agents cannot run jobs with `slurm_settings`. As up to date as `fleets`.
-    pub(crate) without_slurm: BTreeSet<String>,
-    /// The same for jobs with a context.
-    pub(crate) without_contexts: BTreeSet<String>,
-    /// The same for jobs that continue another job, or belong to a set.
-    pub(crate) without_continuation: BTreeSet<String>,
+    /// Nodes whose agents are of the last release. As up to date as `fleets`.
+    pub(crate) older_agents: BTreeSet<String>,
     /// The jobs that have the files of an earlier job or of a set, by the UUID in their path.
     pub(crate) continuing: BTreeMap<String, BTreeSet<Arc<str>>>,
     /// As up to date as `fleets`.
@@ -106,7 +102,7 @@ pub(crate) struct Indexes {
     pub(crate) numbers: BTreeMap<u32, Arc<str>>,
     pub(crate) sets: sets::Sets,
     /// Unfinished jobs that have a display name.
-    pub(crate) namesakes: Namesakes,
+    pub(crate) singletons: Singletons,
     /// GPU-hours that ended attempts used in the present periods of the limits.
     pub(crate) spent: PeriodTotals,
     /// What users had lately and how long their jobs took.

@@ -333,7 +333,7 @@ mod tests {
                 &[queue.to_owned()],
                 Notification::default(),
                 Timestamp::default(),
-                Feature::NOTIFICATIONS.level(),
+                Level::new(13),
             );
         }
     }

@@ -1,6 +1,6 @@
 //! What the agents of a random history report.
 
-use trainyard_core::levels::Feature;
+use trainyard_core::levels::Level;
 
 use super::*;
 
@@ -90,7 +90,7 @@ impl Chaos {
             exports,
             conditions: condition.into_iter().collect(),
             dismissed: desired.dismissed,
-            shut_down: s.b % 23 == 5 && self.state.has_feature(Feature::SHUTDOWN),
+            shut_down: s.b % 23 == 5 && self.state.feature_level().supports(Level::new(11)),
             ..Default::default()
         }
     }
@@ -118,7 +118,7 @@ impl Chaos {
                     .into_iter()
                     .collect(),
                 can_export: true,
-                continues_jobs: self.state.has_feature(Feature::JOB_SETS),
+                continues_jobs: self.state.feature_level().supports(Level::FLOOR),
                 task_users: vec!["alice".to_owned()],
                 mac: "02:00:00:00:00:01".to_owned(),
                 ..Inventory::default()

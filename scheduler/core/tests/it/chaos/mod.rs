@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use prost_types::{Duration, FieldMask, Timestamp};
-use trainyard_core::levels::{Feature, Level, level_of};
+use trainyard_core::levels::{Level, level_of};
 use trainyard_core::{State, placement};
 use trainyard_proto::v1::*;
 use trainyard_store::v1::{self as store, Command, command::Kind};
@@ -163,10 +163,7 @@ impl Chaos {
             user: format!("u{}", step.b % 3),
             address: "10.0.0.1".to_owned(),
         });
-        let level = kind.as_ref().map_or(Level::LOWEST, level_of);
-        let level = caller
-            .as_ref()
-            .map_or(level, |_| level.max(Feature::USERS.level()));
+        let level = kind.as_ref().map_or(Level::FLOOR, level_of);
         let command = Command {
             format: level.number(),
             time: Some(Timestamp {
@@ -177,8 +174,8 @@ impl Chaos {
             kind,
             request_id: String::new(),
         };
-        let (id, level) = (format!("r{}", step.d % 8), self.state.feature_level());
-        Some(trainyard_core::levels::with_request_id(command, &id, level))
+        let id = format!("r{}", step.d % 8);
+        Some(trainyard_core::levels::with_request_id(command, &id))
     }
 
     fn kind(&mut self, s: &Step) -> Option<Option<Kind>> {
@@ -272,7 +269,7 @@ impl Chaos {
                 request_id,
             }),
             22 => Kind::DeleteFileServer(delete(server(a, b))),
-            29..33 if self.state.has_feature(Feature::JOB_SETS) => {
+            29..33 if self.state.feature_level().supports(Level::FLOOR) => {
                 Kind::CreateJobSet(sets::command(s, &self.after(0), uid, request_id))
             }
             23..33 => Kind::CreateJob(store::CreateJob {

@@ -1,6 +1,6 @@
 //! Random plans, which the state must check before it applies them.
 
-use trainyard_core::levels::Feature;
+use trainyard_core::levels::Level;
 
 use super::*;
 
@@ -99,7 +99,9 @@ impl Chaos {
                     attempt: 1,
                     to: job(s.a, s.c),
                     for_guarantee: s.d.is_multiple_of(3),
-                    waiting_job: if s.d % 4 == 1 && self.state.has_feature(Feature::JOB_SETS) {
+                    waiting_job: if s.d % 4 == 1
+                        && self.state.feature_level().supports(Level::FLOOR)
+                    {
                         job(s.a, s.c)
                     } else {
                         String::new()

@@ -1,7 +1,5 @@
 //! Each limit in one small situation.
 
-use trainyard_core::levels::{Feature, level_of};
-
 use super::*;
 
 fn gpus(limit: u32) -> Quota {
@@ -191,10 +189,6 @@ fn a_limit_of_a_cluster_changes_only_when_it_is_named() {
         ..JobLimits::default()
     };
     site.set_limits(limits);
-    assert_eq!(
-        level_of(site.w.log.last().unwrap().kind.as_ref().unwrap()),
-        Feature::LIMITS.level()
-    );
     site.w.set_policy(QueueOrder::Fifo, 0);
     let with_max = |time| Cluster {
         name: world::C.into(),

@@ -1,7 +1,5 @@
 //! The limits on a user's queued jobs and on the size of their jobs.
 
-use trainyard_core::levels::{Feature, level_of};
-
 use super::*;
 
 const KIB: usize = 1 << 10;
@@ -17,7 +15,6 @@ impl Site {
             }),
             earlier_leases_expired: false,
         });
-        assert_eq!(level_of(&command), Feature::SUBMISSION_LIMITS.level());
         site.w.ok(command);
         site
     }
@@ -40,7 +37,6 @@ impl Site {
             }),
             update_mask: mask(&[user.map_or("each_user.queued_jobs", |_| "users.queued_jobs")]),
         });
-        assert_eq!(level_of(&command), Feature::SUBMISSION_LIMITS.level());
         self.w.ok(command);
     }
 

@@ -1,5 +1,5 @@
 use ExecutionState::{Failed, Queued, Running, Succeeded};
-use trainyard_core::deadlines::Deadlines;
+use trainyard_core::deadlines;
 use trainyard_core::stalls::{Stalls, Verdict};
 use trainyard_shared::job::continuation::output_segment;
 
@@ -344,8 +344,15 @@ fn the_time_limit_of_a_trainer_counts_before_the_same_limit_of_its_server() {
         ],
     );
     w.launch("rl");
-    w.now += 60;
-    let (overdue, _) = Deadlines::default().look(&w.state, &w.time(), 0);
+    for id in ["rl-server", "rl-trainer"] {
+        let reached = AttemptNodeStatus {
+            time_limit_reached: Some(true),
+            ..crate::world::status(AttemptNodePhase::Running)
+        };
+        let node = w.nodes_of(id).remove(0);
+        w.report_status(&node, id, reached);
+    }
+    let overdue = deadlines::overdue(&w.state);
     assert_eq!(
         Vec::from_iter(overdue.iter().map(|it| &it.name)),
         [&job("rl-trainer")]
@@ -424,7 +431,7 @@ fn a_service_runs_for_as_long_as_a_restarted_or_extended_job() {
     w.finish("ft-worker", 1);
     w.launch("ft");
     w.now += 30;
-    let (overdue, _) = Deadlines::default().look(&w.state, &w.time(), 0);
+    let overdue = deadlines::overdue(&w.state);
     assert_eq!(overdue, []);
 
     let mut w = site(2, 1);

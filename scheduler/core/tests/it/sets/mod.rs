@@ -14,7 +14,6 @@ use crate::world::{World, job, spec, status};
 fn site(nodes: u32, gpus: u32) -> World {
     let mut w = World::new(nodes, gpus);
     w.rise();
-    w.has_new_agents = true;
     for node in 1..=nodes {
         w.hello(&format!("n{node}"), gpus, "boot-1", vec![]);
     }

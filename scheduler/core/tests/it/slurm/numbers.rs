@@ -115,7 +115,6 @@ fn an_array_stores_its_script_once_and_keeps_its_texts() {
 #[test]
 fn an_array_can_have_a_number_that_none_of_its_jobs_has() {
     let mut w = world(1);
-    assert!(!w.state.numbers_arrays(), "the agent is older");
     let command = store::CreateJobArray {
         request_id: "r".into(),
         append_number: true,

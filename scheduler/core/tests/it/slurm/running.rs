@@ -2,7 +2,6 @@
 
 use AttemptNodePhase::{Cleaned, Running};
 use ExecutionState::{Failed, Queued};
-use trainyard_core::levels::Feature;
 use trainyard_core::sessions::Session;
 
 use super::*;
@@ -169,55 +168,4 @@ fn failures_of_unrelated_scripts_are_not_blamed_on_a_node() {
         }
     }
     assert_eq!(w.state.node("nodes/n1").unwrap().quarantine, None);
-}
-
-#[test]
-fn the_details_of_steps_and_the_default_for_mpi_wait_for_their_level() {
-    use trainyard_core::levels::level_of;
-    let step = Step {
-        usage: Some(Default::default()),
-        ..Default::default()
-    };
-    let timed_out = Step {
-        timed_out: true,
-        ..Default::default()
-    };
-    for (steps, task_totals, feature) in [
-        (vec![step], None, Feature::STEP_USAGE),
-        (Vec::new(), Some(Box::default()), Feature::STEP_USAGE),
-        (vec![timed_out], None, Feature::STEP_TIMEOUTS),
-    ] {
-        let status = Some(AttemptNodeStatus {
-            steps,
-            task_totals,
-            ..status(Running)
-        });
-        for level in [Feature::SLURM.level(), feature.level()] {
-            let attempts = vec![ObservedAttempt {
-                status: status.clone(),
-                ..Default::default()
-            }];
-            let mut observed = Observed {
-                attempts,
-                ..Default::default()
-            };
-            trainyard_core::sessions::leave_out_news(&mut observed, level);
-            let report = store::ReportAttempts {
-                attempts: observed.attempts,
-                ..Default::default()
-            };
-            assert_eq!(
-                level_of(&Kind::ReportAttempts(report)).max(Feature::SLURM.level()),
-                level
-            );
-        }
-    }
-    let config = SlurmConfig {
-        default_mpi: "pmix".into(),
-        ..Default::default()
-    };
-    assert_eq!(
-        level_of(&Kind::UpdateSlurmConfig(config)),
-        Feature::MPI_DEFAULT.level()
-    );
 }

@@ -80,22 +80,11 @@ fn a_job_can_wait_for_the_start_of_a_job_or_an_array() {
 }
 
 #[test]
-fn a_slurm_job_runs_only_on_new_agents_and_on_the_nodes_that_it_names() {
-    let mut w = World::new(3, 2);
-    w.rise();
-    w.try_job("any", script(), "").unwrap();
+fn a_slurm_job_runs_only_on_the_nodes_that_it_names() {
+    let mut w = world(3);
     w.submit("plain", 1);
-    assert_eq!(running(&mut w), ["plain"]);
-    assert!(
-        w.explain("any").summary.contains("agent"),
-        "{:?}",
-        w.explain("any")
-    );
-    w.run("plain", 0);
-    upgrade(&mut w, "n2");
     w.plan();
-    assert_eq!(w.nodes_of("any"), ["n2"]);
-    upgrade(&mut w, "n3");
+    assert_eq!(w.nodes_of("plain"), ["n1"]);
     let mut chosen = script();
     chosen.node_selector.get_or_insert_default().nodes = vec!["n[1,3]".into()];
     w.try_job("chosen", chosen, "").unwrap();
@@ -177,4 +166,17 @@ fn without_a_time_limit_a_job_has_the_maximum_or_none() {
         }),
     }));
     assert_eq!(limit(&mut w, "b"), seconds);
+}
+
+#[test]
+fn below_level_22_a_start_on_an_agent_without_the_flag_is_still_skipped() {
+    for (level, state) in [(21, ExecutionState::Queued), (22, ExecutionState::Running)] {
+        let mut w = World::new(1, 2);
+        w.ok(Kind::RaiseFeatureLevel(store::RaiseFeatureLevel { level }));
+        w.try_job("j", script(), "").unwrap();
+        let plan = trainyard_core::placement::plan(&w.state, &w.unresponsive, &w.time());
+        assert_eq!(plan.starts.len(), 1);
+        w.ok(Kind::ApplyPlan(plan));
+        assert_eq!(w.execution("j"), state);
+    }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use prost_types::Timestamp;
 use trainyard_builders::JobBuilder;
 use trainyard_core::levels::Level;
-use trainyard_core::{Change, Outcome, Refusal, Reply, State, placement};
+use trainyard_core::{Change, Outcome, Refusal, Reply, State, deadlines, placement};
 use trainyard_proto::v1::*;
 use trainyard_store::v1 as store;
 use trainyard_store::v1::command::Kind;
@@ -23,8 +23,6 @@ pub struct World {
     pub log: Vec<store::Command>,
     pub now: i64,
     pub unresponsive: BTreeSet<String>,
-    /// Whether the agents that register can run job sets.
-    pub has_new_agents: bool,
 }
 
 impl World {
@@ -153,7 +151,6 @@ impl World {
             inventory: Some(Inventory {
                 address: format!("10.0.0.{}", &node[1..]),
                 cpus: 8,
-                continues_jobs: self.has_new_agents,
                 gpus: (0..gpus)
                     .map(|index| Gpu {
                         index,
@@ -228,6 +225,17 @@ impl World {
         };
         self.try_job(id, spec, "").expect("job accepted");
         job(id)
+    }
+
+    /// The node reports that the job has reached its time limit, and the leader stops the job.
+    pub fn expire(&mut self, node: &str, id: &str) {
+        let reached = AttemptNodeStatus {
+            time_limit_reached: Some(true),
+            ..status(AttemptNodePhase::Running)
+        };
+        self.report_status(node, id, reached);
+        let [overdue] = deadlines::overdue(&self.state).try_into().unwrap();
+        self.ok(Kind::TerminateJob(overdue));
     }
 
     /// Lets the group rise to what this release knows.

@@ -231,7 +231,7 @@ impl Rig {
                     Some(listener) => listener,
                     None => rebind(&self.members[id as usize - 1].address).await,
                 };
-                let service = PeerServer::service(&options, handle.inbound(), || Ok(()));
+                let service = PeerServer::service(&options, handle.inbound());
                 let runtime = tokio::runtime::Builder::new_multi_thread()
                     .worker_threads(1)
                     .enable_all()

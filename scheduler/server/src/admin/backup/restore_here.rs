@@ -18,7 +18,7 @@ use std::path::PathBuf;
 
 use prost_types::Timestamp;
 use trainyard_core::State;
-use trainyard_core::levels::{self, Feature};
+use trainyard_core::levels::{self, Level};
 use trainyard_proto::v1::SiteSettings;
 use trainyard_replication::store::data_dir;
 use trainyard_replication::{Options, seed_successor};
@@ -327,7 +327,7 @@ fn settle(
     let lease_ms = (lease.lease_ms + lease.fence_ms).max(state.earlier_lease_ms());
     // The scheduler that wrote the backup was running then.
     let wait_ms = lease_ms.saturating_sub(down_for_ms.min(age_ms));
-    let level = Feature::RECOVERY.level().number();
+    let level = Level::FLOOR.number();
     let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level });
     state.apply(position, &levels::command(raise, taken));
     // Attempts from an older backup would be charged, and held to their time limits, for hours in

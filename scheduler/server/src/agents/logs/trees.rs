@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 use trainyard_core::access::Need;
 use trainyard_grpc::node_file_service_client::NodeFileServiceClient;
 use trainyard_proto::v1::{CopyJobFilesRequest, FileBatch, ReadNodeFilesRequest, Role};
@@ -108,11 +108,6 @@ async fn ask_nodes(
                 responses.push((node, first, rest));
             }
             Ok(_) => {}
-            Err(error) if error.code() == Code::Unimplemented => {
-                return Err(Status::unimplemented(format!(
-                    "{node} runs an older release"
-                )));
-            }
             Err(error) => failures.add(&node, &error),
         }
     }

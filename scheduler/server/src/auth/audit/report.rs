@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Status;
-use trainyard_core::levels::Feature;
 use trainyard_grpc::access_service_client::AccessServiceClient;
 use trainyard_proto::v1::{AuditRecord, ReportCallsRequest, Token};
 use trainyard_store::v1::{TakeAudit, command::Kind};
@@ -28,11 +27,6 @@ pub(crate) async fn run(context: Arc<Context>) {
             () = context.audit.batch.notified(), if !has_failed => {}
             // What is gathered goes along if there is time.
             () = context.stopping.cancelled() => {}
-        }
-        if !context.changes.level.borrow().has(Feature::USERS) {
-            // The log cannot hold them yet; the daemon's own log has them.
-            context.audit.take();
-            continue;
         }
         let records = context.audit.take();
         has_failed = false;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trainyard_core::levels::Feature;
 use trainyard_store::v1::{EnforceRoles, command::Kind};
 
 use super::retry::{NextStep, after};
@@ -23,15 +22,6 @@ pub(super) async fn run(context: Arc<Context>) {
                  then enforce them with `trainyard user enforce`"
             );
         }
-        return;
-    }
-    let mut level = context.changes.level.subscribe();
-    // An error means that the daemon ends.
-    if level
-        .wait_for(|level| level.has(Feature::USERS))
-        .await
-        .is_err()
-    {
         return;
     }
     loop {

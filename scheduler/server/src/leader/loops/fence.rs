@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use trainyard_core::fence::{FencePolicy, Fencer};
-use trainyard_core::levels::Feature;
 use trainyard_store::v1::{MarkNodesLost, command::Kind};
 
 use super::retry::decide;
@@ -93,11 +92,7 @@ fn check(context: &Context, leadership: &Leadership, fencer: &mut Fencer) -> Vec
 
 /// Records the loss. False: the leadership is lost.
 async fn mark(context: &Context, lost: MarkNodesLost) -> bool {
-    let command = if context.changes.level.borrow().has(Feature::FENCING) {
-        Kind::MarkNodesFenced(lost)
-    } else {
-        Kind::MarkNodesLost(lost)
-    };
+    let command = Kind::MarkNodesFenced(lost);
     let decided = decide(context, "fenced nodes", command, INTERVAL).await;
     decided.is_some()
 }

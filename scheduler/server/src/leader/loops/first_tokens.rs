@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
-use trainyard_core::RefusalKind;
 use trainyard_store::v1::{CreateJoinToken, command::Kind};
 
 use super::retry::{NextStep, after};
 use crate::context::Context;
 use crate::pki::FIRST_TOKENS;
 
-/// Pause while the group does not know such commands yet.
+/// Pause after the log was overloaded.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs until the file is gone.
@@ -33,7 +32,6 @@ pub(super) async fn run(context: Arc<Context>) {
     while let Ok(first) = CreateJoinToken::decode_length_delimited(&mut rest) {
         loop {
             match context.decide(Kind::CreateJoinToken(first.clone())).await {
-                Ok(Err(refusal)) if refusal.kind == RefusalKind::FeatureLevel => {}
                 // Known: this member led before and could not remove the file.
                 Ok(_) => break,
                 Err(error) if after("first join tokens", &error) == NextStep::End => return,

@@ -13,7 +13,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trainyard_core::levels::Feature;
 use trainyard_store::v1::command::Kind;
 
 use crate::context::Context;
@@ -58,9 +57,6 @@ pub(crate) async fn write_last(context: &Context) {
 
 /// Samples that cannot be written become a gap: a second try could count them twice.
 async fn write(context: &Context, leadership: &Leadership) {
-    if !context.changes.level.borrow().has(Feature::GOODPUT) {
-        return;
-    }
     let pending = std::mem::take(&mut *leadership.usage.pending());
     let Some(command) = pending.to_command() else {
         return;

@@ -53,6 +53,12 @@ pub async fn supervise(context: Arc<Context>, published: watch::Sender<Option<Ar
             },
             () = context.stopping.cancelled() => return,
         };
+        // No loop, session or request sees a state below the floor.
+        tokio::select! {
+            () = levels::reach_floor(&context) => {}
+            _ = log.wait_for(|status| !leads(status) || status.term != term) => continue,
+            () = context.stopping.cancelled() => return,
+        }
         let leadership = Leadership::of_state(term, &context.state(), context.config.lease);
         let leadership = Arc::new(leadership);
         tracing::info!(term, "leads");
@@ -87,7 +93,7 @@ fn all(context: &Arc<Context>, leadership: &Arc<Leadership>) -> Vec<Boxed<()>> {
         boxed(administrators::run(context())),
         boxed(audit::run(context())),
         boxed(first_tokens::run(context())),
-        boxed(deadlines::run(context(), leadership())),
+        boxed(deadlines::run(context())),
         boxed(stalls::run(context(), leadership())),
         boxed(node_tests::run(context(), leadership())),
         boxed(reboots::run(context(), leadership())),

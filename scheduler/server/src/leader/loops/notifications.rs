@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use tokio::task::{AbortHandle, JoinSet};
 use trainyard_core::access::Need;
-use trainyard_core::levels::Feature;
 use trainyard_core::summarized_count;
 use trainyard_proto::v1::{Job, NotificationChannel as Channel, NotificationEvent, Role};
 use trainyard_runtime::daemon::spawn::boxed;
@@ -185,7 +184,7 @@ impl Delivery<'_> {
         let limit = context.config.notifications.hourly_limit(self.channel);
         let counter = Counter::Messages(self.channel);
         let taken = (context.notifier.rates()).take(subscriber(self.queue), counter, limit, now);
-        if taken.is_err() && context.state().has_feature(Feature::NOTIFICATION_SUMMARIES) {
+        if taken.is_err() {
             self.limited_since = Some(now);
             return false;
         }

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trainyard_core::levels::{Feature, Level};
 use trainyard_core::site_settings::agreed;
 use trainyard_proto::v1::SiteSettings;
 use trainyard_store::v1::{SetSiteSettings, command::Kind};
@@ -22,16 +21,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until this member's file is in force and no earlier lease is left.
 pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
-    let mut level = context.changes.level.subscribe();
-    let is_known = |level: &Level| level.has(Feature::SITE_SETTINGS);
-    // An error means that the daemon stops.
-    if level.wait_for(is_known).await.is_err() {
-        return;
-    }
     let own = site_settings::of_file(&context.config);
     loop {
-        let knows_witnesses = level.borrow().has(Feature::WITNESSES);
-        let knows_user_limits = level.borrow().has(Feature::SUBMISSION_LIMITS);
         let (current, earlier_ms, lease) = {
             let state = context.state();
             let lease = state.lease_times(context.config.lease);
@@ -41,19 +32,13 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
             tracing::info!(lease.lease_ms, lease.fence_ms, "the lease has changed");
             return leadership.ended.cancel();
         }
-        let mut next = if current != Some(own) {
+        let next = if current != Some(own) {
             agreed(current, &files(&context, own).await)
         } else if earlier_ms == 0 {
             return;
         } else {
             current
         };
-        if let Some(next) = &mut next {
-            next.lease_witnesses &= knows_witnesses;
-            if !knows_user_limits {
-                (next.user_queued_jobs, next.user_stored_mib) = (0, 0);
-            }
-        }
         let expired = earlier_ms > 0 && leadership.now_ms() >= earlier_ms;
         if next != current || expired {
             let command = Kind::SetSiteSettings(SetSiteSettings {

@@ -104,7 +104,7 @@ async fn poll(context: Arc<Context>, leadership: Arc<Leadership>, due: Vec<Watch
     due.into_iter().map(with_reports).collect()
 }
 
-/// Empty if the node does not respond, or its agent is too old.
+/// Empty if the node does not respond.
 async fn ask(
     context: Arc<Context>,
     node: (String, String),

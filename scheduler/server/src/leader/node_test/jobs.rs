@@ -8,7 +8,6 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tonic::Status;
-use trainyard_core::RefusalKind;
 use trainyard_core::node_tests::{EXPERIMENT, Obstacle};
 use trainyard_proto::v1::{AttemptOutcome, Job, JobSpec, SchedulingPriority, StreamLogsRequest};
 use trainyard_shared::job::accessors::has_ended;
@@ -265,10 +264,7 @@ impl Jobs {
             let decided = context.decide(Kind::StartNodeTest(command.clone())).await;
             match decided.map_err(|error| context.proposal_status(&error))? {
                 Ok(_) => return Ok(None),
-                Err(refusal)
-                    if refusal.kind == RefusalKind::FeatureLevel
-                        || !command.nodes.contains(&refusal.resource) =>
-                {
+                Err(refusal) if !command.nodes.contains(&refusal.resource) => {
                     return Err(status::refusal(&refusal));
                 }
                 Err(refusal) if Instant::now() >= deadline => return Ok(Some(refusal.to_string())),

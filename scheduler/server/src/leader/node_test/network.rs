@@ -83,13 +83,7 @@ pub(super) fn groups(
         match tool(node) {
             Ok(tool) => {
                 let gpus = gpus.filter(|_| tool.backend != Backend::Gloo);
-                let architecture = node
-                    .inventory
-                    .as_ref()
-                    .map(|inventory| inventory.architecture.clone());
-                // Agents of earlier releases report none.
-                let architecture =
-                    architecture.filter(|name| !["", "x86_64"].contains(&name.as_str()));
+                let architecture = node.inventory.as_ref().map(|it| it.architecture.clone());
                 alike
                     .entry((tool, (gpus, architecture), home))
                     .or_default()
@@ -418,6 +412,7 @@ mod tests {
     #[test]
     fn nodes_of_different_architectures_are_not_paired() {
         let mut nodes = report("", "", false).nodes;
+        nodes[1].inventory.as_mut().unwrap().architecture = "x86_64".to_owned();
         for (architecture, count) in [("x86_64", 1), ("aarch64", 0)] {
             nodes[0].inventory.as_mut().unwrap().architecture = architecture.to_owned();
             assert_eq!(groups(&mut nodes, str::to_owned, 0.0).len(), count);

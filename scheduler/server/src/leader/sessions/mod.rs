@@ -55,8 +55,7 @@ use crate::rpc::status;
 
 /// How long an agent may take to say Hello.
 const HELLO_WAIT: Duration = Duration::from_secs(10);
-/// How long it may take to answer Welcome, beyond the time between two heartbeats: some say nothing
-/// before the first.
+/// How long it may take to answer Welcome, beyond the time between two heartbeats.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// Messages on their way to an agent.
 const OUTBOUND: usize = 8;
@@ -165,7 +164,6 @@ async fn serve(
     let (version, address) = (hello.agent_version.clone(), hello.agent_address.clone());
     leadership.hello_received(&node);
     let level = context.state().feature_level();
-    let granted_ms = lease_ms(context, leadership);
     // Welcome gives a lease, which a leader that was deposed meanwhile must not.
     context.catch_up(&MetadataMap::new()).await?;
     let Some(answer) = welcome(context, leadership, &mut inbound, outbound).await? else {
@@ -176,10 +174,9 @@ async fn serve(
         hello.observed = Some(observed.clone());
     }
     if let Some(observed) = &mut hello.observed {
-        sessions::leave_out_news(observed, context.state().feature_level());
+        sessions::prepare_report(observed);
     }
-    let is_limited = strip_inventory(&mut hello, level) || granted_ms < leadership.lease.lease_ms;
-    let limited_at = is_limited.then_some(level);
+    let limited_at = strip_inventory(&mut hello, level).then_some(level);
     leadership
         .register(&context.state(), &ticket)
         .map_err(superseded)?;
@@ -239,7 +236,7 @@ async fn welcome(
     outbound: &Outbound,
 ) -> Result<Option<AgentMessage>, Status> {
     let lease = &leadership.lease;
-    let lease_ms = lease_ms(context, leadership);
+    let lease_ms = lease.lease_ms;
     let nodes = context.state().node_count();
     let window = return_window(nodes, Duration::from_millis(lease_ms));
     let welcome = scheduler_message::Kind::Welcome(Welcome {
@@ -255,12 +252,6 @@ async fn welcome(
     tokio::time::timeout(patience, inbound.message())
         .await
         .map_err(|_| Status::deadline_exceeded("the agent did not respond to Welcome"))?
-}
-
-/// How long an acknowledged heartbeat keeps a lease now. Grows once, at the end of an upgrade.
-fn lease_ms(context: &Context, leadership: &Leadership) -> u64 {
-    let level = context.state().feature_level();
-    context.config.lease_ms(&leadership.lease, level)
 }
 
 async fn hello(inbound: &mut Streaming<AgentMessage>) -> Result<Hello, Status> {
@@ -280,7 +271,7 @@ struct Session<'a> {
     view: sessions::Session,
     /// Cancelled when the term is over, a newer session has started, or the lease has expired.
     ended: CancellationToken,
-    /// The feature level at which the node got a short lease, or had inventory that was not stored.
+    /// The feature level at which the node had inventory that was not stored.
     limited_at: Option<Level>,
     /// Changes of what counts of certificates.
     trust: watch::Receiver<u64>,
@@ -349,7 +340,7 @@ impl Session<'_> {
                     .is_some_and(|level| !level.supports(*self.context.changes.level.borrow()))
                 {
                     let why = "the feature level has risen: connect again";
-                    return Err(status::unavailable("LABELS_KNOWN", why));
+                    return Err(status::unavailable("LEVEL_RISEN", why));
                 }
                 self.owes_trust |= self.named != self.context.addresses();
                 let (node, epoch) = (self.view.node(), self.view.epoch());

@@ -273,11 +273,6 @@ fn explain(context: &Context, place: &Target, error: Status) -> Status {
     // What the connection itself says has a source, whatever its code is.
     let broken = std::error::Error::source(&error).is_some();
     match error.code() {
-        Code::Unimplemented => status::precondition(
-            "AGENT_TOO_OLD",
-            node,
-            format!("the agent of {node} is too old for this operation: upgrade it"),
-        ),
         Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => {
             lost(context, place, &error)
         }

@@ -274,6 +274,9 @@ impl FakeAgent {
                 cpus: 4,
                 memory_bytes: 1 << 30,
                 confinement: "process-group".into(),
+                runs_slurm_jobs: true,
+                unpacks_contexts: true,
+                continues_jobs: true,
                 ..Inventory::default()
             }),
             agent_address: address.into(),

@@ -14,9 +14,9 @@ pub(crate) type Group = BTreeMap<OrderKey, Arc<str>>;
 
 /// The groups by user and display name. Jobs without a display name are in none.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Namesakes(BTreeMap<(String, String), Group>);
+pub(crate) struct Singletons(BTreeMap<(String, String), Group>);
 
-impl Namesakes {
+impl Singletons {
     /// The group that the job belongs in.
     pub(crate) fn of(&self, job: &Job) -> Option<&Group> {
         self.0.get(&key(job)?)

@@ -54,7 +54,8 @@ impl Record {
     }
 
     /// Makes the mount upload all closed files and all logs. It then sends [`CONFIRMATION`].
-    /// `None`: a daemon of feature level 20 or less, which uploads only at `close`.
+    /// Old data: `None` for the mount of an attempt that ended before the upgrade to 0.2.0. Its
+    /// daemon has no socket, because it uploads only at `close`.
     ///
     /// # Errors
     /// The daemon has exited.
@@ -84,14 +85,10 @@ impl Record {
     /// The files that the store does not have yet.
     ///
     /// # Errors
-    /// The node's disk fails.
+    /// The node's disk fails, or the daemon keeps no such record.
     pub fn unsent(&self) -> io::Result<Vec<Unsent>> {
         let mut files = Vec::new();
-        let entries = match fs::read_dir(self.0.join("unsent")) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(files),
-            entries => entries?,
-        };
-        for entry in entries {
+        for entry in fs::read_dir(self.0.join("unsent"))? {
             let entry = entry?;
             let copy = self.0.join("files").join(entry.file_name());
             files.extend(entry.path().read_link().map(|key| Unsent { key, copy }));

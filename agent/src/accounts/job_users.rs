@@ -244,10 +244,7 @@ mod tests {
             assert!(name(owners.of(system)).contains("is a system account"));
         }
         assert!(name(owners.of("nobody-here")).contains("has no user `nobody-here`"));
-        assert!(
-            owners.of("").is_none(),
-            "an older scheduler names no client"
-        );
+        assert!(owners.of("").is_none(), "an old job has no user");
         assert!(JobOwners::default().of("alice").is_none());
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use trainyard_proto::v1::Assignment;
 use trainyard_shared::job::mask::Mask;
-use trainyard_shared::job::{inherited, secret_values};
+use trainyard_shared::job::secret_values;
 
 /// The orders for one attempt, as its runner gets them.
 #[derive(Debug, Clone)]
@@ -25,14 +25,12 @@ pub struct Goal {
 impl Goal {
     /// `had_secrets`: what the record of a resumed attempt says.
     pub(super) fn new(assignment: Assignment, had_secrets: bool) -> Self {
-        // Records up to feature level 20 do not count the environment of `--here`.
-        let is_unchecked = assignment.spec.iter().any(|spec| spec.inherit_environment);
         let mut goal = Self {
             assignment: Arc::default(),
             stop: false,
             fence: false,
             mask: Mask::default(),
-            awaits_secrets: had_secrets || is_unchecked,
+            awaits_secrets: had_secrets,
         };
         goal.assign(assignment);
         goal
@@ -41,8 +39,7 @@ impl Goal {
     pub(super) fn assign(&mut self, assignment: Assignment) {
         if let Some(spec) = assignment.spec.as_ref().filter(|_| self.mask.is_empty()) {
             self.mask = Mask::from_iter(secret_values::of(spec));
-            self.awaits_secrets &=
-                self.mask.is_empty() && inherited::environment(spec).next().is_none();
+            self.awaits_secrets &= self.mask.is_empty();
         }
         self.assignment = Arc::new(assignment);
     }

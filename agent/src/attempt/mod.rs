@@ -45,7 +45,7 @@ mod tasks;
 pub mod traces;
 pub mod usage;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -56,14 +56,14 @@ use trainyard_shared::job::inputs;
 use trainyard_shared::job::storage::is_on_node;
 
 use crate::attempt::goal::Goal;
-use crate::attempt::record::{Progress, Status};
+use crate::attempt::record::{Found, Progress, Status};
 use crate::attempt::registry::Registry;
 use crate::layout::{AttemptKey, Layout};
 use crate::node::host::Host;
 use crate::observed::AttemptFiles;
 use crate::storage::removed::Removed;
 
-use runner::{account, idle_gpus, register_mounts, task_user, timing};
+use runner::{account, gpus, idle_gpus, register_mounts, task_user, timing};
 
 /// A runner at work. Dropping it leaves the tasks running.
 #[derive(Debug)]
@@ -142,6 +142,14 @@ pub fn register(host: &Host, assignment: &Assignment) {
     }
 }
 
+/// The GPUs of attempts that were found on the disk.
+pub(crate) fn recorded_gpus(attempts: &[Found]) -> BTreeMap<AttemptKey, Vec<u32>> {
+    let assignments = attempts.iter().map(|found| &found.assignment);
+    assignments
+        .map(|assignment| (AttemptKey::of(assignment), gpus::held(assignment).to_vec()))
+        .collect()
+}
+
 /// See [`AttemptFiles::uses`]. An attempt needs its own job's until it has taken their output.
 fn jobs_in_use(assignment: &Assignment, found: Option<&Progress>) -> BTreeSet<String> {
     if found.is_some_and(|progress| progress.status.phase == cleaned_phase()) {
@@ -200,9 +208,7 @@ pub fn show(host: &Host, assignment: &Assignment, found: Option<&Progress>, repo
         attempt: assignment.attempt,
         epoch: assignment.epoch,
         status: Some(AttemptNodeStatus {
-            time_limit_seconds: found
-                .is_none_or(|p| p.adjustable)
-                .then(|| timing::limit_of(assignment)),
+            time_limit_seconds: Some(timing::limit_of(assignment)),
             ..status.to_proto()
         }),
     };

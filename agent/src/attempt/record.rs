@@ -46,6 +46,10 @@ const WHOLE: usize = 4096;
 pub struct Progress {
     /// The boot in which the attempt started. Its mounts and tasks do not survive a reboot.
     pub boot_id: String,
+    /// Old data: an agent from before release 0.2.0 started the attempt. This agent reports its
+    /// result and cleans up, but launches nothing in it. [`read`] sets this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outdated: bool,
     /// The required mounts were there and the prolog succeeded, or the node has neither.
     #[serde(default)]
     pub admitted: bool,
@@ -89,14 +93,13 @@ pub struct Progress {
     /// The directories of the host that the links in `$TRAINYARD_INPUTS` lead into.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub input_directories: Vec<UserPath>,
-    /// The start time, by [`crate::os::clock::boottime_ns`]; `None`: an earlier release started the
-    /// attempt.
+    /// The start time, by [`crate::os::clock::boottime_ns`]; `None`: old data.
     #[serde(default)]
     pub begun_ns: Option<u64>,
     /// When its time limit starts, if that is later than `begun_ns`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_start_ns: Option<u64>,
-    /// Its shims can move the warning and deliver signals; false if an earlier release started it.
+    /// Always true. Only release 0.2.0 reads it, after a downgrade.
     #[serde(default)]
     pub adjustable: bool,
     /// Whether the job has secrets, whose values the record does not keep.
@@ -114,15 +117,13 @@ pub struct Progress {
     /// The NUMA nodes that its processes are bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binding: Option<Binding>,
-    /// The directory of its cgroup v2 group; `None`: the host has none, or an earlier release
-    /// started it.
+    /// The directory of its cgroup v2 group; `None`: the host has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cgroup_base: Option<PathBuf>,
-    /// The user of its tasks and files; `None`: an earlier release started it, or there is no such
-    /// user.
+    /// The user of its tasks and files; `None`: there is no such user.
     #[serde(default)]
     pub user: Option<TaskUser>,
-    /// What it has to itself.
+    /// The directories that it does not share with other jobs.
     #[serde(default)]
     pub private: PrivateDirs,
     /// Free space of the node's disk when the attempt started.
@@ -418,7 +419,12 @@ pub fn is_record(dir: &Path) -> bool {
 pub fn read(dir: &Path) -> io::Result<Found> {
     let assignment = Assignment::decode(fs::read(dir.join(ASSIGNMENT))?.as_slice())
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-    let progress = serde_json::from_slice(&fs::read(dir.join(PROGRESS))?)?;
+    let fields: serde_json::Value = serde_json::from_slice(&fs::read(dir.join(PROGRESS))?)?;
+    let mut progress = Progress::deserialize(&fields)?;
+    // Release 0.2.0 introduced both fields. It adds the first to a record that it adopts, but
+    // leaves the second false.
+    progress.is_outdated |= fields.get("has_earlier_files").is_none()
+        || progress.private.mounts && !progress.private.named_mounts;
     Ok(Found {
         dir: dir.to_owned(),
         assignment,

@@ -222,7 +222,7 @@ impl Runtime {
 
     fn remove_file(&self, record: &Record) -> Result<bool, ContainerError> {
         let (file, tag) = (self.image_file(&record.id), self.image_file(&record.image));
-        // A file of an earlier release has been replaced by the link to a newer version.
+        // Old data: an image file may have been replaced by the link to a newer version.
         let was_there = !file.is_symlink() && unless_missing(fs::remove_file(file))?;
         if !tag.exists() {
             unless_missing(fs::remove_file(tag))?;

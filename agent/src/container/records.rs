@@ -127,7 +127,7 @@ impl Runtime {
         self.path_of(&Record::pulled(image, id)).exists()
     }
 
-    /// Up to feature level 20, a name had one record.
+    /// Old data: before release 0.2.0, a name had one record.
     fn migrate(&self, image: &str) -> Option<Record> {
         let name = hash(&format!("{} {image}", self.name()));
         let path = self.state.join(RECORDS).join(name);

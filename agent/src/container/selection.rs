@@ -141,7 +141,7 @@ impl Runtime {
 fn earlier<'r>(found: &'r [Runtime], state: &Path) -> Option<&'r Runtime> {
     match fs::read_to_string(state.join(NOTE)) {
         Ok(program) => found.iter().find(|r| r.program == Path::new(&program)),
-        // Before there was a note it was the first.
+        // Old data: before there was a note, it was the first.
         Err(_) => found.first().filter(|_| state.exists()),
     }
 }

@@ -9,7 +9,8 @@ use std::{fs, io};
 
 use crate::os::file::replace_durably;
 
-/// Present once an agent has used the resolved path.
+/// Present once an agent has used the resolved path. Without it, release 0.2.0 keeps the unresolved
+/// path of an even older agent until the next boot, and starts jobs there.
 const MARKER: &str = "resolved";
 
 /// The path to use for the absolute path `configured`, which need not exist yet.

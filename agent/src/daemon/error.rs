@@ -72,6 +72,12 @@ pub enum DaemonError {
     /// Another agent uses the directory.
     #[error("data_dir: {} is in use by another agent; stop it or choose another directory", .0.display())]
     Locked(PathBuf),
+    /// Tasks that this agent cannot take over are running for these jobs.
+    #[error(
+        "an agent older than 0.2.0 started tasks that are still running for {0}; run the previous agent until they have finished, or \
+         reboot the host, and then start this agent again"
+    )]
+    OutdatedTasks(String),
     /// The directory cannot be used.
     #[error("data_dir: {}: {error}", path.display())]
     Data {
@@ -132,6 +138,7 @@ impl DaemonError {
             | DaemonError::HttpCertificate(_)
             | DaemonError::Traces(_) => 2,
             DaemonError::Locked(_)
+            | DaemonError::OutdatedTasks(_)
             | DaemonError::UserLookup(_)
             | DaemonError::Data { .. }
             | DaemonError::Runtime(_)

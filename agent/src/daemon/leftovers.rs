@@ -16,7 +16,7 @@ use super::data_dir;
 use crate::attempt::record::{Found, Scan};
 use crate::attempt::runner::container::name_of as container_name;
 use crate::container::steps;
-use crate::layout::{AttemptKey, Layout, attempt_of, cluster_volumes};
+use crate::layout::{AttemptKey, attempt_of, cluster_volumes};
 use crate::node::host::Host;
 use crate::node::{hooks, setup};
 use crate::process::shim::{self, Adopted};
@@ -124,16 +124,11 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
         in_use.insert(scratch);
         let assignment = &found.assignment;
         let volumes = cluster_volumes(&host.dirs, &assignment.cluster, &assignment.cluster_volumes);
-        let mut mounts = volumes.map(|(_, mounts)| mounts).unwrap_or_default();
-        in_use.extend(mounts.iter().map(|mount| mount.target.clone()));
-        if let Ok(layout) = Layout::new(&host.dirs, assignment, &host.facts) {
-            mounts.extend(layout.volumes);
-        }
-        take_over(host, &mounts);
+        let mounts = volumes.map(|(_, mounts)| mounts).unwrap_or_default();
+        in_use.extend(mounts.into_iter().map(|mount| mount.target));
     }
     if let Some(record) = set_up {
         let mounts = setup::mounts(host, record);
-        take_over(host, &mounts);
         in_use.extend(mounts.into_iter().map(|mount| mount.target));
     }
     // Before the mounts, which they may use.
@@ -169,12 +164,6 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
             "the data directory contains entries that this agent did not create and will not remove: {}",
             named.join(", ")
         );
-    }
-}
-
-fn take_over(host: &Host, mounts: &[crate::layout::MountPoint]) {
-    if let Err(error) = host.mounted.take_over(mounts) {
-        warn!(%error, "cannot record the mounts of an earlier release; they may stay mounted");
     }
 }
 

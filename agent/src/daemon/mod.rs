@@ -15,6 +15,7 @@ pub mod join;
 pub mod leftovers;
 mod login_node;
 pub mod monitoring;
+mod outdated;
 mod platform;
 mod prepare;
 mod registration;

@@ -17,12 +17,12 @@ use trainyard_runtime::tls::{Identity, Live};
 
 use super::checks::{absolute, closed, identity, warnings};
 use super::error::{DaemonError, data};
-use super::{data_dir, data_path};
+use super::{data_dir, data_path, outdated};
 use crate::accounts::job_users::JobOwners;
 use crate::accounts::task_users::{TaskUsers, TaskUsersRequest};
 use crate::attempt::registry::Registry;
 use crate::attempt::remote_run::Remote;
-use crate::attempt::traces;
+use crate::attempt::{self, record, traces};
 use crate::config::Config;
 use crate::container::{Extras, Runtime};
 use crate::files::job::JobFilesHelper;
@@ -87,7 +87,8 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     }
     let tls = Live::new(identity.clone())?;
     let configured = absolute(&config.data_dir)?;
-    let dirs = Dirs::new(data_path::choose(&configured, &clock::boot_id()));
+    let boot_id = clock::boot_id();
+    let dirs = Dirs::new(data_path::choose(&configured, &boot_id));
     let wanted = TaskUsersRequest {
         task_user: config.task_user.clone(),
         task_users: config.task_users.clone(),
@@ -98,13 +99,16 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
         return Err(error);
     }
     data_dir::check(&dirs.data, &config.node)?;
+    // The recovery reads the records again under the lock, and reports their errors.
+    let mut unfinished = record::scan(&dirs).unwrap_or_default().found;
+    unfinished.retain(|found| !found.is_cleaned());
+    outdated::check(&unfinished, &boot_id)?;
     dirs.prepare().map_err(data(&dirs.data))?;
     let lock = lock(&dirs)?;
     data_dir::note(&dirs.data, &config.node).map_err(data(&dirs.data))?;
     data_path::note(&configured, &dirs.data).map_err(data(&dirs.data))?;
     wanted.store(&users, &dirs.task_users_file());
     let lease_file = Arc::new(LeaseFile::open(&dirs.lease_file()).map_err(data(&dirs.data))?);
-    let boot_id = clock::boot_id();
     forget_other_boot(&dirs, &boot_id, &lease_file).map_err(data(&dirs.data))?;
     let program = Program::with_fork_server(PathBuf::from(SELF));
     let helper = Helper::new(&program, config.mount_deadline);
@@ -118,6 +122,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
             memory_file: dirs.known_gpus_file(),
             boot_id: boot_id.clone(),
             excluded: config.exclude_gpus.clone(),
+            recorded: attempt::recorded_gpus(&unfinished),
             observed: observed.clone(),
         }),
     };

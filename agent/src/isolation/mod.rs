@@ -44,8 +44,8 @@ pub struct PrivateDirs {
     /// The paths at which it sees its own volumes and its cluster's.
     #[serde(default)]
     pub mounts: bool,
-    /// Whether those paths have the job's UUID. An attempt that an older agent started keeps its
-    /// paths.
+    /// Those paths have the job's UUID. Only old data has `mounts` without this, and release 0.2.0
+    /// reads it after a downgrade.
     #[serde(default)]
     pub named_mounts: bool,
 }

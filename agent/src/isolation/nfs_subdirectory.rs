@@ -29,7 +29,7 @@ pub(crate) struct Subdirectory {
 }
 
 impl Subdirectory {
-    /// `None`: the volume is the whole export, or an older scheduler does not say where that ends.
+    /// `None`: the volume is the whole export.
     pub(crate) fn of(nfs: &NfsVolume, user: &Credentials) -> Option<Self> {
         let export = nfs.path.strip_suffix(&nfs.directory)?.trim_end_matches('/');
         let export = if export.is_empty() { "/" } else { export };

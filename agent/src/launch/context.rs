@@ -60,7 +60,7 @@ impl Context<'_> {
             (Some(address), Some(port)) if port > 0 => Ok((address, port)),
             _ => Err(LaunchError::new(
                 "endpoints",
-                "the tasks need ports on every node, but the assignment has none; upgrade the schedulers",
+                "the tasks need ports on every node, but the assignment has none",
             )),
         }
     }

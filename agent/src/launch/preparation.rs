@@ -54,13 +54,17 @@ fn with_context(
     );
     let mut words = vec![archive, context.sha256.clone(), place.clone()];
     words.extend(context.import_hook.then(|| "--import-hook".to_owned()));
-    let continues = assignment.continuation.is_some();
-    words.extend(continues.then(|| "--continues".to_owned()));
+    let is_continuation = assignment.continuation.is_some();
+    words.extend(is_continuation.then(|| "--continues".to_owned()));
     let mut rest = format!("cd -P {} || exit\n", quote(&place));
     rest.extend(own.map(|own| format!("(:\n{own}\n) || exit\n")));
     if context.unpack_on() != UnpackPlace::Node {
         let shared = expand(&format!("$AZ_BATCHAI_OUTPUT_{WORKDIR}"), &variables);
-        let job = if continues { &layout.uid } else { "attempt" };
+        let job = if is_continuation {
+            &layout.uid
+        } else {
+            "attempt"
+        };
         let lock = format!("{shared}/../{STATE}/{job}-{}", layout.attempt);
         words.push(format!("--shared={shared}"));
         // An object store has no locks, so only the first node prepares the directory there.

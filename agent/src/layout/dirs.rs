@@ -165,9 +165,11 @@ impl Dirs {
     /// The scratch directory that an attempt uses. A job that continues another has that job's.
     #[must_use]
     pub fn scratch_of(&self, assignment: &Assignment) -> PathBuf {
-        let earlier = assignment.continuation.as_ref();
-        match earlier.filter(|earlier| can_name_a_directory(&earlier.scratch_uid)) {
-            Some(earlier) => self.scratch_dir(&earlier.scratch_uid, earlier.scratch_attempt),
+        let continuation = assignment.continuation.as_ref();
+        match continuation.filter(|continuation| can_name_a_directory(&continuation.scratch_uid)) {
+            Some(continuation) => {
+                self.scratch_dir(&continuation.scratch_uid, continuation.scratch_attempt)
+            }
             None => self.scratch_dir(&assignment.uid, assignment.attempt),
         }
     }

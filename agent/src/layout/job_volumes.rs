@@ -46,23 +46,17 @@ impl Layout {
         let uid = shared
             .map(last_segment)
             .filter(|uid| can_name_a_directory(uid));
-        let own = private
-            .named_mounts
-            .then(|| Path::new(JOB_MOUNTS).join(uid.unwrap_or(&self.uid)));
+        let own = Path::new(JOB_MOUNTS).join(uid.unwrap_or(&self.uid));
         if !assignment.job_volumes.is_empty() {
-            let named = own.as_ref().map(|own| view(&self.job_mounts, own));
-            self.host_links.extend(named.clone());
-            self.views.extend(named);
+            self.host_links.push(view(&self.job_mounts, &own));
+            self.views.push(view(&self.job_mounts, &own));
             self.views.push(view(&self.job_mounts, JOB_MOUNT_ROOT));
         }
-        self.plan_cluster_volumes(
-            assignment,
-            own.map(|own| own.with_added_extension("cluster")),
-        );
+        self.plan_cluster_volumes(assignment, own.with_added_extension("cluster"));
     }
 
     /// `own`: the path of the cluster's volumes if the job gets an object store among them.
-    fn plan_cluster_volumes(&mut self, assignment: &Assignment, own: Option<PathBuf>) {
+    fn plan_cluster_volumes(&mut self, assignment: &Assignment, own: PathBuf) {
         let (root, mounts) = (self.mount_root.clone(), self.cluster_mounts(assignment));
         let Some((parent, name)) = root
             .parent()
@@ -72,11 +66,10 @@ impl Layout {
             return;
         };
         let common = Path::new(CLUSTER_MOUNTS).join(name);
-        let own = own.filter(|_| {
-            mounts
-                .iter()
-                .any(|point| bucket_of(&point.volume).is_some())
-        });
+        let has_bucket = mounts
+            .iter()
+            .any(|point| bucket_of(&point.volume).is_some());
+        let own = has_bucket.then_some(own);
         // For the host: a link to each volume, as this job gets it.
         let links = self.job_mounts.join(".cluster");
         if let Some(own) = &own {

@@ -87,14 +87,10 @@ pub(crate) async fn release(controllers: Option<&Controllers>) {
     let _ = tokio::time::timeout(RELEASE_MAX, exited).await;
 }
 
-/// The controllers for an attempt that started with its cgroup in `base`. Earlier releases did not
-/// record that, and used the slice.
+/// The controllers for an attempt that started with its cgroup in `base`.
 pub(crate) fn of_attempt(host: &Controllers, base: Option<&PathBuf>) -> Controllers {
     match (host, base) {
         (Controllers::Unified(_), Some(base)) => Controllers::Unified(base.clone()),
-        (Controllers::Unified(scope), None) if scope.ends_with(SCOPE) => {
-            Controllers::Unified(scope.parent().unwrap_or(scope).to_owned())
-        }
         _ => host.clone(),
     }
 }
@@ -182,7 +178,7 @@ mod tests {
         let slice = Path::new("/g").join(SLICE);
         let scope = slice.join(SCOPE);
         let unified = |base: &PathBuf| Controllers::Unified(base.clone());
-        assert_eq!(of_attempt(&unified(&scope), None), unified(&slice));
+        assert_eq!(of_attempt(&unified(&scope), Some(&slice)), unified(&slice));
         assert_eq!(of_attempt(&unified(&slice), None), unified(&slice));
         assert_eq!(of_attempt(&unified(&slice), Some(&scope)), unified(&scope));
     }

@@ -81,15 +81,6 @@ impl Tools {
                 loader = Some(name.to_owned());
             }
         }
-        // Up to feature level 20, agents created hard links, also to files that are not needed now.
-        for entry in fs::read_dir(&dir)?.flatten() {
-            if entry
-                .metadata()
-                .is_ok_and(|file| file.is_file() && file.nlink() > 1)
-            {
-                place(&entry.path(), &entry.path())?;
-            }
-        }
         let is_noexec = statvfs(&dir)?.flags().contains(FsFlags::ST_NOEXEC);
         let original = is_noexec.then(std::env::current_exe).transpose()?;
         let tools = Tools {
@@ -354,23 +345,12 @@ mod tests {
     }
 
     #[test]
-    fn the_hard_links_of_an_older_agent_become_copies() {
+    fn a_hard_link_is_replaced_by_a_copy() {
         let root = tempfile::tempdir().unwrap();
         let tools = Tools::install(root.path().join("tools")).unwrap();
-        for name in [CLIENT, "libunused.so.1"] {
-            fs::write(tools.dir.join(name), name).unwrap();
-        }
-        let names = ["libc.so.6", CLIENT, "libunused.so.1"];
-        for name in names {
-            fs::hard_link(tools.dir.join(name), root.path().join(name)).unwrap();
-        }
-        Tools::install(tools.dir.clone()).unwrap();
-        for file in fs::read_dir(&tools.dir).unwrap().flatten() {
-            assert_eq!(file.metadata().unwrap().nlink(), 1, "{file:?}");
-        }
-        for name in names {
-            let read = |dir: &Path| fs::read(dir.join(name)).unwrap();
-            assert!(read(&tools.dir) == read(root.path()), "{name}");
-        }
+        let library = tools.dir.join("libc.so.6");
+        fs::hard_link(&library, root.path().join("link")).unwrap();
+        Tools::install(tools.dir).unwrap();
+        assert_eq!(library.metadata().unwrap().nlink(), 1);
     }
 }

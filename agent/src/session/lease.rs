@@ -155,8 +155,8 @@ impl Lease {
 /// `DATA/lease`: the deadline as 8 bytes, little-endian, written in place so that shims may keep it
 /// open.
 ///
-/// The deadline follows a second time, and then the length-prefixed witnesses. An agent of an older
-/// release writes only the first deadline, which makes the witnesses invalid.
+/// The deadline follows a second time, and then the length-prefixed witnesses. The witnesses are
+/// valid only while both deadlines agree: [`LeaseFile::write`] replaces only the first.
 #[derive(Debug)]
 pub struct LeaseFile {
     file: File,
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_agent_has_the_witnesses_unless_an_older_one_ran_meanwhile() {
+    fn a_restarted_agent_has_the_witnesses_unless_the_deadline_was_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let file = LeaseFile::open(&dir.path().join("lease")).unwrap();
         for count in [5, 0] {

@@ -289,10 +289,6 @@ impl SignIn {
             Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted => {
                 Refusal::transient(status.message())
             }
-            // An older scheduler takes an unknown service for one of clients.
-            Code::PermissionDenied if status.message().contains("is for clients") => {
-                Refusal::last("the schedulers are too old to issue credentials to users and jobs; upgrade them, or use an API token")
-            }
             Code::Unauthenticated => Refusal::last(format!(
                 "the schedulers refuse this host's agent: {}",
                 status.message()

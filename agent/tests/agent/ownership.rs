@@ -8,6 +8,7 @@ use std::process::Output;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use trainyard_agent::attempt::record;
 use trainyard_agent::daemon::leftovers;
+use trainyard_agent::process::shim::{self, Adopted};
 use trainyard_agent::storage::volumes::mounts_below;
 use trainyard_proto::v1::AttemptNodePhase as Phase;
 
@@ -111,9 +112,8 @@ async fn a_directory_with_files_of_others_is_refused_and_stays_as_it_is() {
     assert_eq!(tree(&place.data()), before);
 }
 
-/// Releases before the note left neither it nor the record of mounts.
 #[tokio::test]
-async fn jobs_survive_the_upgrade_from_an_agent_that_left_no_note() {
+async fn jobs_survive_in_a_directory_without_the_note_of_its_owner() {
     let place = Place::new();
     let authority = configure(&place);
     let mut scheduler = Scheduler::start(&authority, 1, Manner::default()).await;
@@ -125,9 +125,7 @@ async fn jobs_survive_the_upgrade_from_an_agent_that_left_no_note() {
     scheduler.desired.send_replace(view(1, &job));
     phase(&mut scheduler, Phase::Running).await;
     daemon.end(nix::sys::signal::Signal::SIGTERM).await;
-    for name in ["owner", "mounted.json"] {
-        fs::remove_file(place.data().join(name)).unwrap();
-    }
+    fs::remove_file(place.data().join("owner")).unwrap();
     fs::create_dir(place.data().join("lost+found")).unwrap();
 
     let daemon = Daemon::start(&place, &scheduler).await;
@@ -147,6 +145,51 @@ async fn jobs_survive_the_upgrade_from_an_agent_that_left_no_note() {
         fs::read_to_string(place.data().join("owner")).unwrap(),
         "trainyard-agent n1\n"
     );
+    daemon.end(nix::sys::signal::Signal::SIGTERM).await;
+}
+
+#[tokio::test]
+async fn an_outdated_task_prevents_the_start_until_it_ends_and_its_result_counts() {
+    let place = Place::new();
+    let authority = configure(&place);
+    let mut scheduler = Scheduler::start(&authority, 1, Manner::default()).await;
+    let daemon = Daemon::start(&place, &scheduler).await;
+    scheduler.hello().await;
+    let go = place.path().join("go");
+    nix::unistd::mkfifo(&go, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    let job = place.job(&format!("cat {}", go.display()));
+    scheduler.desired.send_replace(view(1, &job));
+    phase(&mut scheduler, Phase::Running).await;
+    daemon.end(nix::sys::signal::Signal::SIGTERM).await;
+    let mut attempts = fs::read_dir(place.data().join("attempts")).unwrap();
+    let dir = attempts.next().unwrap().unwrap().path();
+    let record = fs::read_to_string(dir.join("attempt.json")).unwrap();
+    let record = record.replace(r#""has_earlier_files":false,"#, "");
+    fs::write(dir.join("attempt.json"), record).unwrap();
+
+    let before = tree(&place.data());
+    let output = program(&place, "run").await;
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{message}");
+    assert!(message.contains(&job.job), "{message}");
+    assert_eq!(tree(&place.data()), before);
+
+    tokio::task::spawn_blocking(move || fs::write(&go, "").unwrap())
+        .await
+        .unwrap();
+    for task in fs::read_dir(dir.join("tasks")).unwrap() {
+        if let Adopted::Running(mut task) = shim::adopt(&task.unwrap().path()).await.unwrap() {
+            task.wait().await.unwrap();
+        }
+    }
+    let daemon = Daemon::start(&place, &scheduler).await;
+    scheduler.hello().await;
+    phase(&mut scheduler, Phase::Exited).await;
+    let stop = job.phase(trainyard_proto::v1::AttemptPhase::Stop);
+    scheduler.desired.send_replace(view(2, &stop));
+    phase(&mut scheduler, Phase::Cleaned).await;
+    let status = record::read(&dir).unwrap().progress.status;
+    assert_eq!((status.exit_code, status.errors), (Some(0), Vec::new()));
     daemon.end(nix::sys::signal::Signal::SIGTERM).await;
 }
 

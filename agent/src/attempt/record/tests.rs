@@ -173,3 +173,30 @@ fn damaged_and_misplaced_records_are_told_apart() {
     let nothing = scan(&Dirs::new(root.path().join("nothing"))).unwrap();
     assert!(nothing.found.is_empty());
 }
+
+#[test]
+fn an_attempt_from_before_the_released_agent_stays_outdated_when_it_is_stored_again() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = Dirs::new(root.path().to_owned()).state_dir("u-1", 2);
+    begin(&dir, &assignment()).unwrap();
+    let is_outdated = |fields: &str| {
+        let record = format!(
+            r#"{{"boot_id": "b", "prepared": true, "launched": true, "log_on_share": false,
+            "closed_files": [], "directories": [], {fields}
+            "status": {{"phase": "", "errors": [], "files": [], "rendezvous_port": 0}}}}"#
+        );
+        fs::write(dir.join(PROGRESS), record).unwrap();
+        store(&dir, &read(&dir).unwrap().progress).unwrap();
+        read(&dir).unwrap().progress.is_outdated
+    };
+    let released = |mounts: bool, named: bool| {
+        format!(
+            r#""has_earlier_files": false,
+            "private": {{"shm": true, "tmp": true, "mounts": {mounts}, "named_mounts": {named}}},"#
+        )
+    };
+    assert!(is_outdated(""));
+    assert!(is_outdated(&released(true, false)), "adopted by 0.2.0");
+    assert!(!is_outdated(&released(true, true)));
+    assert!(!is_outdated(&released(false, false)));
+}

@@ -381,7 +381,7 @@ impl<'a> Call<'a> {
             return Ok(Box::new(ReceiverStream::new(events)));
         };
         if address.is_empty() {
-            let message = "the schedulers did not send the agent addresses of the job's nodes; upgrade the schedulers";
+            let message = "the schedulers did not send the address of that node's agent";
             return Err(Status::failed_precondition(message));
         }
         let mut agent = self.remote.reach(&self.other(), &address).await?;

@@ -17,7 +17,7 @@ use crate::node::inventory::filter::JobGpus;
 use crate::os::controllers::LimitGroup;
 
 /// Indexes of the GPUs that the attempt holds on this node.
-pub(super) fn held(assignment: &Assignment) -> &[u32] {
+pub(in crate::attempt) fn held(assignment: &Assignment) -> &[u32] {
     let own = assignment.nodes.get(assignment.node_index as usize);
     own.map_or(&[], |node| &node.gpus)
 }

@@ -16,7 +16,7 @@ use crate::node::hooks;
 impl Runner {
     /// Checks that the node may start an attempt, and runs the prolog.
     pub(super) async fn admit(&mut self, layout: &Layout) -> Step<()> {
-        // An earlier release does not record the admission.
+        // Old data: a record can lack the admission.
         if self.progress.admitted || self.progress.prepared {
             return Ok(());
         }

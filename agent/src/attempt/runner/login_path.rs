@@ -19,10 +19,7 @@ impl Runner {
     /// Uses what the node remembers, unless the profile has changed. If the profile fails or hangs,
     /// the job still starts.
     pub(super) async fn add_login_path(&mut self, layout: Arc<Layout>) -> Step<Arc<Layout>> {
-        // An older agent may have started the preparation without asking.
-        let is_due = self.progress.login_path.is_none()
-            && !self.progress.prepared
-            && !layout.task_dir("job_prep").exists();
+        let is_due = self.progress.login_path.is_none() && !self.progress.prepared;
         let Some(question) = launch::login_path(&self.assignment, &layout).filter(|_| is_due)
         else {
             return Ok(layout);

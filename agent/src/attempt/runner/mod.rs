@@ -11,12 +11,13 @@ mod cause;
 mod cleanup;
 pub(crate) mod container;
 mod container_faults;
+mod continuation;
 pub(crate) mod disk;
-mod earlier_files;
+mod earlier_attempts;
 mod ends;
 mod event;
 mod exec_tasks;
-mod gpus;
+pub(super) mod gpus;
 mod hardware;
 mod hooks;
 pub(super) mod idle_gpus;
@@ -25,7 +26,7 @@ mod inputs;
 mod job_steps;
 mod login_path;
 mod memory;
-mod mounts;
+pub(crate) mod mounts;
 mod output;
 mod peers;
 mod prepare;
@@ -237,7 +238,7 @@ impl Runner {
         if !self.progress.launched && !self.progress.prepared {
             Box::pin(self.host.driver.check_before_start(gpus)).await;
         }
-        self.holding = self.host.driver.hold(gpus);
+        self.holding = self.host.driver.hold(&self.key, gpus);
         // An attempt that was recovered only to be stopped runs no further step.
         let ended = self.goal.borrow().stop;
         let walked = if ended { Ok(()) } else { self.walk().await };
@@ -304,6 +305,7 @@ impl Runner {
                     self.attend_again().await;
                     return Ok(None);
                 }
+                _ if !self.progress.launched => self.check_current()?,
                 _ => {}
             }
         } else {
@@ -378,6 +380,16 @@ impl Runner {
         Err(Problem::launch(&self.assignment, shortcoming.clone()).into())
     }
 
+    /// Gives up an attempt that [is outdated](Progress::is_outdated), so that its job is queued
+    /// again.
+    pub(super) fn check_current(&self) -> Step<()> {
+        if self.progress.is_outdated {
+            let why = "the agent was upgraded before it had started the job's tasks";
+            return Err(Problem::node_lost(&self.assignment, why).into());
+        }
+        Ok(())
+    }
+
     /// For an attempt that runs no further step.
     pub(super) fn use_first_layout(&mut self) {
         self.layout = self.first_layout.clone().ok();
@@ -388,7 +400,7 @@ impl Runner {
         self.record_usage();
         self.use_first_layout();
         if let Some(layout) = self.layout.clone() {
-            // The release that started the attempt may have created fewer directories.
+            // The previous release may have created fewer directories.
             if let Err(error) = layout.create_local_dirs() {
                 self.log.line(&error.to_string());
             }

@@ -19,7 +19,7 @@ use crate::storage::volumes::remote::{MountUser, daemon_group};
 
 const DAEMON_EXIT_MAX: Duration = Duration::from_secs(2);
 /// How the names of the tasks of mount commands start.
-pub(super) const TASK_PREFIX: &str = "mount-";
+pub(crate) const TASK_PREFIX: &str = "mount-";
 
 impl Runner {
     pub(super) async fn mount(&mut self, layout: &Layout) -> Step<()> {

@@ -40,7 +40,7 @@ impl Runner {
             .set_files(&self.key, |files| files.views.clone_from(&layout.views));
         if !self.progress.prepared {
             if self.progress.directories.is_empty() {
-                self.find_earlier_files(layout).await;
+                self.find_earlier_output(layout).await;
             }
             self.check_working_directory(layout, false).await?;
             self.mount(layout).await?;

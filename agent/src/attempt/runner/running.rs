@@ -123,6 +123,7 @@ impl Runner {
             remove_tree(&dir)
                 .map_err(|error| Problem::node(&self.assignment, "the state of a task", &error))?;
         }
+        self.check_current()?;
         self.forward_signals();
         let options = self.spec_options(layout);
         let mut spec = plan.spec(layout, &self.host.confinement, &options);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tonic::{Code, Status};
+use tonic::Status;
 use trainyard_grpc::node_step_service_client::NodeStepServiceClient;
 use trainyard_proto::v1::{NodeControlStepsRequest, RunningSteps, SignalStepRequest};
 use trainyard_shared::job::steps::total_usage;
@@ -70,14 +70,12 @@ async fn on_node(
             .control_steps_here(request)
             .await
     };
-    let problem = match tokio::time::timeout(NODE_WAIT, context.call(node, call)).await {
-        Ok(Ok(found)) => return Ok(found.into_inner()),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => "is too old; upgrade it",
-        _ => "does not respond; try again later",
-    };
+    if let Ok(Ok(found)) = tokio::time::timeout(NODE_WAIT, context.call(node, call)).await {
+        return Ok(found.into_inner());
+    }
     let name = context.node_name(node);
     Err(Status::failed_precondition(format!(
-        "the tasks on {name} were not reached, because its agent {problem}"
+        "the tasks on {name} were not reached, because its agent does not respond; try again later"
     )))
 }
 

@@ -19,7 +19,6 @@ use super::client_state::{ClientState, Cursor};
 use super::context::{Context, QUEUED};
 use super::exits::combine;
 use super::ledger::Record;
-use super::mpi_plan::has_server;
 use super::part::has_input;
 use super::parts::Parts;
 use crate::attempt::reach::{PAUSES, Target, is_final};
@@ -64,8 +63,6 @@ pub(super) struct Link {
     /// All ranks of the node.
     ranks: Vec<u32>,
     has_input: bool,
-    /// Whether the client is still to be warned if the node ignores part of the request.
-    needs_new_agent: bool,
 }
 
 impl Link {
@@ -87,7 +84,6 @@ impl Link {
             });
         }
         Link {
-            needs_new_agent: shared.start.gpu_binding.is_some() || has_server(&shared.record.plan),
             shared,
             node,
             running,
@@ -123,11 +119,6 @@ impl Link {
             };
             match result {
                 Ok(()) => break Status::ok(""),
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    break Status::unimplemented(
-                        "the agent of the task's node cannot run steps; upgrade it",
-                    );
-                }
                 Err(status) if is_final(status.code()) => break status,
                 Err(status) => tracing::debug!(%status, self.node, "resuming a step"),
             }
@@ -217,14 +208,8 @@ impl Link {
         while !self.running.is_empty() {
             let closed = || Status::unavailable("the connection was closed");
             let StepPartEvent {
-                event,
-                input_read,
-                knows_mpi,
+                event, input_read, ..
             } = events.next().await.ok_or_else(closed)??;
-            if !knows_mpi && std::mem::take(&mut self.needs_new_agent) {
-                let text = "the agent is too old for --mpi and --gpu-bind, and has ignored them; upgrade it";
-                self.pass(Kind::Warning(text.to_owned())).await;
-            }
             match event.and_then(|event| event.kind) {
                 Some(Kind::InputOffset(stored)) => self.shared.progress.send_modify(|progress| {
                     progress.stored.insert(self.node, stored);

@@ -27,7 +27,7 @@
 //! Its CPU limit is the whole job's, so `srun -N1` can keep the job's number of tasks. A waiting
 //! step has no record or position, and is placed again whenever the steps change (`claims`). It
 //! waits only for steps with the same parent, so nested steps cannot deadlock. `knows_claims` and
-//! `knows_mpi` let `srun` warn about an older agent.
+//! `knows_mpi` are always true: `srun` and the agents of release 0.2.0 read them.
 //!
 //! Shims record CPU time and the largest process. The agent samples the memory of whole tasks every
 //! five seconds (`usage`), and loses the samples when it restarts.

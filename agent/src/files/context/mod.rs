@@ -45,8 +45,8 @@ struct Unpack {
     #[arg(long)]
     import_hook: bool,
     /// Whether another job may have unpacked its context there.
-    #[arg(long)]
-    continues: bool,
+    #[arg(long = "continues")]
+    continuation: bool,
 }
 
 /// Entry point of the hidden subcommand.
@@ -92,8 +92,9 @@ impl Unpack {
     /// `state` is the directory for the manifest, and for the digest of what is unpacked.
     fn unpack_once(&self, directory: &Path, state: &Path) -> io::Result<()> {
         let (unpacked, manifest) = (state.join("unpacked"), state.join(manifest::MANIFEST));
-        // Older releases left the file empty.
-        let is_own = |digest: String| digest == self.sha256 || digest.is_empty() && !self.continues;
+        // Old data: earlier releases left the file empty.
+        let is_own =
+            |digest: String| digest == self.sha256 || digest.is_empty() && !self.continuation;
         if fs::read_to_string(&unpacked).is_ok_and(is_own) {
             return Ok(());
         }
@@ -222,7 +223,7 @@ mod tests {
             shared: None,
             claim: None,
             import_hook: false,
-            continues: false,
+            continuation: false,
         }
     }
 
@@ -276,7 +277,7 @@ mod tests {
         }
     }
 
-    fn continued(root: &Path, files: &[(&str, &str)]) -> Unpack {
+    fn continuation(root: &Path, files: &[(&str, &str)]) -> Unpack {
         let mut builder = tar::Builder::new(Vec::new());
         for (name, text) in files {
             let mut header = tar::Header::new_gnu();
@@ -289,7 +290,7 @@ mod tests {
         let (bytes, mut unpack) = (builder.into_inner().unwrap(), packed(root, &[]));
         fs::write(&unpack.archive, &bytes).unwrap();
         unpack.sha256 = hex::encode(ring::digest::digest(&SHA256, &bytes).as_ref());
-        unpack.continues = true;
+        unpack.continuation = true;
         unpack
     }
 
@@ -297,7 +298,7 @@ mod tests {
     fn what_a_job_created_outlasts_contexts_that_have_the_same_paths() {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join("context").join(name);
-        let unpack = |files: &[(&str, &str)]| continued(root.path(), files).run().unwrap();
+        let unpack = |files: &[(&str, &str)]| continuation(root.path(), files).run().unwrap();
         unpack(&[("code", "1"), ("linked/file", "1")]);
         fs::remove_dir_all(at("linked")).unwrap();
         fs::create_dir(at("directory")).unwrap();
@@ -329,8 +330,8 @@ mod tests {
     #[test]
     fn a_file_of_an_interrupted_unpacking_is_not_taken_for_the_jobs() {
         let root = tempfile::tempdir().unwrap();
-        continued(root.path(), &[("code", "1")]).run().unwrap();
-        let second = continued(root.path(), &[("code", "22"), ("new", "22")]);
+        continuation(root.path(), &[("code", "1")]).run().unwrap();
+        let second = continuation(root.path(), &[("code", "22"), ("new", "22")]);
         let manifest = root.path().join(manifest::STATE).join(manifest::MANIFEST);
         let archive = File::open(&second.archive).unwrap();
         replace::prepare(&archive, &second.place, &manifest).unwrap();
@@ -343,7 +344,7 @@ mod tests {
     fn a_new_context_replaces_the_earlier_one_and_keeps_what_the_job_wrote() {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join("context").join(name);
-        let unpack = |files: &[(&str, &str)]| continued(root.path(), files).run().unwrap();
+        let unpack = |files: &[(&str, &str)]| continuation(root.path(), files).run().unwrap();
         let first = ["code", "state", "both", "dropped", "old/module", "became"];
         unpack(&first.map(|name| (name, "1")));
         for name in ["state", "both", "dropped", "checkpoint"] {

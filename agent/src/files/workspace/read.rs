@@ -44,7 +44,7 @@ pub(super) fn read(
     let check = reader
         .finish(&name, |done| drop(channel.report_progress(done)))
         .map_err(failed)?;
-    // An error, because older clients do not read the check.
+    // An error, so that no client can overlook it.
     if check.is_changed {
         let text = format!("{name} {}; download it again", Flaw::Changed);
         return Err(Failure::new(Code::DataLoss, text).into());

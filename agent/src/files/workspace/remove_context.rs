@@ -71,6 +71,7 @@ fn each_record(
                 take(record)?;
             }
         }
+        // Old data: earlier releases wrote no manifest.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let file = beneath::open_file(storage, archive).map_err(|_| {
                 let text = "an older release unpacked it, and its archive is gone";

@@ -322,8 +322,8 @@ impl<'a> Walk<'a> {
         Ok(true)
     }
 
-    /// Gives root a shared directory that belongs to another user, as earlier releases left it on
-    /// volumes.
+    /// Old data: gives root a shared directory that belongs to another user, as earlier releases
+    /// left it on volumes.
     fn take_over(&mut self, name: &OsStr, found: &OwnedFd, below: &[&OsStr]) -> io::Result<()> {
         let status = fstat(found)?;
         // In a directory of a user, only a tree that this workspace has used: anything else may

@@ -28,7 +28,7 @@ pub(crate) struct ClockWatch {
 }
 
 impl ClockWatch {
-    /// A heartbeat was acknowledged. `leaders`: `None` from older schedulers.
+    /// A heartbeat was acknowledged. `leaders`: the time in the acknowledgement.
     pub(crate) fn heard(
         &mut self,
         leaders: Option<&Timestamp>,

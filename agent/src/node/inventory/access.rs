@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_says_what_an_older_scheduler_or_a_whole_node_has_given() {
+    fn the_log_names_the_gpus_that_a_job_cannot_use() {
         let notes = |own| GpuAccess::new(&cards(), own).notes.join("\n");
         assert!(notes(part(&[1, 1001], true)).contains("card 1 again"));
         assert!(notes(part(&[1000, 9000], true)).contains("only one MIG instance"));

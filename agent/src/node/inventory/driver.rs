@@ -27,6 +27,7 @@ use super::kernel_log::Report;
 pub use super::poller::Settings;
 use super::poller::{Poller, Shared};
 use super::remedy;
+use crate::layout::AttemptKey;
 use crate::layout::environment::Environment;
 use crate::os::{clock, processes};
 
@@ -104,9 +105,11 @@ impl Driver {
 
     /// To be kept for as long as an attempt may have processes on these GPUs.
     #[must_use]
-    pub fn hold(&self, gpus: &[u32]) -> Option<Holding> {
+    pub fn hold(&self, attempt: &AttemptKey, gpus: &[u32]) -> Option<Holding> {
         let (shared, cards) = (&self.0.as_ref()?.shared, cards(gpus));
-        shared.holdings.lock().now.extend(&cards);
+        let mut holdings = shared.holdings.lock();
+        holdings.recorded.remove(attempt);
+        holdings.now.extend(&cards);
         Some(Holding(Arc::clone(shared), cards))
     }
 

@@ -98,6 +98,7 @@ pub fn collect(options: &Options<'_>) -> Inventory {
         runs_slurm_jobs: true,
         unpacks_contexts: true,
         continues_jobs: true,
+        feature_level: trainyard_shared::rpc::FEATURE_LEVEL,
         reads_array_numbers: true,
         cpus: machine.cpus,
         memory_bytes: machine.memory_bytes,

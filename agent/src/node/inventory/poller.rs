@@ -15,7 +15,7 @@
 //! Condition `GpuSlow` (warning): A GPU is throttled because of heat, its power supply or a
 //! hardware slowdown. Fix: Check cooling and power.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{error, info, warn};
 use trainyard_proto::v1::{HardwareOrders, NodeCondition};
+use trainyard_shared::job::gpu_sharing::card_of;
 
 use super::cuda::Probe;
 use super::devices;
@@ -38,6 +39,7 @@ use super::memory::Memory;
 use super::nvml::NvmlRequest;
 use super::withholding::{self, Evidence};
 use crate::config::GpuName;
+use crate::layout::AttemptKey;
 use crate::observed::ObservedState;
 use crate::observed::condition::warning;
 use crate::os::clock;
@@ -62,9 +64,6 @@ const FAULT_INTERVAL: Duration = Duration::from_secs(10);
 const HANG_INTERVAL: Duration = Duration::from_secs(1800);
 /// Between two reads of the kernel's log, which cost one system call.
 const LOG_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a restarted agent may take to resume its attempts. Until then their processes look
-/// foreign.
-const RESUME_MAX: Duration = Duration::from_secs(5);
 
 /// What the poller shares with the attempts.
 #[derive(Debug)]
@@ -83,12 +82,23 @@ pub(super) struct Shared {
 pub(super) struct Holdings {
     /// Once for each attempt that holds it now.
     pub(super) now: Vec<u32>,
+    /// Those of the previous agent's attempts that have not been resumed yet.
+    pub(super) recorded: BTreeMap<AttemptKey, Vec<u32>>,
     /// Released since the last query started.
     pub(super) released: BTreeSet<u32>,
     /// When a query last started, or an attempt last released GPUs.
     pub(super) seen: Option<Instant>,
     /// The ID of a process that the last query found on a GPU that no attempt held.
     pub(super) foreign_process: Option<u32>,
+}
+
+impl Holdings {
+    /// The cards on which attempts may have had processes since the last query started.
+    fn cards(&self) -> BTreeSet<u32> {
+        let recorded = self.recorded.values().flatten().copied().map(card_of);
+        let held = self.now.iter().chain(&self.released).copied();
+        held.chain(recorded).collect()
+    }
 }
 
 impl Shared {
@@ -111,6 +121,8 @@ pub struct Settings {
     pub boot_id: String,
     /// The setting `exclude_gpus`.
     pub excluded: Vec<GpuName>,
+    /// The GPUs of the attempts that the previous agent left unfinished.
+    pub recorded: BTreeMap<AttemptKey, Vec<u32>>,
     /// Takes the conditions.
     pub observed: ObservedState,
 }
@@ -131,8 +143,6 @@ pub(super) struct Poller {
     /// Why the driver gives no newer one; empty: it does.
     fault: String,
     cuda: Probe,
-    /// Until when attempts of an earlier agent may not have been resumed.
-    resuming_until: Instant,
     /// The kernel's last report that was a fault.
     last_fault: Option<Report>,
 }
@@ -144,13 +154,15 @@ impl Poller {
         let known = LastAnswer::recall(&text, &settings.boot_id);
         let mut memory: Memory = load(&settings.memory_file);
         memory.enter_boot(&settings.boot_id);
-        let is_known = known.is_some();
         let mut poller = Self {
             offer: watch::Sender::new(known),
             loads: watch::Sender::new(Vec::new()),
             shared: Arc::new(Shared {
                 log: Mutex::new(KernelLog::open(Path::new(KERNEL_LOG))),
-                holdings: Mutex::default(),
+                holdings: Mutex::new(Holdings {
+                    recorded: settings.recorded.clone(),
+                    ..Holdings::default()
+                }),
                 job_failed: AtomicBool::new(false),
                 resets: tokio::sync::Mutex::default(),
             }),
@@ -161,7 +173,6 @@ impl Poller {
             held: BTreeSet::new(),
             fault: String::new(),
             cuda: Probe::default(),
-            resuming_until: Instant::now() + if is_known { RESUME_MAX } else { Duration::ZERO },
             last_fault: None,
             settings,
         };
@@ -238,7 +249,6 @@ impl Poller {
         }
         self.shared.holdings.lock().released.clear();
         self.shared.holdings.lock().seen = Some(Instant::now());
-        let is_resuming = Instant::now() < self.resuming_until;
         self.cuda.is_requested |= self.shared.job_failed.swap(false, Ordering::Relaxed);
         let helper = self.settings.helper.clone();
         let mut asked = Box::pin(helper.ask_within(NvmlRequest, ANSWER_MAX));
@@ -283,25 +293,11 @@ impl Poller {
             let missing = devices::make().await.into_iter().collect();
             self.settings.observed.set_conditions(DEVICES, missing);
         }
-        self.held = {
-            let holdings = self.shared.holdings.lock();
-            holdings
-                .now
-                .iter()
-                .chain(&holdings.released)
-                .copied()
-                .collect()
-        };
-        if is_resuming {
-            let offer = self.offer.borrow();
-            let offered = offer.iter().flat_map(|offer| &offer.gpus);
-            self.held.extend(offered.map(|gpu| gpu.index));
-        }
+        self.held = self.shared.holdings.lock().cards();
         let is_joining = answer
             .gpus
             .iter()
             .any(|gpu| gpu.health.fabric == Fabric::Waiting);
-        let is_used = answer.occupancies.iter().any(|it| it.memory_bytes > 0);
         (self.answer, self.fault) = (Some(answer), String::new());
         // A GPU that is withheld must not make CUDA fail for the others. Links count only
         // afterwards, because they are down while CUDA waits for the fabric.
@@ -313,9 +309,7 @@ impl Poller {
             .withheld
             .iter()
             .any(|gpu| gpu.cause == Cause::Occupied);
-        if is_resuming && is_used {
-            (RESUME_MAX, false)
-        } else if offer.is_unusable() || is_occupied || is_joining {
+        if offer.is_unusable() || is_occupied || is_joining {
             (FAULT_INTERVAL, false)
         } else {
             (INTERVAL, false)
@@ -469,5 +463,19 @@ pub(crate) fn load<T: DeserializeOwned + Default>(file: &Path) -> T {
 pub(crate) fn store(file: &Path, value: &impl Serialize) {
     if let Err(error) = replace_json(file, value) {
         warn!(file = %file.display(), %error, "cannot save the list of the node's hardware");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_restart_only_the_gpus_of_recorded_attempts_count_as_held() {
+        let holdings = Holdings {
+            recorded: [(AttemptKey::new("u", 1), vec![2, 1003])].into(),
+            ..Holdings::default()
+        };
+        assert_eq!(holdings.cards(), [2, 3].into());
     }
 }

@@ -65,8 +65,7 @@ impl Control {
         self.signal(Signal::SIGUSR2);
     }
 
-    /// Makes the shim read [`TaskSpec::signal_file`] again. Shims of older releases block this
-    /// signal.
+    /// Makes the shim read [`TaskSpec::signal_file`] again.
     pub fn reload_signals(&self) {
         self.signal(Signal::SIGHUP);
     }

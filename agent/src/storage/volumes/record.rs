@@ -11,10 +11,8 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use trainyard_proto::v1::volume;
 
 use super::remote::Daemon;
-use crate::layout::MountPoint;
 use crate::os::file::{load_json, replace_json};
 use crate::os::mountinfo::MountEntry;
 
@@ -96,8 +94,7 @@ pub struct MountRecord {
 }
 
 impl MountRecord {
-    /// Reads the record. One that is missing or damaged is empty: [`MountRecord::take_over`] fills
-    /// it.
+    /// Reads the record. One that is missing or damaged is empty.
     #[must_use]
     pub fn open(path: PathBuf, boot_id: &str) -> MountRecord {
         let mut entries: Entries = load_json(&path).unwrap_or_default();
@@ -185,26 +182,6 @@ impl MountRecord {
     /// Whether something may still use a file system that was detached.
     pub(super) fn is_detached(&self, number: &str) -> bool {
         self.entries.lock().detached.contains_key(number)
-    }
-
-    /// Adds what an earlier release mounted, which kept no such record: that of the attempt or
-    /// set-up names the mount points, and was written before anything was mounted there.
-    ///
-    /// # Errors
-    /// When the agent's own disk refuses.
-    pub fn take_over(&self, points: &[MountPoint]) -> io::Result<()> {
-        for point in points {
-            if self.get(&point.target).is_some() {
-                continue;
-            }
-            let made = match point.volume.source {
-                Some(volume::Source::HostPath(_)) => MountOrigin::Link,
-                Some(_) => MountOrigin::Mount(None),
-                None => continue,
-            };
-            self.put(&point.target, made)?;
-        }
-        Ok(())
     }
 }
 

@@ -166,11 +166,11 @@ fn a_unit_that_ends_tasks_is_named_and_its_jobs_are_queued_again(
 }
 
 #[test]
-fn jobs_outside_the_scope_keep_their_limits_through_an_upgrade() {
+fn jobs_outside_the_scope_keep_their_limits_when_it_appears() {
     const LOOK: &str = "cd /sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup)/.. && echo $(cat cpu.max) in $(basename $(dirname $PWD))";
     let builder = Cluster::builder().nodes(0).machines(1).systemd();
     let mut cluster = builder.prepare().unwrap();
-    // Without systemd-run the agent puts jobs directly into the slice, as the previous release did.
+    // Without systemd-run the agent puts jobs directly into the slice.
     on_machine(&mut cluster, "mv /usr/bin/systemd-run /usr/bin/hidden");
     cluster.scheduler(1).daemon.start().unwrap();
     cluster.scheduler(1).wait_ready().unwrap();
@@ -188,12 +188,10 @@ fn jobs_outside_the_scope_keep_their_limits_through_an_upgrade() {
     let in_slice = "100000 100000 in trainyard.slice\n";
     cluster.follow("old").unwrap().wait_line("slice").unwrap();
 
-    // That release did not record the place.
-    let upgrade = format!(
-        r#"systemctl stop {UNIT} && mv /usr/bin/hidden /usr/bin/systemd-run && record=$(find /run /var/lib -name attempt.json) &&
-           grep -q cgroup_base $record && sed -i s/cgroup_base/unknown/ $record && systemctl start {UNIT}"#
+    let restart = format!(
+        "systemctl stop {UNIT} && mv /usr/bin/hidden /usr/bin/systemd-run && systemctl start {UNIT}"
     );
-    on_machine(&mut cluster, &upgrade.replace('\n', " "));
+    on_machine(&mut cluster, &restart);
     cluster.machine(MACHINE).wait_ready(2).unwrap();
     let exec = in_experiment(&["job", "exec"], &["-n", "old", "--", "bash", "-c", LOOK]);
     let seen = wait_until("the job can be entered", COMMAND_TIMEOUT, || {

@@ -6,26 +6,25 @@ use trainyard_shared::job::remote_storage::{self, Location, Service};
 
 use crate::layout::environment::Environment;
 
-/// For each field of the credentials. The second name is that of a daemon of feature level 20 or
-/// less, whose store the agent still checks after an upgrade.
-const NAMES: [[&str; 2]; 4] = [
-    ["STORE_ACCESS_KEY_ID", "RCLONE_S3_ACCESS_KEY_ID"],
-    ["STORE_SECRET_ACCESS_KEY", "RCLONE_S3_SECRET_ACCESS_KEY"],
-    ["STORE_ACCOUNT_KEY", "RCLONE_AZUREBLOB_KEY"],
-    ["STORE_SAS_TOKEN", "RCLONE_AZUREBLOB_SAS_URL"],
+/// For each field of the credentials.
+const NAMES: [&str; 4] = [
+    "STORE_ACCESS_KEY_ID",
+    "STORE_SECRET_ACCESS_KEY",
+    "STORE_ACCOUNT_KEY",
+    "STORE_SAS_TOKEN",
 ];
 
 pub(super) fn environment(keys: &StorageCredentials) -> Environment {
     let pairs = NAMES.into_iter().zip(remote_storage::values(keys));
     let pairs = pairs.filter(|(_, value)| !value.is_empty());
     pairs
-        .map(|([name, _], value)| (name.to_owned(), value.to_owned()))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect()
 }
 
 /// `variable` reads the daemon's environment.
 pub(super) fn address(location: Location, variable: impl Fn(&str) -> Option<String>) -> Address {
-    let [id, secret, key, token] = NAMES.map(|names| names.into_iter().find_map(&variable));
+    let [id, secret, key, token] = NAMES.map(variable);
     let service = if location.service == Service::S3 {
         bucket::Service::S3 {
             region: location.options.region,
@@ -57,14 +56,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_token_of_an_older_daemon_is_found_in_its_url() {
-        for (name, value) in [
-            ("STORE_SAS_TOKEN", "sv=1&sig=x"),
-            ("STORE_SAS_TOKEN", "?sv=1&sig=x"),
-            ("RCLONE_AZUREBLOB_SAS_URL", "https://a.example/c?sv=1&sig=x"),
+    fn a_token_may_have_the_start_of_its_url() {
+        for value in [
+            "sv=1&sig=x",
+            "?sv=1&sig=x",
+            "https://a.example/c?sv=1&sig=x",
         ] {
             let location = Location::parse("azure://a/c").unwrap();
-            let found = address(location, |asked| (asked == name).then(|| value.to_owned()));
+            let found = address(location, |asked| {
+                (asked == "STORE_SAS_TOKEN").then(|| value.to_owned())
+            });
             assert!(matches!(
                 found.service,
                 bucket::Service::Azure { sas_token: Some(token), key: None, .. } if token == "sv=1&sig=x"

@@ -2,14 +2,14 @@
 //! of a mapped file, and keeps the files that cannot be uploaded. Never touches the mount.
 
 use std::os::unix::fs::lchown;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
-use trainyard_bucket::record::{CONFIRMATION, Unsent};
+use trainyard_bucket::record::CONFIRMATION;
 use trainyard_shared::job::remote_storage;
 use trainyard_shared::text::{escape, plural};
 
@@ -48,7 +48,10 @@ pub(crate) async fn finish(
 async fn until_stored(daemon: &Daemon, files: Files) -> Result<(), String> {
     loop {
         let is_confirmed = is_confirmed(daemon).await.unwrap_or(false);
-        let unsent = unsent(daemon).map_err(|error| format!("cannot read the cache: {error}"))?;
+        let unsent = daemon
+            .files()
+            .unsent()
+            .map_err(|error| format!("cannot read the cache: {error}"))?;
         if let Some(failure) = daemon.files().failure() {
             return Err(failure);
         }
@@ -110,33 +113,9 @@ pub(crate) async fn responds(daemon: &Daemon) -> bool {
     !matches!(checked, Ok(Err(Fault::Outage(_))))
 }
 
-fn unsent(daemon: &Daemon) -> io::Result<Vec<Unsent>> {
-    let mut files = daemon.files().unsent()?;
-    add_from_rclone_mount(&daemon.directory.join("cache"), PathBuf::new(), &mut files);
-    Ok(files)
-}
-
-/// A job that an agent before feature level 20 has started uses `rclone mount`, whose cache has a
-/// note for each file.
-fn add_from_rclone_mount(cache: &Path, path: PathBuf, files: &mut Vec<Unsent>) {
-    let (note, copy) = (
-        cache.join("vfsMeta").join(&path),
-        cache.join("vfs").join(&path),
-    );
-    for entry in fs::read_dir(&note).into_iter().flatten().flatten() {
-        add_from_rclone_mount(cache, path.join(entry.file_name()), files);
-    }
-    if fs::read_to_string(note).is_ok_and(|text| !text.contains("\"Dirty\": false"))
-        && copy.exists()
-    {
-        let key = path.iter().skip(2).collect();
-        files.push(Unsent { key, copy });
-    }
-}
-
 /// Names the unsent files, if there are any.
 pub(crate) fn describe(daemon: &Daemon) -> Option<String> {
-    let files = unsent(daemon).ok()?;
+    let files = daemon.files().unsent().ok()?;
     let name = escape::bounded(&files.first()?.key.file_name()?.to_string_lossy(), 100);
     let count = plural::count(files.len() as u64, "file");
     Some(format!("{count} (including {name})"))
@@ -146,7 +125,7 @@ pub(crate) fn describe(daemon: &Daemon) -> Option<String> {
 /// reach, and appears with one rename.
 pub(crate) fn rescue(daemon: &Daemon, to: &Path, user: &Credentials) -> io::Result<()> {
     let tree = daemon.directory.join("rescued");
-    for file in unsent(daemon)? {
+    for file in daemon.files().unsent()? {
         let path = tree.join(file.key);
         fs::create_dir_all(path.parent().unwrap_or(&tree))?;
         fs::rename(file.copy, &path)?;

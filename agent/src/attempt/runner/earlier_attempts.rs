@@ -1,14 +1,11 @@
-//! Gives an attempt the files that earlier attempts and jobs have left on this node.
+//! Deals with the files that earlier attempts have left on this node.
 //!
 //! A later attempt of a job without a storage gets the earlier one's output, which is moved into
-//! its new scratch directory. A job that continues another uses that job's scratch directory
-//! itself, because programs store absolute paths.
+//! its new scratch directory. A [continuation](super::continuation) keeps the whole directory.
 
-use std::fs::{self, File, Permissions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Duration;
 
 use nix::fcntl::{RenameFlags, renameat2};
 use trainyard_shared::job::files::WORKDIR;
@@ -17,21 +14,19 @@ use super::Runner;
 use crate::attempt::interrupt::Step;
 use crate::attempt::problem::Problem;
 use crate::layout::{AttemptKey, Layout, last_segment};
-use crate::observed::AttemptFiles;
 use crate::storage::kept::KeptChange;
 use crate::storage::removed::Removed;
 use crate::storage::workdir;
 
 /// See `AttemptNodeStatus.missing_files`.
 const MAX_WARNINGS: usize = 4;
-const POLL: Duration = Duration::from_millis(200);
 
 impl Runner {
     /// Makes the scratch directory ready for an attempt that has not begun.
     pub(super) async fn clear_scratch(&mut self) -> Step<()> {
         let scratch = self.host.dirs.scratch_of(&self.assignment);
         let cleared = if self.assignment.continuation.is_some() {
-            self.take_over_scratch(&scratch).await
+            self.prepare_continuation(&scratch).await
         } else if scratch.symlink_metadata().is_ok() {
             // This node has taken part in the same attempt before.
             let user = super::task_user(&self.facts, &self.assignment).credentials;
@@ -45,36 +40,17 @@ impl Runner {
         })
     }
 
-    /// The user could write to the directory meanwhile, so root first closes it, and then removes
-    /// the names that it will use.
-    async fn take_over_scratch(&mut self, scratch: &Path) -> io::Result<()> {
-        self.progress.has_earlier_files = true;
-        let is_other = |key: &AttemptKey, files: &AttemptFiles| {
-            *key != self.key && files.alive && files.scratch == scratch
-        };
-        while !self.host.observed.files_where(is_other).is_empty() {
-            tokio::time::sleep(POLL).await;
-        }
-        drop(self.host.kept.removal.lock().await);
-        let Some(layout) = self.first_layout.as_ref().ok().filter(|_| scratch.exists()) else {
-            return Ok(());
-        };
-        fs::set_permissions(scratch, Permissions::from_mode(0o1700))?;
-        let tidied = workdir::tidy(&self.host.helper, layout, &layout.user.credentials, None).await;
-        tidied.map(drop).map_err(io::Error::other)
-    }
-
     /// Fetches the output of an earlier attempt, and warns of files that are not here.
-    pub(super) async fn find_earlier_files(&mut self, layout: &Layout) {
+    pub(super) async fn find_earlier_output(&mut self, layout: &Layout) {
         let has_output = layout.has_output_in_scratch();
-        let continued = self.assignment.continuation.clone();
-        if has_output && continued.is_none() {
+        let continuation = self.assignment.continuation.clone();
+        if has_output && continuation.is_none() {
             self.fetch_output(layout).await;
         }
         (self.host.observed).set_files(&self.key, |files| {
             files.uses.remove(&self.key.uid);
         });
-        let has_workdir = continued.is_some()
+        let has_workdir = continuation.is_some()
             && layout.output_dir(WORKDIR).is_none()
             && layout.work_dir.starts_with(&layout.job_root);
         let what = match (has_output, has_workdir) {
@@ -89,8 +65,8 @@ impl Runner {
         }
         let mut earlier = self.host.observed.files_of_job(&self.key.uid);
         earlier.retain(|(key, _)| *key != self.key);
-        if let Some(continued) = continued.filter(|_| earlier.is_empty()) {
-            earlier = self.host.observed.files_of_job(&continued.uid);
+        if let Some(continuation) = continuation.filter(|_| earlier.is_empty()) {
+            earlier = self.host.observed.files_of_job(&continuation.uid);
         }
         let remedy = if has_output {
             "give the workspace a storage"

@@ -183,8 +183,10 @@ async fn an_outdated_task_prevents_the_start_until_it_ends_and_its_result_counts
         }
     }
     let daemon = Daemon::start(&place, &scheduler).await;
-    scheduler.hello().await;
-    phase(&mut scheduler, Phase::Exited).await;
+    let found = scheduler.hello().await.observed.unwrap().attempts;
+    if found[0].status.as_ref().unwrap().phase() != Phase::Exited {
+        phase(&mut scheduler, Phase::Exited).await;
+    }
     let stop = job.phase(trainyard_proto::v1::AttemptPhase::Stop);
     scheduler.desired.send_replace(view(2, &stop));
     phase(&mut scheduler, Phase::Cleaned).await;

@@ -166,7 +166,7 @@ fn a_unit_that_ends_tasks_is_named_and_its_jobs_are_queued_again(
 }
 
 #[test]
-fn jobs_outside_the_scope_keep_their_limits_when_it_appears() {
+fn jobs_outside_the_scope_keep_their_limits_through_an_upgrade() {
     const LOOK: &str = "cd /sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup)/.. && echo $(cat cpu.max) in $(basename $(dirname $PWD))";
     let builder = Cluster::builder().nodes(0).machines(1).systemd();
     let mut cluster = builder.prepare().unwrap();

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cause, WithheldGpu, title};
+use super::faults::{Cause, WithheldGpu, title};
 use crate::node::inventory::card::Kind;
 use crate::node::inventory::links::reading::Reading;
 

@@ -4,8 +4,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::title;
-
 /// A GPU that the host has and the node does not offer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithheldGpu {
@@ -77,5 +75,13 @@ impl fmt::Display for WithheldGpu {
             write!(f, "{}: ", title(index, &self.model, &self.uuid))?;
         }
         f.write_str(&self.reason)
+    }
+}
+
+/// A GPU's name in messages.
+pub(super) fn title(index: u32, model: &str, uuid: &str) -> String {
+    match (model, uuid) {
+        ("", "") => format!("GPU {index}"),
+        _ => format!("GPU {index} ({model}, {uuid})"),
     }
 }

@@ -180,13 +180,5 @@ impl Offer {
     }
 }
 
-/// A GPU's name in messages.
-fn title(index: u32, model: &str, uuid: &str) -> String {
-    match (model, uuid) {
-        ("", "") => format!("GPU {index}"),
-        _ => format!("GPU {index} ({model}, {uuid})"),
-    }
-}
-
 #[cfg(test)]
 mod tests;

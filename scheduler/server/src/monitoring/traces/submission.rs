@@ -3,7 +3,7 @@
 
 use tonic::metadata::MetadataMap;
 use trainyard_proto::v1::{CreateJobArrayResponse, Job};
-use trainyard_runtime::daemon::traces::otlp::Span;
+use trainyard_runtime::daemon::traces::Span;
 use trainyard_runtime::daemon::traces::{
     Context as Caller, SpanId, TRACEPARENT, TraceId, Traces, now,
 };

@@ -14,6 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::common::v1::InstrumentationScope;
+use opentelemetry_proto::tonic::resource::v1::Resource;
+use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans};
 use prost::Message as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -21,9 +25,8 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::ids::{Ratio, TraceId};
-use super::otlp::{Export, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 use super::settings::Settings;
-use super::span::attribute;
+use super::span::{Span, attribute};
 use super::transport::Collector;
 use crate::causes::chain;
 use crate::daemon::prometheus::Page;
@@ -157,6 +160,7 @@ fn resource(settings: &Settings, daemon: &[(&str, &str)]) -> Resource {
         attributes: all
             .filter_map(|(key, value)| attribute(key, value))
             .collect(),
+        ..Resource::default()
     }
 }
 
@@ -223,16 +227,20 @@ impl Exporter {
     /// Sends spans until the collector has taken or refused them.
     async fn deliver(&mut self, spans: Vec<Span>) {
         let count = spans.len() as u64;
-        let export = Export {
+        let scope_spans = ScopeSpans {
+            scope: Some(InstrumentationScope {
+                name: "trainyard".to_owned(),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                ..InstrumentationScope::default()
+            }),
+            spans: spans.into_iter().map(|span| span.0).collect(),
+            ..ScopeSpans::default()
+        };
+        let export = ExportTraceServiceRequest {
             resource_spans: vec![ResourceSpans {
                 resource: Some(self.resource.clone()),
-                scope_spans: vec![ScopeSpans {
-                    scope: Some(Scope {
-                        name: "trainyard".to_owned(),
-                        version: env!("CARGO_PKG_VERSION").to_owned(),
-                    }),
-                    spans,
-                }],
+                scope_spans: vec![scope_spans],
+                ..ResourceSpans::default()
             }],
         };
         let mut pause = PAUSE_MIN;

@@ -6,10 +6,10 @@
 //! spans to create.
 
 #[cfg(any(test, feature = "collector"))]
+#[path = "tests/collector.rs"]
 pub mod collector;
 mod export;
 mod ids;
-pub mod otlp;
 mod settings;
 mod span;
 mod transport;
@@ -17,4 +17,4 @@ mod transport;
 pub use export::Traces;
 pub use ids::{Context, Ratio, SpanId, TRACEPARENT, TraceId};
 pub use settings::{Headers, Settings, Table};
-pub use span::{nanos, now};
+pub use span::{Span, Value, nanos, now};

@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use http::uri::PathAndQuery;
-use tonic::client::Grpc;
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
 use tonic::metadata::{Ascii, MetadataKey, MetadataMap, MetadataValue};
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Status};
-use tonic_prost::ProstCodec;
 
-use super::otlp::{Export, Exported, PATH};
 use super::settings::Settings;
 use crate::causes::chain;
 use crate::daemon::proxy::Connector;
@@ -23,7 +23,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// A collector. Connects when it is first used, and again whenever it has to.
 #[derive(Debug)]
 pub(super) struct Collector {
-    calls: Grpc<Channel>,
+    calls: TraceServiceClient<Channel>,
     headers: MetadataMap,
 }
 
@@ -59,18 +59,18 @@ impl Collector {
         }
         let connector = Connector::new(settings.proxy.as_ref(), &[]);
         Ok(Self {
-            calls: Grpc::new(endpoint.connect_with_connector_lazy(connector)),
+            calls: TraceServiceClient::new(endpoint.connect_with_connector_lazy(connector)),
             headers,
         })
     }
 
-    pub(super) async fn export(&mut self, spans: Export) -> Result<Exported, Status> {
-        let ready = self.calls.ready().await;
-        ready.map_err(|error| Status::unavailable(chain(&error)))?;
+    pub(super) async fn export(
+        &mut self,
+        spans: ExportTraceServiceRequest,
+    ) -> Result<ExportTraceServiceResponse, Status> {
         let mut request = Request::new(spans);
         *request.metadata_mut() = self.headers.clone();
-        let path = PathAndQuery::from_static(PATH);
-        let answer = self.calls.unary(request, path, ProstCodec::default()).await;
+        let answer = self.calls.export(request).await;
         answer.map(tonic::Response::into_inner)
     }
 }

@@ -1,24 +1,24 @@
 //! An OTLP collector for tests, which records what it receives.
 
-use std::future::{Future, Ready, ready};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 
-use http::{Request, Response};
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
+    TraceService, TraceServiceServer,
+};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
+use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use opentelemetry_proto::tonic::resource::v1::Resource;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tonic::body::Body;
-use tonic::server::{Grpc, NamedService, UnaryService};
 use tonic::transport::server::TcpIncoming;
-use tonic::{Code, Status};
-use tonic_prost::ProstCodec;
-use tower::Service;
+use tonic::{Code, Request, Response, Status};
 
-use super::otlp::{Export, Exported, Resource, Span, Value};
+use super::Span;
 
 /// Records exported spans until it is dropped.
 #[derive(Debug)]
@@ -54,7 +54,8 @@ impl TestCollector {
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
         let kept = Recorder::default();
-        let server = tonic::transport::Server::builder().add_service(kept.clone());
+        let server =
+            tonic::transport::Server::builder().add_service(TraceServiceServer::new(kept.clone()));
         let serving = server.serve_with_incoming(TcpIncoming::from(listener));
         let server = tokio::spawn(async move {
             // It ends with the test.
@@ -118,17 +119,17 @@ impl Span {
         let attribute = self.attributes.iter().find(|it| it.key == key);
         let value = attribute.and_then(|it| it.value.clone()?.value);
         match value {
-            None => String::new(),
-            Some(Value::Text(text)) => text,
-            Some(Value::Int(number)) => number.to_string(),
-            Some(Value::Bool(value)) => value.to_string(),
-            Some(Value::List(list)) => {
+            Some(Value::StringValue(text)) => text,
+            Some(Value::IntValue(number)) => number.to_string(),
+            Some(Value::BoolValue(value)) => value.to_string(),
+            Some(Value::ArrayValue(list)) => {
                 let texts = list.values.into_iter().filter_map(|it| match it.value {
-                    Some(Value::Text(text)) => Some(text),
+                    Some(Value::StringValue(text)) => Some(text),
                     _ => None,
                 });
                 texts.collect::<Vec<_>>().join(",")
             }
+            _ => String::new(),
         }
     }
 }
@@ -137,36 +138,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl NamedService for Recorder {
-    const NAME: &'static str = "opentelemetry.proto.collector.trace.v1.TraceService";
-}
-
-impl Service<Request<Body>> for Recorder {
-    type Response = Response<Body>;
-    type Error = !;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, !>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let kept = self.clone();
-        Box::pin(async move {
-            let mut answering = Grpc::new(ProstCodec::<Exported, Export>::default());
-            Ok(answering.unary(kept, request).await)
-        })
-    }
-}
-
-impl UnaryService<Export> for Recorder {
-    type Response = Exported;
-    type Future = Ready<Result<tonic::Response<Exported>, Status>>;
-
-    fn call(&mut self, request: tonic::Request<Export>) -> Self::Future {
+#[tonic::async_trait]
+impl TraceService for Recorder {
+    async fn export(
+        &self,
+        request: Request<ExportTraceServiceRequest>,
+    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         if let Some(code) = *lock(&self.refuses) {
             self.refused.send_modify(|refused| *refused += 1);
-            return ready(Err(Status::new(code, "rejected by the test")));
+            return Err(Status::new(code, "rejected by the test"));
         }
         let authorization = request.metadata().get("authorization");
         let authorization = authorization.and_then(|it| it.to_str().ok());
@@ -177,6 +157,7 @@ impl UnaryService<Export> for Recorder {
                 .scope_spans
                 .into_iter()
                 .flat_map(|it| it.spans)
+                .map(Span)
                 .collect();
             count += spans.len();
             lock(&self.received).push(Received {
@@ -186,6 +167,6 @@ impl UnaryService<Export> for Recorder {
             });
         }
         self.count.send_modify(|all| *all += count);
-        ready(Ok(tonic::Response::new(Exported::default())))
+        Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }

@@ -63,7 +63,7 @@ pub(crate) struct ChangeArgs {
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     experiment: ExperimentArg,
-    /// Names of failed jobs, or of arrays that contain failed jobs
+    /// Names of failed or cancelled jobs, or of arrays that contain such jobs
     #[arg(
         short,
         long = "name",
@@ -74,11 +74,11 @@ pub(crate) struct RetryArgs {
         required_unless_present_any = ["filter", "all", "blamed_node"]
     )]
     names: Vec<String>,
-    /// Retry all failed jobs of the experiment that match, such as `exit_code = 137` or
-    /// `array = "UUID"`
+    /// Retry all failed or cancelled jobs of the experiment that match, such as `exit_code = 137`
+    /// or `array = "UUID"`
     #[arg(long, value_name = "FILTER", value_parser = crate::args::time::filter_of_change, conflicts_with = "names")]
     filter: Option<String>,
-    /// Retry all failed jobs of the experiment
+    /// Retry all failed jobs of the experiment, but not the cancelled ones
     #[arg(long, conflicts_with_all = ["names", "filter"])]
     all: bool,
     /// Retry the jobs whose failure is blamed on this quarantined node; covers all experiments

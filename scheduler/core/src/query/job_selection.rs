@@ -50,6 +50,12 @@ impl State {
         self.indexes.sets.of(job).map(str::to_owned)
     }
 
+    /// The jobs of the set with this resource name.
+    pub fn select_set(&self, set: &str) -> Vec<SelectedJob> {
+        let names = self.indexes.sets.jobs(set);
+        names.filter_map(|name| self.select_job(name)).collect()
+    }
+
     /// The selected jobs among the next `budget` jobs after the name `after`, and the name to
     /// continue from if there may be more.
     pub fn select_jobs(

@@ -228,13 +228,16 @@ fn jobs_are_found_by_every_field() {
 }
 
 #[test]
-fn cancelled_jobs_are_failed_jobs_that_a_filter_can_tell_apart() {
+fn a_cancelled_job_is_neither_failed_nor_unfinished() {
     let mut w = three();
     w.terminate("a");
     for (filter, expected) in [
         ("state = cancelled", "a"),
         ("state != Canceled", "bc"),
-        ("state = failed", "ac"),
+        ("state = failed", "c"),
+        ("state != failed", "ab"),
+        ("state != succeeded AND state != failed", "b"),
+        ("state != failed AND name : a AND state != succeeded", ""),
         ("state = failed AND state != cancelled", "c"),
     ] {
         let found = all(&w.state, &query(filter, ""), 9, 9).concat();

@@ -109,7 +109,7 @@ fn a_search_finds_the_same_jobs_as_a_list() {
         ("name ~ good", 1),
         ("name ~ LR-1*", 3),
         ("path ~ w/*/?a?", 2),
-        ("state = failed", 2),
+        ("state = failed", 1),
         ("state = cancelled", 1),
         ("state != held AND state != idle AND state = queued", 11),
         ("exit_code = 3", 1),

@@ -177,6 +177,9 @@ impl Call<'_> {
             }
             self.add_all(Selection::Matching(&request.parent, &filter))
                 .await;
+            if self.change.action() == JobAction::Retry {
+                self.complete_sets();
+            }
             return Ok(());
         }
         if !request.parent.is_empty() || !request.filter.is_empty() {
@@ -195,6 +198,21 @@ impl Call<'_> {
             self.add_named(job.as_str()).await;
         }
         Ok(())
+    }
+
+    /// A retried job of a set does not start without the jobs that were cancelled with it.
+    fn complete_sets(&mut self) {
+        let others: Vec<SelectedJob> = {
+            let state = self.context.state();
+            let sets = self.jobs.iter().filter_map(|job| state.set_of(&job.name));
+            let sets = BTreeSet::from_iter(sets);
+            sets.iter().flat_map(|set| state.select_set(set)).collect()
+        };
+        for job in others {
+            if applies_to(&self.change, job.state) && !self.jobs.contains(&job) {
+                self.add(job);
+            }
+        }
     }
 
     async fn add_named(&mut self, name: &str) {

@@ -73,7 +73,8 @@ async fn jobs_are_listed_by_filter_and_in_order() {
         ("", "creation_time", vec!["c", "a", "b", "d"]),
         ("", "creation_time desc", vec!["d", "b", "a", "c"]),
         ("state = queued", "", vec!["a", "c", "d"]),
-        ("state = failed", "creation_time", vec!["b"]),
+        ("state = cancelled", "creation_time", vec!["b"]),
+        ("state = failed", "", vec![]),
         ("user = admin AND name != a", "", vec!["b", "c", "d"]),
         ("user = nobody", "", vec![]),
     ] {
@@ -349,11 +350,11 @@ async fn a_long_list_is_walked_filtered_and_ended_in_slices() {
         .unwrap()
         .into_inner();
     assert_eq!(ended.terminated, u64::from(JOBS), "in several commands");
-    let failed = ListJobsRequest {
-        filter: "state = failed".into(),
+    let cancelled = ListJobsRequest {
+        filter: "state = cancelled".into(),
         page_size: 1000,
         ..all_jobs()
     };
-    assert_eq!(walk(&admin, failed).await.len(), JOBS as usize);
+    assert_eq!(walk(&admin, cancelled).await.len(), JOBS as usize);
     group.stop().await;
 }

@@ -39,7 +39,7 @@ const AGE_EVERY: Duration = Duration::from_secs(1);
     after_help = "FILTER is one or more comparisons joined by AND. The operators are = != < <= > >=, : (contains) and ~ \
         (case-insensitive pattern with * and ?). The fields are name, path (workspace/experiment/job), \
         state, cluster, tool_type, user, node_count, priority, creation_time, exit_code, array, blamed_node, number, display_name and text. `state = cancelled` matches cancelled \
-        jobs; `state = failed` includes them. `state = stalled` matches running jobs that \
+        jobs, and `state = failed` does not. `state = stalled` matches running jobs that \
         make no progress, `state = idle` those with an idle-GPU warning, and `state = held` jobs on hold. Example:\n  --filter \
         'state = running AND cluster = gpu AND creation_time > \"2031-05-17T08:30:00Z\"'\n\nOn a terminal, the jobs of an array share \
         one row and columns that do not fit are hidden; `-o wide` shows everything.\n\nWith --watch, a terminal shows a live table. \

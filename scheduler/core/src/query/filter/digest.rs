@@ -65,6 +65,7 @@ impl Filter {
                 }
                 Field::State => Actual::Enumeration(facts.state.into()),
                 Field::Stalled => is(DisplayedState::Stalled),
+                Field::Failed => is(DisplayedState::Failed),
                 Field::Cancelled => is(DisplayedState::Cancelled),
                 Field::Held => is(DisplayedState::Held),
                 Field::Idle => is(DisplayedState::Idle),

@@ -11,8 +11,8 @@
 //! matches only `!=`. All errors are found during parsing, with their position; matching cannot
 //! fail.
 //!
-//! `cancelled` is not a state of the API, but `state = cancelled` matches the failed jobs that a
-//! user cancelled. Likewise, `state = stalled` matches the running jobs that make no progress,
+//! A finished job matches the state that lists show, so a cancelled job is not `failed`, although
+//! that is its execution state. `state = stalled` matches the running jobs that make no progress,
 //! `state = idle` those with an idle-GPU warning, and `state = held` the queued jobs that are on
 //! hold.
 
@@ -27,7 +27,6 @@ use trainyard_proto::v1::{
     AllocationState, Cluster, ExecutionState, Job, Node, NodeState, PowerState, ProvisioningState,
     SchedulingPriority,
 };
-use trainyard_shared::job::accessors::is_cancelled;
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::names::{ids, last_segment};
 use trainyard_shared::text::short_names::{self, spelled_out};
@@ -90,6 +89,8 @@ struct Term {
 enum Field {
     Name,
     State,
+    /// `state`, when it is compared with `failed`.
+    Failed,
     /// `state`, when it is compared with `cancelled`.
     Cancelled,
     /// `state`, when it is compared with `stalled`.
@@ -332,6 +333,7 @@ impl Filter {
             terms.push(reader.term(kind)?);
             reader.space();
             if reader.rest().is_empty() {
+                separate_cancelled(&mut terms);
                 return Ok(Self { terms });
             }
             let start = reader.offset;
@@ -360,7 +362,9 @@ impl Filter {
                 term.operator != Operator::Equal || state == ExecutionState::Running
             }
             Field::Held => term.operator != Operator::Equal || state == ExecutionState::Queued,
-            Field::Cancelled => term.operator != Operator::Equal || state == ExecutionState::Failed,
+            Field::Failed | Field::Cancelled => {
+                term.operator != Operator::Equal || state == ExecutionState::Failed
+            }
             _ => true,
         })
     }
@@ -384,7 +388,8 @@ impl Filter {
                 Field::Stalled => is(DisplayedState::Stalled),
                 Field::Held => is(DisplayedState::Held),
                 Field::Idle => is(DisplayedState::Idle),
-                Field::Cancelled => Actual::Enumeration(is_cancelled(job).into()),
+                Field::Failed => is(DisplayedState::Failed),
+                Field::Cancelled => is(DisplayedState::Cancelled),
                 Field::Cluster if job.execution_state() == ExecutionState::Queued => {
                     return term.matches_one_of(clusters_of(job));
                 }
@@ -459,6 +464,26 @@ impl Filter {
                 _ => Actual::Absent,
             })
         })
+    }
+}
+
+/// Makes comparisons with a final state use the state that lists show. The exception is
+/// `state != succeeded AND state != failed`: with it, clients of every release and users' scripts
+/// ask for the unfinished jobs, and would wait for a cancelled one for ever.
+fn separate_cancelled(terms: &mut [Term]) {
+    let names = |term: &Term, state: ExecutionState| {
+        term.field == Field::State && term.value == Value::Enumeration(state.into())
+    };
+    let excludes = |state| {
+        (terms.iter()).any(|term| term.operator == Operator::NotEqual && names(term, state))
+    };
+    if excludes(ExecutionState::Succeeded) && excludes(ExecutionState::Failed) {
+        return;
+    }
+    for term in terms {
+        if names(term, ExecutionState::Failed) {
+            (term.field, term.value) = (Field::Failed, Value::Enumeration(true.into()));
+        }
     }
 }
 

@@ -13,7 +13,7 @@
 //! | | `pool/unwanted`, `pool/spares` | which free pool nodes a cluster takes, so that its jobs can leave failing nodes |
 //! | | `replacements` | replacement nodes for elastic jobs that lost a node |
 //! | 2 | `queue/order` | the order of each queue: priority, then the cluster's `policy`, then age |
-//! | | `queue/team_usage` | how much each workspace uses of a shared cluster |
+//! | | `queue/team_usage`, `guarantees` | how much each workspace uses of a shared cluster, and of its guarantee |
 //! | | `queue/quota_claims` | for which waiting jobs quota is reserved |
 //! | 3, 4 | `nodes/fit` | which nodes have capacity for a job, and which of them it gets: all or none |
 //! | | `nodes/selection` | which nodes meet a job's hardware requirements |
@@ -39,6 +39,7 @@
 //! a cluster can reach. A job that needs more is skipped, because only an administrator can make it
 //! fit. A plan is only a proposal: `apply` verifies each part against the current state.
 
+mod guarantees;
 mod immediate_start;
 pub(crate) mod nodes;
 mod policy;
@@ -65,7 +66,7 @@ use crate::placement::queue::preemption::{evictions, stranded_services};
 use crate::placement::queue::quota_claims::admission;
 use crate::placement::queue::walk::{Decision, Walk};
 use crate::placement::replacements::replacements;
-use crate::rules::{node_reservations, scaling};
+use crate::rules::{node_reservations, scaling, teams};
 use crate::state::State;
 use crate::verdicts;
 
@@ -165,6 +166,9 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
             continue;
         }
         let mut walk = Walk::new(state, cluster, now, absent);
+        if teams::is_shared(cluster) {
+            walk.planned = Some(Arc::new(guarantees::planned(state, &plan)));
+        }
         // Jobs for which others may be preempted.
         let mut asking = if queue::preemption::preempts(state, cluster) {
             ASKING

@@ -5,14 +5,17 @@
 //! its guarantee, plus a part of the rest in proportion to its weight; what it does not need goes
 //! to the others. Nodes that it holds beyond its share are borrowed. Fixed-size clusters keep their
 //! nodes and are not counted, and the nodes of low-priority clusters are available to any workspace
-//! that needs them.
+//! that needs them. What a workspace uses of a class in shared clusters is taken off its guarantee.
 
 use std::collections::BTreeMap;
 
 use trainyard_proto::v1::{Cluster, Node, Workspace, WorkspaceShare};
+use trainyard_store::v1::ApplyPlan;
 
 use crate::model::job::{cluster_of, workspace_of};
+use crate::placement::guarantees::{self, NODE};
 use crate::rules::scaling;
+use crate::rules::teams::is_shared;
 use crate::state::{State, nodes_of};
 
 /// What a workspace has of the nodes of a class.
@@ -67,6 +70,25 @@ fn takes_part(cluster: &Cluster) -> bool {
     scaling::auto(cluster).is_some() && !scaling::is_deleting(cluster)
 }
 
+/// Whether the cluster's nodes count for this workspace's share.
+pub(crate) fn counts_for(cluster: &Cluster, workspace: &str) -> bool {
+    workspace_of(&cluster.name) == workspace
+        && takes_part(cluster)
+        && !scaling::is_low_priority(cluster)
+}
+
+/// Whole nodes of a class that the workspace uses in shared clusters, outside its share.
+fn used_elsewhere(state: &State, workspace: &str, class: &str) -> u32 {
+    let has_class = |cluster: &Cluster| {
+        nodes_of(state, &cluster.name).all(|node| node.node_class.eq_ignore_ascii_case(class))
+    };
+    let used: i64 = (state.clusters.values())
+        .filter(|other| is_shared(other) && !counts_for(other, workspace) && has_class(other))
+        .map(|other| guarantees::used(state, other, workspace, &ApplyPlan::default()))
+        .sum();
+    u32::try_from(used / NODE).unwrap_or(u32::MAX)
+}
+
 /// Whether several workspaces have clusters that share nodes.
 pub(crate) fn are_shared(state: &State) -> bool {
     let sharing = state
@@ -115,6 +137,12 @@ impl<'a> Shares<'a> {
             }
         }
         for class in &mut shares.classes {
+            for (workspace, party) in &mut class.parties {
+                if party.guaranteed > 0 {
+                    let used = used_elsewhere(state, workspace, &class.name);
+                    party.guaranteed = party.guaranteed.saturating_sub(used);
+                }
+            }
             divide(class.nodes, class.parties.values_mut());
         }
         shares

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BinaryHeap, btree_map};
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, QueueOrder};
+use trainyard_store::v1::ApplyPlan;
 
 use crate::model::capacity::Shape;
 use crate::model::job::{OrderKey, QueueKey};
@@ -146,6 +147,7 @@ impl<'a> QueueIter<'a> {
         cluster: &'a Cluster,
         hardware: Hardware,
         promoted: Vec<(Waiting<'a>, bool)>,
+        planned: Option<&ApplyPlan>,
         now: &Timestamp,
     ) -> Self {
         let policy = Policy::of(cluster);
@@ -201,7 +203,7 @@ impl<'a> QueueIter<'a> {
             promoted_read: 0,
             last_user: None,
         };
-        let teams = (turns.len() > 1).then(|| Teams::of(state, cluster));
+        let teams = (turns.len() > 1).then(|| Teams::of(state, cluster, planned));
         for (workspace, lanes) in turns {
             let team = teams.as_ref().map(|teams| teams.get(workspace));
             let turns = lanes.into_iter();

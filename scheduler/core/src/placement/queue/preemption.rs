@@ -121,7 +121,8 @@ impl<'a> Walk<'a> {
     /// The running jobs that may be preempted for this one, and those that are stopping.
     fn victims(&self, waits: &Waiting<'a>) -> Victims<'a> {
         let own = workspace_of(waits.job.name());
-        let teams = is_shared(self.cluster).then(|| Teams::of(self.state, self.cluster));
+        let planned = self.planned.as_deref();
+        let teams = is_shared(self.cluster).then(|| Teams::of(self.state, self.cluster, planned));
         let needs = i64::from(waits.gpus.max(waits.shape.nodes));
         let team = teams.as_ref().map(|teams| teams.get(own));
         let is_guaranteed =

@@ -12,12 +12,13 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::Cluster;
 use trainyard_proto::v1::blocker::Reason;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
-use trainyard_store::v1::{Start, StartNode};
+use trainyard_store::v1::{ApplyPlan, Start, StartNode};
 
 use crate::model::capacity::Shape;
 use crate::placement::nodes::cluster_size::ClusterSize;
@@ -61,6 +62,8 @@ pub(crate) struct Walk<'a> {
     pub(super) models: ModelUsage,
     pub(super) model_nodes: ModelNodes<'a>,
     pub(super) sets: SetTurns<'a>,
+    /// What the plan at hand has decided in other clusters, as far as guarantees depend on it.
+    pub(crate) planned: Option<Arc<ApplyPlan>>,
     /// The first jobs that do not fit: they hold, or are to get, a reservation.
     pub(crate) blocked: Vec<Waiting<'a>>,
     /// GPU-seconds that the others will take.
@@ -151,6 +154,7 @@ impl<'a> Walk<'a> {
             models: ModelUsage::default(),
             model_nodes: ModelNodes::default(),
             sets: SetTurns::default(),
+            planned: None,
             blocked: Vec::new(),
             beyond: 0,
             kept: 0,
@@ -170,7 +174,8 @@ impl<'a> Walk<'a> {
             size: self.room.size(),
             bounds: self.bounds,
         };
-        QueueIter::new(self.state, self.cluster, hardware, self.promoted(), now)
+        let (promoted, planned) = (self.promoted(), self.planned.as_deref());
+        QueueIter::new(self.state, self.cluster, hardware, promoted, planned, now)
     }
 
     /// Whether the rest of the queue need not be looked at.

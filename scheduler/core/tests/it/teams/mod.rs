@@ -1,6 +1,7 @@
 //! One cluster for several workspaces: `w` owns the cluster `c` and shares it with `a` and `b`.
 
 mod default_cluster;
+mod guarantees;
 mod random;
 mod storage;
 

@@ -1,4 +1,4 @@
-# Heterogeneous jobs. Only Slurm gives each component nodes of its own, so the scenarios name the nodes.
+# Heterogeneous jobs. The scenarios name the nodes, because Slurm and Trainyard may choose different ones.
 
 ### het-variables
 job -J pair --exclusive -n2 -c2 --mem=100 -w n1 : --exclusive -N2 --ntasks-per-node=2 --gpus-per-task=1 -w n3,n4 <<'END'

@@ -52,6 +52,12 @@ pub(crate) fn restarts_alone(job: &Job) -> bool {
     member(job).is_some_and(|member| member.restart_alone)
 }
 
+/// Whether the job is a later component of a heterogeneous Slurm job.
+pub(crate) fn runs_only_steps(job: &Job) -> bool {
+    let mut settings = job.spec.iter().flat_map(|spec| &spec.slurm_settings);
+    settings.any(|settings| settings.steps_only)
+}
+
 /// Whether the job is queued, and starts only together with the other such jobs of its set.
 pub(crate) fn starts_with_set(job: &Job) -> bool {
     job.set_phase() == SetPhase::Ready

@@ -166,6 +166,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
             continue;
         }
         let mut walk = Walk::new(state, cluster, now, absent);
+        walk.may_grow = may_grow;
         if teams::is_shared(cluster) {
             walk.planned = Some(Arc::new(guarantees::planned(state, &plan)));
         }

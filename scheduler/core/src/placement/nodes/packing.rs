@@ -11,6 +11,7 @@ use trainyard_shared::job::hardware::{Requirements, is_selective};
 
 use crate::model::capacity::{self, Free, Part, Shape, place};
 use crate::model::job::clusters_of;
+use crate::model::sets::runs_only_steps;
 use crate::placement::nodes::selection::Selection;
 use crate::rules::{node_reservations, scaling};
 use crate::state::State;
@@ -81,28 +82,33 @@ pub(crate) fn first_choice(
         });
     }
     choices(jobs.iter().copied())
-        .find(|choice| arrange(&mut jobs, |jobs| pack(jobs, *choice, &nodes)).is_some())
+        .find(|choice| arrange(&mut jobs, |jobs| pack(jobs, *choice, &nodes, false)).is_some())
 }
 
-/// The first of these nodes on which those of the jobs that run in `cluster` fit together.
+/// The first of these nodes on which those of the jobs that run in `cluster` fit together. The
+/// components of a heterogeneous job get different nodes if there are enough.
 pub(crate) fn nodes_in<'a>(
     cluster: &Cluster,
     (jobs, choice): (&[&Job], usize),
     nodes: &[&'a Node],
 ) -> Option<Vec<&'a Node>> {
+    let is_heterogeneous = jobs.iter().any(|job| runs_only_steps(job));
     let mut jobs = jobs.to_vec();
     jobs.retain(|job| cluster_at(job, choice) == cluster.name);
     jobs.sort_by_key(|job| difficulty(job));
     let nodes = BTreeMap::from([(&*cluster.name, (nodes, place(scaling::ceiling(cluster))))]);
-    arrange(&mut jobs, |jobs| pack(jobs, choice, &nodes))
+    let packed = |apart| arrange(&mut jobs.clone(), |jobs| pack(jobs, choice, &nodes, apart));
+    let apart = is_heterogeneous.then(|| packed(true)).flatten();
+    apart.or_else(|| packed(false))
 }
 
 /// The nodes that the jobs use. `nodes`: those that each cluster has or could get, and how many it
-/// can hold.
+/// can hold. With `apart`, no two jobs share a node.
 fn pack<'a, Nodes: AsRef<[&'a Node]>>(
     jobs: &[&Job],
     choice: usize,
     nodes: &BTreeMap<&str, (Nodes, usize)>,
+    apart: bool,
 ) -> Result<Vec<&'a Node>, usize> {
     let mut used: BTreeMap<&str, (&str, &Node, Free)> = BTreeMap::new();
     for (position, job) in jobs.iter().enumerate() {
@@ -110,7 +116,7 @@ fn pack<'a, Nodes: AsRef<[&'a Node]>>(
         let (all, ceiling) = nodes.get(cluster).ok_or(position)?;
         let (shape, requirements) = (Shape::of(spec), Requirements::of(spec));
         let own = used.values().filter(|(owner, ..)| *owner == cluster);
-        let shared = own.filter(|(.., free)| capacity::has(shape.part, free));
+        let shared = own.filter(|(.., free)| !apart && capacity::has(shape.part, free));
         let unused = all.as_ref().iter().copied().filter(|node| {
             !used.contains_key(&*node.name) && shape.part.is_within(capacity::size(node))
         });

@@ -30,6 +30,7 @@ impl<'a> Walk<'a> {
         let mut avoided = self.selection.unsuitable(job.spec.as_ref());
         avoided.extend(self.room.without_usable_gpus(wanted_gpus(waits)));
         avoided.extend(self.nodes_over_quota(waits));
+        avoided.extend(&self.sets.of_components);
         avoided.extend(quarantines(self.state, job).map(|wait| wait.place.0));
         let reserved = self.reserved.against(waits.job.name(), waits.length.limit);
         avoided.extend(reserved.map(|(node, _)| node));

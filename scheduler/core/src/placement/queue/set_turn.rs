@@ -3,23 +3,28 @@
 //!
 //! A set whose jobs all name this cluster is thus like one gang. [`super::spanning_sets`] decides
 //! for the others before the walk.
+//!
+//! The components of a heterogeneous Slurm job wait for different nodes, as in Slurm, because
+//! scripts let each listen on the same port. They share nodes only if the cluster has too few.
 
 #![expect(
     clippy::result_large_err,
     reason = "waiting is an ordinary result here, and a box would cost an allocation for each set"
 )]
 
-use trainyard_proto::v1::WaitingForSet;
 use trainyard_proto::v1::blocker::Reason;
+use trainyard_proto::v1::{NodeState, WaitingForSet};
 use trainyard_store::v1::{Start, StartNode};
 
 use super::order::Waiting;
 use super::quota_claim::claim;
 use super::walk::{Decision, Walk};
+use crate::model::sets::runs_only_steps;
 use crate::placement::nodes::fit::Reservation;
 use crate::placement::nodes::packing::{self, arrange, cluster_at, difficulty};
 use crate::rules::admission::Admission;
 use crate::rules::admission::sets::FirstSet;
+use crate::rules::scaling;
 use crate::state::index::sets::ReadyJobs;
 
 impl<'a> Walk<'a> {
@@ -191,8 +196,12 @@ impl<'a> Walk<'a> {
             .take(1 + usize::from(has_choices));
         let placed = has_room.then(|| {
             self.keep(self.policy.depth.max(1));
+            let apart = is_heterogeneous(jobs)
+                && (self.expects_nodes(jobs) || self.reserve_each(jobs, true, true).is_some());
             ways.find_map(|any_shape| {
-                arrange(jobs, |jobs| self.place_together(jobs, any_shape, admission))
+                arrange(jobs, |jobs| {
+                    self.place_together(jobs, any_shape, apart, admission)
+                })
             })
         });
         self.room.own_spots.clear();
@@ -212,11 +221,20 @@ impl<'a> Walk<'a> {
         Ok(starts.collect())
     }
 
+    /// Whether the cluster is getting nodes, and may have enough to give each job its own.
+    fn expects_nodes(&self, jobs: &[Waiting<'a>]) -> bool {
+        let needed = (jobs.iter().map(|waits| waits.shape.fewest)).fold(0, u32::saturating_add);
+        let mut nodes = self.state.staying(&self.cluster.name);
+        needed <= scaling::ceiling(self.cluster)
+            && (self.may_grow || nodes.any(|node| node.state() == NodeState::Preparing))
+    }
+
     /// Fails with the position of the job that does not fit, and then has taken nothing.
     fn place_together(
         &mut self,
         jobs: &[Waiting<'a>],
         any_shape: bool,
+        apart: bool,
         admission: &Admission,
     ) -> Result<Vec<Placed<'a>>, usize> {
         let (models, failed) = (self.models.clone(), self.failed.clone());
@@ -232,8 +250,14 @@ impl<'a> Walk<'a> {
             self.models.pass(waits.rank(), true);
             let parts = nodes.iter().map(|part| (&part.node, &part.gpus));
             self.models.take_parts(self.state, waits.job.model(), parts);
+            if apart {
+                let state = self.state;
+                let taken = nodes.iter().filter_map(|part| state.nodes.get(&part.node));
+                (self.sets.of_components).extend(taken.map(|node| &*node.name));
+            }
             placed.push((waits, nodes));
         }
+        self.sets.of_components.clear();
         self.models = models;
         let gpus = placed
             .iter()
@@ -260,20 +284,11 @@ impl<'a> Walk<'a> {
     /// nodes.
     pub(super) fn reserve_together(
         &mut self,
-        jobs: &mut [Waiting<'a>],
+        jobs: &[Waiting<'a>],
         with_away: bool,
     ) -> Option<Vec<(Waiting<'a>, Reservation<'a>)>> {
-        let mut found: Vec<_> = arrange(jobs, |jobs| {
-            self.room.start_trial();
-            let found = jobs.iter().enumerate().map(|(position, waits)| {
-                let reservation = self.reserve(waits, with_away).ok_or(position)?;
-                self.room.keep_for_trial(&reservation);
-                Ok((*waits, reservation))
-            });
-            let found = found.collect();
-            self.room.end_trial(false);
-            found
-        })?;
+        let apart = is_heterogeneous(jobs).then(|| self.reserve_each(jobs, with_away, true));
+        let mut found = (apart.flatten()).or_else(|| self.reserve_each(jobs, with_away, false))?;
         let times = found.iter().map(|(_, it)| (it.from, it.ends_by_limit));
         let sequence = jobs.first()?.job.order_key().0;
         let elsewhere = self.sets.first.filter(|first| first.sequence == sequence);
@@ -283,6 +298,32 @@ impl<'a> Walk<'a> {
             reservation.ends_by_limit = ends_by_limit;
         }
         Some(found)
+    }
+
+    /// A reservation for each job, from its own earliest time. With `apart`, no two share a node.
+    fn reserve_each(
+        &mut self,
+        jobs: &[Waiting<'a>],
+        with_away: bool,
+        apart: bool,
+    ) -> Option<Vec<(Waiting<'a>, Reservation<'a>)>> {
+        arrange(&mut jobs.to_vec(), |jobs| {
+            self.room.start_trial();
+            let found = jobs.iter().enumerate().map(|(position, waits)| {
+                let reservation = self.reserve(waits, with_away).ok_or(position)?;
+                self.room.keep_for_trial(&reservation);
+                if apart {
+                    let spots = reservation.spots.iter();
+                    let taken = spots.filter_map(|spot| self.room.fleet_node(*spot));
+                    (self.sets.of_components).extend(taken.map(|node| &*node.name));
+                }
+                Ok((*waits, reservation))
+            });
+            let found = found.collect();
+            self.sets.of_components.clear();
+            self.room.end_trial(false);
+            found
+        })
     }
 
     /// The reservations of a blocked job: its own, or those of its set's jobs in this cluster.
@@ -298,10 +339,13 @@ impl<'a> Walk<'a> {
             .sets
             .first
             .filter(|first| first.sequence == waits.job.order_key().0);
-        let mut jobs = self.jobs_of_set(waits, first.map(|first| first.choice));
-        self.reserve_together(&mut jobs, with_away)
-            .unwrap_or_default()
+        let jobs = self.jobs_of_set(waits, first.map(|first| first.choice));
+        self.reserve_together(&jobs, with_away).unwrap_or_default()
     }
+}
+
+fn is_heterogeneous(jobs: &[Waiting<'_>]) -> bool {
+    jobs.len() > 1 && jobs.iter().any(|waits| runs_only_steps(waits.job.model()))
 }
 
 type Placed<'a> = (Waiting<'a>, Vec<StartNode>);

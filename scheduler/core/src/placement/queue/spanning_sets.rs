@@ -134,9 +134,9 @@ fn first_set(
     let mut walks = walks(state, (jobs, choice), absent, &mut admission.clone())?;
     let is_behind = (walks.iter()).any(|walk| walk.policy.depth == 0 && !walk.blocked.is_empty());
     let earliest = |latest: (i64, bool), walk: &mut Walk<'_>| {
-        let mut here = walk.jobs_here(jobs, choice);
+        let here = walk.jobs_here(jobs, choice);
         walk.keep(walk.policy.depth.max(1));
-        let found = walk.reserve_together(&mut here, true)?;
+        let found = walk.reserve_together(&here, true)?;
         let (_, own) = found.first()?;
         Some(latest.max((own.from, own.ends_by_limit)))
     };

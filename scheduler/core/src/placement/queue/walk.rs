@@ -61,6 +61,8 @@ pub(crate) struct Walk<'a> {
     /// The usage of GPU models when the walk came to its latest job.
     pub(super) models: ModelUsage,
     pub(super) model_nodes: ModelNodes<'a>,
+    /// Whether the plan at hand changes the cluster's target or gives it nodes.
+    pub(crate) may_grow: bool,
     pub(super) sets: SetTurns<'a>,
     /// What the plan at hand has decided in other clusters, as far as guarantees depend on it.
     pub(crate) planned: Option<Arc<ApplyPlan>>,
@@ -128,6 +130,8 @@ pub(super) struct SetTurns<'a> {
     pub(super) decided: BTreeMap<u64, Result<Vec<Start>, Decision>>,
     /// The set that spans clusters and may reserve nodes.
     pub(super) first: Option<FirstSet>,
+    /// While the components of a heterogeneous job choose their nodes: those of the earlier ones.
+    pub(super) of_components: Vec<&'a str>,
     /// Whether the set with this sequence fits in the cluster without these nodes.
     pub(super) fits_without: RefCell<BTreeMap<(u64, Vec<&'a str>), bool>>,
 }
@@ -153,6 +157,7 @@ impl<'a> Walk<'a> {
             selection: Selection::new(state, cluster),
             models: ModelUsage::default(),
             model_nodes: ModelNodes::default(),
+            may_grow: false,
             sets: SetTurns::default(),
             planned: None,
             blocked: Vec::new(),

@@ -1,5 +1,6 @@
 //! Job sets: how they start, fail, restart and finish. `queues` has their placement.
 
+mod heterogeneous;
 mod life;
 mod queues;
 

@@ -6,7 +6,7 @@ use trainyard_proto::v1::{
     CreateExperimentRequest, ExecutionState, Experiment, Job, TerminateJobsRequest,
 };
 use trainyard_runtime::client::new_request_id;
-use trainyard_shared::job::accessors::{array_of, is_cancelled};
+use trainyard_shared::job::accessors::{array_of, is_cancelled, is_late_replica};
 use trainyard_shared::names::ExperimentName;
 use trainyard_shared::text::json::to_json;
 
@@ -246,6 +246,9 @@ impl JobCounts {
         let mut tally = Self::default();
         for job in jobs {
             match job.execution_state() {
+                ExecutionState::Succeeded if is_late_replica(job) => {
+                    tally.cancelled.push(job.name.clone())
+                }
                 ExecutionState::Succeeded => tally.succeeded += 1,
                 ExecutionState::Failed if is_cancelled(job) => {
                     tally.cancelled.push(job.name.clone())

@@ -65,6 +65,12 @@ class Offline(unittest.TestCase):
                 Client(OFFLINE, timeout=0).jobs.create("rl", keys, **options)
             self.assertEqual(list(caught.exception.fields), [key])
 
+    def test_a_late_replica_has_not_succeeded_but_its_set_has(self) -> None:
+        jobs = [member("r-0", "SUCCEEDED", {"code": "SetFinished"}), member("r-1", "SUCCEEDED")]
+        found = set_of(*jobs, answers=jobs)
+        found.wait()
+        self.assertEqual([job.state for job in found], ["failed", "succeeded"])
+
     def test_a_job_that_has_succeeded_is_awaited_until_it_cannot_restart(self) -> None:
         early = member("a", "SUCCEEDED", phase="STARTED")
         jobs = set_of(early, answers=[early, member("a", "QUEUED", phase="READY"), member("a", "FAILED")])

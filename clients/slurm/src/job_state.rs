@@ -47,6 +47,9 @@ impl State {
             ExecutionState::Queued | ExecutionState::Unspecified => State::Pending,
             ExecutionState::Running => State::Running,
             ExecutionState::Terminating => State::Completing,
+            ExecutionState::Succeeded if job.error_code == ErrorCode::SetFinished => {
+                State::Cancelled
+            }
             ExecutionState::Succeeded => State::Completed,
             ExecutionState::Failed => State::of_failure(&job.error_code, job.attempt.as_deref()),
         }

@@ -27,6 +27,15 @@ pub fn is_cancelled(job: &Job) -> bool {
         })
 }
 
+/// Whether the job is a replica that crashed too late to restart. It is shown as cancelled, but its
+/// execution state is `succeeded`, because its set has not failed.
+#[must_use]
+pub fn is_late_replica(job: &Job) -> bool {
+    let mut errors = job.execution_info.iter().flat_map(|info| &info.errors);
+    job.execution_state() == ExecutionState::Succeeded
+        && errors.any(|error| error.code == ErrorCode::SetFinished)
+}
+
 /// Whether no other state of a job follows.
 #[must_use]
 pub fn is_final(state: ExecutionState) -> bool {

@@ -2,7 +2,7 @@
 
 use trainyard_proto::v1::{ExecutionState, Job};
 
-use super::accessors::is_cancelled;
+use super::accessors::{is_cancelled, is_late_replica};
 use super::{idle_gpus, stall};
 
 /// Each job is in exactly one of these. Searches sort by the order of the variants.
@@ -22,7 +22,8 @@ pub enum DisplayedState {
     Held,
     /// Finished without success, and not cancelled.
     Failed,
-    /// Cancelled by a user or by the failure limit of its array. Its execution state is `failed`.
+    /// Cancelled by a user or by the failure limit of its array. Its execution state is `failed`,
+    /// except for a replica that crashed too late to restart.
     Cancelled,
     /// Finished with success.
     Succeeded,
@@ -53,6 +54,7 @@ impl DisplayedState {
             Self::Running if stall::of(job).is_some() => Self::Stalled,
             Self::Running if idle_gpus::of(job).is_some() => Self::Idle,
             Self::Failed if is_cancelled(job) => Self::Cancelled,
+            Self::Succeeded if is_late_replica(job) => Self::Cancelled,
             state => state,
         }
     }

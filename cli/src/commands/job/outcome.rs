@@ -3,7 +3,7 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
-use trainyard_shared::job::accessors::{is_cancelled, output_warnings};
+use trainyard_shared::job::accessors::{is_cancelled, is_late_replica, output_warnings};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::{log_metrics, oom_kills};
 use trainyard_shared::names::JobName;
@@ -19,7 +19,7 @@ pub(crate) fn result(job: &Job) -> Vec<String> {
     let info = job.execution_info.clone().unwrap_or_default();
     let took = took(info.start_time.as_ref(), info.end_time.as_ref());
     let name = last_segment(&job.name);
-    if job.execution_state() == ExecutionState::Succeeded {
+    if job.execution_state() == ExecutionState::Succeeded && !is_late_replica(job) {
         let mut lines = vec![format!("{name} succeeded{took}")];
         lines.extend(
             info.errors
@@ -29,7 +29,7 @@ pub(crate) fn result(job: &Job) -> Vec<String> {
         lines.extend(warnings(job));
         return lines;
     }
-    if is_cancelled(job) {
+    if is_cancelled(job) || is_late_replica(job) {
         let by = match job.ended_by.as_str() {
             "" => String::new(),
             user => format!(" by {user}"),

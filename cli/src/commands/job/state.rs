@@ -21,7 +21,7 @@ pub(crate) fn shown_state(job: &Job) -> String {
 
 /// The exit status for the result of a job.
 pub(crate) fn exit_status(job: &Job) -> u8 {
-    if job.execution_state() == ExecutionState::Succeeded {
+    if DisplayedState::of(job) == DisplayedState::Succeeded {
         return 0;
     }
     let code = job.execution_info.as_ref().and_then(|info| info.exit_code);

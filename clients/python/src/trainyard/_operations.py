@@ -53,7 +53,7 @@ def wait(jobs: Sequence[JobStatus], timeout: float | None, check: bool, *, for_s
                 raise TimeoutError(f"{state} after {timeout:g} s")
             yield Pause(min(POLL_S, max(deadline - time.monotonic(), 0)))
             yield from job._refresh()
-    if check and (failed := [job for job in jobs if job.state == "failed"]):
+    if check and (failed := [job for job in jobs if job.state == "failed" and not (for_set and job._is_late_replica())]):
         raise JobFailedError(min(failed, key=JobStatus._was_stopped_with_set))
 
 

@@ -29,7 +29,9 @@ class JobStatus:
 
     @property
     def state(self) -> str:
-        """`queued`, `running`, `terminating`, `succeeded` or `failed`."""
+        """`queued`, `running`, `terminating`, `succeeded` or `failed`. A cancelled job is `failed`."""
+        if self._is_late_replica():
+            return "failed"
         name = job_pb2.ExecutionState.Name(self.message.execution_state)
         return str(name).replace("EXECUTION_STATE_", "").lower()
 
@@ -78,6 +80,12 @@ class JobStatus:
 
     def _refresh(self) -> Steps[None]:
         self.message = yield services_pb2.GetJobRequest(name=self.name)
+
+    def _is_late_replica(self) -> bool:
+        """Whether the job crashed too late to restart, which does not fail its set."""
+        return self.message.execution_state == job_pb2.EXECUTION_STATE_SUCCEEDED and any(
+            error.code == "SetFinished" for error in self.message.execution_info.errors
+        )
 
     def _was_stopped_with_set(self) -> bool:
         """Whether the job was cancelled only because another job of its set failed or was cancelled."""

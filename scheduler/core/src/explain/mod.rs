@@ -28,7 +28,7 @@ use trainyard_proto::v1::{
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
 use trainyard_shared::health::outage;
-use trainyard_shared::job::accessors::{SINGLETON_SUFFIX, is_cancelled};
+use trainyard_shared::job::accessors::{SINGLETON_SUFFIX, is_cancelled, is_late_replica};
 use trainyard_shared::job::stall;
 use trainyard_shared::names::{host_list, last_segment};
 use trainyard_shared::text::{plural, time};
@@ -503,6 +503,9 @@ fn state_summary(job: &Job, explanation: &JobExplanation) -> String {
         }
         ExecutionState::Running => "the job is running".to_owned(),
         ExecutionState::Terminating => "the job is stopping".to_owned(),
+        ExecutionState::Succeeded if is_late_replica(job) => {
+            "the job was cancelled, because its set finished before it could restart".to_owned()
+        }
         ExecutionState::Succeeded => "the job has succeeded".to_owned(),
         ExecutionState::Failed if is_cancelled(job) => "the job was cancelled".to_owned(),
         ExecutionState::Failed => {

@@ -24,6 +24,7 @@ use trainyard_shared::names::last_segment;
 
 use crate::model::attempt::{is_prepared, ran_too_long};
 use crate::model::job::{is_queued, is_unblocked, is_underway, open_attempt};
+use crate::model::levels::{Feature, Level};
 use crate::model::retry;
 
 /// What happens to one job.
@@ -100,10 +101,10 @@ pub(crate) fn interrupted_by(job: &str) -> BatchAiError {
 }
 
 /// The next steps of a set with these jobs. Each can enable further ones.
-pub(crate) fn steps<'a>(jobs: &[&'a Job]) -> Steps<'a> {
+pub(crate) fn steps<'a>(jobs: &[&'a Job], level: Level) -> Steps<'a> {
     let mut live = jobs.to_vec();
     live.retain(|job| job.set_phase() != SetPhase::Unspecified);
-    let mut steps = (cancellations(&live).or_else(|| completion(jobs, &live)))
+    let mut steps = (cancellations(&live).or_else(|| completion(jobs, &live, level)))
         .unwrap_or_else(|| progress(jobs, &live));
 
     let is_done = |job: &&Job| has_ended(job) && open_attempt(job).is_none();
@@ -174,7 +175,7 @@ fn cancellations<'a>(live: &[&'a Job]) -> Option<Steps<'a>> {
 }
 
 /// `None` while a job that is not a service has work to do.
-fn completion<'a>(jobs: &[&'a Job], live: &[&'a Job]) -> Option<Steps<'a>> {
+fn completion<'a>(jobs: &[&'a Job], live: &[&'a Job], level: Level) -> Option<Steps<'a>> {
     let workers = jobs.iter().copied().filter(|job| !is_service(job));
     let (succeeded, rest): (Vec<&Job>, Vec<&Job>) = workers.partition(|job| has_succeeded(job));
     if rest.is_empty() {
@@ -201,7 +202,11 @@ fn completion<'a>(jobs: &[&'a Job], live: &[&'a Job]) -> Option<Steps<'a>> {
         let mut finished = succeeded.iter().filter_map(|other| member(other));
         let why = "The job was not restarted, because the other jobs of its set had finished";
         if finished.any(|other| Some(&other.entry) == entry) {
-            let message = format!("{why}; it counts as succeeded, because another replica has.");
+            let message = if level.has(Feature::LATE_REPLICAS) {
+                format!("{why}; the set does not fail, because another replica has finished.")
+            } else {
+                format!("{why}; it counts as succeeded, because another replica has.")
+            };
             Step::Finish(vec![ErrorCode::SetFinished.error(message, [])])
         } else {
             let message = format!("{why}; `trainyard job retry` runs it again.");

@@ -8,7 +8,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     ExecutionState, FinishedJob, Job, ListFinishedJobsResponse, RestartedJob,
 };
-use trainyard_shared::job::accessors::is_cancelled;
+use trainyard_shared::job::accessors::{is_cancelled, is_late_replica};
 use trainyard_shared::job::displayed_state::DisplayedState;
 
 use crate::model::job::workspace_of;
@@ -92,6 +92,10 @@ impl State {
             }
             cost += DECODING;
             match slot.job(name) {
+                Some(job) if is_late_replica(&job) => {
+                    found.succeeded_count -= 1;
+                    found.cancelled_count += 1;
+                }
                 Some(job) if succeeded => {
                     add(&mut found.succeeded, &job);
                 }

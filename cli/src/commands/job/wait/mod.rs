@@ -20,7 +20,9 @@ use crate::output::text::{count, last_segment};
 use crate::wait::interruptible;
 use many::{JobEnd, until_ended};
 
+use trainyard_shared::job::accessors::is_late_replica;
 use trainyard_shared::job::error_code::ErrorCode;
+use trainyard_shared::job::set;
 
 #[derive(Debug, Args)]
 #[command(
@@ -117,7 +119,8 @@ fn status_of(end: &JobEnd) -> u8 {
     }
 }
 
-/// The status of the first that did not succeed. In a set, that job stopped the others.
+/// The status of the first that did not succeed. In a set, that job stopped the others. A late
+/// replica does not count beside a job of its set that has succeeded.
 fn overall(names: &[String], ends: &BTreeMap<String, JobEnd>) -> u8 {
     let is_consequence = |end: &&JobEnd| match end {
         JobEnd::Job(job) => {
@@ -126,8 +129,18 @@ fn overall(names: &[String], ends: &BTreeMap<String, JobEnd>) -> u8 {
         }
         JobEnd::Deleted => false,
     };
+    let with_success: BTreeSet<&str> = (ends.values())
+        .filter_map(|end| match end {
+            JobEnd::Job(job) if exit_status(job) == 0 => set::name(job),
+            JobEnd::Job(_) | JobEnd::Deleted => None,
+        })
+        .collect();
+    let is_excused = |end: &JobEnd| {
+        matches!(end, JobEnd::Job(job)
+            if is_late_replica(job) && set::name(job).is_some_and(|set| with_success.contains(set)))
+    };
     let ends = names.iter().filter_map(|name| ends.get(name));
-    let failed = ends.filter(|end| status_of(end) != 0);
+    let failed = ends.filter(|end| status_of(end) != 0 && !is_excused(end));
     failed.min_by_key(is_consequence).map_or(0, status_of)
 }
 
@@ -148,6 +161,26 @@ mod tests {
             }),
             ..Job::default()
         }
+    }
+
+    #[tokio::test]
+    async fn a_late_replica_is_cancelled_and_does_not_fail_its_set() {
+        let (scheduler, api) = start_scheduler().await;
+        for (id, codes) in [("ft-0", &[ErrorCode::SetFinished][..]), ("ft-1", &[])] {
+            let mut job = failed(id, 0);
+            job.set_execution_state(ExecutionState::Succeeded);
+            job.array.get_or_insert_default().set = name_of("ft");
+            let errors = codes.iter().map(|code| code.error(String::new(), []));
+            job.execution_info.get_or_insert_default().errors = errors.collect();
+            scheduler.put_job(job);
+        }
+        let (output, mut console) = CapturedOutput::console();
+        let names = [name_of("ft-0"), name_of("ft-1")];
+        for (names, status) in [(&names[..], 0), (&names[..1], 1)] {
+            let ended = wait_for(&api, names, false, &mut console).await;
+            assert_eq!(ended.unwrap(), status);
+        }
+        assert!(output.text().contains("ft-0 was cancelled"));
     }
 
     #[tokio::test]

@@ -41,7 +41,7 @@ impl State {
         }
         let jobs: Vec<Cow<'_, Job>> = names().filter_map(|name| self.jobs.lean(name)).collect();
         let jobs: Vec<&Job> = jobs.iter().map(AsRef::as_ref).collect();
-        let steps = steps(&jobs).into_iter();
+        let steps = steps(&jobs, self.feature_level()).into_iter();
         steps.map(|(job, step)| (job.name.clone(), step)).collect()
     }
 

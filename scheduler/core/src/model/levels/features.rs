@@ -150,4 +150,6 @@ impl Feature {
 
     /// A node's inventory has the feature level of its agent, which replaces a flag for each ability.
     pub const AGENT_LEVELS: Self = Self(22);
+    /// Stored messages do not say that a replica which crashed too late to restart has succeeded.
+    pub const LATE_REPLICAS: Self = Self(22);
 }

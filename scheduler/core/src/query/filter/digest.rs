@@ -65,6 +65,7 @@ impl Filter {
                 }
                 Field::State => Actual::Enumeration(facts.state.into()),
                 Field::Stalled => is(DisplayedState::Stalled),
+                Field::Succeeded => is(DisplayedState::Succeeded),
                 Field::Failed => is(DisplayedState::Failed),
                 Field::Cancelled => is(DisplayedState::Cancelled),
                 Field::Held => is(DisplayedState::Held),

@@ -27,6 +27,7 @@ use trainyard_proto::v1::{
     AllocationState, Cluster, ExecutionState, Job, Node, NodeState, PowerState, ProvisioningState,
     SchedulingPriority,
 };
+use trainyard_shared::job::accessors::is_final;
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::names::{ids, last_segment};
 use trainyard_shared::text::short_names::{self, spelled_out};
@@ -89,6 +90,8 @@ struct Term {
 enum Field {
     Name,
     State,
+    /// `state`, when it is compared with `succeeded`.
+    Succeeded,
     /// `state`, when it is compared with `failed`.
     Failed,
     /// `state`, when it is compared with `cancelled`.
@@ -362,9 +365,11 @@ impl Filter {
                 term.operator != Operator::Equal || state == ExecutionState::Running
             }
             Field::Held => term.operator != Operator::Equal || state == ExecutionState::Queued,
-            Field::Failed | Field::Cancelled => {
-                term.operator != Operator::Equal || state == ExecutionState::Failed
+            Field::Succeeded => {
+                term.operator != Operator::Equal || state == ExecutionState::Succeeded
             }
+            Field::Failed => term.operator != Operator::Equal || state == ExecutionState::Failed,
+            Field::Cancelled => term.operator != Operator::Equal || is_final(state),
             _ => true,
         })
     }
@@ -388,6 +393,7 @@ impl Filter {
                 Field::Stalled => is(DisplayedState::Stalled),
                 Field::Held => is(DisplayedState::Held),
                 Field::Idle => is(DisplayedState::Idle),
+                Field::Succeeded => is(DisplayedState::Succeeded),
                 Field::Failed => is(DisplayedState::Failed),
                 Field::Cancelled => is(DisplayedState::Cancelled),
                 Field::Cluster if job.execution_state() == ExecutionState::Queued => {
@@ -483,6 +489,8 @@ fn separate_cancelled(terms: &mut [Term]) {
     for term in terms {
         if names(term, ExecutionState::Failed) {
             (term.field, term.value) = (Field::Failed, Value::Enumeration(true.into()));
+        } else if names(term, ExecutionState::Succeeded) {
+            (term.field, term.value) = (Field::Succeeded, Value::Enumeration(true.into()));
         }
     }
 }

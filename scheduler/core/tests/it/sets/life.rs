@@ -1,5 +1,6 @@
 use ExecutionState::{Failed, Queued, Running, Succeeded};
 use trainyard_core::deadlines;
+use trainyard_core::filter::{self, Filter};
 use trainyard_core::stalls::{Stalls, Verdict};
 use trainyard_shared::job::continuation::output_segment;
 
@@ -242,6 +243,15 @@ fn a_replica_does_not_restart_after_the_others_have_finished() {
         (w.attempt("ft-r-0").number, &*w.error_code("ft-r-0")),
         (1, "SetFinished")
     );
+    let late = w.job("ft-r-0");
+    for (text, expected) in [
+        ("state = cancelled", true),
+        ("state = succeeded", false),
+        ("state != succeeded AND state != failed", false),
+    ] {
+        let filter = Filter::parse(filter::Kind::Job, text).unwrap();
+        assert_eq!(filter.matches_job(&late), expected, "{text}");
+    }
 }
 
 #[test]

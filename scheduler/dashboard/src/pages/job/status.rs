@@ -7,7 +7,7 @@ use trainyard_http::Calls;
 use trainyard_proto::v1::start_option::Change;
 use trainyard_proto::v1::{EstimateBasis, ExecutionState, Job, JobExplanation, StartOption};
 use trainyard_shared::health::Severity;
-use trainyard_shared::job::accessors::{has_ended, is_cancelled, output_warnings};
+use trainyard_shared::job::accessors::{has_ended, is_cancelled, is_late_replica, output_warnings};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::log_metrics::{diverged_loss, last_value, metrics, short, warnings};
 use trainyard_shared::job::{idle_gpus, oom_kills, stall};
@@ -59,7 +59,8 @@ fn ended(job: &Job) -> Html {
         .retain(|error| error.code != ErrorCode::JobTerminated);
     html! {
         p.verdict {
-            @if job.execution_state() == ExecutionState::Succeeded { "The job succeeded" }
+            @if is_late_replica(job) { "The job was cancelled" }
+            @else if job.execution_state() == ExecutionState::Succeeded { "The job succeeded" }
             @else if is_cancelled(job) { "The job was cancelled" @if !job.ended_by.is_empty() { " by " (job.ended_by) } }
             @else { "The job failed" }
             @if let Some(code) = info.exit_code.filter(|code| *code != 0) { " with exit code " (code) }

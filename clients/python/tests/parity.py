@@ -41,6 +41,10 @@ SORT_KEY=eval/top1_loss
 MY_KEY=a81f03c2
 EOT_TOKEN=<|endoftext|>
 MYSQL_PWD=abc
+NODE_RANK=0
+MASTER_ADDR=localhost
+RANK=0
+CUDA_VISIBLE_DEVICES=0
 HF_TOKEN_READ=madeupword
 HF_TOKEN_PATH=my/token
 HUB=hf_abcdefghijklmnopqrst
@@ -90,6 +94,8 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
         {"set_params": {"lr": 0.1, "B": "$5 x"}},
     ),
     ("--env-file .env --env A=2 true", "true", {"env_file": ".env", "environment": "A=2"}),
+    ("--env-file .env -g 1 --each-node true", "true", {"env_file": ".env", "gpus": 1, "each_node": True}),
+    ("--env-file .env --torchrun /srv/t.py", "/srv/t.py", {"env_file": ".env", "torchrun": True}),
     ("--secret FROM_SHELL --secret B=.env true", "true", {"secrets": ["FROM_SHELL", "B=.env"]}),
     ("--venv venv --setup 'uv sync' true", "true", {"venv": "venv", "setup": "uv sync"}),
     ("--directory '$HOME/a\"b' --setup a --setup b true", "true", {"directory": '$HOME/a"b', "setup": ["a", "b"]}),

@@ -25,6 +25,7 @@ pub mod image;
 pub mod image_version;
 pub mod inherited;
 pub mod inputs;
+pub mod launcher;
 pub mod log_metrics;
 pub mod mask;
 pub mod memory;

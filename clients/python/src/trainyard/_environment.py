@@ -25,6 +25,9 @@ ENV_LINE = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 REFERENCE = re.compile(r"\$[a-zA-Z_{(]")
+EACH_NODE = {"MASTER_ADDR", "MASTER_PORT", "NNODES", "NODE_RANK"}
+RANKS = {"GROUP_RANK", "LOCAL_RANK", "LOCAL_WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT", "RANK", "WORLD_SIZE"}
+GPUS = "CUDA_VISIBLE_DEVICES"
 
 
 class EnvEntry(NamedTuple):
@@ -114,13 +117,35 @@ def add_variables(spec: job_pb2.JobSpec, variables: Iterable[tuple[str, object]]
         set_variable(spec, name, literal(value))
 
 
+def launcher_variables(spec: job_pb2.JobSpec) -> set[str]:
+    """Returns the variables by which this job's launcher tells each process its place in the job."""
+    names = {GPUS} if spec.resources_per_node.HasField("gpus") else set()
+    tensorflow = spec.tensor_flow_settings
+    if spec.custom_toolkit_settings.each_node:
+        names |= EACH_NODE
+    if spec.HasField("py_torch_settings") and spec.py_torch_settings.communication_backend.lower() != "mpi":
+        names |= RANKS | {"NODE_RANK", GPUS}
+    if spec.HasField("torchrun_settings"):
+        names |= RANKS | {"PET_LOCAL_ADDR"}
+    if spec.HasField("tensor_flow_settings") and (
+        spec.node_count > 1 or tensorflow.worker_count > 1 or tensorflow.parameter_server_count or tensorflow.evaluator
+    ):
+        names |= {"TF_CONFIG", GPUS}
+    return names
+
+
 def add_env_file(spec: job_pb2.JobSpec, path: Path) -> None:
     """Applies a `.env` file, and says which of its variables have become secrets."""
     secrets, settings = [], []
     entries = list(env_entries(path))
     if not entries:
         warn(f"env_file: {path}: the file sets no variable")
+    of_launcher = launcher_variables(spec)
+    if dropped := ", ".join(entry.name for entry in entries if entry.name in of_launcher):
+        warn(f"env_file: {path}: dropped {dropped}, which the job's launcher sets; to override the launcher, use environment")
     for name, value, has_reference in entries:
+        if name in of_launcher:
+            continue
         if has_reference:
             warn(
                 f"env_file: {path}: {name} is passed literally, because $NAME, ~ and commands are not expanded in an env file; write "

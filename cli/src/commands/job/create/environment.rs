@@ -7,6 +7,7 @@ use clap::Args;
 use nix::sys::stat::{Mode, umask};
 use trainyard_proto::v1::{EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec};
 use trainyard_shared::job::inherited::is_inherited;
+use trainyard_shared::job::launcher;
 use trainyard_shared::job::secret_values::{is_secret, looks_secret};
 use trainyard_shared::job::shell::quote;
 use trainyard_shared::job::sweep::PREFIX;
@@ -145,6 +146,14 @@ fn add_file(
             .push(format!("{file}: the file sets no variable"));
     }
     let (mut secrets, mut settings) = (Vec::new(), Vec::new());
+    let (dropped, entries): (Vec<_>, Vec<_>) =
+        (entries.into_iter()).partition(|entry| launcher::sets_variable(spec, &entry.name));
+    if !dropped.is_empty() {
+        let names = Vec::from_iter(dropped.into_iter().map(|entry| entry.name)).join(", ");
+        applied.warnings.push(format!(
+            "{file}: dropped {names}, which the job's launcher sets; to override the launcher, use --env"
+        ));
+    }
     for entry in entries {
         let (name, place) = (entry.name, format!("{file}:{}", entry.line));
         // As with Docker, a name that the shell does not have is skipped.
@@ -251,6 +260,21 @@ pub(super) fn set_secret(spec: &mut JobSpec, name: &str, value: String) -> Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_loses_only_the_variables_that_this_jobs_launcher_sets() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "NODE_RANK=0\nMASTER_ADDR=\nRANK=8\n").unwrap();
+        for (each_node, kept) in [(true, "RANK"), (false, "NODE_RANK MASTER_ADDR RANK")] {
+            let (mut spec, mut applied) = (JobSpec::default(), Applied::default());
+            (spec.custom_toolkit_settings.get_or_insert_default()).each_node = each_node;
+            add_file(&mut spec, file.path(), &|_| None, &mut applied).unwrap();
+            let names = spec.environment_variables.iter().map(|it| &*it.name);
+            assert_eq!(Vec::from_iter(names).join(" "), kept);
+            let warnings = applied.warnings.concat();
+            assert_eq!(warnings.contains("NODE_RANK, MASTER_ADDR,"), each_node);
+        }
+    }
 
     #[test]
     fn a_flag_overrides_the_file_whose_credentials_are_secrets() {

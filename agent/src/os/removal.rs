@@ -1,5 +1,5 @@
-//! Removes directories that the agent created, but never a foreign file that is reachable from
-//! them.
+//! Removes trees, both the agent's own and those that users delete from a storage, but never a
+//! foreign file that is reachable from them.
 //!
 //! No link is followed and no other file system is entered. A mount is kept together with its
 //! parent directories, and is reported to the caller. The kernel itself refuses to cross the mount
@@ -8,6 +8,7 @@
 //!
 //! The caller must have checked who owns the directory.
 
+use std::collections::HashSet;
 use std::ffi::{CStr, CString, OsStr};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -16,8 +17,8 @@ use std::path::{Path, PathBuf};
 
 use nix::dir::{Dir, Type};
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat, renameat};
-use nix::sys::stat::Mode;
+use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2, readlinkat, renameat};
+use nix::sys::stat::{Mode, fchmod, fstat, fstatat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 /// Most directories that are open at once. Deeper ones are moved up first, because a job can nest
@@ -46,26 +47,19 @@ pub fn remove_tree(path: &Path) -> io::Result<Vec<PathBuf>> {
         Err(Errno::ENOENT) => return Ok(Vec::new()),
         Err(error) => return Err(named(error)),
     };
-    let top = match enter(&parent, &name) {
-        Ok(top) => top,
+    match enter(&parent, &name) {
+        Ok(_) => {}
         Err(Errno::ENOENT) => return Ok(Vec::new()),
         Err(Errno::EXDEV | Errno::ELOOP) => return Ok(vec![path.to_owned()]),
         Err(error) => return Err(named(error)),
-    };
-    let mut removal = Removal {
-        top: &top,
-        left: Vec::new(),
-        brought_up: 0,
-    };
-    loop {
-        let before = removal.brought_up;
-        let is_empty = removal.clear(&top, path, 1)?;
-        if removal.brought_up == before {
-            if is_empty {
-                unlinkat(&parent, name.as_c_str(), UnlinkatFlags::RemoveDir).map_err(named)?;
-            }
-            return Ok(removal.left);
-        }
+    }
+    let mut always = |_| true;
+    let mut removal = Removal::new(Purpose::Remove, &mut always);
+    removal.remove(&parent, path);
+    let outcome = removal.outcome;
+    match outcome.problem.or(outcome.kept_directory) {
+        Some((path, error)) => Err(at(&path, error)),
+        None => Ok(outcome.mounts),
     }
 }
 
@@ -96,138 +90,280 @@ pub fn remove_shallow(path: &Path, names: &[String]) -> bool {
 pub(crate) fn remove_link(root: &Path, link: &Path) -> bool {
     let remove = || {
         let below = link.parent()?.strip_prefix(root).ok()?;
-        let below = CString::new(below.as_os_str().as_bytes()).ok()?;
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let root = nix::fcntl::open(root, flags, Mode::empty()).ok()?;
-        let (parent, name) = (enter(&root, &below).ok()?, link.file_name()?);
+        let (parent, name) = (open_below(&root, below).ok()?, link.file_name()?);
         readlinkat(&parent, name).ok()?;
         unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir).ok()
     };
     remove().is_some()
 }
 
-struct Removal<'a> {
-    top: &'a OwnedFd,
-    /// Mount points.
-    left: Vec<PathBuf>,
-    /// How many directories were too deep and were moved to the topmost one.
-    brought_up: usize,
+/// What a [`Removal`] does with files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Remove,
+    /// Also adds up their sizes, which costs a request for each file.
+    RemoveAndMeasure,
+    /// Changes nothing.
+    Measure,
 }
 
-impl Removal<'_> {
+/// What a [`Removal`] has removed, and what stays.
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    pub(crate) files: u64,
+    pub(crate) bytes: u64,
+    pub(crate) directories: u64,
+    /// The first mount points that stay.
+    pub(crate) mounts: Vec<PathBuf>,
+    /// The first file that stays, or directory that could not be read.
+    pub(crate) problem: Option<(PathBuf, Errno)>,
+    /// The first empty directory that the user may not remove.
+    pub(crate) kept_directory: Option<(PathBuf, Errno)>,
+    /// Whether the caller has stopped the removal.
+    pub(crate) is_stopped: bool,
+}
+
+/// Removes trees. Like `rm -r`, it continues after an entry that it cannot remove.
+pub(crate) struct Removal<'a> {
+    purpose: Purpose,
+    /// Gets the number of visited entries, and returns whether to continue.
+    progress: &'a mut dyn FnMut(u64) -> bool,
+    visited: u64,
+    /// How many directories were too deep and were moved to the topmost one.
+    brought_up: usize,
+    pub(crate) outcome: Outcome,
+}
+
+/// An open directory of a tree.
+#[derive(Clone, Copy)]
+struct Level<'a> {
+    directory: &'a OwnedFd,
+    /// The tree's topmost directory; `None` for the directory that contains it.
+    top: Option<&'a OwnedFd>,
+    depth: usize,
+}
+
+impl<'a> Removal<'a> {
+    pub(crate) fn new(purpose: Purpose, progress: &'a mut dyn FnMut(u64) -> bool) -> Self {
+        Self {
+            purpose,
+            progress,
+            visited: 0,
+            brought_up: 0,
+            outcome: Outcome::default(),
+        }
+    }
+
+    /// Removes the last part of `path`, which is in the open `directory`.
+    pub(crate) fn remove(&mut self, directory: &OwnedFd, path: &Path) {
+        let above = Level {
+            directory,
+            top: None,
+            depth: 0,
+        };
+        match CString::new(path.file_name().unwrap_or_default().as_bytes()) {
+            Ok(name) => self.remove_entry(above, &name, None, path),
+            Err(_) => self.note(path, Errno::EINVAL),
+        };
+    }
+
     /// Removes what is in a directory. Returns whether nothing stays.
-    fn clear(&mut self, directory: &OwnedFd, path: &Path, depth: usize) -> io::Result<bool> {
+    fn clear(&mut self, level: Level<'_>, path: &Path) -> nix::Result<bool> {
+        let most = match self.purpose {
+            Purpose::Measure => usize::MAX,
+            Purpose::Remove | Purpose::RemoveAndMeasure => LISTED_MAX,
+        };
+        let mut staying = HashSet::new();
         loop {
-            let entries = list(directory).map_err(|error| at(path, error))?;
-            let all = entries.len() < LISTED_MAX;
-            let count = entries.len();
-            let mut stay = 0;
+            let before = self.brought_up;
+            let entries = list(level.directory, &staying, most)?;
+            let is_all = entries.len() < most;
             for (name, kind) in entries {
                 let place = path.join(OsStr::from_bytes(name.to_bytes()));
-                if !self.remove(directory, &name, kind, &place, depth)? {
-                    stay += 1;
+                if !self.remove_entry(level, &name, kind, &place) {
+                    staying.insert(name);
+                }
+                if self.outcome.is_stopped {
+                    return Ok(false);
                 }
             }
-            if all || stay == count {
-                return Ok(stay == 0);
+            let has_arrivals = level.depth == 1 && self.brought_up > before;
+            if is_all && !has_arrivals {
+                return Ok(staying.is_empty());
             }
         }
     }
 
-    /// Removes one entry. Returns whether it is gone.
-    fn remove(
+    /// Returns whether the entry is gone. `kind`: what the listing says.
+    fn remove_entry(
         &mut self,
-        parent: &OwnedFd,
+        above: Level<'_>,
         name: &CStr,
         kind: Option<Type>,
         path: &Path,
-        depth: usize,
-    ) -> io::Result<bool> {
-        if kind == Some(Type::Directory) {
-            return self.remove_directory(parent, name, path, depth);
+    ) -> bool {
+        self.visited += 1;
+        self.outcome.is_stopped = self.outcome.is_stopped || !(self.progress)(self.visited);
+        if self.outcome.is_stopped {
+            return false;
         }
-        match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
-            // The file system did not say what it is.
-            Err(Errno::EISDIR) => self.remove_directory(parent, name, path, depth),
-            // The file is a mount point.
-            Err(Errno::EBUSY) => Ok(self.leave(path)),
-            Ok(()) | Err(Errno::ENOENT) => Ok(true),
-            Err(error) => Err(at(path, error)),
+        if kind.is_some_and(|kind| kind != Type::Directory) {
+            return self.remove_file(above.directory, name, path);
+        }
+        let cleared = match enter(above.directory, name) {
+            Err(Errno::ENOTDIR | Errno::ELOOP) => {
+                return self.remove_file(above.directory, name, path);
+            }
+            Err(Errno::EXDEV) => return self.leave(path),
+            Ok(_) if above.depth >= DEPTH_MAX => return self.bring_up(above, name, path),
+            Ok(directory) => {
+                self.make_writable(&directory);
+                let level = Level {
+                    directory: &directory,
+                    top: above.top.or(Some(&directory)),
+                    depth: above.depth + 1,
+                };
+                self.clear(level, path)
+            }
+            Err(error) => Err(error),
+        };
+        if cleared == Ok(false) {
+            return false;
+        }
+        if self.purpose == Purpose::Measure {
+            return cleared.unwrap_or_else(|error| self.note(path, error));
+        }
+        // A directory that cannot be read may still be empty.
+        let removed = unlinkat(above.directory, name, UnlinkatFlags::RemoveDir);
+        match (removed, cleared) {
+            (Ok(()), _) => {
+                self.outcome.directories += 1;
+                true
+            }
+            (Err(Errno::EBUSY), _) => self.leave(path),
+            (Err(error @ (Errno::EACCES | Errno::EPERM)), Ok(_)) => {
+                (self.outcome.kept_directory).get_or_insert((path.to_owned(), error));
+                false
+            }
+            (Err(_), Err(error)) | (Err(error), Ok(_)) => self.note(path, error),
         }
     }
 
-    fn remove_directory(
-        &mut self,
-        parent: &OwnedFd,
-        name: &CStr,
-        path: &Path,
-        depth: usize,
-    ) -> io::Result<bool> {
-        let directory = match enter(parent, name) {
-            Ok(directory) => directory,
-            Err(Errno::ENOENT) => return Ok(true),
-            Err(Errno::EXDEV) => return Ok(self.leave(path)),
-            Err(error) => return Err(at(path, error)),
+    fn remove_file(&mut self, directory: &OwnedFd, name: &CStr, path: &Path) -> bool {
+        let remove = || {
+            let mut bytes = 0;
+            if self.purpose != Purpose::Remove {
+                let status = fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
+                bytes = status.st_size.unsigned_abs();
+            }
+            if self.purpose != Purpose::Measure {
+                unlinkat(directory, name, UnlinkatFlags::NoRemoveDir)?;
+            }
+            Ok(bytes)
         };
-        if depth >= DEPTH_MAX {
-            return self.bring_up(parent, name, path);
+        match remove() {
+            Ok(bytes) => {
+                self.outcome.files += 1;
+                self.outcome.bytes = self.outcome.bytes.saturating_add(bytes);
+                true
+            }
+            // The file is a mount point. NFS gives the same error for a file that is still open.
+            Err(Errno::EBUSY) if !name.to_bytes().starts_with(b".nfs") => self.leave(path),
+            Err(error) => self.note(path, error),
         }
-        if !self.clear(&directory, path, depth + 1)? {
-            return Ok(false);
-        }
-        match unlinkat(parent, name, UnlinkatFlags::RemoveDir) {
-            Ok(()) | Err(Errno::ENOENT) => Ok(true),
-            Err(Errno::EBUSY) => Ok(self.leave(path)),
-            Err(error) => Err(at(path, error)),
+    }
+
+    /// An uploaded directory can be read-only. Only its owner can change that.
+    fn make_writable(&self, directory: &OwnedFd) {
+        if self.purpose != Purpose::Measure
+            && let Ok(status) = fstat(directory)
+            && status.st_mode & 0o300 != 0o300
+        {
+            let _ = fchmod(directory, Mode::from_bits_truncate(status.st_mode | 0o300));
         }
     }
 
     /// Moves a directory to the topmost one, where the next pass finds it.
-    fn bring_up(&mut self, parent: &OwnedFd, name: &CStr, path: &Path) -> io::Result<bool> {
+    fn bring_up(&mut self, above: Level<'_>, name: &CStr, path: &Path) -> bool {
+        let Some(top) = above.top.filter(|_| self.purpose != Purpose::Measure) else {
+            return self.note(path, Errno::ELOOP);
+        };
         let place = format!(".deep-{}-{}", std::process::id(), self.brought_up);
-        match renameat(parent, name, self.top, place.as_str()) {
+        match renameat(above.directory, name, top, place.as_str()) {
             Ok(()) => {
                 self.brought_up += 1;
-                Ok(true)
+                true
             }
-            Err(Errno::EBUSY) => Ok(self.leave(path)),
-            Err(error) => Err(at(path, error)),
+            Err(Errno::EBUSY) => self.leave(path),
+            Err(error) => self.note(path, error),
         }
     }
 
-    /// Notes a mount point that stays. Returns that the directory is not empty.
+    /// Notes a mount point that stays. Returns that it is not gone.
     fn leave(&mut self, path: &Path) -> bool {
-        if self.left.len() < NAMED_MAX && !self.left.iter().any(|known| known == path) {
-            self.left.push(path.to_owned());
+        if self.outcome.mounts.len() < NAMED_MAX {
+            self.outcome.mounts.push(path.to_owned());
         }
         false
     }
+
+    /// Notes an error. Returns whether the entry is gone, because another process has removed it.
+    fn note(&mut self, path: &Path, error: Errno) -> bool {
+        if error != Errno::ENOENT {
+            self.outcome.problem.get_or_insert((path.to_owned(), error));
+        }
+        error == Errno::ENOENT
+    }
 }
 
-/// What is in a directory, up to [`LISTED_MAX`] entries.
-fn list(directory: &OwnedFd) -> nix::Result<Vec<(CString, Option<Type>)>> {
+/// Up to `most` entries of a directory, without those that are `skipped`.
+fn list(
+    directory: &OwnedFd,
+    skipped: &HashSet<CString>,
+    most: usize,
+) -> nix::Result<Vec<(CString, Option<Type>)>> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let mut listing = Dir::openat(directory, ".", flags, Mode::empty())?;
     let entries = listing.iter().filter(|entry| {
-        let name = entry.as_ref().map(|entry| entry.file_name().to_bytes());
-        !matches!(name, Ok(b"." | b".."))
+        !entry.as_ref().is_ok_and(|entry| {
+            let name = entry.file_name();
+            matches!(name.to_bytes(), b"." | b"..") || skipped.contains(name)
+        })
     });
     entries
-        .take(LISTED_MAX)
+        .take(most)
         .map(|entry| entry.map(|entry| (entry.file_name().to_owned(), entry.file_type())))
         .collect()
 }
 
+/// The names in an open directory.
+pub(crate) fn names(directory: &OwnedFd) -> nix::Result<Vec<PathBuf>> {
+    let entries = list(directory, &HashSet::new(), usize::MAX)?.into_iter();
+    Ok(Vec::from_iter(entries.map(|(name, _)| {
+        OsStr::from_bytes(name.to_bytes()).into()
+    })))
+}
+
 /// Opens a directory in another one, unless it is a link or something is mounted on it.
-fn enter(parent: impl std::os::fd::AsFd, name: &CStr) -> nix::Result<OwnedFd> {
-    let how = OpenHow::new()
-        .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
+fn enter(parent: &OwnedFd, name: &CStr) -> nix::Result<OwnedFd> {
+    openat2(parent, name, within_mount(OFlag::O_RDONLY))
+}
+
+/// Opens a directory below `root` to remove entries of it, unless a link or a mount is on the way.
+pub(crate) fn open_below(root: &OwnedFd, path: &Path) -> nix::Result<OwnedFd> {
+    openat2(root, &path.join("."), within_mount(OFlag::O_PATH))
+}
+
+fn within_mount(access: OFlag) -> OpenHow {
+    OpenHow::new()
+        .flags(access | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(
             ResolveFlag::RESOLVE_BENEATH
                 | ResolveFlag::RESOLVE_NO_SYMLINKS
                 | ResolveFlag::RESOLVE_NO_XDEV,
-        );
-    openat2(parent, name, how)
+        )
 }
 
 fn at(path: &Path, error: Errno) -> io::Error {

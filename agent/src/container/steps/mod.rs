@@ -31,6 +31,7 @@ use super::{ContainerError, ContainerSpec, Runtime, Started, Starter};
 use crate::files::execution_log::ExecutionLog;
 use crate::isolation::container::Container;
 use crate::os::file::{load_json, replace_json};
+use crate::os::removal::remove_tree;
 use crate::process::shim;
 use inside::Users;
 pub(crate) use inside::{Inside, JobPaths};
@@ -519,7 +520,7 @@ pub(crate) async fn remove_all(
         }
     }
     if failed.is_empty() {
-        let _ = fs::remove_dir_all(state_dir.join(RECORDS));
+        let _ = remove_tree(&state_dir.join(RECORDS));
     }
     failed
 }

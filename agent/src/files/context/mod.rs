@@ -24,6 +24,8 @@ use clap::Parser;
 use ring::digest::{Context, SHA256};
 use trainyard_shared::job::storage::IMPORT_HOOK;
 
+use crate::os::removal::remove_tree;
+
 /// Twice what the clients send.
 const MAX_BYTES: u64 = 2 << 30;
 const WRONG_FORMAT: &str = "send a tar archive without compression and without sparse files";
@@ -120,7 +122,7 @@ impl Unpack {
         if self.import_hook {
             let beside = directory.with_file_name(IMPORT_HOOK);
             // An interrupted attempt may have left it.
-            let _ = fs::remove_dir_all(&beside);
+            let _ = remove_tree(&beside);
             fs::rename(directory.join(IMPORT_HOOK), beside)?;
         }
         replace::store(&manifest, &records)?;

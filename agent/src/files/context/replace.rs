@@ -22,6 +22,7 @@ use nix::unistd::UnlinkatFlags;
 use super::manifest::{self, Kind, Record};
 use super::unchanged::{has_content, unlink};
 use crate::isolation::paths::beneath;
+use crate::os::removal::open_below;
 
 /// Removes what is as it was unpacked, and returns the records of what the job has changed.
 fn clear(
@@ -74,7 +75,7 @@ fn parent<'a>(root: &OwnedFd, path: &'a Path) -> io::Result<(OwnedFd, &'a Path)>
     let (above, name) = parts
         .filter(|_| beneath::is_below(path))
         .ok_or(Errno::ENOENT)?;
-    let above = beneath::open_without_links(root, &above.join("."))?;
+    let above = open_below(root, above)?;
     Ok((above, name.as_ref()))
 }
 

@@ -1,15 +1,12 @@
 //! Deletes a file or directory in the storage. Links are followed only in the path that leads to
-//! it. Like `rm -r`, it continues after an entry that the user may not remove.
+//! it, and a file system that is mounted in it stays.
 
-use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use nix::dir::Dir;
 use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{Mode, SFlag, fchmod, fstat, fstatat};
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{SFlag, fstatat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use tonic::Code;
 use trainyard_shared::text::plural;
@@ -17,9 +14,7 @@ use trainyard_shared::text::plural;
 use super::common::parent;
 use crate::files::channel::{Abort, AgentChannel, Failure};
 use crate::isolation::paths::beneath;
-
-/// Each level keeps a descriptor open, and a frame on the stack.
-const MAX_DEPTH: usize = 512;
+use crate::os::removal::{Outcome, Purpose, Removal};
 
 pub(super) fn remove(
     storage: &OwnedFd,
@@ -31,9 +26,7 @@ pub(super) fn remove(
     let failed = |error: Errno| Abort::from(Failure::at(path, &error.into()));
     let status = fstatat(&directory, &name, AtFlags::AT_SYMLINK_NOFOLLOW).map_err(failed)?;
     if recursive {
-        let mut removal = Removal::new(channel, false);
-        removal.remove(&directory, path)?;
-        return removal.result();
+        return remove_trees(&directory, &[path.to_owned()], Purpose::Remove, channel).map(drop);
     }
     let flags = match beneath::kind(&status) {
         SFlag::S_IFDIR => UnlinkatFlags::RemoveDir,
@@ -51,154 +44,73 @@ pub(super) fn remove(
     })
 }
 
-/// Removes trees, or only counts their files.
-pub(super) struct Removal<'a> {
-    channel: &'a mut AgentChannel,
-    measures: bool,
-    pub(super) files: u64,
-    pub(super) bytes: u64,
-    /// Entries of any kind that were visited, and those that were removed.
-    seen: u64,
-    removed: u64,
-    /// The first file that stays, or directory that could not be read.
-    problem: Option<(PathBuf, Errno)>,
-    /// The first directory that could be read, but not removed.
-    kept_directory: Option<(PathBuf, Errno)>,
+/// Removes the last parts of `paths`, which are in the open `directory`. Whatever stays is an
+/// error, except for empty directories if anything was removed: the directories above a job's own
+/// belong to root.
+pub(super) fn remove_trees(
+    directory: &OwnedFd,
+    paths: &[PathBuf],
+    purpose: Purpose,
+    channel: &mut AgentChannel,
+) -> Result<Outcome, Abort> {
+    let mut progress = |visited| channel.report_progress(visited).is_ok();
+    let mut removal = Removal::new(purpose, &mut progress);
+    for path in paths {
+        removal.remove(directory, path);
+    }
+    let outcome = removal.outcome;
+    if outcome.is_stopped {
+        return Err(Abort::Disconnected);
+    }
+    let has_removed = outcome.files + outcome.directories > 0;
+    let kept_directory = outcome.kept_directory.as_ref().filter(|_| !has_removed);
+    // The size of a job is that of the files that would be removed.
+    let mount = (outcome.mounts.first()).filter(|_| purpose != Purpose::Measure);
+    let mut failure = match (mount, outcome.problem.as_ref().or(kept_directory)) {
+        (Some(mount), _) => {
+            let text = format!(
+                "{} is a mount point, so it was kept with its contents; unmount it first",
+                mount.display()
+            );
+            Failure::new(Code::FailedPrecondition, text)
+        }
+        (None, Some((path, error))) => Failure::at(path, &(*error).into()),
+        (None, None) => return Ok(outcome),
+    };
+    if outcome.files > 0 && purpose != Purpose::Measure {
+        let files = plural::count(outcome.files, "other file");
+        failure.message += &format!("; deleted {files}");
+    }
+    Err(failure.into())
 }
 
-impl<'a> Removal<'a> {
-    pub(super) fn new(channel: &'a mut AgentChannel, measures: bool) -> Self {
-        Self {
-            channel,
-            measures,
-            files: 0,
-            bytes: 0,
-            seen: 0,
-            removed: 0,
-            problem: None,
-            kept_directory: None,
-        }
-    }
+#[cfg(test)]
+mod tests {
+    use std::fs;
 
-    /// Empty directories that the user may not remove are no error if anything was removed: the
-    /// directories above a job's own belong to root.
-    pub(super) fn result(self) -> Result<(), Abort> {
-        let directory = self.kept_directory.filter(|_| self.removed == 0);
-        let Some((path, error)) = self.problem.or(directory) else {
-            return Ok(());
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs permission to mount"]
+    fn a_data_set_that_is_mounted_in_a_directory_stays() {
+        let storage = tempfile::tempdir().unwrap();
+        let at = |path: &str| storage.path().join(path);
+        for (directory, file) in [("set", "set/cat.jpg"), ("job/data", "job/model.pt")] {
+            fs::create_dir_all(at(directory)).unwrap();
+            fs::write(at(file), "x").unwrap();
+        }
+        let (source, target, none) = (at("set"), at("job/data"), None::<&str>);
+        mount(Some(&source), &target, none, MsFlags::MS_BIND, none).unwrap();
+        let root = beneath::open_root(storage.path()).unwrap();
+        let removed = remove(&root, "job".as_ref(), true, &mut AgentChannel::default());
+        umount2(&target, MntFlags::MNT_DETACH).unwrap();
+        assert!(at("set/cat.jpg").exists() && !at("job/model.pt").exists());
+        let Err(Abort::Failed(Failure { message, .. })) = removed else {
+            panic!("{removed:?}");
         };
-        let mut failure = Failure::at(&path, &error.into());
-        if self.files > 0 && !self.measures {
-            let files = plural::count(self.files, "other file");
-            failure.message += &format!("; deleted {files}");
-        }
-        Err(failure.into())
+        assert!(message.starts_with("job/data is a mount"), "{message}");
+        assert!(message.ends_with("deleted 1 other file"), "{message}");
     }
-
-    /// Removes the last part of `path`, which is in the open `directory`.
-    pub(super) fn remove(&mut self, directory: &OwnedFd, path: &Path) -> Result<(), Abort> {
-        self.remove_at(directory, path, 0)
-    }
-
-    fn remove_at(&mut self, directory: &OwnedFd, path: &Path, depth: usize) -> Result<(), Abort> {
-        self.seen += 1;
-        self.channel.report_progress(self.seen)?;
-        let name = path.file_name().unwrap_or_default();
-        let status = match fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
-            Ok(status) => status,
-            Err(error) => {
-                self.note(path, error);
-                return Ok(());
-            }
-        };
-        if beneath::kind(&status) != SFlag::S_IFDIR {
-            if let Err(error) = self.unlink(directory, name, UnlinkatFlags::NoRemoveDir) {
-                self.note(path, error);
-                return Ok(());
-            }
-            self.files += 1;
-            self.bytes = self.bytes.saturating_add(status.st_size.unsigned_abs());
-            return Ok(());
-        }
-        let unread = match self.open(directory, name, depth) {
-            Ok((opened, names)) => {
-                for name in names {
-                    self.remove_at(&opened, &path.join(name), depth + 1)?;
-                }
-                None
-            }
-            Err(error) => Some(error),
-        };
-        match (
-            self.unlink(directory, name, UnlinkatFlags::RemoveDir),
-            unread,
-        ) {
-            (Ok(()) | Err(Errno::ENOENT), _) => {}
-            (Err(_), Some(error)) => self.note(path, error),
-            (Err(Errno::ENOTEMPTY | Errno::EEXIST), None) if self.kept_directory.is_some() => {}
-            (Err(error @ (Errno::EACCES | Errno::EPERM)), None) => {
-                self.kept_directory.get_or_insert((path.to_owned(), error));
-            }
-            (Err(error), None) => self.note(path, error),
-        }
-        Ok(())
-    }
-
-    fn unlink(
-        &mut self,
-        directory: &OwnedFd,
-        name: &OsStr,
-        flags: UnlinkatFlags,
-    ) -> nix::Result<()> {
-        if !self.measures {
-            unlinkat(directory, name, flags)?;
-            self.removed += 1;
-        }
-        Ok(())
-    }
-
-    /// An entry that is gone was removed by another process.
-    fn note(&mut self, path: &Path, error: Errno) {
-        if error != Errno::ENOENT {
-            self.problem.get_or_insert((path.to_owned(), error));
-        }
-    }
-
-    fn open(
-        &self,
-        above: &OwnedFd,
-        name: &OsStr,
-        depth: usize,
-    ) -> nix::Result<(OwnedFd, Vec<PathBuf>)> {
-        if depth > MAX_DEPTH {
-            return Err(Errno::ELOOP);
-        }
-        let directory = open_directory(above, name)?;
-        // An uploaded directory can be read-only. Only its owner can change that.
-        if let Ok(status) = fstat(&directory)
-            && status.st_mode & 0o300 != 0o300
-            && !self.measures
-        {
-            let _ = fchmod(&directory, Mode::from_bits_truncate(status.st_mode | 0o300));
-        }
-        let names = names(&directory)?;
-        Ok((directory, names))
-    }
-}
-
-fn open_directory(above: &OwnedFd, name: &OsStr) -> nix::Result<OwnedFd> {
-    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    openat(above, name, flags, Mode::empty())
-}
-
-/// The entries of an open directory.
-pub(super) fn names(directory: &OwnedFd) -> nix::Result<Vec<PathBuf>> {
-    let mut listed = Dir::from_fd(open_directory(directory, ".".as_ref())?)?;
-    let mut names = Vec::new();
-    for entry in listed.iter() {
-        let entry = entry?;
-        let name = OsStr::from_bytes(entry.file_name().to_bytes());
-        names.extend((name != "." && name != "..").then(|| name.into()));
-    }
-    Ok(names)
 }

@@ -1,5 +1,6 @@
 //! Removes the files of a deleted job's context that are still as they were unpacked. Whatever the
-//! job wrote, changed or linked to stays, with the directories above it. No link is followed.
+//! job wrote, changed or linked to stays, with the directories above it. No link is followed,
+//! and no mount is entered.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufReader};
@@ -21,6 +22,7 @@ use crate::files::channel::{Abort, AgentChannel, CHUNK_BYTES, Failure};
 use crate::files::context::manifest::{self, Kind, MANIFEST, Record, STATE};
 use crate::files::context::unchanged::{has_content, unlink};
 use crate::isolation::paths::beneath;
+use crate::os::removal::open_below;
 
 /// The name of the context in the directory `outputs`.
 const CONTEXT: &str = "context";
@@ -156,8 +158,8 @@ impl<'a> Removal<'a> {
     }
 
     fn parent<'p>(&self, below: &'p Path) -> Option<(OwnedFd, &'p Path)> {
-        let above = self.outputs.join(below.parent()?);
-        let directory = beneath::open_without_links(self.storage, &above).ok()?;
+        let outputs = beneath::open_without_links(self.storage, self.outputs).ok()?;
+        let directory = open_below(&outputs, below.parent()?).ok()?;
         Some((directory, below.file_name()?.as_ref()))
     }
 

@@ -8,10 +8,11 @@ use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{StorageEnd, StorageRemoveJob};
 
-use super::remove::{Removal, names};
+use super::remove::remove_trees;
 use crate::files::channel::{Abort, AgentChannel, Failure};
 use crate::isolation::paths::identity::{MARKER, Trust};
 use crate::isolation::paths::{AsUser, beneath};
+use crate::os::removal::{Purpose, names};
 
 pub(super) fn remove(
     user: &AsUser<'_>,
@@ -29,7 +30,7 @@ pub(super) fn remove(
         let text = "nothing shows that its directory was created for the job";
         return Err(Failure::new(Code::FailedPrecondition, text).into());
     }
-    let mut removal = Removal::new(channel, order.measure);
+    let mut doomed = Vec::new();
     let list = || names(&directory).map_err(|error| failed(error.into()));
     for name in list()? {
         let is_kept = if name == Path::new("outputs") {
@@ -38,11 +39,15 @@ pub(super) fn remove(
             order.keep_logs || name == Path::new(MARKER)
         };
         if !is_kept {
-            removal.remove(&directory, &path.join(name))?;
+            doomed.push(path.join(name));
         }
     }
-    let (removed_files, removed_bytes) = (removal.files, removal.bytes);
-    removal.result()?;
+    let purpose = if order.measure {
+        Purpose::Measure
+    } else {
+        Purpose::RemoveAndMeasure
+    };
+    let outcome = remove_trees(&directory, &doomed, purpose, channel)?;
     // The marker goes last, because a later removal needs it.
     if !order.measure && list().is_ok_and(|left| left.iter().all(|name| name == Path::new(MARKER)))
     {
@@ -50,8 +55,8 @@ pub(super) fn remove(
         let _ = unlinkat(&parent, uuid, UnlinkatFlags::RemoveDir);
     }
     channel.send(Kind::End(StorageEnd {
-        removed_files,
-        removed_bytes,
+        removed_files: outcome.files,
+        removed_bytes: outcome.bytes,
         ..StorageEnd::default()
     }))
 }

@@ -319,8 +319,8 @@ pub struct Settings {
     /// the job's log directory. Default: 1,024.
     pub spool_keep_mib: Option<u64>,
     /// Disk space for the files that jobs leave in their working directories. The last job's files
-    /// can exceed it until the next job starts. If less than 5% of the disk is free then, nothing
-    /// is kept. Default: 10,240.
+    /// can exceed it until the next job starts. Default: no limit; results stay until the [disk is
+    /// short of space](docs/admin/disks.md#files-of-finished-jobs).
     pub work_keep_mib: Option<u64>,
     /// Days after which [unused images and caches of containers](docs/admin/disks.md#housekeeping)
     /// are removed. 0 keeps them until space is short. New nodes have 30. Default: 0.
@@ -481,7 +481,7 @@ impl Settings {
             environment: self.environment.unwrap_or_default(),
             numa_binding: self.numa_binding.unwrap_or(true),
             spool_keep_bytes: mib(self.spool_keep_mib.unwrap_or(1_024)),
-            work_keep_bytes: mib(self.work_keep_mib.unwrap_or(10_240)),
+            work_keep_bytes: self.work_keep_mib.map_or(u64::MAX, mib),
             image_keep_days: self.image_keep_days.unwrap_or(0),
             log: self.log.unwrap_or_default(),
         })

@@ -83,7 +83,7 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const CLOSE_MAX: Duration = Duration::from_secs(2);
 /// Events between session and supervisor.
 const EVENTS_QUEUED: usize = 16;
-/// With less than 1/N of the disk free, the files of finished jobs make room for the next job.
+/// With less than 1/N of the disk free, the files of finished jobs make room for other jobs.
 const FREE_PART: u64 = 20;
 
 /// Runs until a stop signal arrives, and returns it. Tasks continue under their shims. `read`

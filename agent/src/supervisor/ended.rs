@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::retention::{Ended, LOGS_MAX, Limits, RECORDS_MAX, Trigger, UNCHANGED_MAX};
+use super::retention::{Ended, LOGS_MAX, Limits, RECORDS_MAX, UNCHANGED_BYTES, UNCHANGED_MAX};
 use crate::layout::AttemptKey;
 
 /// How far the number of attempts may exceed its limit before they are sorted and removed.
@@ -99,15 +99,14 @@ impl EndedAttempts {
     }
 
     /// Whether something may have to go.
-    pub(super) fn may_exceed(&self, limits: Limits, moment: Trigger) -> bool {
-        let is_short = matches!(moment, Trigger::Begin { short: true });
+    pub(super) fn may_exceed(&self, limits: Limits) -> bool {
         self.by_key.len() > self.results.count + RECORDS_MAX + SLACK
             || self.results.count > RECORDS_MAX + SLACK
             || self.logs.count > LOGS_MAX + SLACK
             || self.logs.bytes > limits.log_bytes
             || self.left.count > self.results.count + UNCHANGED_MAX
             || self.left.bytes > limits.left_bytes
-            || (is_short && self.left.count > 0)
+            || self.left.bytes.saturating_sub(self.results.bytes) > UNCHANGED_BYTES
     }
 
     /// All of them.
@@ -148,13 +147,12 @@ mod tests {
         }
         let epochs = |all: &EndedAttempts| all.epochs().values().copied().collect::<Vec<_>>();
         assert_eq!(epochs(&all), [9, 7]);
-        assert!(!all.may_exceed(limits, Trigger::End));
-        assert!(all.may_exceed(limits, Trigger::Begin { short: true }));
+        assert!(!all.may_exceed(limits));
         all.insert(ended("c", 1, 8, None));
-        assert!(all.may_exceed(limits, Trigger::End), "40 bytes of logs");
+        assert!(all.may_exceed(limits), "40 bytes of logs");
         let second = ended("a", 2, 9, None).key;
         all.forget_logs(&second);
-        assert!(!all.may_exceed(limits, Trigger::End));
+        assert!(!all.may_exceed(limits));
         assert!(all.forget_left(&second) && !all.forget_left(&second));
         all.remove(&second);
         assert_eq!(epochs(&all), [5, 7, 8]);

@@ -10,6 +10,7 @@ mod reclaim;
 pub mod reconcile;
 mod retention;
 mod saved_view;
+mod short_disk;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, AttemptNodeStatus, Desired, ObservedAttempt,
@@ -70,8 +72,13 @@ pub struct Supervisor {
     exports: Exports,
     /// Removals that may still be under way.
     removals: Vec<JoinHandle<()>>,
-    /// The caches were removed since the disk became full.
+    /// The unused caches were removed since the disk became full and the last attempt finished.
     cleared_caches: bool,
+    is_disk_full: bool,
+    /// Set while room is made on a disk that is short of space.
+    stage: Option<short_disk::Stage>,
+    /// When to check for that again.
+    next_check: Instant,
     /// See [`Event::Leave`].
     is_leaving: bool,
 }
@@ -136,6 +143,9 @@ impl Supervisor {
             exports,
             removals: Vec::new(),
             cleared_caches: false,
+            is_disk_full: false,
+            stage: None,
+            next_check: Instant::now(),
             is_leaving: false,
         };
         // Of the attempts that have the same scratch directory, the last one counts its files.
@@ -222,6 +232,10 @@ impl Supervisor {
                 _ = shortage.changed() => {
                     let lacking = *shortage.borrow_and_update();
                     self.reclaim(lacking);
+                    false
+                }
+                () = tokio::time::sleep_until(self.next_check) => {
+                    self.make_room();
                     false
                 }
             };
@@ -335,11 +349,11 @@ impl Supervisor {
         );
         // Its logs are in use again, if the node was in this attempt before.
         self.ended.remove(&AttemptKey::of(assignment));
-        let short = retention::is_short(&self.host.dirs.data, self.keep);
         let attempt = Attempt::begin(&self.host, &self.registry, assignment.clone(), None);
         self.activate(assignment, attempt);
         // Only now is it known which files the attempt uses.
-        self.drop_surplus(Trigger::Begin { short });
+        self.drop_surplus(Trigger::Begin);
+        self.make_room();
     }
 
     fn adopt(&mut self, assignment: &Assignment) {
@@ -481,6 +495,7 @@ impl Supervisor {
         if let Some(slot) = self.slots.remove(&key) {
             info!(job = slot.job, attempt = key.attempt, "attempt finished");
             self.host.observed.retain(&key);
+            self.cleared_caches = false;
             self.retain(key, slot.epoch);
             self.apply_kept_changes();
             self.drop_surplus(Trigger::End);

@@ -27,31 +27,26 @@ const DISK_FULL: &str = "the node's disk was full";
 impl Supervisor {
     /// Removes what is too old or too much of ended attempts.
     pub(super) fn drop_surplus(&mut self, moment: Trigger) {
-        let surplus = if self.ended.may_exceed(self.keep, moment) {
+        let surplus = if self.ended.may_exceed(self.keep) {
             retention::surplus(&self.ended.all(), self.keep, moment)
         } else {
             Surplus::default()
         };
-        let caches = moment == Trigger::End
-            && self.is_idle()
-            && retention::is_short(&self.host.dirs.data, self.keep);
-        let pressure =
-            (moment == Trigger::Begin { short: true }).then_some("the node's disk was nearly full");
-        self.remove(&surplus, caches, pressure);
+        self.remove(&surplus, false, None);
     }
 
     /// Takes one step towards freeing what a full disk lacks. The next check of the disk shows
     /// whether another is needed.
     pub(super) fn reclaim(&mut self, lacking: Option<Amount>) {
+        self.is_disk_full = lacking.is_some();
         let Some(lacking) = lacking else {
             self.cleared_caches = false;
             self.host.disk.set_kept(Vec::new());
             self.host.observed.set_kept(Vec::new());
             return;
         };
-        if self.removals.iter().all(|removal| removal.is_finished()) {
-            let caches = self.is_idle() && !self.cleared_caches;
-            self.cleared_caches |= caches;
+        if !self.is_removing() {
+            let caches = !std::mem::replace(&mut self.cleared_caches, true);
             let deleted = self.desired.as_ref().map(|it| it.deleted_jobs.as_slice());
             let is_expendable = |key: &AttemptKey| {
                 let status = self.host.observed.attempt(key).and_then(|it| it.status);
@@ -62,6 +57,10 @@ impl Supervisor {
             let bytes = if caches { 0 } else { lacking.bytes };
             let surplus =
                 retention::for_full_disk(&self.ended.all(), self.keep, bytes, is_expendable);
+            let mut surplus = self.without_used(&surplus);
+            if !caches && surplus == Surplus::default() {
+                surplus = self.results_for_full_disk();
+            }
             self.remove(&surplus, caches, Some(DISK_FULL));
         }
         self.report_kept();
@@ -108,8 +107,7 @@ impl Supervisor {
         self.remove(&deleted, false, Some("its job was deleted with its files"));
         if has_shrunk {
             // The attempt that took the output had kept the rest from being removed at its start.
-            let short = retention::is_short(&self.host.dirs.data, self.keep);
-            self.drop_surplus(Trigger::Begin { short });
+            self.drop_surplus(Trigger::Begin);
         }
     }
 
@@ -129,6 +127,15 @@ impl Supervisor {
         if unused.left.is_empty() && unused.records.is_empty() {
             return unused;
         }
+        let used = self.used_directories();
+        for keys in [&mut unused.left, &mut unused.records] {
+            keys.retain(|key| !used.contains(&self.host.scratch_of(key)));
+        }
+        unused
+    }
+
+    /// The scratch directories that unfinished attempts need.
+    pub(super) fn used_directories(&self) -> BTreeSet<PathBuf> {
         let observed = &self.host.observed;
         let mut used = BTreeSet::new();
         for (_, files) in observed.files_where(|_, files| files.alive) {
@@ -136,10 +143,7 @@ impl Supervisor {
             used.extend(others.map(|(_, other)| other.scratch));
             used.insert(files.scratch);
         }
-        for keys in [&mut unused.left, &mut unused.records] {
-            keys.retain(|key| !used.contains(&self.host.scratch_of(key)));
-        }
-        unused
+        used
     }
 
     /// Records a removal, also on the disk if that has the space.
@@ -154,13 +158,13 @@ impl Supervisor {
         }
     }
 
-    fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         let is_cleaned = |slot: &Slot| matches!(slot.state, State::Cleaned);
         self.slots.values().all(is_cleaned)
     }
 
     /// `caches`: also those of users without a home. Programs create them again.
-    fn remove(&mut self, surplus: &Surplus, caches: bool, pressure: Option<&str>) {
+    pub(super) fn remove(&mut self, surplus: &Surplus, caches: bool, pressure: Option<&str>) {
         let (dirs, surplus) = (&self.host.dirs, self.without_used(surplus));
         let mut left = Vec::new();
         for key in surplus.left.iter().chain(&surplus.records) {
@@ -169,6 +173,8 @@ impl Supervisor {
                 self.note_removal(key, |files| {
                     let why = pressure.unwrap_or(if files.is_left_unchanged {
                         "the job had created no files in it, and the node keeps few such directories"
+                    } else if self.keep.left_bytes == u64::MAX {
+                        "the node keeps the results of its last 10,000 attempts"
                     } else {
                         "the working directories on the node exceeded work_keep_mib in agent.toml"
                     });
@@ -192,8 +198,7 @@ impl Supervisor {
             self.host.observed.remove(key);
         }
         if caches {
-            let caches = std::fs::read_dir(dirs.caches()).into_iter().flatten();
-            left.extend(caches.flatten().map(|cache| cache.path()));
+            left.extend(self.set_caches_aside());
         }
         self.removals.retain(|removal| !removal.is_finished());
         if !left.is_empty() {

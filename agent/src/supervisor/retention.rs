@@ -4,21 +4,22 @@
 //! Each kind has its own limit. A log that was removed here can still be read from the job's
 //! stdouterr directory for as long as the record exists.
 //!
-//! Pure except for two reads of the agent's own disk: [`surplus`] selects, and the supervisor
-//! deletes. An unfinished attempt is never selected.
+//! Pure except for [`spooled_bytes`]: these functions select, and the supervisor deletes. An
+//! unfinished attempt is never selected.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use crate::layout::AttemptKey;
+use crate::node::disk::{Amount, Space};
 
 /// Ended attempts whose logs are kept at most, whatever their size.
 pub(super) const LOGS_MAX: usize = 1_000;
 /// Ended attempts that are known at most.
 pub(super) const RECORDS_MAX: usize = 10_000;
-/// Working directories without new files that are kept at most. Those with results are limited by
-/// their size.
+/// Working directories without new files that are kept at most, and their bytes.
 pub(super) const UNCHANGED_MAX: usize = 100;
+pub(super) const UNCHANGED_BYTES: u64 = 10 << 30;
 
 /// An attempt that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +50,8 @@ pub struct Limits {
     pub log_bytes: u64,
     /// Bytes in working directories.
     pub left_bytes: u64,
-    /// A disk is short of room when less than one part in so many is free. 0: none ever is.
+    /// A disk is short of room when less than one part in so many is free, and files are then
+    /// removed until twice as much is. 0: none ever is.
     pub free_part: u64,
 }
 
@@ -58,11 +60,8 @@ pub struct Limits {
 pub(super) enum Trigger {
     /// An attempt has finished. Its files stay until the next one starts, whatever their size.
     End,
-    /// An attempt starts. `short`: the disk has little room, so only logs are kept.
-    Begin {
-        /// See [`is_short`].
-        short: bool,
-    },
+    /// An attempt starts.
+    Begin,
 }
 
 /// What is to be deleted.
@@ -83,9 +82,7 @@ pub(super) fn surplus(ended: &[Ended], limits: Limits, moment: Trigger) -> Surpl
     let mut newest_first: Vec<&Ended> = ended.iter().collect();
     newest_first.sort_by(|a, b| b.epoch.cmp(&a.epoch).then_with(|| b.key.cmp(&a.key)));
     let mut logs = Budget::new(limits.log_bytes, LOGS_MAX);
-    let is_short = moment == Trigger::Begin { short: true };
-    let places = |most| if is_short { 0 } else { most };
-    let mut results = Budget::new(limits.left_bytes, places(RECORDS_MAX));
+    let mut results = Budget::new(limits.left_bytes, RECORDS_MAX);
     let (mut surplus, mut records) = (Surplus::default(), 0);
     let mut unchanged = Vec::new();
     for (position, attempt) in newest_first.into_iter().enumerate() {
@@ -109,7 +106,7 @@ pub(super) fn surplus(ended: &[Ended], limits: Limits, moment: Trigger) -> Surpl
         }
     }
     // They get the space that results leave free.
-    let mut room = Budget::new(results.bytes, places(UNCHANGED_MAX));
+    let mut room = Budget::new(results.bytes.min(UNCHANGED_BYTES), UNCHANGED_MAX);
     unchanged.retain(|(_, bytes)| !room.take(*bytes));
     surplus
         .left
@@ -118,8 +115,7 @@ pub(super) fn surplus(ended: &[Ended], limits: Limits, moment: Trigger) -> Surpl
 }
 
 /// Picks what goes from a full disk: working directories that are expendable or beyond the limit.
-/// Once none is left, the largest logs, if they hold the bytes that are lacking. Other working
-/// directories are results that only their users give up.
+/// Once none is left, the largest logs, if they hold the bytes that are lacking.
 #[must_use]
 pub(super) fn for_full_disk(
     ended: &[Ended],
@@ -127,7 +123,7 @@ pub(super) fn for_full_disk(
     lacking_bytes: u64,
     is_expendable: impl Fn(&AttemptKey) -> bool,
 ) -> Surplus {
-    let mut picked = surplus(ended, limits, Trigger::Begin { short: false });
+    let mut picked = surplus(ended, limits, Trigger::Begin);
     let kept = ended.iter().filter(|attempt| attempt.left_bytes.is_some());
     let expendable = kept
         .filter(|attempt| attempt.is_unchanged || is_expendable(&attempt.key))
@@ -184,14 +180,29 @@ impl Budget {
     }
 }
 
-/// Whether the disk of a directory has little room. One that does not say has enough.
+/// What a disk lacks to have `parts` times [`Limits::free_part`] free; `None`: nothing.
 #[must_use]
-pub(super) fn is_short(directory: &Path, limits: Limits) -> bool {
-    let free = |disk: nix::sys::statvfs::Statvfs| {
-        let least = disk.blocks().checked_div(limits.free_part);
-        least.is_some_and(|least| disk.blocks_available() < least)
+pub(super) fn lacking(space: &Space, limits: Limits, parts: u64) -> Option<Amount> {
+    let lacks = |total: u64, free: u64| {
+        let part = total.checked_div(limits.free_part).unwrap_or(0);
+        part.saturating_mul(parts).saturating_sub(free)
     };
-    nix::sys::statvfs::statvfs(directory).is_ok_and(free)
+    let lacking = Amount {
+        bytes: lacks(space.total.bytes, space.free.bytes),
+        files: lacks(space.total.files, space.free.files),
+    };
+    (lacking != Amount::default()).then_some(lacking)
+}
+
+/// How many of these results, oldest first, hold what is lacking. `None`: not even all of them.
+#[must_use]
+pub(super) fn enough(sizes: &[Amount], mut lacking: Amount) -> Option<usize> {
+    let last = sizes.iter().position(|size| {
+        lacking.bytes = lacking.bytes.saturating_sub(size.bytes);
+        lacking.files = lacking.files.saturating_sub(size.files);
+        lacking == Amount::default()
+    });
+    last.map(|last| last + 1)
 }
 
 /// Bytes of the files directly in a spool directory, on the agent's own disk; `None` where there is
@@ -289,11 +300,30 @@ mod tests {
         let attempts = ended(&[(3, 0, Some(500)), (2, 0, Some(60)), (1, 0, Some(60))]);
         let left = |moment| names(picked(&attempts, 100, moment).left);
         assert_eq!(left(Trigger::End), ["job1"]);
-        assert_eq!(left(Trigger::Begin { short: false }), ["job3", "job1"]);
-        assert_eq!(
-            left(Trigger::Begin { short: true }),
-            ["job3", "job2", "job1"]
-        );
+        assert_eq!(left(Trigger::Begin), ["job3", "job1"]);
+    }
+
+    #[test]
+    fn without_a_limit_results_go_only_until_a_tenth_is_free() {
+        let models = ended(&[(2, 0, Some(11 << 30)), (1, 0, Some(900 << 30))]);
+        assert_eq!(picked(&models, u64::MAX, Trigger::Begin).left, []);
+
+        let limits = Limits {
+            log_bytes: 0,
+            left_bytes: u64::MAX,
+            free_part: 20,
+        };
+        let bytes = |bytes| Amount { bytes, files: 0 };
+        let disk = |free| Space {
+            free: bytes(free),
+            total: bytes(1_000),
+            ..Space::default()
+        };
+        assert_eq!(lacking(&disk(50), limits, 1), None);
+        assert_eq!(lacking(&disk(40), limits, 1), Some(bytes(10)));
+        let to_a_tenth = lacking(&disk(40), limits, 2).unwrap();
+        assert_eq!(enough(&[bytes(30); 5], to_a_tenth), Some(2));
+        assert_eq!(enough(&[bytes(10); 5], to_a_tenth), None);
     }
 
     #[test]

@@ -97,6 +97,11 @@ fn note(host: &Host, space: Space) {
     }
 }
 
+/// What a disk lacks before a node that was full accepts jobs again.
+pub(crate) fn lacks_to_recover(space: &Space) -> Option<Amount> {
+    shortage(space, true)
+}
+
 /// What must be freed; `None` if the disk is not full, or if freeing cannot help.
 fn shortage(space: &Space, was_full: bool) -> Option<Amount> {
     let least = if was_full { ENOUGH } else { MIN_FREE };

@@ -21,7 +21,7 @@ pub(super) struct DiskState {
     pub(super) kept: Vec<KeptWorkdir>,
 }
 
-/// The working directory of a finished job, which only its user may give up.
+/// The working directory of a finished job that stays on a full disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeptWorkdir {
     /// Resource name of the job.

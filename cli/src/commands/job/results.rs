@@ -1,6 +1,9 @@
 //! Says where a job's results are and how to download them, for `job show` and the end of `run`.
 
-use trainyard_proto::v1::{Job, ListJobFilesRequest};
+use std::time::Duration;
+
+use trainyard_proto::v1::{Job, JobSpec, ListJobFilesRequest};
+use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::job::continuation::output_segment;
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 use trainyard_shared::job::files::WORKDIR;
@@ -30,6 +33,45 @@ pub(super) async fn location(api: &Api, job: &Job, id: &str) -> Vec<String> {
     };
     vec![place, download(&name, &found.id)]
 }
+
+/// As [`location`], but says when and why the job's node has removed the directory, if it has.
+pub(super) async fn current_location(api: &Api, job: &Job, id: &str) -> Vec<String> {
+    let spec = expanded(job);
+    let is_local = match directory(&spec, id) {
+        Some(found) => is_on_node(&found.path_prefix),
+        None => id == WORKDIR && works_on_node(&spec),
+    };
+    if is_local && has_ended(job) && !job.attempts.is_empty() {
+        let listing = api.list_job_files(listing_of(job, id));
+        if let Ok(Err(status)) = tokio::time::timeout(NODE_WAIT, listing).await
+            && let Some(removal) = removal(&status)
+        {
+            return vec![format!("gone: {removal}")];
+        }
+    }
+    location(api, job, id).await
+}
+
+/// The node's own words in the error of a listing.
+fn removal(status: &tonic::Status) -> Option<&str> {
+    let (_, why) = status.message().split_once(" is not available: ")?;
+    (status.code() == tonic::Code::NotFound).then_some(why)
+}
+
+fn works_on_node(spec: &JobSpec) -> bool {
+    spec.working_directory.is_empty() || is_on_node(&spec.working_directory)
+}
+
+fn listing_of(job: &Job, id: &str) -> ListJobFilesRequest {
+    ListJobFilesRequest {
+        name: job.name.clone(),
+        output_directory_id: id.to_owned(),
+        ..ListJobFilesRequest::default()
+    }
+}
+
+/// A node that is down must not hold up `job show`.
+const NODE_WAIT: Duration = Duration::from_secs(2);
 
 const ON_NODE: &str = "on the job's node, until the node needs the space";
 
@@ -61,9 +103,7 @@ pub(crate) async fn announce(api: &Api, name: &JobName) {
     }
     for (id, title) in [(OUTPUT, "output"), (WORKDIR, "working directory")] {
         let lines = match directory(spec, id) {
-            None if !spec.working_directory.is_empty() && !is_on_node(&spec.working_directory) => {
-                continue;
-            }
+            None if !works_on_node(spec) => continue,
             _ if !has_new_files(api, &job, id).await => continue,
             Some(_) => location(api, &job, id).await,
             None => vec![ON_NODE.to_owned(), download(name, id)],
@@ -79,16 +119,29 @@ async fn has_new_files(api: &Api, job: &Job, id: &str) -> bool {
         .creation_time
         .filter(|_| has_context)
         .map(|time| time.seconds);
-    let request = ListJobFilesRequest {
-        name: job.name.clone(),
-        output_directory_id: id.to_owned(),
-        ..ListJobFilesRequest::default()
-    };
-    let listed = api.list_job_files(request).await;
+    let listed = api.list_job_files(listing_of(job, id)).await;
     // The scratch directory has the job's logs and output below `workspaces`.
     listed.is_ok_and(|it| {
         it.files.iter().any(|file| {
             id == OUTPUT || file.name != "workspaces" && Some(file.modified_seconds) > created
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn only_a_removal_counts_as_gone() {
+        let why =
+            "on n1, its working directory was removed at noon, because the node's disk was full";
+        let text = format!("output of attempt 1 of train is not available: {why}");
+        assert_eq!(removal(&Status::not_found(&text)), Some(why));
+        assert_eq!(removal(&Status::unavailable(&text)), None);
+        let empty = Status::not_found("attempt 1 of train has no directory output");
+        assert_eq!(removal(&empty), None);
+    }
 }

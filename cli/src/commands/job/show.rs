@@ -187,14 +187,17 @@ struct Locations {
 }
 
 async fn locations(api: &Api, job: &Job) -> Locations {
+    let (output, working_directory) = tokio::join!(
+        results::current_location(api, job, OUTPUT),
+        results::current_location(api, job, WORKDIR)
+    );
     Locations {
         logs: path::resolve(api, job, path::logs(job)).await,
-        output: results::location(api, job, OUTPUT).await,
-        working_directory: results::location(api, job, WORKDIR).await,
+        output,
+        working_directory,
     }
 }
 
-/// How many jobs of an array are in each state, or the state of each job of a set.
 fn array_details(name: &str, jobs: &[Job]) -> String {
     if jobs.iter().any(|job| set::name(job).is_some()) {
         let lines = jobs.iter().map(|job| {

@@ -1,6 +1,7 @@
 //! The output directories that a job gets from its dependencies.
 
-use trainyard_proto::v1::JobInput;
+use prost::Message;
+use trainyard_proto::v1::{DependencyCondition, JobDependency, JobInput, JobSpec};
 
 use super::array_uids::member_uid;
 
@@ -9,6 +10,8 @@ use super::array_uids::member_uid;
 pub struct Output {
     /// Its name in `$TRAINYARD_INPUTS`.
     pub name: String,
+    /// Resource name of the job, or of its set.
+    pub job: String,
     /// UUID of the job.
     pub uid: String,
     /// The directory between the path prefix and `outputs`.
@@ -19,6 +22,7 @@ pub struct Output {
 pub fn outputs(input: &JobInput) -> impl Iterator<Item = Output> {
     let single = (input.array_size == 0).then(|| Output {
         name: input.name.clone(),
+        job: input.job.clone(),
         uid: input.uid.clone(),
         path_segment: input.path_segment.clone(),
     });
@@ -26,9 +30,62 @@ pub fn outputs(input: &JobInput) -> impl Iterator<Item = Output> {
         let uid = member_uid(&input.uid, index);
         Output {
             name: format!("{}-{index}", input.name),
+            job: format!("{}-{index}", input.job),
             path_segment: format!("{}-{index}/{uid}", input.job),
             uid,
         }
     });
     single.into_iter().chain(members)
+}
+
+/// Whether the job's command, variables or paths mention `TRAINYARD_INPUTS`. Such a job does not
+/// start without the outputs of its succeeded dependencies.
+#[must_use]
+pub fn are_needed(spec: &JobSpec) -> bool {
+    const NAME: &[u8] = b"TRAINYARD_INPUTS";
+    if spec.depends_on.is_empty() {
+        return false;
+    }
+    let mut spec = spec.clone();
+    spec.comment.clear();
+    spec.display_name.clear();
+    let encoded = spec.encode_to_vec();
+    encoded.windows(NAME.len()).any(|part| part == NAME)
+}
+
+/// The resource name of a dependency, if the job starts only after its success.
+#[must_use]
+pub fn succeeded(dependency: &JobDependency) -> Option<&str> {
+    match dependency.condition() {
+        DependencyCondition::Unspecified | DependencyCondition::Success => {
+            Some(&dependency.job.as_ref()?.id)
+        }
+        DependencyCondition::End | DependencyCondition::Failure | DependencyCondition::Start => {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_or_a_variable_needs_the_inputs_and_a_comment_does_not() {
+        let needs = |change: fn(&mut JobSpec, String)| {
+            let mut spec = JobSpec::default();
+            spec.depends_on.push(JobDependency::default());
+            change(&mut spec, "${TRAINYARD_INPUTS}/prepare".to_owned());
+            are_needed(&spec)
+        };
+        assert!(needs(|spec, text| spec.arguments.push(text)));
+        assert!(needs(|spec, text| {
+            spec.environment_variables.push(Default::default());
+            spec.environment_variables[0].value = text;
+        }));
+        assert!(needs(|spec, text| {
+            spec.slurm_settings.get_or_insert_default().script = text.into_bytes();
+        }));
+        assert!(!needs(|spec, text| spec.comment = text));
+    }
 }

@@ -1,12 +1,19 @@
-//! Fills `$TRAINYARD_INPUTS`. An input that the job's user cannot reach never fails the job, which
-//! may depend on the other job only for its order.
+//! Fills `$TRAINYARD_INPUTS`. A job that mentions the variable fails unless its user can reach the
+//! output of each succeeded dependency. Any other input that is out of reach is a warning, because
+//! a dependency may only order two jobs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use trainyard_proto::v1::{JobInput, volume};
+use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::inputs::{self, Output};
 use trainyard_shared::job::storage::{OUTPUT, is_on_node};
 
 use super::Runner;
 use crate::attempt::interrupt::{Step, interruptible};
+use crate::attempt::problem::Problem;
+use crate::files::job::JobFilesError;
 use crate::isolation::paths::UserPath;
 use crate::layout::environment::expand;
 use crate::layout::{Layout, absolute};
@@ -14,27 +21,64 @@ use crate::layout::{Layout, absolute};
 /// The name of a link, and its target.
 type Link = (String, UserPath);
 
+/// The dependencies whose outputs the job must have, by resource name.
+struct Required<'a>(BTreeSet<&'a str>);
+
+impl Required<'_> {
+    fn has(&self, input: &JobInput, output: &Output) -> bool {
+        self.0.contains(&*input.job) || self.0.contains(&*output.job)
+    }
+}
+
+/// An output that is out of reach.
+struct Lack {
+    name: String,
+    why: String,
+    is_required: bool,
+}
+
+/// Keeps the first lack, or the first one that fails the job.
+fn note(first: &mut Option<Lack>, lack: Lack) {
+    if (first.as_ref()).is_none_or(|first| lack.is_required && !first.is_required) {
+        *first = Some(lack);
+    }
+}
+
 impl Runner {
     pub(super) async fn link_inputs(&mut self, layout: &Layout) -> Step<()> {
-        let assignment = std::sync::Arc::clone(&self.assignment);
-        if assignment
-            .spec
-            .iter()
-            .all(|spec| spec.depends_on.is_empty())
-        {
+        let assignment = Arc::clone(&self.assignment);
+        let Some(spec) = (assignment.spec.as_ref()).filter(|spec| !spec.depends_on.is_empty())
+        else {
             return Ok(());
-        }
+        };
+        let are_needed = inputs::are_needed(spec);
+        let succeeded = spec.depends_on.iter().filter_map(inputs::succeeded);
+        let required = Required(succeeded.filter(|_| are_needed).collect());
         self.progress.input_directories.clear();
         let mut links = Vec::new();
         for input in &assignment.inputs {
-            let problem = if is_on_node(&input.path_prefix) {
-                self.find_on_node(input, &mut links).await?
+            let lack = if is_on_node(&input.path_prefix) {
+                self.find_on_node(input, &required, &mut links).await?
             } else {
-                self.find_on_storage(layout, input, &mut links).await?
+                (self.find_on_storage(layout, input, &required, &mut links)).await?
             };
-            if let Some((name, why)) = problem {
-                self.note_missing(format!("$TRAINYARD_INPUTS/{name} is not available: {why}"));
+            let Some(lack) = lack else {
+                continue;
+            };
+            let text = format!(
+                "$TRAINYARD_INPUTS/{} is not available: {}",
+                lack.name, lack.why
+            );
+            if lack.is_required {
+                let remedy = if is_on_node(&input.path_prefix) {
+                    "run that job again with a storage"
+                } else {
+                    "ask that job's user for access, or run it again yourself"
+                };
+                let problem = Problem::launch(&assignment, format!("{text}; {remedy}."));
+                return Err(problem.of_definition().into());
             }
+            self.note_missing(text);
         }
         let (owned, count) = (layout.clone(), links.len());
         let linked = tokio::task::spawn_blocking(move || owned.link_inputs(&links)).await;
@@ -42,37 +86,57 @@ impl Runner {
             Ok(()) => self
                 .log
                 .line(&format!("links in $TRAINYARD_INPUTS: {count}")),
+            Err(error) if are_needed => {
+                return Err(Problem::node(&assignment, "$TRAINYARD_INPUTS", &error).into());
+            }
             Err(error) => self.note_missing(format!("$TRAINYARD_INPUTS is incomplete: {error}")),
         }
         Ok(())
     }
 
-    /// Returns the first name that is not available, and why. Of an array, only one job is checked.
+    /// Of the outputs of an array that are not required, only the first is checked.
     async fn find_on_storage(
         &mut self,
         layout: &Layout,
         input: &JobInput,
+        required: &Required<'_>,
         links: &mut Vec<Link>,
-    ) -> Step<Option<(String, String)>> {
+    ) -> Step<Option<Lack>> {
         let environment = layout.task_environment(&[]);
         let Ok(prefix) = absolute("", &input.path_prefix, &environment) else {
-            let why = "its storage or its path prefix does not exist for this job";
-            return Ok(Some((input.name.clone(), why.to_owned())));
+            return Ok(Some(Lack {
+                name: input.name.clone(),
+                why: "its storage or its path prefix does not exist for this job".to_owned(),
+                is_required: inputs::outputs(input).any(|output| required.has(input, &output)),
+            }));
         };
         let suffix = expand(&input.path_suffix, &environment);
-        let link = |output: Output| {
+        let mut problem = None;
+        for (index, output) in inputs::outputs(input).enumerate() {
             let outputs = prefix.join(&output.path_segment).join("outputs");
-            (output.name, outputs.join(suffix.trim_start_matches('/')))
-        };
-        let first = links.len();
-        links.extend(inputs::outputs(input).map(link));
+            let path = outputs.join(suffix.trim_start_matches('/'));
+            let is_required = required.has(input, &output);
+            let entered = if is_required {
+                self.enter_required(layout.on_host(&path)).await?
+            } else if index == 0 {
+                interruptible(&mut self.goal, self.share.enter(&layout.on_host(&path))).await?
+            } else {
+                Ok(())
+            };
+            if let Err(error) = entered {
+                let lack = Lack {
+                    name: output.name.clone(),
+                    why: error.to_string(),
+                    is_required,
+                };
+                note(&mut problem, lack);
+                if is_required {
+                    return Ok(problem);
+                }
+            }
+            links.push((output.name, path));
+        }
         let top = layout.on_host(&prefix);
-        let Some((name, path)) = links.get(first) else {
-            return Ok(None);
-        };
-        let entered =
-            interruptible(&mut self.goal, self.share.enter(&layout.on_host(path))).await?;
-        let problem = entered.err().map(|error| (name.clone(), error.to_string()));
         // A container has the job's volumes, but not the directories of the host that they link to.
         let mut volumes = layout.volumes.iter();
         let needed = match volumes.find(|mount| top.starts_with(&mount.target)) {
@@ -91,15 +155,40 @@ impl Runner {
         Ok(problem)
     }
 
-    /// The same for the output of a job without a storage.
+    /// Like any directory of the job, a required input is waited for while its storage hangs.
+    async fn enter_required(&mut self, path: UserPath) -> Step<Result<(), JobFilesError>> {
+        let (share, paths) = (Arc::clone(&self.share), [path.clone()]);
+        let enter = move |deadline| {
+            let (share, path) = (share.within(deadline), path.clone());
+            async move { share.enter(&path).await }
+        };
+        let usual = self.host.share.deadline;
+        self.on_storage(ErrorCode::LaunchError, &paths, usual, enter)
+            .await
+    }
+
+    /// For the output of a job without a storage.
     async fn find_on_node(
         &mut self,
         input: &JobInput,
+        required: &Required<'_>,
         links: &mut Vec<Link>,
-    ) -> Step<Option<(String, String)>> {
+    ) -> Step<Option<Lack>> {
         let mut problem = None;
-        for Output { name, uid, .. } in inputs::outputs(input) {
+        for output in inputs::outputs(input) {
+            let is_required = required.has(input, &output);
+            let Output { name, uid, .. } = output;
             let attempts = self.host.observed.files_of_job(&uid);
+            let last =
+                (attempts.last()).and_then(|(key, _)| self.host.observed.attempt(key)?.status);
+            if is_required && last.is_some_and(|status| status.failure_time.is_some()) {
+                let why = "that job has no storage, and succeeded on another node".to_owned();
+                return Ok(Some(Lack {
+                    name,
+                    why,
+                    is_required,
+                }));
+            }
             let mut newest_first = attempts.iter().rev().map(|(_, files)| files);
             let why = match newest_first
                 .clone()
@@ -122,7 +211,12 @@ impl Runner {
                     None => continue,
                 },
             };
-            problem.get_or_insert((name, why));
+            let lack = Lack {
+                name,
+                why,
+                is_required,
+            };
+            note(&mut problem, lack);
         }
         Ok(problem)
     }

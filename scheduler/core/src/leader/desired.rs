@@ -117,7 +117,10 @@ impl State {
         }
         let job_name: JobName = job.name.parse().ok()?;
         let workspace = self.workspaces.get(&job_name.workspace().to_string())?;
-        let spec = expand(self.jobs.spec(&job.name)?, Some(workspace));
+        let mut spec = expand(self.jobs.spec(&job.name)?, Some(workspace));
+        if phase_of(mine) <= AttemptNodePhase::Preparing {
+            inputs::add_successes(self, job, &mut spec);
+        }
         let cluster_name = self.cluster_on(node, job);
         let cluster = self.clusters.get(cluster_name);
         let mut cluster_volumes = cluster.map_or_else(Vec::new, |it| self.cluster_volumes(it));

@@ -188,3 +188,30 @@ fn a_dependency_is_one_record_until_a_retry_follows_its_files() {
         [&second, &unrelated].map(|job| format!("{experiment}.{}", id(job)))
     );
 }
+
+#[test]
+fn an_order_tells_which_optional_dependencies_have_succeeded() {
+    let mut w = world();
+    for (id, code) in [("good", 0), ("bad", 1)] {
+        create(&mut w, ("ann", id), IfExists::Unspecified, &[]);
+        w.run(id, code);
+    }
+    let mut report = command(
+        &w,
+        ("ann", "report"),
+        IfExists::Unspecified,
+        &["good", "bad"],
+    );
+    let spec = report.job.as_mut().unwrap().spec.as_mut().unwrap();
+    spec.custom_toolkit_settings.as_mut().unwrap().command_line = "ls $TRAINYARD_INPUTS".into();
+    for dependency in &mut spec.depends_on {
+        dependency.set_condition(DependencyCondition::End);
+    }
+    apply(&mut w, report).unwrap();
+    w.plan();
+    let node = format!("nodes/{}", w.nodes_of("report")[0]);
+    let spec = w.state.desired(&node).assignments.remove(0).spec.unwrap();
+    let dependencies = spec.depends_on.iter();
+    let succeeded = dependencies.filter_map(trainyard_shared::job::inputs::succeeded);
+    assert_eq!(Vec::from_iter(succeeded), [job("good")]);
+}

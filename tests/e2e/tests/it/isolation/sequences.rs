@@ -240,6 +240,11 @@ fn inputs_are_the_outputs_of_jobs_and_sweeps_on_any_storage() {
         );
         assert_eq!(done.success().unwrap(), "runs\n");
     }
+    let flags = "--depends-on other --output-storage logs";
+    let done = site.launch("ann", flags, &["echo", "$TRAINYARD_INPUTS/other"]);
+    assert_ne!(done.status, 0, "{}", done.stderr);
+    let said = &done.stderr;
+    assert!(said.contains("INPUTS/other is not available"), "{said}");
 }
 
 #[test]

@@ -227,7 +227,9 @@ fn known(name: &str) -> Option<EntryKind> {
     Some(match name.strip_suffix(".new").unwrap_or(name) {
         "lock" | "boot" | "reboot" | "term" | "vouched" | "resolved" => EntryKind::Bytes(SHORT),
         // Of an agent whose note was removed.
-        "gpus.json" | "mounted.json" | "users.json" => EntryKind::Bytes(RECORD),
+        "gpus.json" | "mounted.json" | "known-mounts.json" | "users.json" => {
+            EntryKind::Bytes(RECORD)
+        }
         "known-gpus.json" | "known-ports.json" | "task-users.json" => EntryKind::Bytes(RECORD),
         "reboot.log" | "lease" | "addresses" | "checks.json" => EntryKind::Bytes(RECORD),
         "sign-in.sock" => EntryKind::Socket,

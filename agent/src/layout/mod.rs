@@ -9,6 +9,7 @@
 //! ```text
 //! DATA/owner                           marker of the owning agent, see crate::daemon
 //! DATA/mounted.json                    what the agent has mounted
+//! DATA/known-mounts.json               the host's mount points that hold storages
 //! DATA/lease                           deadline of the node's lease
 //! DATA/checks.json                     custom health checks that are failing
 //! DATA/mounts/W/C/...                  volumes of a cluster            $AZ_BATCHAI_MOUNT_ROOT

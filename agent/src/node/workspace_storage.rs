@@ -4,6 +4,7 @@
 //! Messages are relayed unchanged. A helper that stays silent when a response is due is stuck on
 //! the storage, and is killed.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::layout::{absolute, cluster_ids};
 use crate::node::host::Host;
 use crate::process::program::{HelperProcess, Role, write_line};
 use crate::storage::on_demand::{Access, Mounter};
-use crate::storage::volumes;
+use crate::storage::volumes::{self, KnownMounts};
 use trainyard_runtime::rpc::frame;
 use trainyard_shared::job::remote_storage::bucket;
 
@@ -39,6 +40,8 @@ pub(crate) struct StorageHelper {
     /// The mount of remote storage.
     access: Option<Arc<Access>>,
     writes: bool,
+    /// The storage's directory on the host, whose mount point is learned if the operation succeeds.
+    on_host: Option<(PathBuf, Arc<KnownMounts>)>,
 }
 
 pub(crate) async fn begin(
@@ -46,6 +49,13 @@ pub(crate) async fn begin(
     place: &SharedDirectory,
     first: &StorageRequest,
 ) -> Result<StorageHelper, Status> {
+    let on_host = (place.remote.is_none() && place.path.starts_with('/'))
+        .then(|| (PathBuf::from(&place.path), Arc::clone(&host.mounted.known)));
+    if let Some((path, mounts)) = &on_host
+        && let Some(refusal) = mounts.refusal(path, &host.node)
+    {
+        return Err(Status::unavailable(refusal));
+    }
     host.facts.owners.learn(&host.helper, &place.user).await;
     let access = host.mount_on_demand(place).await?;
     let known = find(host, place, access.as_deref())?;
@@ -66,6 +76,7 @@ pub(crate) async fn begin(
         helper,
         access,
         writes,
+        on_host,
         deadline: host.share.deadline,
         root: known.root,
     })
@@ -127,6 +138,7 @@ impl StorageHelper {
             helper,
             access,
             writes,
+            on_host,
             deadline,
             root,
         } = self;
@@ -176,6 +188,9 @@ impl StorageHelper {
                     Some(Kind::End(_)) => true,
                     _ => false,
                 };
+                if last && let Some((path, mounts)) = &on_host {
+                    mounts.learn(path, path);
+                }
                 if last && writes && access.is_some() {
                     // The helper closes its last file after this message.
                     while tokio::time::timeout(deadline, process.exited())

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use trainyard_proto::v1::volume;
+use trainyard_shared::job::inputs;
 
 use super::Runner;
-use crate::attempt::interrupt::{Interrupt, Step, interruptible, took};
+use crate::attempt::interrupt::{Step, interruptible, took};
 use crate::attempt::problem::Problem;
 use crate::isolation::sandbox::Sandbox;
 use crate::launch::{Purpose, SpecOptions, TaskPlan};
@@ -66,11 +67,7 @@ impl Runner {
             let mounting = async move {
                 volumes::mount_for(&host.helper, &host.mounted, &point, &user, task).await
             };
-            match self.mount_one(&mount, mounting).await {
-                // The input on it gets a warning.
-                Err(Interrupt::Failed(_)) if mount.volume.is_optional => {}
-                mounted => mounted?,
-            }
+            self.mount_one(&mount, mounting).await?;
         }
         layout
             .create_volume_links()
@@ -99,6 +96,12 @@ impl Runner {
         mount: &MountPoint,
         mounting: impl Future<Output = Result<(), volumes::MountError>>,
     ) -> Step<()> {
+        if let Some(error) =
+            volumes::MountError::if_unmounted(&self.host.mounted, mount, &self.host.node)
+        {
+            self.log.line(&error.to_string());
+            return self.fail_mount(mount, &error);
+        }
         let started = Instant::now();
         let mounted = interruptible(&mut self.goal, mounting).await?;
         let what = format!("{} at {}", volumes::describe(mount), mount.target.display());
@@ -119,9 +122,19 @@ impl Runner {
                 if error.is_timeout() {
                     storage::mount_timed_out(&self.host, storage);
                 }
-                Err(Problem::mount(&self.assignment, &error).into())
+                self.fail_mount(mount, &error)
             }
         }
+    }
+
+    /// An optional volume holds only inputs, which are checked later. A job that needs its inputs
+    /// waits for their storage.
+    fn fail_mount(&self, mount: &MountPoint, error: &volumes::MountError) -> Step<()> {
+        let waits = || error.is_timeout() && self.assignment.spec.iter().any(inputs::are_needed);
+        if mount.volume.is_optional && !waits() {
+            return Ok(());
+        }
+        Err(Problem::mount(&self.assignment, error).into())
     }
 
     /// The task of a volume that a command mounts.

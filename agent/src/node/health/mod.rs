@@ -13,6 +13,7 @@ mod outage_checks;
 pub(crate) mod outages;
 pub(crate) mod processes;
 pub mod storage;
+mod unmounted;
 mod volumes;
 
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub fn start(host: &Arc<Host>, checks: &[Check], tls: Live) {
     spawn::spawn(volumes::watch(Arc::clone(host)));
     let swept = Arc::clone(host);
     spawn::spawn(async move { swept.on_demand.sweep(&swept.helper, &swept.mounted).await });
+    spawn::spawn(unmounted::watch(Arc::clone(host)));
     spawn::spawn(outages::watch(Arc::clone(host)));
     spawn::spawn(infiniband::watch(Arc::clone(host)));
     spawn::spawn(processes::watch(host.helper.clone(), observed()));

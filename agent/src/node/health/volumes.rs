@@ -14,7 +14,8 @@
 //!
 //! Condition `JobVolumeFails` (warning): An NFS volume or [remote
 //! storage](docs/admin/remote-storage.md) that only one job has mounted returns errors or does not
-//! respond. Other jobs do not need that volume. Fix: Check the file server and the network.
+//! respond, or a storage is [not mounted](docs/admin/faults.md#required-mounts). Other jobs do not
+//! need that volume. Fix: Check the file server and the network, or mount the storage.
 //!
 //! Condition `VolumeFull` (warning): A volume of the node's cluster has less than 20 GiB and less
 //! than 5% of its space free. Fix: Free some space. The condition clears when twice that much is

@@ -13,6 +13,7 @@
 mod cluster_mounts;
 mod command;
 mod interrupt;
+mod known;
 mod mounting;
 mod record;
 pub mod remote;
@@ -39,6 +40,7 @@ use crate::process::shim::TaskSpec;
 pub use cluster_mounts::ClusterMounts;
 pub(crate) use interrupt::InterruptRequest;
 pub use interrupt::{Interrupted, interrupt};
+pub(crate) use known::KnownMounts;
 pub(crate) use mounting::{missing_nfs_helper, unmount_of_user};
 pub use record::{MountOrigin, MountRecord};
 use remote::MountUser;
@@ -159,10 +161,13 @@ pub(crate) async fn mount_for(
             record.put(target, made).map_err(unrecorded)?;
         }
     }
-    helper
+    let real = helper
         .ask(request)
         .await
         .map_err(|error| MountError::from_helper(point, error))?;
+    if let (Some(volume::Source::HostPath(path)), Some(real)) = (&point.volume.source, real) {
+        record.known.learn(path.as_ref(), &real);
+    }
     if let Some(task) = task
         && find()?.is_none()
     {
@@ -337,8 +342,8 @@ pub struct MountError {
 }
 
 impl MountError {
-    /// Whether a file server or a directory of the host did not answer. A mount command that takes
-    /// too long does not count.
+    /// Whether a file server or a directory of the host did not answer, or is not mounted. A mount
+    /// command that takes too long does not count.
     #[must_use]
     pub fn is_timeout(&self) -> bool {
         self.is_timeout
@@ -355,6 +360,22 @@ impl MountError {
     #[must_use]
     pub fn details(&self) -> Vec<NameValuePair> {
         self.details.clone()
+    }
+
+    /// The error of a host path whose file system is not mounted on this node.
+    pub(crate) fn if_unmounted(
+        record: &MountRecord,
+        point: &MountPoint,
+        node: &str,
+    ) -> Option<Self> {
+        let Some(volume::Source::HostPath(path)) = &point.volume.source else {
+            return None;
+        };
+        let message = record.known.refusal(path.as_ref(), node)?;
+        Some(Self {
+            is_timeout: true,
+            ..Self::of(point, message, String::new())
+        })
     }
 
     /// A volume that was mounted and is of no use any more. `why`: in the system's words.

@@ -8,10 +8,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::known::KnownMounts;
 use super::remote::Daemon;
 use crate::os::file::{load_json, replace_json};
 use crate::os::mountinfo::MountEntry;
@@ -91,6 +93,8 @@ pub struct MountRecord {
     entries: Mutex<Entries>,
     /// Held for reading by each mount that is under way.
     pub(super) mounting: tokio::sync::RwLock<()>,
+    /// The host's own mounts that hold storages. They have a file beside this record.
+    pub(crate) known: Arc<KnownMounts>,
 }
 
 impl MountRecord {
@@ -109,6 +113,7 @@ impl MountRecord {
             }
         }
         MountRecord {
+            known: Arc::new(KnownMounts::open(path.with_file_name("known-mounts.json"))),
             path,
             entries: Mutex::new(entries),
             mounting: tokio::sync::RwLock::default(),

@@ -33,15 +33,21 @@ pub(crate) struct UnmountRequest {
 }
 
 impl Request for MountRequest {
-    type Answer = ();
+    /// A host path without its links.
+    type Answer = Option<PathBuf>;
     const KIND: &'static str = "mount";
 
     fn what(&self) -> String {
         format!("mounting {}", self.target.display())
     }
 
-    fn perform(self) -> Result<(), Failure> {
-        mounting::mount(&self)
+    fn perform(self) -> Result<Option<PathBuf>, Failure> {
+        mounting::mount(&self)?;
+        let Source::HostPath(path) = &self.source else {
+            return Ok(None);
+        };
+        // JSON has only UTF-8.
+        Ok((path.canonicalize().ok()).filter(|real| real.to_str().is_some()))
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) enum Command {
     /// Allow jobs to start on a drained node or GPU again
     Undrain(UndrainArgs),
     /// Accept a node's hardware as it is now: stop expecting GPUs and InfiniBand ports that are
-    /// missing, replaced or broken
+    /// missing, replaced or broken, and mounts that were removed
     ///
     /// Jobs that take whole nodes start on the node again, with the GPUs that are left. A class
     /// that is derived from the hardware changes accordingly.

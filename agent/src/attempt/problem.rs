@@ -150,8 +150,9 @@ impl Problem {
         }
     }
 
-    /// Adds that there was no memory for the task.
-    pub(super) fn blame_memory(&mut self, assignment: &Assignment) {
+    /// Adds that there was no memory for the task. A job that stayed below its own limit is not to
+    /// blame, and gets a code for which schedulers queue it again.
+    pub(super) fn blame_memory(&mut self, assignment: &Assignment, is_at_limit: bool) {
         let spec = assignment.spec.as_ref();
         let part = spec.and_then(|spec| spec.resources_per_node);
         let part = part.unwrap_or_default();
@@ -162,6 +163,10 @@ impl Problem {
                 "the node ran out of memory; reserve memory for the job with {}",
                 option("memoryGB")
             ),
+            Some((most, _)) if !is_at_limit => {
+                self.error.code = ErrorCode::TaskLost.into();
+                format!("the node ran out of memory, although the job was within its {most}")
+            }
             Some((most, key)) => format!(
                 "it used all of its {most} of memory; request more with {}",
                 option(key)

@@ -81,6 +81,8 @@ pub struct SpecOptions {
     pub default_interface: Option<String>,
     /// See [`TaskSpec::bounds`].
     pub bounds: Vec<LimitGroup>,
+    /// See [`TaskSpec::is_killed_first`].
+    pub is_killed_first: bool,
     /// See [`TaskSpec::sandbox`].
     pub sandbox: Sandbox,
 }
@@ -127,6 +129,7 @@ impl TaskPlan {
             group,
             node_guard: options.node_guard.clone(),
             bounds: options.bounds.clone(),
+            is_killed_first: options.is_killed_first,
             lease_file: options.lease_file.clone(),
             attempt: layout.attempt,
             stop_grace_ms: options.stop_grace_ms,

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::ResourcesPerNode;
-use trainyard_shared::job::memory::limit_bytes;
+use trainyard_shared::job::memory::{is_at_limit, limit_bytes};
 
 use super::confinement::BASE_GROUP;
 use super::device_filter;
@@ -248,11 +248,22 @@ impl LimitGroup {
         counts.max().unwrap_or(0)
     }
 
-    /// The most memory that the group has had, including the page cache.
-    pub(crate) fn peak_memory(&self) -> Option<u64> {
+    /// Whether the job has run into its own memory limit, which a kill alone does not show: the node
+    /// may have run out. `None` if this group has no such limit, or does not tell.
+    pub(crate) fn has_reached_memory_limit(&self) -> Option<bool> {
+        if !self.limits_memory() {
+            return None;
+        }
         let read = |file| fs::read_to_string(self.group.join(file)).ok();
-        let text = read("memory.peak").or_else(|| read("memory.max_usage_in_bytes"))?;
-        text.trim().parse().ok()
+        if let Some(events) = read("memory.events") {
+            let count = events.lines().find_map(|line| line.strip_prefix("oom "))?;
+            return Some(count != "0");
+        }
+        // cgroup v1 does not count these events, and its peak includes the page cache.
+        let number = |file| read(file)?.trim().parse::<u64>().ok();
+        let peak = number("memory.max_usage_in_bytes")?;
+        let peak = peak.max(number("memory.memsw.max_usage_in_bytes").unwrap_or(0));
+        Some(is_at_limit(peak, number("memory.limit_in_bytes")?))
     }
 }
 
@@ -399,5 +410,29 @@ mod tests {
         let any = separate.bounds("n.u-1", &ResourcesPerNode::default(), 100);
         let settings: Vec<_> = any.iter().map(|bound| bound.settings.len()).collect();
         assert_eq!(settings, [1, 0], "only the number of processes is limited");
+    }
+
+    #[test]
+    fn a_kill_below_the_limit_is_not_the_jobs_own() {
+        let has_reached = |files: &[(&str, &str)]| {
+            let directory = tempfile::tempdir().unwrap();
+            for (name, text) in files {
+                fs::write(directory.path().join(name), text).unwrap();
+            }
+            let part = ResourcesPerNode {
+                memory_gb: 1,
+                ..ResourcesPerNode::default()
+            };
+            let groups = Controllers::Unified(directory.path().to_owned()).bounds("", &part, 1);
+            groups[0].has_reached_memory_limit()
+        };
+        let v2 = |events| has_reached(&[("memory.events", events)]);
+        assert_eq!(v2("max 9\noom 0\noom_kill 1\n"), Some(false));
+        assert_eq!(v2("max 9\noom 1\noom_kill 1\n"), Some(true));
+        let limit = ("memory.limit_in_bytes", "999997440\n");
+        let v1 = |peak| has_reached(&[limit, ("memory.max_usage_in_bytes", peak)]);
+        assert_eq!(v1("524288000\n"), Some(false));
+        assert_eq!(v1("999993344\n"), Some(true));
+        assert_eq!(has_reached(&[]), None);
     }
 }

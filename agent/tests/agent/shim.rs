@@ -64,6 +64,7 @@ impl Scene {
             has_logs: true,
             detaches: false,
             has_ranks: false,
+            is_killed_first: false,
             default_interface: None,
             terminal: None,
             slurm: None,
@@ -470,6 +471,14 @@ async fn variables_are_in_no_file_and_no_argument() {
     }
     std::fs::write(scene.path("work/go"), "").unwrap();
     assert_eq!(wait(&mut handle).await.exit_code, 0);
+}
+
+#[tokio::test]
+async fn a_task_without_reserved_memory_is_killed_first() {
+    let mut scene = Scene::new("cat /proc/self/oom_score_adj");
+    scene.spec.is_killed_first = true;
+    scene.run().await;
+    assert_eq!(scene.read("share/stdout.txt"), "1000\n");
 }
 
 #[tokio::test]

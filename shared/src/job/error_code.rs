@@ -111,7 +111,8 @@ error_codes! {
     OutputDirectoryError,
     /// A task could not be started.
     LaunchError,
-    /// A task disappeared without an exit status.
+    /// A task disappeared without an exit status, or its node ran out of memory while the job was
+    /// within its own limit.
     TaskLost,
     /// The node could not run the job. See [how failures are
     /// attributed](docs/admin/faults.md#how-failures-are-attributed).

@@ -14,6 +14,19 @@ pub fn limit_bytes(resources: &ResourcesPerNode) -> u64 {
     }
 }
 
+/// Whether the job requests an amount of memory, or all.
+#[must_use]
+pub fn is_reserved(spec: Option<&JobSpec>) -> bool {
+    let resources = spec.and_then(|spec| spec.resources_per_node);
+    resources.is_some_and(|resources| resources.all_memory || limit_bytes(&resources) > 0)
+}
+
+/// Whether a peak has reached a limit. The kernel counts whole pages, several at a time.
+#[must_use]
+pub fn is_at_limit(peak_bytes: u64, limit_bytes: u64) -> bool {
+    peak_bytes.saturating_add(2 << 20) >= limit_bytes
+}
+
 /// The limit in the unit of the request, such as `16 GB`, and its key in a job file.
 #[must_use]
 pub fn describe(resources: &ResourcesPerNode) -> Option<(String, &'static str)> {

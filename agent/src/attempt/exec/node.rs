@@ -32,6 +32,7 @@ pub(crate) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         has_logs: false,
         detaches: false,
         has_ranks: false,
+        is_killed_first: false,
         default_interface: None,
         terminal: None,
         slurm: None,

@@ -138,7 +138,7 @@ impl Runner {
         let record = ended.end.as_ref().ok();
         let has_exited = matches!(ended.ending, Ending::Exited(_));
         if has_exited && record.is_some_and(|record| record.out_of_memory) {
-            problem.blame_memory(&self.assignment);
+            problem.blame_memory(&self.assignment, self.has_reached_memory_limit());
             return true;
         }
         let written = record.map_or(0, |record| record.written_bytes);

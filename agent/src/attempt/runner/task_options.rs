@@ -1,5 +1,7 @@
 //! The resource limits and the sandbox that all tasks of an attempt share.
 
+use trainyard_shared::job::memory;
+
 use super::Runner;
 use crate::isolation::paths::UserPath;
 use crate::isolation::sandbox::{self, Sandbox};
@@ -23,6 +25,7 @@ impl Runner {
             container: self.progress.container,
             default_interface: self.default_interface(),
             bounds: self.bounds(layout),
+            is_killed_first: !memory::is_reserved(self.assignment.spec.as_ref()),
             sandbox: self.sandbox(layout),
         }
     }

@@ -185,6 +185,7 @@ impl Plan {
             has_logs: true,
             detaches: false,
             has_ranks: false,
+            is_killed_first: false,
             default_interface: None,
             terminal: None,
             slurm: None,

@@ -103,6 +103,9 @@ pub struct TaskSpec {
     /// Groups that hold its job to what it asked for.
     #[serde(default)]
     pub bounds: Vec<LimitGroup>,
+    /// Whether the kernel kills it before other processes when the node runs out of memory.
+    #[serde(default)]
+    pub is_killed_first: bool,
     /// The interface in the default `NCCL_SOCKET_IFNAME`, which the job's NCCL files override.
     #[serde(default)]
     pub default_interface: Option<String>,

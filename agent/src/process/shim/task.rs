@@ -259,9 +259,10 @@ fn join(image: &Image<'_>, procs: Option<&PathBuf>) -> Result<(), StartError> {
             u32::MAX,
             libc::CLOSE_RANGE_CLOEXEC,
         );
-        // The agent may be protected from the OOM killer; its tasks are not. Where this is not
-        // allowed there is nothing to undo.
-        let _ = write_file(Path::new("/proc/self/oom_score_adj"), b"0");
+        // The agent may be protected from the OOM killer; its tasks are not. With 1000, a process
+        // counts as if it also held all of the node's memory.
+        let score: &[u8] = if spec.is_killed_first { b"1000" } else { b"0" };
+        let _ = write_file(Path::new("/proc/self/oom_score_adj"), score);
         // The shim reads its signals from a descriptor and has them blocked, and ignores a broken
         // pipe; the task gets them as usual.
         let mut none: libc::sigset_t = std::mem::zeroed();

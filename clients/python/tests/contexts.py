@@ -155,6 +155,10 @@ print(importlib.util.find_spec('pkg.later'), open(sys.argv[2]).read())"""
         write(dict.fromkeys([*modules, "bin/train.py", "a b.yaml", "src/pkg/later.py"], "print('new')"))
         self.assertEqual(self.outputs(jobs), {"old old old old old None old 0"})
 
+    def test_a_job_fails_without_its_environment(self) -> None:
+        job = self.client.run("true", gpus=0, venv="/no/such/env", setup="exit 0").wait(check=False)
+        self.assertEqual(job.state, "failed")
+
     def test_an_editable_install_of_another_checkout_is_named(self) -> None:
         shell(f"{sys.executable} -m venv --without-pip ../env")
         packages = [f"{top}/{name}/__init__.py" for top in (".", "../other") for name in ("src/pkg", "flat", "lib/renamed")]

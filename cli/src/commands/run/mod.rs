@@ -20,7 +20,7 @@ use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::text::json;
 
-use super::job::create::{Submission, literal, slurm_directives, use_venv};
+use super::job::create::{Submission, literal, slurm_directives, use_active_venv};
 use crate::args::Format;
 use crate::args::job_name::{continuation_source, name_dependencies};
 use crate::context::Context;
@@ -102,7 +102,7 @@ fn plan(args: &RunArgs) -> Result<(Plan, WorkingDir), Error> {
     warnings.extend(slurm_directives(&spec, scripts));
     let venv = spec::active_venv(args, &spec);
     if let Some(venv) = &venv {
-        use_venv(&mut spec, venv);
+        use_active_venv(&mut spec, venv);
     }
     let wanted = Submission { spec, sweep };
     let wrong = wanted.violations();

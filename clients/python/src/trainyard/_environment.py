@@ -188,20 +188,34 @@ def env_entries(path: Path) -> Iterator[EnvEntry]:
             yield EnvEntry(name, os.environ[name])
 
 
+def venv_directory(venv: Any) -> Path:
+    """True means the environment of this interpreter."""
+    return Path(sys.prefix if venv is True else venv).expanduser().absolute()
+
+
 def use_venv(spec: job_pb2.JobSpec, venv: Any) -> None:
-    """Puts a virtual or conda environment first on the job's PATH. True means the environment of this interpreter."""
-    directory = Path(sys.prefix if venv is True else venv).expanduser().absolute()
+    """Puts a virtual or conda environment first on the job's PATH."""
+    directory = venv_directory(venv)
     if directory.is_dir() and not (directory / "bin").is_dir():
         raise invalid("venv", f"{directory} is not a virtual or conda environment, because it has no bin directory")
     name = literal(str(directory))
     set_variable(spec, "CONDA_PREFIX" if (directory / "conda-meta").is_dir() else "VIRTUAL_ENV", name)
     path = next((it.value for it in spec.environment_variables if it.name == "PATH"), "$PATH")
     set_variable(spec, "PATH", f"{name}/bin:{path}")
-    # `python` is often a link to an interpreter elsewhere, which the node must have too.
-    program = f"{directory}/bin/python" if (directory / "bin/python").exists() else f"{directory}/bin"
-    warning = (
-        f"trainyard: warning: the job cannot run {program} on this node, so it uses the node's own programs; put the environment on "
-        "shared storage, or create one with --setup"
+
+
+def require_venv(spec: job_pb2.JobSpec, venv: Any) -> None:
+    """Fails the job if the environment is missing at the end of its preparation."""
+    directory = venv_directory(venv)
+    # `python` is often a link to an interpreter elsewhere, which the node must have too. A conda environment need not have Python.
+    python = quote(str(directory / "bin/python"))
+    test = f"[ -x {python} ]"
+    if not (directory / "bin/python").exists():
+        test += f" || {{ [ -d {quote(str(directory / 'bin'))} ] && [ ! -L {python} ]; }}"
+    error = (
+        f"trainyard: the environment {directory} or its Python is missing on this node; check the path, put the environment on shared "
+        "storage, or create it with --setup"
     )
-    check = f"[ -x {quote(program)} ] || echo {quote(warning)} >&2"
-    spec.job_preparation.command_line = f"{check}\n{spec.job_preparation.command_line}".rstrip()
+    check, own = f"{test} || {{ echo {quote(error)} >&2; exit 1; }}", spec.job_preparation.command_line
+    # In a subshell, `exit 0` and `exec` do not skip the check.
+    spec.job_preparation.command_line = f"(:\n{own}\n) || exit\n{check}" if own.strip() else check

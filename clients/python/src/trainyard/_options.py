@@ -214,6 +214,8 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
     add_storage(spec, options)
     add_secrets(spec, options)
     add_setup(spec, [word(it, "setup") for it in several(options.get("setup"))])
+    if options.get("venv"):
+        _environment.require_venv(spec, options["venv"])
     plain = spec.custom_toolkit_settings
     if (
         "nodes" in options

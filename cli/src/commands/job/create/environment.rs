@@ -9,11 +9,11 @@ use trainyard_proto::v1::{EnvironmentVariable, EnvironmentVariableWithSecretValu
 use trainyard_shared::job::inherited::is_inherited;
 use trainyard_shared::job::launcher;
 use trainyard_shared::job::secret_values::{is_secret, looks_secret};
-use trainyard_shared::job::shell::quote;
 use trainyard_shared::job::sweep::PREFIX;
 use trainyard_shared::text::{env_file, lookalikes};
 
 use super::applied::{Applied, put};
+use super::venv;
 use crate::error::Error;
 use crate::input::read_text;
 use crate::output::console::note;
@@ -32,8 +32,8 @@ pub(super) struct EnvironmentArgs {
     /// variable PARAM_NAME. Can be repeated
     #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parameter)]
     fixed_parameters: Vec<(String, String)>,
-    /// Use this virtual or conda environment on the nodes that can see it [default for `run`: the
-    /// active environment]
+    /// Use this virtual or conda environment, which must exist on the nodes after --setup [default
+    /// for `run`: the active environment, on the nodes that can see it]
     #[arg(long, value_name = "DIR")]
     venv: Option<PathBuf>,
 }
@@ -102,7 +102,15 @@ impl EnvironmentArgs {
                     directory.display()
                 )));
             }
-            use_venv(spec, &directory);
+            venv::activate(spec, &directory);
+        }
+        Ok(())
+    }
+
+    /// Makes the job fail without its `--venv`. Call it when the job preparation is complete.
+    pub(super) fn require_venv(&self, spec: &mut JobSpec) -> Result<(), Error> {
+        if let Some(directory) = &self.venv {
+            venv::require(spec, &std::path::absolute(directory)?);
         }
         Ok(())
     }
@@ -200,43 +208,13 @@ fn add_file(
     Ok(())
 }
 
-/// Puts the programs of a virtual or conda environment first on the job's `PATH`. A node that
-/// cannot see the environment says so in the job preparation, and uses its own programs.
-pub(crate) fn use_venv(spec: &mut JobSpec, directory: &Path) {
-    let name = directory.display().to_string();
-    let variable = if directory.join("conda-meta").is_dir() {
-        "CONDA_PREFIX"
-    } else {
-        "VIRTUAL_ENV"
-    };
-    set(spec, variable, literal(&name));
-    let mut variables = spec.environment_variables.iter();
-    let path = variables.find(|it| it.name == "PATH");
-    let path = path.map_or("$PATH", |it| it.value.as_str());
-    let path = format!("{}/bin:{path}", literal(&name));
-    set(spec, "PATH", path);
-    // `python` is often a link to an interpreter elsewhere, which the node must have too.
-    let program = if directory.join("bin/python").exists() {
-        format!("{name}/bin/python")
-    } else {
-        format!("{name}/bin")
-    };
-    let warning = format!(
-        "trainyard: warning: the job cannot run {program} on this node, so it uses the node's own programs; put the environment on shared \
-         storage, or create one with --setup"
-    );
-    let check = format!("[ -x {} ] || echo {} >&2", quote(&program), quote(&warning));
-    let preparation = &mut spec.job_preparation.get_or_insert_default().command_line;
-    *preparation = format!("{check}\n{preparation}").trim_end().to_owned();
-}
-
 /// The text of a job file that agents expand to exactly this value.
 pub(crate) fn literal(value: &str) -> String {
     value.replace('$', "\\$")
 }
 
 /// Sets or replaces an environment variable, and returns its field.
-fn set(spec: &mut JobSpec, name: &str, value: String) -> String {
+pub(super) fn set(spec: &mut JobSpec, name: &str, value: String) -> String {
     spec.secrets.retain(|it| it.name != name);
     let name = name.to_owned();
     let list = &mut spec.environment_variables;
@@ -297,26 +275,5 @@ mod tests {
         assert_eq!(Vec::from_iter(args.secret_files()), [file.path()]);
         assert_eq!(applied.warnings.len(), 1);
         assert!(applied.warnings[0].ends_with("--secret API_KEY"));
-    }
-
-    #[test]
-    fn a_node_that_cannot_see_the_environment_says_so_and_continues() {
-        let dir = tempfile::Builder::new()
-            .prefix("it's $a")
-            .tempdir()
-            .unwrap();
-        let mut spec = JobSpec::default();
-        use_venv(&mut spec, dir.path());
-        assert!(spec.environment_variables[1].value.ends_with("/bin:$PATH"));
-        let check = spec.job_preparation.unwrap().command_line;
-        let prepare = || {
-            let mut bash = std::process::Command::new("bash");
-            let output = bash.args(["-c", &check]).output().unwrap();
-            assert!(output.status.success());
-            String::from_utf8(output.stderr).unwrap()
-        };
-        assert!(prepare().contains(dir.path().to_str().unwrap()));
-        std::fs::create_dir(dir.path().join("bin")).unwrap();
-        assert_eq!(prepare(), "");
     }
 }

@@ -110,6 +110,7 @@ impl JobArgs {
             setup::add_to(spec, &self.setup)?;
             applied.flag("jobPreparation", "--setup");
         }
+        self.environment.require_venv(spec)?;
         if self.resources.nodes.is_some() {
             let warning = command_checks::first_node_only(spec);
             applied.warnings.extend(warning);

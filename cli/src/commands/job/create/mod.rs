@@ -15,6 +15,7 @@ mod secrets;
 mod set;
 mod setup;
 mod value_list;
+mod venv;
 
 use std::path::{Path, PathBuf};
 
@@ -48,12 +49,13 @@ use crate::output::{write, write_lines};
 use crate::wait::interruptible;
 pub(crate) use applied::{Applied, FieldFlags};
 pub(crate) use command_checks::slurm_directives;
-pub(crate) use environment::{literal, use_venv};
+pub(crate) use environment::literal;
 pub(crate) use job_args::JobArgs;
 pub(crate) use parameters::SweepArgs;
 pub(crate) use resources::Priority;
 pub(super) use secrets::SecretArgs;
 pub(super) use set::refuse_sweep;
+pub(crate) use venv::use_active_venv;
 
 /// Jobs of a new set that are named.
 const SHOWN_JOBS: usize = 8;

@@ -120,6 +120,8 @@ pub(super) async fn complete_job(
     let mut warnings = Vec::from_iter(earlier.iter().flat_map(|it| it.complete(spec)));
     let has_default_output = storage::has_default_output(spec);
     warnings.extend(complete(context, name, spec, sweep.as_deref())?);
+    let undefined = sweep::undefined_parameter(spec, sweep.as_deref());
+    check(name, undefined.as_slice())?;
     let continuation = earlier.map(|earlier| earlier.check(spec)).transpose()?;
     warnings.extend(dependencies_of_others(
         context,

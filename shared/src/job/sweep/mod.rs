@@ -15,6 +15,7 @@ mod draw;
 mod shell;
 mod substitute;
 mod typed;
+mod undefined;
 mod values;
 
 use trainyard_proto::v1::{
@@ -27,6 +28,7 @@ use crate::violation::{FieldViolation, violation};
 use values::{DEFAULT_DECIMALS, MAX_DECIMALS, all_values, drawn, number, values_count};
 
 pub use typed::{as_typed, keep_points};
+pub use undefined::undefined_parameter;
 pub use values::{MAX_JOBS, PREFIX, Values};
 
 /// Most parameters of one sweep: each has at least one value.

@@ -404,7 +404,8 @@ impl ParsedFile<JobSpec> {
 
 /// The violations of a sweep, or of its first invalid job.
 pub(crate) fn check_members(spec: &JobSpec, sweep: &ParameterSweep) -> Vec<FieldViolation> {
-    if let Some(violation) = sweep::fixed_and_swept(spec, sweep) {
+    let undefined = || sweep::undefined_parameter(spec, Some(sweep));
+    if let Some(violation) = sweep::fixed_and_swept(spec, sweep).or_else(undefined) {
         return vec![violation];
     }
     let (mut spec, mut sweep) = (spec.clone(), sweep.clone());
@@ -505,6 +506,12 @@ mod tests {
     fn a_wrong_parameter_is_named_by_its_flag() {
         let error = refused(CUSTOM, &format!("{LINE} --param lr=1,2"));
         assert!(error.starts_with("error: --param lr: "), "{error}");
+    }
+
+    #[test]
+    fn a_sweep_without_a_parameter_of_its_command_is_refused() {
+        let error = refused(CUSTOM, &format!("{LINE} --param RATE=1,2"));
+        assert!(error.contains("nothing defines $PARAM_LR"), "{error}");
     }
 
     #[test]

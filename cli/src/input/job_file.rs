@@ -51,7 +51,7 @@ impl Source {
         }
     }
 
-    /// Parses it. Warnings (such as unknown keys) go to stderr, errors into the error, one line
+    /// Parses it. Warnings (such as ignored keys) go to stderr, errors into the error, one line
     /// each.
     pub(crate) fn parse<M: Message + Name + Default>(&self) -> Result<ParsedFile<M>, Error> {
         self.report(file::read(&self.name, &self.text, self.format))
@@ -65,7 +65,6 @@ impl Source {
             if M::NAME == JobSpec::NAME && self.is_script() {
                 return self.script_error();
             }
-            // An unknown key is often a misspelling of the missing one.
             warn(&refused.warnings);
             Error::File(refused.to_string())
         })?;

@@ -160,6 +160,8 @@ class Offline(unittest.TestCase):
             ({"nodeCount": -1}, "nodeCount"),
             ({"nodeCount": True}, "nodeCount"),
             ({"properties": []}, "properties"),
+            ({"nodeCuont": 2}, "nodeCuont"),
+            ({"constraints": {"colour": 2}}, "constraints.colour"),
             ({"constraints": {"maxWallClockTime": "P1M"}}, "constraints.maxWallClockTime"),
             ({"constraints": {"retryOn": "wallclock"}}, "constraints.retryOn"),
             ({"constraints": {"retryOn": ["mount", "always"]}}, "constraints.retryOn[1]"),
@@ -170,8 +172,8 @@ class Offline(unittest.TestCase):
                 job_of(keys)
             self.assertEqual(list(caught.exception.fields), [key])
             self.assertNotIn("hunter2", str(caught.exception))
-        with self.assertWarnsRegex(UserWarning, "nodeCuont: unknown key, ignored; did you mean nodeCount"):
-            self.assertEqual(job_of({"nodeCuont": 2})[0].node_count, 0)
+        with self.assertWarnsRegex(UserWarning, "toolType: ignored"):
+            self.assertEqual(job_of({"toolType": "custom", "constraints": {"x-owner": "ann"}})[0].node_count, 1)
 
     def test_a_wrong_argument_is_named_before_any_request(self) -> None:
         client = Client(OFFLINE, timeout=0)

@@ -163,13 +163,13 @@ impl Reader<'_> {
         self.root.name() == SiteFile::NAME
     }
 
-    /// Reports a key that is not read. In a site file that is an error, because the setting would
-    /// silently not apply.
+    /// Reports a harmless key that is not read. In a site file that is an error, because the
+    /// setting would silently not apply.
     fn ignored(&mut self, position: Position, path: &str, why: &str) {
         if !self.is_site() {
             return self.warning(position, path, why);
         }
-        let why = why.trim_start_matches("ignored: ").replace(", ignored", "");
+        let why = why.trim_start_matches("ignored: ");
         self.error(position, path, why.replace("; ignored", "; remove it"));
     }
 
@@ -287,7 +287,7 @@ impl Reader<'_> {
         let mut first: BTreeMap<&str, Position> = BTreeMap::new();
         // By oneof: the key that was set.
         let mut chosen: BTreeMap<String, String> = BTreeMap::new();
-        for entry in entries {
+        for entry in entries.iter().filter(|entry| !is_silent(&entry.key)) {
             let path = join(path, &entry.key);
             if let Some(earlier) = first.get(entry.key.as_str()) {
                 let text = twice(*earlier);
@@ -305,22 +305,7 @@ impl Reader<'_> {
                 .get_field_by_json_name(&entry.key)
                 .or_else(by_name)
             else {
-                // It looks like a known key, whose setting the job would lack.
-                if let Some(found) = lookalikes::first(&entry.key) {
-                    self.error(entry.key_position, &path, format!("the key has {found}"));
-                    continue;
-                }
-                // Suggestions are expensive, and a file may have any number of unknown keys.
-                let mut text = if self.warnings.len().max(self.errors.len()) < MAX_ISSUES {
-                    notes::unknown(&entry.key, descriptor, &self.root)
-                } else {
-                    String::new()
-                };
-                let is_block = path == entry.key && matches!(entry.node.value, Value::Object(_));
-                if self.is_site() && is_block && !text.ends_with('?') {
-                    text.push_str("; if it only holds values for aliases or merge keys, start its name with x-");
-                }
-                self.ignored(entry.key_position, &path, &text);
+                self.unknown(entry, descriptor, &path);
                 continue;
             };
             if let Some(why) = notes::ignored(&field)
@@ -335,7 +320,7 @@ impl Reader<'_> {
             // Job files use this key for remarks of any form, which must not depend on limits or on
             // the feature level.
             if field.full_name() == "trainyard.v1.JobSpec.comment" {
-                self.ignored(entry.key_position, &path, "unknown key, ignored");
+                self.ignored(entry.key_position, &path, notes::REMARK);
                 continue;
             }
             self.positions.insert(path.clone(), place(entry));
@@ -353,7 +338,8 @@ impl Reader<'_> {
                 self.error(entry.node.position, &path, error.to_string());
             }
         }
-        if descriptor.full_name() == JobSpec::full_name() && !self.may_say_nodes(entries) {
+        let has_nodes = first.contains_key(NODE_COUNT) || first.contains_key("node_count");
+        if descriptor.full_name() == JobSpec::full_name() && !has_nodes {
             message.set_field_by_name("node_count", Field::U32(1));
         }
         for (_, key, what) in REQUIRED
@@ -375,14 +361,19 @@ impl Reader<'_> {
         message
     }
 
-    /// Whether the file has `nodeCount` or a misspelling of it. A typo must not make the job run on
-    /// one node.
-    fn may_say_nodes(&self, entries: &[&Entry]) -> bool {
-        let meant = format!("did you mean {NODE_COUNT}?");
-        entries
-            .iter()
-            .any(|entry| [NODE_COUNT, "node_count"].contains(&&*entry.key))
-            || self.warnings.iter().any(|it| it.message.ends_with(&meant))
+    /// Reports a key that the message does not have. Unless it is known to be harmless, it may be a
+    /// misspelling, and the resource would lack a setting.
+    fn unknown(&mut self, entry: &Entry, descriptor: &MessageDescriptor, path: &str) {
+        if let Some(why) = notes::harmless(&entry.key, descriptor, &self.root) {
+            return self.ignored(entry.key_position, path, why);
+        }
+        let text = match lookalikes::first(&entry.key) {
+            Some(found) => format!("the key has {found}"),
+            // Suggestions are expensive, and a file may have any number of unknown keys.
+            None if self.errors.len() >= MAX_ISSUES => String::new(),
+            None => notes::unknown(&entry.key, descriptor, &self.root),
+        };
+        self.error(entry.key_position, path, text);
     }
 
     fn field(&mut self, node: &Node, field: &FieldDescriptor, path: &str) -> Option<Field> {
@@ -491,8 +482,8 @@ impl Reader<'_> {
     }
 }
 
-/// Whether a key at the top of a file is ignored without a warning: a hint for editors, or a place
-/// for YAML anchors.
+/// Whether a key is ignored without a warning: a hint for editors, a place for YAML anchors, or
+/// the data of another tool.
 fn is_silent(key: &str) -> bool {
     key == "$schema" || key.starts_with("x-")
 }

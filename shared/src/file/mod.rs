@@ -3,8 +3,8 @@
 //!
 //! A file is parsed into values that carry their positions. These are converted to a message using
 //! the protocol's descriptors, so a new protocol field can be used in files immediately. Every
-//! error is reported with file, line and column, in the same words for JSON and YAML. Unknown keys
-//! cause a warning and not an error, because Batch AI's own files contain them.
+//! error is reported with file, line and column, in the same words for JSON and YAML. An unknown
+//! key is an error. Batch AI's own keys and output-only keys cause a warning.
 //!
 //! This module must never open a file, and must never show a value that may be a secret.
 
@@ -103,7 +103,7 @@ impl fmt::Display for Issue {
 pub struct FileErrors {
     /// At least one, in the order of the file.
     pub errors: Vec<Issue>,
-    /// Warnings may explain the errors: an unknown key is often a misspelling of a missing one.
+    /// Warnings may explain the errors, as that about a no-break space does.
     pub warnings: Vec<Issue>,
 }
 

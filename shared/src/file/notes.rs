@@ -1,4 +1,4 @@
-//! Warnings about keys: protocol fields that are ignored in files, and unknown keys.
+//! Explains the keys that are not read: harmless ones, which get a warning, and unknown ones.
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
@@ -81,6 +81,9 @@ const IGNORED: &[(&str, &[&str], &str)] = &[
 const ARM: &str =
     "ignored: the name is set on the command line or in the request, and the type is implied";
 
+/// The warning for `comment`, which files use for remarks of any form.
+pub(super) const REMARK: &str = "a remark; ignored";
+
 /// Obsolete Batch AI keys: the message (empty for the file's root), the keys, and what replaces
 /// them.
 const LEGACY: &[(&str, &[&str], &str)] = &[
@@ -112,11 +115,7 @@ const LEGACY: &[(&str, &[&str], &str)] = &[
         ],
         BY_SCHEDULER,
     ),
-    (
-        "Cluster",
-        &["provisioningStateTransitionTime"],
-        BY_SCHEDULER,
-    ),
+    ("", &["provisioningStateTransitionTime"], BY_SCHEDULER),
     (
         "ResourcesPerNode",
         &["cpusLeftPerGpu", "memoryGBLeftPerGpu", "chargedGpus"],
@@ -142,6 +141,7 @@ const LEGACY: &[(&str, &[&str], &str)] = &[
         &["location"],
         "ignored: only a workspace has a location",
     ),
+    ("", &["tags"], "ignored: only a workspace has tags"),
     ("", &["id", "name", "type", "apiVersion"], ARM),
 ];
 
@@ -154,16 +154,29 @@ pub(super) fn ignored(field: &FieldDescriptor) -> Option<&'static str> {
     found.map(|(_, _, why)| *why)
 }
 
-/// The warning for a key that `message` does not have. `root` is the message of the whole file.
-pub(super) fn unknown(key: &str, message: &MessageDescriptor, root: &MessageDescriptor) -> String {
-    const UNKNOWN: &str = "unknown key, ignored";
+/// The warning for a harmless key that `message` does not have. `root` is the message of the whole
+/// file.
+pub(super) fn harmless(
+    key: &str,
+    message: &MessageDescriptor,
+    root: &MessageDescriptor,
+) -> Option<&'static str> {
+    match key {
+        "comment" => return Some(REMARK),
+        // `az` prints it beside every ID.
+        "resourceGroup" => return Some("ignored: Trainyard has no resource groups"),
+        _ => {}
+    }
     let legacy = LEGACY.iter().find(|(of, keys, _)| {
         let fits = *of == message.name() || (of.is_empty() && message == root);
         fits && keys.contains(&key)
     });
-    if let Some((_, _, why)) = legacy {
-        return (*why).to_owned();
-    }
+    legacy.map(|(_, _, why)| *why)
+}
+
+/// The error for any other key that `message` does not have.
+pub(super) fn unknown(key: &str, message: &MessageDescriptor, root: &MessageDescriptor) -> String {
+    const UNKNOWN: &str = "unknown key";
     if let Some(meant) = closest(key, message) {
         return format!("{UNKNOWN}; did you mean {meant}?");
     }
@@ -186,7 +199,7 @@ pub(super) fn unknown(key: &str, message: &MessageDescriptor, root: &MessageDesc
     if message != root && root.get_field_by_json_name(key).is_some() {
         return format!("{UNKNOWN}; it belongs at the top level of the file");
     }
-    UNKNOWN.to_owned()
+    format!("{UNKNOWN}; remove it, or start its name with x- to keep it in the file")
 }
 
 /// The key that a misspelt one may stand for: the same but for case and separators, or one or two
@@ -291,14 +304,8 @@ mod tests {
             ("nodeCuont", &root, "did you mean nodeCount?"),
             ("pytorchSettings", &root, "did you mean pyTorchSettings?"),
             ("stdOutErrPath", &root, "did you mean stdOutErrPathPrefix?"),
-            ("name", &root, "the type is implied"),
-            (
-                "priority",
-                &root,
-                "write schedulingPriority: low, normal or high",
-            ),
             ("nprocPerNode", &root, "it belongs in torchrunSettings"),
-            ("mountPath", &root, "unknown key, ignored"),
+            ("mountPath", &root, "x- to keep it in the file"),
             (
                 "masterCommandLineArgs",
                 &chainer,
@@ -309,7 +316,7 @@ mod tests {
                 &settings,
                 "it belongs at the top level of the file",
             ),
-            ("createNew", &root, "unknown key, ignored"),
+            ("createNew", &root, "x- to keep it in the file"),
         ] {
             let text = unknown(key, message, &root);
             assert!(text.ends_with(expected), "{key}: {text}");

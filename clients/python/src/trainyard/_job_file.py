@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Union
 
 from ._errors import invalid
-from ._messages import fill, is_list, kind, meant, warn
+from ._messages import fill, is_list, is_silent, kind, warn
 from ._parameters import keep_points
 from ._steps import Steps
 from ._text import read_text
@@ -76,7 +76,7 @@ def keys_of(values: object) -> dict[str, Any]:
 
 def without_remarks(keys: Mapping[str, Any]) -> dict[str, Any]:
     """Removes the keys that are ignored without a warning."""
-    return {key: value for key, value in keys.items() if key != "$schema" and not str(key).startswith("x-")}
+    return {key: value for key, value in keys.items() if not is_silent(key)}
 
 
 def job_of(values: object) -> tuple[job_pb2.JobSpec, job_pb2.ParameterSweep | None]:
@@ -117,8 +117,7 @@ def entries_of(keys: Mapping[str, Any]) -> list[job_set_pb2.JobSetEntry]:
 def fill_job(spec: job_pb2.JobSpec, keys: Mapping[str, Any], path: str = "") -> None:
     """Sets the fields of a job, which has one node by default."""
     fill(spec, keys, path)
-    # A misspelled key must not make the job run on one node.
-    if not any(value is not None and meant(key, ["nodeCount"]) for key, value in keys.items()):
+    if keys.get("nodeCount") is None and keys.get("node_count") is None:
         spec.node_count = 1
 
 

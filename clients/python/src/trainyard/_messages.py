@@ -26,6 +26,20 @@ IGNORED = {
     "AzureFileShareReference.credentials": "ignored: storage is bound by the workspace and needs no key",
     "AzureBlobFileSystemReference.credentials": "ignored: storage is bound by the workspace and needs no key",
 }
+LEGACY = {
+    "JobSpec": """
+        id name type apiVersion location tags priority toolType experimentName creationTime provisioningState executionState executionInfo
+        provisioningStateTransitionTime executionStateTransitionTime jobOutputDirectoryPathSegment
+    """.split(),
+    "OutputDirectory": ["createNew", "type"],
+    "ResourcesPerNode": ["cpusLeftPerGpu", "memoryGBLeftPerGpu", "chargedGpus"],
+}
+"""Batch AI's own keys and output-only keys, by their message, as in `shared/src/file/notes.rs`."""
+
+
+def is_silent(key: object) -> bool:
+    """Whether a key is ignored without a warning."""
+    return key == "$schema" or str(key).startswith("x-")
 
 
 def warn(text: str) -> None:
@@ -84,16 +98,21 @@ def fill(message: Any, values: object, path: str = "") -> None:
     for key, value in values.items():
         at = f"{path}.{key}" if path else str(key)
         field = fields.get(key) or descriptor.fields_by_name.get(str(key))
-        if field is None:
+        if is_silent(key):
+            continue
+        if key == "comment" and (field is None or descriptor.name == "JobSpec"):
+            # Job files use this key for remarks of any form.
+            warn(f"{at}: a remark; ignored")
+        elif field is None and (key == "resourceGroup" or key in LEGACY.get(descriptor.name, ())):
+            warn(f"{at}: ignored" + ("; write schedulingPriority: low, normal or high" if key == "priority" else ""))
+        elif field is None:
             if found := lookalike(str(key)):
                 raise invalid(at, f"the key has {found}")
             other = meant(key, fields)
-            warn(f"{at}: unknown key, ignored" + (f"; did you mean {other}?" if other else ""))
+            remedy = f"did you mean {other}?" if other else "remove it, or start its name with x- to keep it in the file"
+            raise invalid(at, f"unknown key; {remedy}")
         elif f"{descriptor.name}.{key}" in IGNORED:
             warn(f"{at}: {IGNORED[f'{descriptor.name}.{key}']}")
-        elif (descriptor.name, key) == ("JobSpec", "comment"):
-            # Job files use this key for remarks of any form.
-            warn(f"{at}: unknown key, ignored")
         elif value is not None:
             chosen = field.containing_oneof and message.WhichOneof(field.containing_oneof.name)
             if chosen and chosen != field.name:

@@ -96,17 +96,17 @@ async fn a_selection_needs_the_secret_and_leads_to_compare() {
 }
 
 #[tokio::test]
-async fn a_misspelt_key_is_shown_at_its_line_before_the_job_is_submitted() {
+async fn an_ignored_key_is_shown_at_its_line_before_the_job_is_submitted() {
     let pages = Pages::open().await;
     let secret = pages.secret("ty_alice").await;
-    let file = "nodeCount: 1%0AresourcePerNode: {gpus: 1}%0AstdOutErrPathPrefix: /tmp/l%0AcustomToolkitSettings: {commandLine: ls}";
+    let file = "nodeCount: 1%0Apriority: 5%0AstdOutErrPathPrefix: /tmp/l%0AcustomToolkitSettings: {commandLine: ls}";
     let form = format!("{secret}&place=vision/resnet&cluster=vision/h100&name=a&text={file}");
     let page = pages.post("ty_alice", "/ui/submit", &form).await.text;
     assert_has(
         &page,
         &[
             "Line 2</a>",
-            "did you mean resourcesPerNode",
+            "write schedulingPriority",
             "1 whole node",
             "16 GPU-hours",
             "would start now",
@@ -125,7 +125,7 @@ async fn a_misspelt_key_is_shown_at_its_line_before_the_job_is_submitted() {
         .post(
             "ty_alice",
             "/ui/submit",
-            &format!("{form}%0Aodd: 1&warned={warned}"),
+            &format!("{form}%0AtoolType: custom&warned={warned}"),
         )
         .await;
     assert!(

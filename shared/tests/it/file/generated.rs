@@ -245,8 +245,8 @@ fn every_field_of_batch_ai_is_known_and_its_mistakes_have_places() {
                 && place.parents.iter().any(|part| part.starts_with("azure"));
 
             let good = file(sample(&types, &place.field.kind));
-            let (_, warnings) = judge("f", &good.to_string());
-            let unknown = warnings
+            let (errors, warnings) = judge("f", &good.to_string());
+            let unknown = errors
                 .iter()
                 .find(|one| one.message.contains("unknown key"));
             assert_eq!(unknown, None, "{kind}");

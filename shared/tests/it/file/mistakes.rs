@@ -542,12 +542,15 @@ fn a_job_runs_on_one_node_unless_its_file_tries_to_say_more() {
     set(&mut value, "/pyTorchSettings/processCount", json!(null));
     let parsed = read(&value.to_string(), Format::Json).unwrap();
     assert_eq!(parsed.message.node_count, 1);
-    for (key, count) in [("nodeCount", json!(null)), ("nodeCuont", json!(2))] {
+    for (key, count, expected) in [
+        ("nodeCount", json!(null), "nodeCount: required"),
+        ("nodeCuont", json!(2), "did you mean nodeCount?"),
+    ] {
         let mut value = value.clone();
         value[key] = count;
         let refused = file::job_file("f", &value.to_string(), Format::Json).unwrap_err();
         let said = refused.errors[0].to_string();
-        assert!(said.contains("nodeCount: required"), "{said}");
+        assert!(said.contains(expected), "{said}");
     }
 }
 

@@ -97,18 +97,10 @@ fn reads_again_as_shown(spec: &JobSpec) {
 fn what_stands_beside_a_shown_job_is_no_field_of_it() {
     let text = r#"{"name": "n", "spec": {"nodeCount": 0}, "colour": 1}"#;
     let refused = file::job_file("job.json", text, Format::Json).unwrap_err();
-    assert!(
-        refused
-            .errors
-            .iter()
-            .any(|error| error.field == "nodeCount")
-    );
-    let warned: Vec<&str> = refused
-        .warnings
-        .iter()
-        .map(|one| one.field.as_str())
-        .collect();
-    assert_eq!(warned, ["colour"]);
+    for field in ["nodeCount", "colour"] {
+        assert!(refused.errors.iter().any(|error| error.field == field));
+    }
+    assert!(refused.errors.iter().all(|error| error.field != "name"));
 }
 
 /// A job without fault.

@@ -178,9 +178,9 @@ fn bombs_are_refused_quickly() {
             .contains("at most")
     );
     let many: String = (0..40_000).map(|n| format!("k{n}: 1\n")).collect();
-    let parsed = read(&many, Format::Yaml).unwrap();
-    assert_eq!(parsed.warnings.len(), 50);
-    assert!(parsed.warnings[49].message.contains("further messages"));
+    let refused = read(&many, Format::Yaml).unwrap_err();
+    assert_eq!(refused.errors.len(), 50);
+    assert!(refused.errors[49].message.contains("further messages"));
 }
 
 #[test]

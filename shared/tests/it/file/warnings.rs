@@ -1,4 +1,4 @@
-//! Warnings about keys without effect: unknown ones, and those of earlier services.
+//! Keys without effect: unknown ones are refused, and those of earlier services get a warning.
 
 use serde_json::json;
 use trainyard_shared::file::Format;
@@ -7,10 +7,24 @@ use super::mistakes::{said, set};
 use super::{job, read};
 
 #[test]
-fn unknown_and_meaningless_keys_are_warned_about() {
+fn unknown_keys_are_refused_at_any_depth_unless_they_start_with_x() {
+    for (pointer, end) in [
+        ("/nodecount", "did you mean nodeCount?"),
+        ("/processCount", "it belongs in one of"),
+        ("/outputDirectories/0/colour", "start its name with x-"),
+    ] {
+        let mut value = job();
+        set(&mut value, pointer, json!(3));
+        set(&mut value, "/pyTorchSettings/x-owner", json!("ann"));
+        let (errors, warnings) = said(&value);
+        assert_eq!((errors.len(), warnings.len()), (1, 0), "{errors:?}");
+        assert!(errors[0].message.contains(end), "{errors:?}");
+    }
+}
+
+#[test]
+fn meaningless_keys_are_warned_about() {
     let mut value = job();
-    set(&mut value, "/nodecount", json!(3));
-    set(&mut value, "/processCount", json!(3));
     set(&mut value, "/comment", json!({"any": ["thing"]}));
     set(
         &mut value,
@@ -31,14 +45,12 @@ fn unknown_and_meaningless_keys_are_warned_about() {
             "{start}: {shown:?}"
         );
     };
-    expect("nodecount: unknown key", "did you mean nodeCount?");
-    expect("processCount: unknown key", "it belongs in one of");
-    expect("comment: unknown key, ignored", "");
+    expect("comment: a remark; ignored", "");
     expect(
         "mountVolumes.azureFileShares[0].credentials: ignored",
         "no key is needed",
     );
-    assert_eq!(shown.len(), 4);
+    assert_eq!(shown.len(), 2);
     assert!(!format!("{shown:?}").contains("geheim"));
     let text = value.to_string();
     let parsed = read(&text, Format::Json).unwrap();

@@ -172,17 +172,16 @@ fn job_files_that_are_wrong_are_refused_by_file_line_and_field() {
 }
 
 #[test]
-fn a_field_that_nobody_knows_is_a_warning_and_not_an_error() {
+fn a_field_that_nobody_knows_is_refused() {
     let cluster = Cluster::builder().start().unwrap();
     cluster.open_workspace(1).unwrap();
     let job = JobFile::custom("true").set("nodeCuont", json!(2));
     let done = cluster.try_submit("typo", &job).unwrap();
-    assert_eq!(done.status, 0, "{done:#?}");
+    assert_ne!(done.status, 0, "{done:#?}");
     assert!(
         done.stderr.contains("nodeCuont") && done.stderr.contains("typo.json:"),
         "{done:#?}"
     );
-    assert_eq!(cluster.wait("typo").unwrap(), 0);
 }
 
 #[test]

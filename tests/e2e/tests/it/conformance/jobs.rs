@@ -271,7 +271,7 @@ pub(crate) fn fields(cluster: &Cluster, sheet: &mut Sheet) {
     let warned =
         done.stderr.contains("schedulingPriority") && done.stderr.contains("legacy.json:1:");
     sheet.row(
-        "§1 legacy and unknown keys are warned about, not refused; ids of Azure are understood",
+        "§1 legacy keys are warned about, not refused; ids of Azure are understood",
         done.status == 0 && warned,
         &done,
     );

@@ -20,8 +20,13 @@ pub(super) const GROWING: &str = "is still being written; the copy has what was 
 pub(super) const MIXED: &str =
     "changed during the copy, so the copied files may not belong together; copy them again";
 
-/// The warning for an entry that was listed, and was gone when its turn came.
-pub(super) const DELETED: &str = "is skipped, because it was deleted or renamed during the copy";
+/// The error for an entry that was listed, and was gone when its turn came.
+pub(super) const DELETED: &str =
+    "was not copied, because it was deleted or renamed during the copy";
+/// The error for a directory that is gone at the end. Its removal may have begun before the
+/// listing.
+pub(super) const DELETED_LATER: &str =
+    "may be incomplete, because it was deleted or renamed during the copy";
 
 /// Whether `error` means that a listed entry has been deleted. A deleted job or storage gives the
 /// same error, so a directory above the entry must still exist.

@@ -33,7 +33,6 @@ pub(crate) async fn download(
         index,
         listings,
         tally,
-        has_deleted,
         ..
     } = selection;
     let destination = Destination::open(to)?;
@@ -78,6 +77,10 @@ pub(crate) async fn download(
         for listed in &listings {
             own.compare(source, listed).await;
         }
+        own.find_deleted(
+            (&mut directories, &mut files),
+            &mut download.lock().0.flawed,
+        )?;
     }
     let mut state = download.lock();
     let tally = &mut state.0;
@@ -94,14 +97,8 @@ pub(crate) async fn download(
         }
     }
     tally.warnings.prepend(own.changed);
-    if own.deleted == files.count && (has_deleted || own.deleted > 0) {
-        std::mem::take(&mut tally.warnings).print();
-        return Err(Error::failure(
-            "all selected files were deleted or renamed during the copy; list the files again",
-        ));
-    }
     drop(state);
-    download.finish(own.deleted)
+    download.finish()
 }
 
 /// The attributes of an entry, with at least these permissions.
@@ -218,11 +215,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn deleted_files_are_skipped_unless_nothing_is_left_or_the_job_is_gone() {
-        for (pattern, is_job_deleted, succeeds) in [
-            ("*", false, true),
-            ("old-*", false, false),
-            ("*", true, false),
+    async fn a_download_whose_files_vanish_copies_the_rest_and_fails() {
+        for (pattern, is_job_deleted, names) in [
+            ("*", false, "kept"),
+            ("old-*", false, ""),
+            ("*", true, "kept"),
         ] {
             let (mut selection, to) = (Selection::default(), tempfile::tempdir().unwrap());
             let before = Rotating {
@@ -232,13 +229,63 @@ mod tests {
                 .add_matches(&before, "", pattern, Path::new(""))
                 .await
                 .unwrap();
-            assert_eq!(selection.warnings().0, [format!("old-directory {DELETED}")]);
             let result = download(&Rotating { is_job_deleted }, selection, to.path(), false).await;
-            assert_eq!(result.is_ok(), succeeds, "{pattern}: {result:?}");
-            if succeeds {
+            let error = result.unwrap_err().to_string();
+            for name in ["old-file", "old-directory"] {
+                let is_named = error.contains(&format!("{name} {DELETED}"));
+                assert_eq!(is_named, !is_job_deleted, "{pattern}: {error}");
+            }
+            if !is_job_deleted {
                 let copied = std::fs::read_dir(&to).unwrap();
-                let names: Vec<_> = copied.map(|entry| entry.unwrap().file_name()).collect();
-                assert_eq!(names, ["kept"]);
+                let copied = copied.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+                assert_eq!(copied.collect::<String>(), names);
+            }
+        }
+    }
+
+    /// Has these paths, of which those without a dot are directories. Any file can be read.
+    #[derive(Clone)]
+    struct Paths(&'static str);
+
+    impl Source for Paths {
+        async fn entries(&self, directory: &str) -> Result<Listing, Error> {
+            if !directory.is_empty() && !self.0.split(' ').any(|path| path == directory) {
+                return Err(missing());
+            }
+            let files = self.0.split(' ').filter_map(|path| {
+                let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
+                (above == directory).then(|| FileInfo {
+                    name: name.into(),
+                    is_directory: !name.contains('.'),
+                    ..FileInfo::default()
+                })
+            });
+            Ok(Listing {
+                files: files.collect(),
+                ..Listing::default()
+            })
+        }
+
+        async fn fetch(&self, _: &str, _: &PartialFile, _: &Progress) -> Result<FileCheck, Error> {
+            Ok(FileCheck::default())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_directory_that_is_gone_after_the_copy_may_have_been_listed_in_part() {
+        let before = "new new/1.pt new/2.pt old old/2.pt";
+        for pattern in ["*", "*/*.pt", "???"] {
+            for (after, succeeds) in [
+                (before, true),
+                ("new new/1.pt old old/2.pt", true),
+                ("new new/1.pt new/2.pt", false),
+            ] {
+                let (mut selection, to) = (Selection::default(), tempfile::tempdir().unwrap());
+                let source = Paths(before);
+                let found = selection.add_matches(&source, "", pattern, Path::new(""));
+                assert!(found.await.unwrap());
+                let result = download(&Paths(after), selection, to.path(), false).await;
+                assert_eq!(result.is_ok(), succeeds, "{pattern}, {after}: {result:?}");
             }
         }
     }

@@ -6,13 +6,13 @@ use trainyard_proto::v1::{FileAttributes, FileCheck, FileInfo};
 use trainyard_runtime::copy::source_mark;
 use trainyard_shared::text::file_name::decode;
 
-use super::changes::{DELETED, GROWING, MIXED};
+use super::changes::{DELETED, DELETED_LATER, GROWING, MIXED, is_deleted};
 use super::destination::{Destination, PartialFile, incomplete_name};
 use super::index::{Index, Kind, version};
 use super::listing::list;
 use super::selection::Listed;
 use super::source::{Source, join};
-use super::spool::Item;
+use super::spool::{Item, Spool};
 use super::transfer::Transfer;
 use super::warnings::Warnings;
 use crate::error::Error;
@@ -25,9 +25,10 @@ pub(super) type Download = Transfer<Files>;
 #[derive(Debug, Default)]
 pub(super) struct Files {
     pub(super) index: Index,
-    /// What was deleted or changed during the download.
+    /// What changed during the download.
     pub(super) changed: Warnings,
-    pub(super) deleted: usize,
+    /// Whether the listing after the copy may lack entries that still exist.
+    pub(super) is_listing_partial: bool,
     /// Whether a file came without a check, as a node's own copy of a task's output does.
     pub(super) has_unchecked: bool,
 }
@@ -77,6 +78,10 @@ impl Outcome {
     }
 }
 
+fn parent(local: &Path) -> &Path {
+    local.parent().unwrap_or(local)
+}
+
 /// The mark of the listed version of a file in the source `origin`.
 pub(super) fn mark_of(origin: &str, item: &Item) -> Vec<u8> {
     source_mark::of(&join(origin, &item.remote), item.info.changed_nanos)
@@ -88,10 +93,7 @@ impl Download {
         let mut state = self.lock();
         let (tally, files) = &mut *state;
         let (has_attributes, is_log) = match &outcome {
-            Outcome::Deleted => {
-                files.deleted += 1;
-                return files.changed.add(path, DELETED);
-            }
+            Outcome::Deleted => return tally.flawed.add(path, DELETED),
             Outcome::Flawed(text) => return tally.flawed.add(path, text),
             Outcome::Failed(why) => {
                 return tally.failed.add(path, &format!("was not copied: {why}"));
@@ -128,6 +130,8 @@ impl Files {
     /// the shards of a checkpoint may come from different steps.
     pub(super) async fn compare(&mut self, source: &impl Source, listed: &Listed) {
         let listing = list(source, &listed.remote, listed.depth, |batch| {
+            // A node that does not respond causes a warning.
+            self.is_listing_partial |= !batch.warnings.is_empty();
             if let Some(now) = batch.requested.filter(|_| listed.depth == 0) {
                 self.compare_one(&listed.local, &listed.remote, &now);
             }
@@ -137,15 +141,56 @@ impl Files {
             }
             Ok(())
         });
-        if let Err(error) = listing.await {
-            let text = format!("may have changed during the copy: {error}");
-            self.changed.add(join(".", &listed.remote), &text);
+        match listing.await {
+            // The directory of a single file is not part of the copy.
+            Ok(()) if listed.depth == 0 => self.note_listed(parent(&listed.local)),
+            Ok(()) => self.note_listed(&listed.local),
+            Err(error) if listed.depth > 0 && is_deleted(source, &listed.remote, &error).await => {}
+            Err(error) => {
+                self.is_listing_partial = true;
+                let text = format!("may have changed during the copy: {error}");
+                self.changed.add(join(".", &listed.remote), &text);
+            }
         }
+    }
+
+    fn note_listed(&mut self, local: &Path) {
+        self.index.entry(local).is_listed_again = true;
+    }
+
+    /// After all comparisons, reports the directories that have gone. A directory that is being
+    /// removed looks complete in a listing, although it already lacks files.
+    pub(super) fn find_deleted(
+        &mut self,
+        (directories, files): (&mut Spool, &mut Spool),
+        errors: &mut Warnings,
+    ) -> Result<(), Error> {
+        if self.is_listing_partial {
+            return Ok(());
+        }
+        for item in directories.items().chain(files.items()) {
+            let item = item?;
+            let own = self.index.get(item.local());
+            let directory = match own.kind {
+                _ if own.is_listed_again => continue,
+                Some(Kind::Directory) => item.local(),
+                Some(Kind::File | Kind::Link) => parent(item.local()),
+                Some(Kind::Deleted) | None => continue,
+            };
+            let facts = self.index.entry(directory);
+            if !std::mem::replace(&mut facts.is_listed_again, true) {
+                errors.add(Path::new(".").join(directory), DELETED_LATER);
+            }
+        }
+        Ok(())
     }
 
     fn compare_one(&mut self, local: &Path, remote: &str, now: &FileInfo) {
         let before = self.index.get(local);
-        let parent = self.index.get(local.parent().unwrap_or(local));
+        if before.kind.is_some() || before.is_above_selected {
+            self.note_listed(local);
+        }
+        let parent = self.index.get(parent(local));
         if before.kind.is_none() && parent.kind == Some(Kind::Directory) {
             let text = "was created during the copy and is not part of it; copy the changed directory again";
             self.changed.add(remote, text);

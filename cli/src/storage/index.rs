@@ -18,6 +18,8 @@ pub(super) struct Facts {
     pub(super) kind: Option<Kind>,
     /// A pattern or an argument has selected something below the path.
     pub(super) is_above_selected: bool,
+    /// The listing after the copy has the path.
+    pub(super) is_listed_again: bool,
     /// Set once the file is copied: whether it is a log.
     pub(super) is_log: Option<bool>,
     pub(super) size: u64,

@@ -34,8 +34,6 @@ pub(crate) struct Selection {
     /// What was listed, to find changes afterwards.
     pub(super) listings: Vec<Listed>,
     pub(super) tally: Tally,
-    /// Whether a directory was gone when its turn came.
-    pub(super) has_deleted: bool,
 }
 
 /// One listing, and the local path of what it lists.
@@ -263,9 +261,8 @@ impl Selection {
     }
 
     fn note_deleted(&mut self, remote: &str, local: &Path) {
-        self.has_deleted = true;
         self.index.entry(local).kind = Some(Kind::Deleted);
-        self.tally.warnings.add(decode(remote), DELETED);
+        self.tally.flawed.add(decode(remote), DELETED);
     }
 
     /// Replaces the links that would dangle in the copy with their content, where the node can read

@@ -25,7 +25,7 @@ pub(super) struct Tally {
     /// Whether any of them was not there before.
     pub(super) has_transferred: bool,
     pub(super) warnings: Warnings,
-    /// Files that changed while they were copied.
+    /// Entries that changed or were deleted during the copy.
     pub(super) flawed: Warnings,
     /// Files and directories that could not be read or written.
     pub(super) failed: Warnings,
@@ -98,7 +98,7 @@ impl<T> Transfer<T> {
                 Some(Ok(Ok(()))) => {}
                 Some(Ok(Err(error))) if self.total < 2 => break error,
                 Some(Ok(Err(error))) => {
-                    let count = self.count(&self.lock().0, 0);
+                    let count = self.count(&self.lock().0);
                     break Error::failure(format!(
                         "{error}\n{count}; run the same command again to copy the rest"
                     ));
@@ -124,19 +124,19 @@ impl<T> Transfer<T> {
         Ok(())
     }
 
-    fn count(&self, tally: &Tally, skipped: usize) -> String {
-        match self.total - skipped {
+    fn count(&self, tally: &Tally) -> String {
+        match self.total {
             // A directory is missing, whose files are not known.
             total if total == tally.copied => format!("{total} other files copied"),
             total => format!("{} of {total} files copied", tally.copied),
         }
     }
 
-    /// Prints the warnings, and the summary or what is missing. `skipped` files do not count.
-    pub(super) fn finish(&self, skipped: usize) -> Result<(), Error> {
+    /// Prints the warnings, and the summary or what is missing.
+    pub(super) fn finish(&self) -> Result<(), Error> {
         self.progress.stop();
         let mut tally = std::mem::take(&mut self.lock().0);
-        let count = self.count(&tally, skipped);
+        let count = self.count(&tally);
         tally.warnings.print();
         let when = match (tally.failed.0.is_empty(), tally.flawed.0.is_empty()) {
             (true, true) => {

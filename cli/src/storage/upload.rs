@@ -171,7 +171,7 @@ pub(crate) async fn upload(
         (tally.warnings).add(file_name::decode(first), &format!("{others}{text}"));
     }
     drop(state);
-    transfer.finish(0)
+    transfer.finish()
 }
 
 /// Whether a local entry is no longer as it was listed. A log may grow.

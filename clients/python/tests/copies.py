@@ -56,7 +56,7 @@ class Copies(Project):
         self.assertEqual(command("job", "file", "get", job.name, "train.log").returncode, 0)
         self.assertEqual(job.download("train.log"), [Path("train.log")])
 
-    def test_a_file_that_is_deleted_after_the_listing_is_skipped(self) -> None:
+    def test_a_file_that_is_deleted_after_the_listing_is_an_error(self) -> None:
         job = self.client.run("cd $TRAINYARD_OUTPUT; touch a b c", gpus=0).wait()
         results = Path(self.workspace.storage_bindings[0].host_path, job.message.job_output_directory_path_segment, "outputs/results")
 
@@ -64,8 +64,9 @@ class Copies(Project):
             (results / "b").unlink(missing_ok=True)
             return name
 
-        with mock.patch("trainyard._download.local_name", delete_first), self.assertWarnsRegex(UserWarning, "b is skipped"):
-            self.assertEqual(job.download(), [Path("a"), Path("c")])
+        with mock.patch("trainyard._download.local_name", delete_first), self.assertRaisesRegex(TrainyardError, "b was not copied"):
+            job.download()
+        self.assertEqual([Path(name).exists() for name in "abc"], [True, False, True])
 
     def test_uploads(self) -> None:
         write(GOOD)

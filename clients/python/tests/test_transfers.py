@@ -216,11 +216,15 @@ class Downloads(Served):
         self.fake.breaks = [None, 4]
         self.assertEqual((asyncio.run(download()), self.fake.read()), ([b"aa", LARGE, b""], ([["a", "b", "c"], ["b", "c"]], [])))
 
-    def test_a_deleted_file_is_a_warning(self):
+    def test_a_deleted_file_is_an_error_after_the_others_are_copied(self) -> None:
         self.fake.failures = {"a": Code.NOT_FOUND}
-        self.assertEqual(self.download(), ["b", "c"])
-        self.assertIn("a is skipped, because it was deleted", self.said[0])
-        self.assertRaisesRegex(NotFoundError, "all selected files were deleted", self.download, "a")
+        self.assertRaisesRegex(TrainyardError, "a was not copied, because it was deleted", self.download)
+        self.assertEqual(sorted(os.listdir(self.to)), ["b", "c"])
+
+    def test_a_directory_that_is_gone_after_the_copy_is_an_error(self) -> None:
+        self.fake.files |= {"d": None, "d/x": b"x"}
+        with mock.patch("os.replace", lambda *_: self.fake.files.clear()):
+            self.assertRaisesRegex(TrainyardError, "d may be incomplete", self.download, "*/x")
 
     def test_unreadable_entries_do_not_stop_the_others(self):
         self.fake.files |= {"d": None, **{f"b{number}": b"x" for number in range(25)}}

@@ -70,7 +70,7 @@ def download_first(
             continue
         for text in found.warnings:
             warn(text)
-        if found.entries or found.failures:
+        if found.entries or found.failures or found.deleted:
             return (yield from Download(found, Path(to).expanduser()).run(ignore_times))
         problems.setdefault(candidate, f"{job.name} has no {wanted} in the directory {candidate}")
     raise NotFoundError("; ".join(dict.fromkeys(problems.values())), code="NOT_FOUND")
@@ -87,7 +87,7 @@ class Download:
         self._checks: dict[str, Check] = {}
         """The files that the destination has."""
         self._failures = dict(found.failures)
-        self._flaws: list[str] = []
+        self._flaws = [f"{path} {DELETED}" for path in found.deleted]
 
     def run(self, ignore_times: bool) -> Steps[list[Path]]:
         """Copies all files that can be read, and returns the copies."""
@@ -106,16 +106,15 @@ class Download:
         except TrainyardError as error:
             error.args = (f"{error}; {self._missing()}",)
             raise
-        flaws = [*self._flaws, "download again when the writing has finished"] if self._flaws else []
+        if has_transfers and not self._failures and not self._flaws:
+            self._compare((yield from select(found.job, found.directory, found.pattern, found.attempt, is_batched=found.is_batched)))
+        more = [f"and {len(self._flaws) - MAX_NAMED} more"] if self._flaws[MAX_NAMED:] else []
+        flaws = [*self._flaws[:MAX_NAMED], *more, "download again when the writing has finished"] if self._flaws else []
         if self._failures:
             code = next(iter(self._failures.values())).code
             raise error_of(code, f"{self._job}: {'; '.join([self._missing(), *flaws])}")
         if flaws:
             raise TrainyardError(f"{self._job}: {'; '.join(flaws)}", code="DATA_LOSS")
-        if self._files and not self._checks:
-            raise NotFoundError(f"{self._job}: all selected files were deleted or renamed during the copy", code="NOT_FOUND")
-        if has_transfers:
-            self._compare((yield from select(found.job, found.directory, found.pattern, found.attempt, is_batched=found.is_batched)))
         return [self._to / local_name(path) for path in self._files if path in self._checks]
 
     def _target(self, path: str) -> str:
@@ -205,8 +204,7 @@ class Download:
     def _fail(self, path: str, error: TrainyardError) -> None:
         self._pending.pop(path, None)
         if error.code == "NOT_FOUND" or error.reason == "NO_FILE":
-            # If the whole job is gone, the second listing fails.
-            warn(f"{self._job}: {path} {DELETED}")
+            self._flaws.append(f"{path} {DELETED}")
         else:
             self._failures[path] = error
 
@@ -219,6 +217,9 @@ class Download:
 
     def _compare(self, after: Selection) -> None:
         """Warns about what changed meanwhile. Each file may be whole, and yet the shards of a checkpoint may be of different steps."""
+        # A directory that is being removed looks complete in a listing, although it already lacks files.
+        for path in self._found.deleted_in(after):
+            self._flaws.append(f"{path} may be incomplete, because it was deleted or renamed during the copy")
         for path, now in ((path, entry.version) for path, entry in after.entries.items() if not entry.is_directory):
             if path not in self._checks:
                 warn(f"{self._job}: {path} was created during the copy and is not part of it; copy the changed directory again")

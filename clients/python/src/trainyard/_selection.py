@@ -18,7 +18,7 @@ from .v1 import services_pb2
 
 MAX_DEPTH = 32
 WHOLE_TREE = (1 << 32) - 1
-DELETED = "is skipped, because it was deleted or renamed during the copy"
+DELETED = "was not copied, because it was deleted or renamed during the copy"
 CODES = {code.value[0]: code.name for code in grpc.StatusCode}
 
 
@@ -94,6 +94,8 @@ class Selection:
         self.entries: dict[str, Entry] = {}
         self.failures: dict[str, TrainyardError] = {}
         """The directories that could not be listed."""
+        self.deleted: list[str] = []
+        """The directories that were gone when their turn came."""
         self.warnings: dict[str, None] = {}
         """An ordered set."""
         self._directories: set[str] = set()
@@ -124,6 +126,13 @@ class Selection:
                         pass
                 else:
                     self._fail(above, error)
+
+    def deleted_in(self, later: Selection) -> list[str]:
+        """Returns the directories with matches that a later listing lacks. A new warning may mean that a node has not responded."""
+        if later.warnings.keys() - self.warnings.keys():
+            return []
+        used = {path if entry.is_directory else path.rpartition("/")[0] for path, entry in self.entries.items()}
+        return sorted(used & self._directories - later._directories)
 
     def _list_directory(self, above: list[str]) -> Steps[None]:
         self._add_all(above, (yield from listing(self.job, self.directory, "/".join(above), self.attempt)))
@@ -180,7 +189,7 @@ class Selection:
         path = "/".join(parts)
         if isinstance(error, NotFoundError):
             if path in self._directories:
-                self._warn(path, DELETED)
+                self.deleted.append(path)
                 self.entries.pop(path, None)
         elif fits(self.pattern, parts, is_directory=True):
             self.failures[f"{path or '.'}/"] = error

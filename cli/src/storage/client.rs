@@ -2,7 +2,7 @@
 //! connection. The file gets its final name only when it is complete and its checksum matches.
 
 use std::fs::{File, Metadata};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -411,8 +411,7 @@ impl Storage {
         moved: &mut u64,
     ) -> Result<FileCheck, CopyFailure> {
         let local = |error| CopyFailure::Fatal(failed(&part.path, &error));
-        let mut file = &part.file;
-        let (mut digest, offset) = sha256_of(file).map_err(local)?;
+        let (mut digest, offset) = sha256_of(&part.file).map_err(local)?;
         let (to, mut answers) = self
             .call(remote, Operation::Read(StorageRead { offset }))
             .await?;
@@ -420,7 +419,7 @@ impl Storage {
         loop {
             match answers.message().await?.and_then(|answer| answer.kind) {
                 Some(Kind::Data(data)) => {
-                    file.write_all(&data).map_err(local)?;
+                    part.append(&data).map_err(local)?;
                     digest.update(&data);
                     *moved += data.len() as u64;
                     progress.add(data.len());

@@ -3,21 +3,27 @@
 //! The remote side chooses the names and the targets of links, so nothing here follows a link below
 //! the destination: each directory is opened relative to its parent. A file or link gets its final
 //! name by a rename, which replaces a link instead of writing through it.
+//!
+//! A file's part has a fixed name, so that a later download can resume it, and is locked. A
+//! download that cannot get the lock writes a part of its own, so downloads to one place neither
+//! mix nor wait.
 
 use std::ffi::OsStr;
-use std::fs::{File, Permissions};
-use std::io::{self, Read};
+use std::fs::{File, Permissions, TryLockError};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat, renameat};
-use nix::sys::stat::{Mode, SFlag, UtimensatFlags, fstatat, futimens, mkdirat, utimensat};
+use nix::sys::stat::{Mode, SFlag, UtimensatFlags, fstat, fstatat, futimens, mkdirat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 use ring::digest::{SHA256, digest};
 use trainyard_proto::v1::{FileAttributes, FileInfo};
+use trainyard_runtime::client::new_request_id;
 use trainyard_runtime::copy::batch::{changed_nanos, is_unchanged};
 use trainyard_runtime::copy::source_mark;
 
@@ -55,6 +61,12 @@ pub(crate) struct PartialFile {
     pub(crate) path: PathBuf,
     directory: Arc<File>,
     name: PathBuf,
+    /// Its name until it is finished.
+    part: PathBuf,
+    /// Whether a later download can find it.
+    is_resumable: bool,
+    /// The length that this download has given it.
+    length: AtomicU64,
 }
 
 impl Destination {
@@ -166,13 +178,11 @@ impl Destination {
         attributes: &FileAttributes,
     ) -> Result<bool, Error> {
         let (directory, name) = self.parent(below)?;
-        let part = part_name(name);
-        let discard = || unlinkat(&directory, &part, UnlinkatFlags::NoRemoveDir);
-        let _ = discard();
+        let part = unique_part_name();
         let created = symlinkat(target, &directory, &part)
             .and_then(|()| renameat(&directory, &part, &directory, name));
         if let Err(error) = created {
-            let _ = discard();
+            let _ = unlinkat(&directory, &part, UnlinkatFlags::NoRemoveDir);
             return Err(failed(&self.path.join(below), &error.into()));
         }
         let flags = UtimensatFlags::NoFollowSymlink;
@@ -190,14 +200,25 @@ impl Destination {
     pub(crate) fn begin_file(&self, below: &Path) -> Result<PartialFile, Error> {
         let (directory, name) = self.parent(below)?;
         let path = self.path.join(below);
-        let flags = FLAGS | OFlag::O_RDWR | OFlag::O_APPEND | OFlag::O_CREAT;
-        let mode = Mode::from_bits_truncate(0o600);
-        let file = openat(&directory, &part_name(name), flags, mode);
+        let mut part = part_name(name);
+        let locked = lock_part(&directory, &part).map_err(|error| failed(&path, &error))?;
+        let is_resumable = locked.is_some();
+        let file = match locked {
+            Some(file) => file,
+            None => {
+                part = unique_part_name();
+                open_part(&directory, &part).map_err(|error| failed(&path, &error))?
+            }
+        };
+        let status = file.metadata().map_err(|error| failed(&path, &error))?;
         Ok(PartialFile {
-            file: file.map_err(|error| failed(&path, &error.into()))?.into(),
+            file,
             path,
             directory,
             name: name.into(),
+            part,
+            is_resumable,
+            length: status.len().into(),
         })
     }
 
@@ -218,13 +239,39 @@ impl Destination {
 }
 
 impl PartialFile {
+    pub(crate) fn append(&self, data: &[u8]) -> io::Result<()> {
+        (&self.file).write_all(data)?;
+        self.length.fetch_add(data.len() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Gives the part this name, unless someone else has written to it. The locks of some shared
+    /// file systems hold only on one host.
+    fn rename(&self, name: &Path) -> io::Result<()> {
+        let is_own = self.file.metadata()?.len() == self.length.load(Ordering::Relaxed)
+            && has_name(&self.directory, &self.part, &self.file);
+        if !is_own {
+            let text = "another download has written to it at the same time; download it again";
+            return Err(io::Error::other(text));
+        }
+        Ok(renameat(
+            &self.directory,
+            &self.part,
+            &self.directory,
+            name,
+        )?)
+    }
+
+    fn remove(&self) {
+        let _ = unlinkat(&self.directory, &self.part, UnlinkatFlags::NoRemoveDir);
+    }
+
     /// Gives the file its name, and its attributes if they are known. Returns false if the file
     /// system refuses them.
     pub(crate) fn finish(self, attributes: Option<FileAttributes>) -> Result<bool, Error> {
-        let part = part_name(self.name.as_os_str());
-        if let Err(error) = renameat(&self.directory, &part, &self.directory, &self.name) {
-            let _ = unlinkat(&self.directory, &part, UnlinkatFlags::NoRemoveDir);
-            return Err(failed(&self.path, &error.into()));
+        if let Err(error) = self.rename(&self.name) {
+            self.remove();
+            return Err(failed(&self.path, &error));
         }
         Ok(attributes.is_none_or(|attributes| apply(&self.file, &attributes).is_ok()))
     }
@@ -234,20 +281,19 @@ impl PartialFile {
     pub(crate) fn keep_incomplete(&self) -> Result<PathBuf, Error> {
         let name = incomplete_name(&self.name);
         let path = self.path.with_file_name(&name);
-        let part = part_name(self.name.as_os_str());
         if entry_size(&self.directory, &name).is_some()
-            && !starts_with(&self.directory, &part, &name)
+            && !starts_with(&self.directory, &self.part, &name)
         {
             let text = format!("{} has other data; move or remove it", path.display());
             return Err(Error::failure(text));
         }
-        renameat(&self.directory, &part, &self.directory, &name)
-            .map_err(|error| failed(&path, &error.into()))?;
+        self.rename(&name).map_err(|error| failed(&path, &error))?;
         Ok(path)
     }
 
     /// Discards the data.
     pub(crate) fn clear(&self) -> Result<(), Error> {
+        self.length.store(0, Ordering::Relaxed);
         // ext4 writes a truncated file to disk when it is closed.
         if self.file.metadata().is_ok_and(|status| status.len() == 0) {
             return Ok(());
@@ -260,10 +306,44 @@ impl PartialFile {
     /// Removes the file unless it has data to resume from.
     pub(crate) fn abandon(self) {
         if self.file.metadata().is_ok_and(|status| status.len() == 0) {
-            let part = part_name(self.name.as_os_str());
-            let _ = unlinkat(&self.directory, &part, UnlinkatFlags::NoRemoveDir);
+            self.remove();
         }
     }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        if !self.is_resumable {
+            self.remove();
+        }
+    }
+}
+
+fn open_part(directory: &File, part: &Path) -> io::Result<File> {
+    let flags = FLAGS | OFlag::O_RDWR | OFlag::O_APPEND | OFlag::O_CREAT;
+    Ok(openat(directory, part, flags, Mode::from_bits_truncate(0o600))?.into())
+}
+
+/// Opens and locks a part. `None` if it belongs to another download or user, or cannot be locked.
+fn lock_part(directory: &File, part: &Path) -> io::Result<Option<File>> {
+    let file = match open_part(directory, part) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
+        opened => opened?,
+    };
+    Ok(match file.try_lock() {
+        // The previous holder of the lock may have given the file its final name.
+        Ok(()) => has_name(directory, part, &file).then_some(file),
+        Err(TryLockError::WouldBlock) => None,
+        Err(TryLockError::Error(_)) => {
+            let _ = unlinkat(directory, part, UnlinkatFlags::NoRemoveDir);
+            None
+        }
+    })
+}
+
+fn has_name(directory: &File, name: &Path, file: &File) -> bool {
+    let named = fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
+    matches!((named, fstat(file)), (Ok(named), Ok(own)) if named.st_ino == own.st_ino)
 }
 
 /// Where a download keeps a file that was still being written.
@@ -307,6 +387,10 @@ fn part_name(name: &OsStr) -> PathBuf {
     format!(".{}.trainyard-part", hex::encode(&hash.as_ref()[..12])).into()
 }
 
+fn unique_part_name() -> PathBuf {
+    part_name(new_request_id().as_ref())
+}
+
 fn apply(file: &File, attributes: &FileAttributes) -> io::Result<()> {
     let status = file.metadata()?;
     // A local directory keeps its setgid and sticky bits.
@@ -334,8 +418,6 @@ pub(super) fn outside(name: &Path) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
 
     #[test]
@@ -367,11 +449,38 @@ mod tests {
         let old = to.path().join("file.incomplete");
         for (before, after) in [("", "data"), ("da", "data"), ("other", "other")] {
             std::fs::write(&old, before).unwrap();
-            let mut part = destination.begin_file("file".as_ref()).unwrap();
-            part.file.write_all(b"data").unwrap();
+            let part = destination.begin_file("file".as_ref()).unwrap();
+            part.append(b"data").unwrap();
             assert_eq!(part.keep_incomplete().is_ok(), after == "data");
             assert_eq!(std::fs::read_to_string(&old).unwrap(), after);
         }
+    }
+
+    #[test]
+    fn two_downloads_to_one_place_do_not_mix() {
+        let to = tempfile::tempdir().unwrap();
+        let destination = Destination::open(to.path()).unwrap();
+        let begin = || destination.begin_file("file".as_ref()).unwrap();
+        let content = || std::fs::read(to.path().join("file")).unwrap();
+        let (first, second, interrupted) = (begin(), begin(), begin());
+        for _ in 0..2 {
+            first.append(b"1").unwrap();
+            second.append(b"2").unwrap();
+            interrupted.append(b"3").unwrap();
+        }
+        drop(interrupted);
+        for (part, expected) in [(first, b"11"), (second, b"22")] {
+            part.finish(None).unwrap();
+            assert_eq!(content(), expected);
+        }
+        // A writer that the lock does not reach.
+        let part = begin();
+        let mut other = open_part(&part.directory, &part.part).unwrap();
+        other.write_all(b"4").unwrap();
+        part.append(b"5").unwrap();
+        assert!(part.finish(None).is_err());
+        assert_eq!(content(), b"22");
+        assert_eq!(to.path().read_dir().unwrap().count(), 1);
     }
 
     #[test]
@@ -405,8 +514,8 @@ mod tests {
                 .is_err()
         );
         assert!(destination.begin_file("next".as_ref()).is_err());
-        let mut part = destination.begin_file("file".as_ref()).unwrap();
-        part.file.write_all(b"new").unwrap();
+        let part = destination.begin_file("file".as_ref()).unwrap();
+        part.append(b"new").unwrap();
         assert!(part.finish(Some(attributes)).unwrap());
         let written = to.path().join("in/file").symlink_metadata().unwrap();
         assert_eq!(written.permissions().mode(), 0o100_751);

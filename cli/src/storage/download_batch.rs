@@ -2,7 +2,6 @@
 //! or does not arrive is left to a request of its own.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::Write;
 
 use ring::digest::{Context as Digest, SHA256};
 use tokio::task::spawn_blocking;
@@ -189,7 +188,7 @@ impl Receiver {
                     .insert((piece.index, part, Digest::new(&SHA256)))
             }
         };
-        if let Err(error) = part.file.write_all(&piece.data) {
+        if let Err(error) = part.append(&piece.data) {
             let error = failed(&part.path, &error);
             return self.discard().and(Err(error));
         }

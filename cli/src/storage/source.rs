@@ -1,7 +1,6 @@
 //! The two places that files are downloaded from: a workspace's storage, and a directory of a job.
 
 use std::ffi::OsString;
-use std::io::Write;
 
 use tonic::{Code, Status, Streaming};
 use trainyard_grpc::job_service_client::JobServiceClient;
@@ -225,14 +224,14 @@ impl Source for JobDirectory {
         };
         let local = |error| failed(&to.path, &error);
         // Logs have no checksum that could verify the data of an earlier download.
-        to.file.set_len(0).map_err(local)?;
+        to.clear()?;
         let copied = async {
             let mut chunks = self.api.client().stream_logs(request);
             let mut received = Received::new(file, 0);
             let mut may_be_incomplete = false;
             while let Some(chunk) = chunks.message().await? {
                 may_be_incomplete |= chunk.may_be_incomplete;
-                (&to.file).write_all(&chunk.data).map_err(local)?;
+                to.append(&chunk.data).map_err(local)?;
                 received.add(&chunk);
                 progress.add(chunk.data.len());
             }
@@ -241,7 +240,7 @@ impl Source for JobDirectory {
             }
             Ok(received.check().clone())
         };
-        copied.await.inspect_err(|_| drop(to.file.set_len(0)))
+        copied.await.inspect_err(|_| drop(to.clear()))
     }
 }
 

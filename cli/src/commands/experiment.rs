@@ -206,12 +206,11 @@ async fn show_best(
     if best.is_empty() {
         return Err(Error::failure(missing));
     }
-    match goal.question() {
-        // A user at a terminal can answer. A script gets the likelier order, and a warning.
-        Some(question) if context.width().is_some() => return Err(Error::usage(question)),
-        Some(question) => warn(&[format!("ranked by {}, but {question}", goal.describe())]),
-        None if context.output().format() == Format::Table => {}
-        None => note(&format!("trainyard: ranked by {}", goal.describe())),
+    if let Some(question) = goal.question() {
+        return Err(Error::usage(question));
+    }
+    if context.output().format() != Format::Table {
+        note(&format!("trainyard: ranked by {}", goal.describe()));
     }
     warn(&goal.warnings(&best, total));
     let width = context.width().unwrap_or(usize::MAX);

@@ -209,8 +209,7 @@ class Offline(unittest.TestCase):
         for line in (root / "tests/data/metric-directions.txt").read_text().splitlines()[1:]:
             expected, *names = line.split()
             for name in names:
-                is_least, is_guess = _direction.direction_of(name)
-                self.assertEqual(("lowest" if is_least else "highest") + "?" * is_guess, expected, name)
+                self.assertEqual({True: "lowest", False: "highest", None: "unknown"}[_direction.is_lower_better(name)], expected, name)
         lists = re.findall(r'const (\w+): &str =\s*"([^"]*)"', (root / "shared/src/job/log_metrics/direction.rs").read_text())
         ours = {name: words for name, words in vars(_direction).items() if name.isupper()}
         self.assertEqual(ours, {name: words.replace("\\", " ").split() for name, words in lists})
@@ -225,8 +224,8 @@ class Offline(unittest.TestCase):
         winner = best(jobs(unfinished, plain), "acc")
         self.assertEqual((winner.params, winner.metrics["train/loss"]), ({"lr": "0.1"}, 3))
         self.assertEqual(best(jobs(unfinished, plain), "own:min").name, "plain")
-        with self.assertWarnsRegex(UserWarning, "highest first.*own:min"):
-            self.assertEqual(best(jobs(unfinished, plain), "own").name, "unfinished")
+        with self.assertRaisesRegex(InvalidArgumentError, "own:min"):
+            best(jobs(unfinished, plain), "own")
         with self.assertWarnsRegex(UserWarning, "not finished a pass"):
             best(jobs(unfinished), "acc")
         with self.assertRaisesRegex(InvalidArgumentError, "available metrics are: val_acc, own"):

@@ -107,8 +107,9 @@ impl Objective {
         }
     }
 
+    /// Means nothing while there is a [`Self::question`].
     fn direction(&self) -> Direction {
-        Direction::of(&self.name, self.chosen)
+        Direction::of(&self.name, self.chosen).unwrap_or_default()
     }
 
     /// The order in words: `loss, lowest first`.
@@ -118,7 +119,7 @@ impl Objective {
 
     /// Asks for the direction, if the name does not tell it.
     pub(crate) fn question(&self) -> Option<String> {
-        self.direction().is_guess.then(|| {
+        Direction::of(&self.name, self.chosen).is_none().then(|| {
             format!(
                 "the name {0} does not tell whether lower or higher is better; pass --best {0}:min or --best {0}:max",
                 self.name

@@ -8,7 +8,6 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Sequence
-from typing import NamedTuple
 
 LOWER = """
     loss losses logloss mlogloss crossentropy xent bce nll perplexity ppl bpc bpb err error errors merror mae mse rmse nrmse msle rmsle
@@ -26,15 +25,6 @@ MODIFIERS = "std stddev var gap diff delta drop decrease reduction improvement g
 LINKS = "to per at vs".split()
 SECONDS = "s sec second".split()
 OF_A_CLASS = "loss acc accuracy f1 precision recall reward score".split()
-LOWER_PARTS = "loss error mse perplexity latency".split()
-LOWER_EDGES = "err ppl mae time".split()
-
-
-class Direction(NamedTuple):
-    """Which values of a metric are better, and whether that is only a guess."""
-
-    is_least: bool
-    is_guess: bool = False
 
 
 def normalized(name: str) -> str:
@@ -48,16 +38,17 @@ def is_among(word: str, known: Sequence[str]) -> bool:
     return word in known or len(stem) > 1 and stem in known
 
 
-def direction_of(name: str) -> Direction:
-    """Returns the direction that a name suggests."""
+def is_lower_better(name: str) -> bool | None:
+    """Returns None if the name does not tell."""
     words = [word for word in normalized(name).split("_") if word]
     subject = list(itertools.takewhile(lambda word: word not in LINKS, words))
-    rate = Direction(False) if words[-2:-1] == ["per"] and words[-1] in SECONDS else None
-    return of_words(subject) or rate or of_words(words) or Direction(any(map(looks_lower, words)), is_guess=True)
+    rate = (False, False) if words[-2:-1] == ["per"] and words[-1] in SECONDS else None
+    is_least, is_doubtful = of_words(subject) or rate or of_words(words) or (False, True)
+    return None if is_doubtful else is_least
 
 
-def of_words(words: list[str]) -> Direction | None:
-    """Returns None if no word has a direction."""
+def of_words(words: list[str]) -> tuple[bool, bool] | None:
+    """Returns whether lower is better, and whether other words make that doubtful. Returns None if no word has a direction."""
 
     def last(known: Sequence[str]) -> int:
         return max((at for at, word in enumerate(words) if is_among(word, known)), default=-1)
@@ -71,11 +62,5 @@ def of_words(words: list[str]) -> Direction | None:
     is_least = lower > higher or "loss" in before and not word.startswith("acc")
     is_negated = "neg" in before or "negative" in before
     may_be_class = is_negated and word in OF_A_CLASS and "log" not in before
-    is_guess = lower >= 0 and not is_least or may_be_class or any(other in MODIFIERS for other in words)
-    return Direction(is_least != (is_negated and not may_be_class), is_guess)
-
-
-def looks_lower(word: str) -> bool:
-    """The guess for a word without a known direction."""
-    stem, edges = word.rstrip("0123456789s"), tuple(LOWER_EDGES)
-    return any(part in word for part in LOWER_PARTS) or stem.startswith(edges) or stem.endswith(edges)
+    is_doubtful = lower >= 0 and not is_least or may_be_class or any(other in MODIFIERS for other in words)
+    return is_least != (is_negated and not may_be_class), is_doubtful

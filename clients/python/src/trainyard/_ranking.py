@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable
 from typing import NamedTuple, TypeVar
 
-from ._direction import Direction, direction_of
+from ._direction import is_lower_better
 from ._errors import invalid
 from ._messages import warn
 from ._metrics import find, is_loss, resolve
@@ -42,7 +42,7 @@ def score(job: JobStatus, name: str, is_least: bool) -> Score:
 def best(jobs: Iterable[J], metric: str) -> J:
     """Returns the job with the best value of `NAME`, `NAME:min` or `NAME:max`. Jobs that have diverged rank last.
 
-    Warns if the name does not tell the direction, and if the best job has diverged, has not finished a pass over its data, or has failed.
+    Refuses a `NAME` that does not tell the direction. Warns if the best job has diverged, has failed, or is in an unfinished pass.
     """
     wanted, _, chosen = metric.rpartition(":") if ":" in metric else (metric, "", "")
     if chosen not in ("", "min", "max"):
@@ -52,11 +52,10 @@ def best(jobs: Iterable[J], metric: str) -> J:
     name = resolve(wanted, names)
     if name is None:
         raise invalid("metric", f"no job has printed {wanted}; the available metrics are: {', '.join(names) or 'none'}")
-    direction = Direction(chosen == "min") if chosen else direction_of(name)
-    if direction.is_guess:
-        order = f"ranked by {name}, {'lowest' if direction.is_least else 'highest'} first"
-        warn(f"{order}, but the name does not tell whether lower or higher is better; pass '{name}:min' or '{name}:max'")
-    scored = [(score(job, name, direction.is_least), job) for job in jobs if find(name, job.metrics)]
+    is_least = chosen == "min" if chosen else is_lower_better(name)
+    if is_least is None:
+        raise invalid("metric", f"the name {name} does not tell whether lower or higher is better; pass '{name}:min' or '{name}:max'")
+    scored = [(score(job, name, is_least), job) for job in jobs if find(name, job.metrics)]
     found, winner = min(scored, key=lambda entry: entry[0])
     if found.has_diverged:
         warn(f"all jobs that printed {name} have diverged")

@@ -23,45 +23,30 @@ const LINKS: &str = "to per at vs";
 const SECONDS: &str = "s sec second";
 /// Words before which `neg` may also mean the negative class or the negative pairs.
 const OF_A_CLASS: &str = "loss acc accuracy f1 precision recall reward score";
-/// The guess for an unknown name is "lower" if the name contains one of the first parts, or a word
-/// starts or ends with one of the others.
-const LOWER_PARTS: &str = "loss error mse perplexity latency";
-const LOWER_EDGES: &str = "err ppl mae time";
 
 /// Which values of a metric are better.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Direction {
     /// Lower values are better.
     pub is_least: bool,
-    /// The name does not tell, so the user must be asked.
-    pub is_guess: bool,
 }
 
 impl Direction {
-    /// The direction that the user has `chosen`, or else that of the name.
+    /// The direction that the user has `chosen`, or else that of the name. `None`: the name does
+    /// not tell, so the user must be asked.
     #[must_use]
-    pub fn of(name: &str, chosen: Option<bool>) -> Self {
+    pub fn of(name: &str, chosen: Option<bool>) -> Option<Self> {
         if let Some(is_least) = chosen {
-            return Self::known(is_least);
+            return Some(Self { is_least });
         }
         let name = normalized(name);
         let words: Vec<&str> = name.split('_').filter(|word| !word.is_empty()).collect();
         let subject = words.split(|word| is_among(word, LINKS)).next();
         let is_rate = matches!(words[..], [.., "per", unit] if is_among(unit, SECONDS));
-        of_words(subject.unwrap_or_default())
-            .or_else(|| is_rate.then_some(Self::known(false)))
-            .or_else(|| of_words(&words))
-            .unwrap_or_else(|| Self {
-                is_least: words.iter().any(|word| looks_lower(word)),
-                is_guess: true,
-            })
-    }
-
-    fn known(is_least: bool) -> Self {
-        Self {
-            is_least,
-            is_guess: false,
-        }
+        let (is_least, is_doubtful) = of_words(subject.unwrap_or_default())
+            .or(is_rate.then_some((false, false)))
+            .or_else(|| of_words(&words))?;
+        (!is_doubtful).then_some(Self { is_least })
     }
 
     /// `lowest` or `highest`.
@@ -71,8 +56,9 @@ impl Direction {
     }
 }
 
-/// `None`: no word has a direction.
-fn of_words(words: &[&str]) -> Option<Direction> {
+/// Whether lower is better, and whether other words make that doubtful. `None`: no word has a
+/// direction.
+fn of_words(words: &[&str]) -> Option<(bool, bool)> {
     let last = |list| words.iter().rposition(|word| is_word_among(word, list));
     let (lower, higher) = match (last(LOWER), last(HIGHER)) {
         (None, None) => (last(WEAK_LOWER), last(WEAK_HIGHER)),
@@ -86,14 +72,6 @@ fn of_words(words: &[&str]) -> Option<Direction> {
     let is_negated = before.iter().any(|word| is_among(word, "neg negative"));
     let may_be_class = is_negated && is_among(word, OF_A_CLASS) && !before.contains(&"log");
     let is_modified = words.iter().any(|word| is_among(word, MODIFIERS));
-    Some(Direction {
-        is_least: is_least != (is_negated && !may_be_class),
-        is_guess: lower.is_some() && !is_least || may_be_class || is_modified,
-    })
-}
-
-fn looks_lower(word: &str) -> bool {
-    let stem = word.trim_end_matches(|c: char| c.is_ascii_digit() || c == 's');
-    let is_edge = |part| stem.starts_with(part) || stem.ends_with(part);
-    LOWER_PARTS.split(' ').any(|part| word.contains(part)) || LOWER_EDGES.split(' ').any(is_edge)
+    let is_doubtful = lower.is_some() && !is_least || may_be_class || is_modified;
+    Some((is_least != (is_negated && !may_be_class), is_doubtful))
 }

@@ -66,7 +66,7 @@ pub(crate) async fn page(
         div #verdict data-part { (verdict(&wanted, &ranking, &arguments)) }
         div.compare {
             section.card.curves {
-                h2 #plots-title data-part { @if shown > 0 { (ranking.metric) " of the best " (shown) } }
+                h2 #plots-title data-part { @if shown > 0 { (ranking.metric) " of the " @if ranking.direction.is_some() { "best " } @else { "first " } (shown) } }
                 div #plots data-load=(plots_address(&ranking)) data-every=(if is_live { "20 s" } else { "" }) { p.quiet { "Reading the logs…" } }
             }
             div.cards.job-cards #parameters data-part { (ranking.results.draw(&ranking.metric)) }
@@ -106,9 +106,9 @@ fn verdict(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Argument>]
                 @match ranking.best.first() {
                     None => p.verdict { "No job has printed " code { (ranking.metric) } "." },
                     Some((score, _)) if score.has_diverged => p.verdict { "All jobs that printed " code { (ranking.metric) } " have diverged." },
-                    Some(_) if ranking.direction.is_guess => p.verdict {
+                    Some(_) if ranking.direction.is_none() => p.verdict {
                         "Is the lowest or the highest " code { (ranking.metric) } " the best? Choose below. Until then, the table starts with the "
-                        (ranking.direction.word()) "."
+                        (ranking.order().word()) "."
                     },
                     Some((score, job)) => p.verdict {
                         "Best: " a href=(href(&job.name)) { (last(&job.name)) } " with " (ranking.metric) " " (short(score.best))
@@ -122,7 +122,7 @@ fn verdict(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Argument>]
                     }
                     span.space {}
                     @for (word, text, is_least) in [("lowest", "Lowest is best", true), ("highest", "Highest is best", false)] {
-                        a href=(wanted.address(&ranking.metric, word)) aria-current=[(ranking.direction.is_least == is_least && !ranking.direction.is_guess).then_some("true")] { (text) }
+                        a href=(wanted.address(&ranking.metric, word)) aria-current=[ranking.direction.is_some_and(|known| known.is_least == is_least).then_some("true")] { (text) }
                     }
                 }
             }

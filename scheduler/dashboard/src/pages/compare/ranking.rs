@@ -23,7 +23,8 @@ pub(super) struct Ranking {
     /// The metrics of the jobs, the most relevant first.
     pub(super) names: Vec<String>,
     pub(super) metric: String,
-    pub(super) direction: Direction,
+    /// `None` until the user chooses, if the name does not tell. No job is then called the best.
+    pub(super) direction: Option<Direction>,
     /// Jobs that were read, and how many of them have printed the metric.
     pub(super) jobs: u64,
     pub(super) printed: u64,
@@ -124,7 +125,7 @@ impl Ranking {
         }
         for job in jobs {
             self.jobs += 1;
-            let Some(score) = Score::of(&job, &self.metric, self.direction.is_least) else {
+            let Some(score) = Score::of(&job, &self.metric, self.order().is_least) else {
                 self.unranked
                     .extend((!wanted.jobs.is_empty()).then_some(job));
                 continue;
@@ -137,6 +138,11 @@ impl Ranking {
         }
         self.best.sort_by(|(a, _), (b, _)| a.rank(b));
         self.best.truncate(ROWS);
+    }
+
+    /// The order of the table, which needs one even while the direction is unknown.
+    pub(super) fn order(&self) -> Direction {
+        self.direction.unwrap_or_default()
     }
 
     /// What tells the best jobs, and then the unranked ones, apart.

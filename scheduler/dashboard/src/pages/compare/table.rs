@@ -30,14 +30,14 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Ar
         }
     }
     let others = ranking.others().take(OTHERS);
-    let others: Vec<(&String, Direction)> = others
+    let others: Vec<(&String, Option<Direction>)> = others
         .map(|name| (name, Direction::of(name, None)))
         .collect();
     let now = now();
     html! {
         @if !rows.is_empty() { form.ranking action=(wanted.path()) {
             input type="hidden" name="metric" value=(ranking.metric);
-            @if !ranking.direction.is_guess { input type="hidden" name="best" value=(ranking.direction.word()); }
+            @if let Some(direction) = ranking.direction { input type="hidden" name="best" value=(direction.word()); }
             @if !wanted.array.is_empty() { input type="hidden" name="array" value=(wanted.array); }
             div.title {
                 span.quiet {
@@ -50,9 +50,9 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Ar
             div.scroll { table.list {
                 thead { tr {
                     th { span.hidden-label { "Select" } } th { "Job" }
-                    th.number { (ranking.metric) br; (ranking.direction.word()) } th.number { (ranking.metric) br; "last" }
+                    th.number { (ranking.metric) br; (ranking.order().word()) } th.number { (ranking.metric) br; "last" }
                     @for name in &names { th.number { (cut(name, 30)) } }
-                    @for (name, direction) in &others { th.number { a href=(wanted.address(name, "")) title="Rank by this metric" { (name) br; (direction.word()) } } }
+                    @for (name, direction) in &others { th.number { a href=(wanted.address(name, "")) title="Rank by this metric" { (name) br; (direction.map_or("last", Direction::word)) } } }
                     th.number { "Duration" } th { "State" }
                 } }
                 tbody { @for (place, ((score, job), own)) in rows.iter().zip(arguments).enumerate() { tr {
@@ -64,7 +64,9 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Ar
                     @for name in &names {
                         td.number { @if let Some(argument) = own.iter().find(|it| it.name == *name) { (cell(argument)) } }
                     }
-                    @for (name, direction) in &others { td.number { @if let Some(other) = Score::of(job, name, direction.is_least) { (short(other.best)) } } }
+                    @for (name, direction) in &others { td.number { @if let Some(other) = Score::of(job, name, direction.unwrap_or_default().is_least) {
+                        (short(if direction.is_some() { other.best } else { other.last }))
+                    } } }
                     td.number { (duration(job, &now)) }
                     td.nowrap { (badge(job)) @if score.is_some_and(|it| it.has_diverged) { " " span.tag.bad { "diverged" } }
                         @else if score.is_some_and(|score| score.is_unfinished) { " " span.tag { "unfinished pass" } } }

@@ -9,13 +9,12 @@ fn the_direction_comes_from_whole_words() {
     for (expected, names) in lines.skip(1).filter_map(|line| line.split_once(' ')) {
         wrong.extend(names.split(' ').filter(|name| {
             let direction = Direction::of(name, None);
-            let mark = if direction.is_guess { "?" } else { "" };
-            format!("{}{mark}", direction.word()) != expected
+            direction.map_or("unknown", Direction::word) != expected
         }));
     }
     assert_eq!(wrong, [""; 0]);
     let chosen = Direction::of("own", Some(true));
-    assert!(chosen.is_least && !chosen.is_guess);
+    assert!(chosen.unwrap().is_least);
 }
 
 #[test]

@@ -1,7 +1,7 @@
-"""Programs of earlier releases keep working: `releases.py DIRECTORY...`, with directories of `tests/setup/older-release`, oldest first.
+"""Programs of the last release keep working: `releases.py PROGRAMS`, with the directory of `tests/setup/older-release`.
 
-The command and the Python package of each release and of the checkout submit jobs, and each reads the jobs of all. That is done at the
-newest feature level, and with the level held at the last release's, where that release's own tests also run with the new clients.
+The command and the Python package of that release and of the checkout submit jobs, and each reads the jobs of both. That is done at the
+newest feature level, and with the level held at the release's, where that release's own tests also run with the new clients.
 """
 
 import json
@@ -9,7 +9,9 @@ import sys
 from pathlib import Path
 
 import dev_site
+from mixed_site import HOLD, RELEASED_COMMIT, RELEASED_LEVEL
 
+RELEASED = Path(sys.argv[1]).resolve()
 TRAIN = """
 echo weights >$TRAINYARD_OUTPUT/model.pt; echo notes >notes.txt; echo loss=0.5
 test $AZ_BATCHAI_JOB_MOUNT_ROOT -ef /run/trainyard-mounts && test -d /data/workspaces
@@ -54,14 +56,11 @@ echo model >"$(<work/root)/afs/of-service"; test -s logs/of-service
 trainyard job delete -y -n service
 while [ -L "$(<work/root)" ]; do sleep 0.2; done
 """
-# A test of level 19 takes `nodeCount: 0` as its example of a mistake. That has become valid, which breaks no working program.
-SITE_TESTS = """
-sed -i 's/{"nodeCount": 0}/{"nodeCount": 1000000}/' $TESTS/test_site.py
-python3 -m unittest discover -s $TESTS -p test_site.py
-"""
-# One test checks that its own file lists all flags of `run`, which only the file of the same release can.
-CLIENT_TESTS = """
-sed -i 's/def test_every_flag_and_every_argument/def every_flag_and_every_argument/' $TESTS/parity.py
+SITE_TESTS = "python3 -m unittest discover -s $TESTS -p test_site.py"
+# One test checks that its own file lists all flags of `run`, which only the file of the same release can. Another uses encodings that are
+# now refused, as the changelog says.
+CLIENT_TESTS = r"""
+sed -Ei 's/def test_(every_flag_and_every_argument|encodings_and_line_endings)/def \1/' $TESTS/parity.py
 python3 $TESTS/parity.py; python3 $TESTS/contexts.py $PWD/work
 """
 
@@ -81,7 +80,7 @@ def client(site, programs, commit):
 
 
 def clients_of(site):
-    return [*(client(site, programs, programs.name) for programs in map(Path, sys.argv[1:])), client(site, dev_site.BIN, None)]
+    return [client(site, RELEASED, RELEASED_COMMIT), client(site, dev_site.BIN, None)]
 
 
 def share_jobs(site):
@@ -98,20 +97,17 @@ def share_jobs(site):
     site.run(HOST_SERVICE)
 
 
-assert sys.argv[1:], __doc__
 dev_site.isolate()
-level = (dev_site.ROOT / "tests/data/releases").read_text().splitlines()[-1].split()[0]
-held = {"TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL": level}
+held = {HOLD: str(RELEASED_LEVEL)}
 for variables in {}, held:
     with dev_site.start(**variables) as site:
         share_jobs(site)
-for programs in map(Path, sys.argv[1:]):
-    with dev_site.start() as site:
-        print(f"the tests of {programs.name} run with its own clients", flush=True)
-        site.run(SITE_TESTS, **client(site, programs, programs.name))
+with dev_site.start() as site:
+    print("tests of the last release run with its own clients", flush=True)
+    site.run(SITE_TESTS, **client(site, RELEASED, RELEASED_COMMIT))
 for tests in SITE_TESTS, CLIENT_TESTS:
     with dev_site.start(**held) as site:
-        print(f"tests of the last release run with the new clients at level {level}", flush=True)
-        *_, last, new = clients_of(site)
+        print(f"tests of the last release run with the new clients at level {RELEASED_LEVEL}", flush=True)
+        last, new = clients_of(site)
         site.run(tests, **new | {"TESTS": last["TESTS"]})
-        site.run(f"grep '^{level} ' dev/members/1/data/feature-level")
+        site.run(f"grep '^{RELEASED_LEVEL} ' dev/members/1/data/feature-level")

@@ -30,7 +30,7 @@ impl Binary {
     }
 }
 
-/// The path of a program of an older release, if there is a directory of them.
+/// The path of a program of the last release, if there is a directory of them.
 pub(super) fn older_binary(program: Binary) -> Option<PathBuf> {
     let folder = env::var_os("TRAINYARD_OLDER_BIN_DIR")?;
     Some(PathBuf::from(folder).join(program.file_name()))

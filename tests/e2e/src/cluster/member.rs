@@ -34,7 +34,8 @@ impl Member {
                 (_, _) => entrance.command(&path),
             };
             if runs_older.get() {
-                command.env("TRAINYARD_SCHEDULER_TEST_FEATURE_LEVEL", "1");
+                let (level, _) = trainyard_builders::releases::last();
+                command.env("TRAINYARD_SCHEDULER_TEST_FEATURE_LEVEL", level.to_string());
             }
             command.arg("run").arg("--config").arg(&config);
             command
@@ -47,8 +48,8 @@ impl Member {
         })
     }
 
-    /// Whether the daemon is of an older release from its next start on: the real one in
-    /// `TRAINYARD_OLDER_BIN_DIR`, else today's scheduler that knows only the lowest feature level.
+    /// Whether the daemon is of the last release from its next start on: the real one in
+    /// `TRAINYARD_OLDER_BIN_DIR`, else today's scheduler that knows no later feature level.
     pub fn run_older(&self, older: bool) {
         self.older.set(older);
     }

@@ -157,7 +157,7 @@ fn nightly_rpm_packages_are_installed_upgraded_and_erased_with_their_own_kernel(
     }
 }
 
-/// As the README of the oldest release had it, with a job that continues until there is a file.
+/// A site without packages, with a job that continues until there is a file.
 const BY_HAND: &str = "cp older/* /usr/local/bin; cd /root
 trainyard-scheduler init --out site --member 1=s1:7400 --node s1 --client admin
 mkdir .config; cp -r site/clients/admin .config/trainyard
@@ -176,7 +176,7 @@ YAML
 trainyard job create -w demo -e first -c all -n long -f long.yaml
 until trainyard job logs -w demo -e first -n long | grep begun; do sleep 0.2; done";
 
-/// With `TRAINYARD_OLDER_BIN_DIR` from the oldest release, else from today's.
+/// With `TRAINYARD_OLDER_BIN_DIR` from the last release, else from today's.
 #[test]
 fn a_site_that_was_started_by_hand_takes_the_packages_with_its_own_kernel() {
     let page = Page::read();

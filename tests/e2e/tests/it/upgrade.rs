@@ -1,7 +1,7 @@
 //! A group is upgraded one scheduler at a time while people work: nothing is lost, made twice or
 //! written too early.
 //!
-//! The older release is today's program that was told to know only the lowest feature level. With
+//! The older release is today's program that was told to know only the released feature level. With
 //! `TRAINYARD_OLDER_BIN_DIR` set it is the real one from that directory, for schedulers and agents.
 
 use std::fs;
@@ -14,8 +14,12 @@ use trainyard_e2e::cluster::{Api, Builder, Cluster, Gate, JobFile, WORKSPACE};
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const WRITERS: usize = 3;
-/// What every scheduler logs when the group has risen.
-const RISEN: &str = "the schedulers are at feature level 21";
+
+/// What every scheduler logs when the group has risen above the last release's level.
+fn risen() -> String {
+    let (released, _) = trainyard_builders::releases::last();
+    format!("the schedulers are at feature level {}", released + 1)
+}
 
 /// Three schedulers and a node of the older release.
 fn start_older() -> Cluster {
@@ -23,7 +27,7 @@ fn start_older() -> Cluster {
 }
 
 fn start_all_older(builder: Builder) -> Cluster {
-    let mut cluster = builder.existing_site().prepare().unwrap();
+    let mut cluster = builder.prepare().unwrap();
     for id in 1..=3 {
         let scheduler = cluster.scheduler(id);
         scheduler.run_older(true);
@@ -60,7 +64,7 @@ fn anybody_has_risen(cluster: &mut Cluster) -> bool {
     cluster.schedulers().any(|(_, member)| {
         fs::read_to_string(member.daemon.log_path())
             .unwrap()
-            .contains(RISEN)
+            .contains(&risen())
     })
 }
 
@@ -97,7 +101,7 @@ fn a_group_is_upgraded_one_by_one_under_load() {
         change_release(&mut cluster, id, false);
     }
     for (_, scheduler) in cluster.schedulers() {
-        scheduler.wait_log(RISEN, CALL_TIMEOUT).unwrap();
+        scheduler.wait_log(&risen(), CALL_TIMEOUT).unwrap();
     }
     // The agent has served the new schedulers as an older release; now it is upgraded as well,
     // around its task.
@@ -204,7 +208,7 @@ fn a_downgrade_is_refused_and_does_no_harm() {
     let mut cluster = Cluster::builder().schedulers(3).nodes(0).start().unwrap();
     cluster.open_workspace(0).unwrap();
     for (_, scheduler) in cluster.schedulers() {
-        scheduler.wait_log(RISEN, CALL_TIMEOUT).unwrap();
+        scheduler.wait_log(&risen(), CALL_TIMEOUT).unwrap();
     }
     let leader = cluster.leader().unwrap();
     let follower = leader % 3 + 1;

@@ -62,6 +62,8 @@ def refuse(site: Site, name: str) -> None:
     site.spawn(name, OLDER)
     until(remedies, f"{name} is refused")
     print(remedies()[0], flush=True)
+    if name == FORGOTTEN:
+        site.run("(trainyard status 2>&1 || true) | grep 'agents of node-2 are older'")
     assert site.run("timeout 60 trainyard run -g 1 -- echo undisturbed") == "undisturbed\n"
     assert "session accepted" not in site.log(name)
     assert all("leads term=" not in site.log(member)[length:] for member, length in known.items()), "there was an election"

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use parking_lot::Mutex;
 use prost_types::Timestamp;
 use trainyard_core::State;
 use trainyard_runtime::daemon::atomic_file;
@@ -33,6 +34,9 @@ pub(crate) fn encode(
 /// Saves a backup in the data directory, named after the current feature level, and returns its
 /// path. Every release of that level can restore it. Blocks.
 pub(crate) fn save_level(context: &Context) -> io::Result<PathBuf> {
+    // The save of a term that has just ended may still be writing the same file.
+    static SAVING: Mutex<()> = Mutex::new(());
+    let _saving = SAVING.lock();
     let state = context.state().capture();
     let name = format!("level-{}.backup", state.feature_level().number());
     let path = context.config.data_dir.join(name);

@@ -33,6 +33,8 @@ pub struct Leadership {
     pub lease: LeaseTimes,
     /// What the fencing loop wants administrators to know.
     pub fence_warnings: watch::Sender<Vec<String>>,
+    /// The nodes whose agents were last refused as too old.
+    pub outdated_agents: Mutex<BTreeSet<String>>,
     /// Running jobs that a restored backup does not know.
     pub spared: SparedJobs,
     /// Samples of usage.
@@ -50,6 +52,7 @@ impl Leadership {
             ended: CancellationToken::new(),
             lease,
             fence_warnings: watch::Sender::default(),
+            outdated_agents: Mutex::default(),
             spared: SparedJobs::default(),
             usage: LiveUsage::default(),
             began: Instant::now(),

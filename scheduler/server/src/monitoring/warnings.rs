@@ -11,6 +11,7 @@ use nix::sys::statvfs::statvfs;
 use prost_types::Timestamp;
 use trainyard_core::levels::Level;
 use trainyard_runtime::proc;
+use trainyard_shared::names::host_list::compress;
 use trainyard_shared::text::size;
 use trainyard_shared::text::time;
 
@@ -60,10 +61,16 @@ pub fn user_notices(context: &Context) -> Vec<String> {
 pub fn notices(context: &Context) -> Vec<String> {
     let mut notices = Vec::from_iter(of_outages(context));
     notices.extend(token_lifetime::notice(context));
-    let allowed = context.config.feature_level;
-    if !allowed.supports(Level::NEWEST) {
-        notices.push(format!("scheduler {} holds the site at {allowed}: to finish the upgrade, remove its TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL and restart it", context.config.member_id));
-    }
+    let mut members = context.releases().into_iter();
+    let holder = members.find(|member| member.knows.is_some_and(|it| !it.supports(Level::NEWEST)));
+    notices.extend(holder.map(|holder| {
+        format!(
+            "{} holds the site at {}: to finish the upgrade, upgrade that scheduler, or remove its \
+             TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL and restart it",
+            holder.member,
+            context.state().feature_level()
+        )
+    }));
     notices
 }
 
@@ -80,8 +87,8 @@ fn of_outages(context: &Context) -> Option<String> {
     })
 }
 
-/// A recovery in progress, what keeps silent hosts from being fenced, and undelivered
-/// notifications.
+/// A recovery in progress, refused agents, what keeps silent hosts from being fenced, and
+/// undelivered notifications.
 fn of_leader(context: &Context) -> Vec<String> {
     let Some(leadership) = context.leadership.borrow().clone() else {
         return Vec::new();
@@ -90,12 +97,20 @@ fn of_leader(context: &Context) -> Vec<String> {
     let recovery = waits.map(|what| {
         format!("the site was restored from a backup, and jobs from that backup wait {what}")
     });
+    let outdated = leadership.outdated_agents.lock().clone();
+    let outdated = (!outdated.is_empty()).then(|| {
+        format!(
+            "the agents of {} are older than release 0.2.0, and are refused: upgrade trainyard-agent on those hosts",
+            compress(outdated.iter().map(String::as_str))
+        )
+    });
     let fencing = leadership.fence_warnings.borrow().clone();
     let deliveries = context
         .notifier
         .warnings(&context.state(), &context.clock.now());
     recovery
         .into_iter()
+        .chain(outdated)
         .chain(fencing)
         .chain(deliveries)
         .collect()

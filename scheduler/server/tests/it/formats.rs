@@ -137,7 +137,7 @@ async fn rises(release: &str) -> [usize; 3] {
     let data = unpack(release, folder.path());
     let then =
         State::from_snapshot(&std::fs::read(files(release).join("member-state")).unwrap()).unwrap();
-    // The first thing that a leader does to the state. Its loops then expire these ancient jobs.
+    // The first thing that a leader does to the state. Its loops then change the jobs.
     let mut risen = then.clone();
     for level in [Level::FLOOR, Level::NEWEST].map(Level::number) {
         let raise = Kind::RaiseFeatureLevel(RaiseFeatureLevel { level });

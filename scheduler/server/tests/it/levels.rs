@@ -8,6 +8,8 @@ use trainyard_core::levels::Level;
 use trainyard_core::{Refusal, RefusalKind};
 use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
 use trainyard_proto::v1::CreateWorkspaceRequest;
+use trainyard_scheduler::context::Context;
+use trainyard_scheduler::monitoring::warnings;
 use trainyard_store::v1::{RaiseFeatureLevel, command::Kind};
 
 use crate::common::{FakeAgent, Group, create_job, furnish, within};
@@ -35,6 +37,12 @@ async fn raise(group: &Group) -> Result<(), Refusal> {
     context.decide(kind).await.unwrap().map(drop)
 }
 
+async fn said(group: &Group, list: fn(&Context) -> Vec<String>, words: &str) {
+    let leader = group.leader().await;
+    let all = list(&group.daemons[leader].as_ref().unwrap().context);
+    assert!(all.concat().contains(words), "{all:?}");
+}
+
 async fn wait_level(group: &Group, level: u32) {
     for daemon in group.daemons.iter().flatten() {
         let mut risen = daemon.context.changes.level.subscribe();
@@ -60,6 +68,7 @@ async fn the_group_rises_with_its_last_member_and_never_goes_back() {
     .await;
     assert_eq!(refusal.kind, RefusalKind::FeatureLevel);
     assert_eq!(refusal.resource, "members/3");
+    said(&group, warnings::notices, "members/3 holds the site").await;
 
     group.stop_member(2).await;
     older.lock().unwrap().clear();
@@ -148,7 +157,13 @@ async fn a_held_site_takes_agents_of_both_levels_and_refuses_older_ones() {
         refused.message().contains("upgrade trainyard-agent"),
         "{refused}"
     );
+    said(&group, warnings::current, "node-1 are older").await;
     assert_eq!(open(&group, true, 0).await.unwrap(), 0);
+    let context = &group.daemons[group.leader().await]
+        .as_ref()
+        .unwrap()
+        .context;
+    assert!(!warnings::current(context).concat().contains("are older"));
     assert_eq!(open(&group, true, NEWEST).await.unwrap(), 0);
 
     group.stop_member(0).await;

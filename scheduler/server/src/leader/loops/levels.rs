@@ -19,8 +19,9 @@ use crate::context::Context;
 const PAUSE: Duration = Duration::from_millis(500);
 /// Pause after a backup could not be saved. An old site is closed meanwhile.
 const BACKUP_PAUSE: Duration = Duration::from_secs(30);
-/// After so long, and again after as long, the log of this daemon says which member the group waits
-/// for.
+/// After so long, and then at each interval, the log of this daemon says which member the group
+/// waits for.
+const FIRST_WARNING: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Returns when the state has at least the lowest level that runs.
@@ -36,7 +37,7 @@ pub(super) async fn run(context: Arc<Context>) {
 /// The caller stops waiting when the leadership is lost.
 async fn rise_to(context: &Arc<Context>, goal: Level) {
     let mut log = context.log.status();
-    let mut patience = Instant::now() + WARNING_INTERVAL;
+    let mut patience = Instant::now() + FIRST_WARNING;
     loop {
         let group = context.state().feature_level();
         if group.supports(goal) {

@@ -38,12 +38,6 @@ pub(super) fn check_hello(certified: &str, hello: &Hello) -> Result<NodeName, St
         .inventory
         .as_ref()
         .ok_or_else(|| status::invalid_field("hello.inventory", "is missing"))?;
-    // Agents set this from the floor on.
-    if !inventory.continues_jobs {
-        return Err(Status::failed_precondition(format!(
-            "the agent of {certified} is older than release 0.2.0, which the schedulers require; upgrade trainyard-agent on that host"
-        )));
-    }
     if hello.node_class.is_empty() {
         return Err(status::invalid_field("hello.node_class", "is empty"));
     }
@@ -139,7 +133,6 @@ mod tests {
             node: "n-1".into(),
             inventory: Some(Inventory {
                 address: "10.0.0.1".into(),
-                continues_jobs: true,
                 ..Inventory::default()
             }),
             agent_address: "10.0.0.1:7710".into(),
@@ -152,10 +145,7 @@ mod tests {
     fn a_hello_is_checked_before_it_reaches_the_log() {
         assert_eq!(check_hello("n-1", &good()).unwrap().as_str(), "nodes/n-1");
         type Spoil = fn(&mut Hello);
-        let cases: [(&str, Spoil); 11] = [
-            ("upgrade trainyard-agent", |h| {
-                h.inventory.get_or_insert_default().continues_jobs = false
-            }),
+        let cases: [(&str, Spoil); 10] = [
             ("certificate", |h| h.node = "n-2".into()),
             ("node_class", |h| h.node_class.clear()),
             ("inventory", |h| h.inventory = None),

@@ -136,6 +136,19 @@ async fn check_term(
     Err(Status::failed_precondition(reason))
 }
 
+/// Refuses an agent below the floor. Its node only seems silent, so the leader's warnings name it.
+fn check_release(leadership: &Leadership, node: &str, hello: &Hello) -> Result<(), Status> {
+    let mut outdated = leadership.outdated_agents.lock();
+    if hello.inventory.iter().any(|agent| agent.continues_jobs) {
+        outdated.remove(node);
+        return Ok(());
+    }
+    outdated.insert(node.to_owned());
+    Err(Status::failed_precondition(format!(
+        "the agent of {node} is older than release 0.2.0, which the schedulers require; upgrade trainyard-agent on that host"
+    )))
+}
+
 /// One session from Hello to its end.
 async fn serve(
     context: &Arc<Context>,
@@ -148,6 +161,7 @@ async fn serve(
 ) -> Result<(), Status> {
     let mut hello = hello(&mut inbound).await?;
     let node = check_hello(certified, &hello)?.to_string();
+    check_release(leadership, certified, &hello)?;
     let ticket = leadership
         .admit(&context.state(), &hello)
         .map_err(|doubt| doubted(&node, &doubt))?;

@@ -248,8 +248,8 @@ impl LimitGroup {
         counts.max().unwrap_or(0)
     }
 
-    /// Whether the job has run into its own memory limit, which a kill alone does not show: the node
-    /// may have run out. `None` if this group has no such limit, or does not tell.
+    /// Whether the job has run into its own memory limit, which a kill alone does not show: the
+    /// node may have run out. `None` if this group has no such limit, or does not tell.
     pub(crate) fn has_reached_memory_limit(&self) -> Option<bool> {
         if !self.limits_memory() {
             return None;

@@ -2,8 +2,8 @@
 //! node needs the space.
 //!
 //! The working directory is the attempt's scratch directory. Cleanup removes the agent's entries;
-//! the rest belongs to the user and is kept until [`crate::supervisor`] removes it. Nothing is moved
-//! or copied, so the files may have any size. Cleanup runs in a helper process, as root in a
+//! the rest belongs to the user and is kept until [`crate::supervisor`] removes it. Nothing is
+//! moved or copied, so the files may have any size. Cleanup runs in a helper process, as root in a
 //! directory that the job's user wrote to, so no link is followed. The agent itself removes only a
 //! directory that contains nothing but its own entries, and reads nothing in it.
 

@@ -148,7 +148,8 @@ impl Feature {
     /// A job's errors name the files of which an object store has two versions.
     pub const FILE_CONFLICTS: Self = Self(21);
 
-    /// A node's inventory has the feature level of its agent, which replaces a flag for each ability.
+    /// A node's inventory has the feature level of its agent, which replaces a flag for each
+    /// ability.
     pub const AGENT_LEVELS: Self = Self(22);
     /// Stored messages do not say that a replica which crashed too late to restart has succeeded.
     pub const LATE_REPLICAS: Self = Self(22);

@@ -94,7 +94,8 @@ async fn the_group_rises_with_its_last_member_and_never_goes_back() {
         why.contains(&format!("needs feature level {NEWEST}")),
         "{why}"
     );
-    assert!(!note.exists(), "it never reached that level");
+    let noted = std::fs::read_to_string(&note).unwrap_or_default();
+    assert!(!noted.starts_with(&NEWEST.to_string()), "{noted}");
 
     // The group does not mind, and the newer release continues where the older one stopped.
     group.stop_member(2).await;

@@ -35,7 +35,7 @@ impl Member {
             };
             if runs_older.get() {
                 let (level, _) = trainyard_builders::releases::last();
-                command.env("TRAINYARD_SCHEDULER_TEST_FEATURE_LEVEL", level.to_string());
+                command.env("TRAINYARD_SCHEDULER_MAX_FEATURE_LEVEL", level.to_string());
             }
             command.arg("run").arg("--config").arg(&config);
             command

@@ -80,7 +80,7 @@ fn nightly_a_release_has_checksums_licences_and_every_file_that_it_links_to() {
 /// In a repository that has only the scripts. `passes` writes the record of a complete test run.
 const RECORDS: &str = r#"
 PATH=$PATH:${1%/*}
-(cd "${0%/*}/.." && cp --parents deploy/{release,common.sh} tests/{run,release} Cargo.{toml,lock} fuzz/Cargo.lock "$OLDPWD")
+(cd "${0%/*}/.." && cp --parents deploy/{release,common.sh} tests/{run,steps/release} Cargo.{toml,lock} fuzz/Cargo.lock "$OLDPWD")
 git init -q . && git config user.name test && git config user.email test@example.com
 commit() { git add -A && git commit -qm change; }
 record() { echo "$1 $2 now" >>".git/release-tests/$(git rev-parse HEAD)/record"; }

@@ -37,8 +37,7 @@ mod output;
 mod remote_exec;
 mod storage;
 #[cfg(test)]
-#[path = "../tests/support/mod.rs"]
-mod testing;
+mod tests;
 mod wait;
 
 use std::process::ExitCode;

@@ -5,8 +5,7 @@
 //! span.
 
 use trainyard_proto::v1::{Assignment, AttemptNodePhase};
-use trainyard_runtime::daemon::traces::Span;
-use trainyard_runtime::daemon::traces::{SpanId, TraceId, Traces, now};
+use trainyard_runtime::daemon::traces::{Span, SpanId, TraceId, Traces, now};
 
 pub(crate) use crate::attempt::record::Step;
 use crate::attempt::record::{Progress, Status, Times};

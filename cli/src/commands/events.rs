@@ -119,7 +119,7 @@ mod tests {
 
     use super::*;
     use crate::commands::{Arguments, Noun};
-    use crate::testing::{CapturedOutput, start_scheduler};
+    use crate::tests::{CapturedOutput, start_scheduler};
 
     const JOB: &str = "workspaces/w/experiments/e/jobs/a";
 

@@ -352,7 +352,7 @@ impl NameArg {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{CapturedOutput, EXPERIMENT, start_scheduler};
+    use crate::tests::{CapturedOutput, EXPERIMENT, start_scheduler};
 
     #[tokio::test]
     async fn waiting_for_an_experiment_that_is_not_there_fails() {

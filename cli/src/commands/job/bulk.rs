@@ -174,7 +174,7 @@ mod tests {
     use trainyard_proto::v1::ExecutionState;
 
     use super::*;
-    use crate::testing::{EXPERIMENT, start_scheduler};
+    use crate::tests::{EXPERIMENT, start_scheduler};
 
     #[tokio::test]
     async fn a_cancellation_by_filter_is_not_repeated_after_a_lost_response() {

@@ -140,7 +140,7 @@ mod tests {
     use trainyard_proto::v1::ExecutionState;
 
     use super::*;
-    use crate::testing::{CapturedOutput, name_of, start_scheduler};
+    use crate::tests::{CapturedOutput, name_of, start_scheduler};
 
     async fn delete(api: &Api, name: &JobName, console: &mut Console) -> Result<(), Error> {
         api.delete_job(name.as_str()).await?;

@@ -81,7 +81,7 @@ mod tests {
     use trainyard_proto::v1::ExecutionState;
 
     use super::*;
-    use crate::testing::{CapturedOutput, EXPERIMENT, name_of, start_scheduler};
+    use crate::tests::{CapturedOutput, EXPERIMENT, name_of, start_scheduler};
 
     async fn exported(api: &Api, filter: &str) -> Result<Vec<String>, Error> {
         let (output, mut console) = CapturedOutput::console();

@@ -140,7 +140,7 @@ mod tests {
     use trainyard_proto::v1::ExecutionState;
 
     use super::*;
-    use crate::testing::{EXPERIMENT, name_of, start_scheduler};
+    use crate::tests::{EXPERIMENT, name_of, start_scheduler};
 
     #[tokio::test]
     async fn a_filter_leaves_out_what_has_ended() {

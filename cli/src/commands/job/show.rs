@@ -198,6 +198,7 @@ async fn locations(api: &Api, job: &Job) -> Locations {
     }
 }
 
+/// How many jobs of an array are in each state, or the state of each job of a set.
 fn array_details(name: &str, jobs: &[Job]) -> String {
     if jobs.iter().any(|job| set::name(job).is_some()) {
         let lines = jobs.iter().map(|job| {

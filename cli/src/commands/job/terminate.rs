@@ -125,7 +125,7 @@ mod tests {
     use trainyard_proto::v1::{BatchAiError, ExecutionInfo, ExecutionState};
 
     use super::*;
-    use crate::testing::{CapturedOutput, EXPERIMENT, name_of, start_scheduler};
+    use crate::tests::{CapturedOutput, EXPERIMENT, name_of, start_scheduler};
 
     #[test]
     fn a_job_that_had_ended_was_not_terminated() {

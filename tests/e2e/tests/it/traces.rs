@@ -10,9 +10,8 @@ use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use trainyard_e2e::cluster::{Cluster, text};
-use trainyard_runtime::daemon::traces::Span;
 use trainyard_runtime::daemon::traces::collector::TestCollector;
-use trainyard_runtime::daemon::traces::{SpanId, TraceId};
+use trainyard_runtime::daemon::traces::{Span, SpanId, TraceId};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -435,7 +435,7 @@ mod tests {
 
     use super::*;
     use crate::commands::{Arguments, Noun};
-    use crate::testing::{name_of, start_scheduler};
+    use crate::tests::{name_of, start_scheduler};
 
     fn args(line: &str) -> CreateArgs {
         match Arguments::try_parse_from(line.split(' ')).unwrap().noun {

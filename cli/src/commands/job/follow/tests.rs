@@ -13,7 +13,7 @@ use super::{Attempts, Follow, Options, Start};
 use crate::api::Api;
 use crate::error::Error;
 use crate::output::console::Console;
-use crate::testing::{CapturedOutput, start_scheduler};
+use crate::tests::{CapturedOutput, start_scheduler};
 
 const NAME: &str = "workspaces/w/experiments/e/jobs/j";
 

@@ -305,7 +305,7 @@ mod tests {
     use trainyard_proto::v1::ExecutionState;
 
     use super::*;
-    use crate::testing::{CapturedOutput, EXPERIMENT, name_of, start_scheduler};
+    use crate::tests::{CapturedOutput, EXPERIMENT, name_of, start_scheduler};
 
     fn query(filter: &str, order_by: &str) -> Query {
         Query {

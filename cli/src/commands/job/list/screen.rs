@@ -194,7 +194,7 @@ mod tests {
     use trainyard_proto::v1::ExecutionState;
 
     use super::*;
-    use crate::testing::{CapturedOutput, EXPERIMENT, name_of};
+    use crate::tests::{CapturedOutput, EXPERIMENT, name_of};
 
     fn job(id: &str, state: ExecutionState, etag: &str) -> Job {
         Job {

@@ -411,7 +411,7 @@ mod tests {
 
     use super::*;
     use crate::args::ExperimentArg;
-    use crate::testing::{CapturedOutput, start_scheduler};
+    use crate::tests::{CapturedOutput, start_scheduler};
 
     fn name() -> JobName {
         "workspaces/w/experiments/e/jobs/j".parse().unwrap()

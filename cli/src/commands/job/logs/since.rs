@@ -139,8 +139,8 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_was_written_after_the_end() {
-        let (scheduler, api) = crate::testing::start_scheduler().await;
-        let name = crate::testing::name_of("j");
+        let (scheduler, api) = crate::tests::start_scheduler().await;
+        let name = crate::tests::name_of("j");
         let end_time = Some(prost_types::Timestamp {
             seconds: 100,
             nanos: 0,

@@ -39,7 +39,7 @@ pub(super) fn take_lines<'a>(data: &'a [u8], left: &mut usize) -> &'a [u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::start_scheduler;
+    use crate::tests::start_scheduler;
 
     #[test]
     fn no_more_lines_are_taken_than_were_requested() {

@@ -197,7 +197,7 @@ mod tests {
     use trainyard_proto::v1::ExecutionState;
 
     use super::*;
-    use crate::testing::{EXPERIMENT, name_of, start_scheduler};
+    use crate::tests::{EXPERIMENT, name_of, start_scheduler};
 
     fn names(ids: &[&str]) -> Vec<String> {
         ids.iter().map(|id| name_of(id)).collect()

@@ -149,7 +149,7 @@ mod tests {
     use trainyard_proto::v1::{BatchAiError, ExecutionInfo, ExecutionState, Job};
 
     use super::*;
-    use crate::testing::{CapturedOutput, name_of, start_scheduler};
+    use crate::tests::{CapturedOutput, name_of, start_scheduler};
 
     fn failed(id: &str, exit_code: i32) -> Job {
         Job {

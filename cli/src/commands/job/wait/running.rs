@@ -49,7 +49,7 @@ mod tests {
     use trainyard_proto::v1::{Attempt, AttemptNode, AttemptNodeStatus, ExecutionState};
 
     use super::*;
-    use crate::testing::{CapturedOutput, name_of, start_scheduler};
+    use crate::tests::{CapturedOutput, name_of, start_scheduler};
 
     fn job(phases: &[AttemptNodePhase]) -> Job {
         let node = |phase: &AttemptNodePhase| AttemptNode {

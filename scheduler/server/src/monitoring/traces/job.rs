@@ -4,8 +4,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Attempt, AttemptOutcome, AttemptPhase, BatchAiError, ExecutionState, FailureCause, Job,
 };
-use trainyard_runtime::daemon::traces::Span;
-use trainyard_runtime::daemon::traces::{SpanId, TraceId, nanos};
+use trainyard_runtime::daemon::traces::{Span, SpanId, TraceId, nanos};
 use trainyard_shared::job::accessors::has_ended;
 use trainyard_shared::job::error_code::ErrorCode;
 

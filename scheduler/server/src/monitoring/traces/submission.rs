@@ -3,9 +3,8 @@
 
 use tonic::metadata::MetadataMap;
 use trainyard_proto::v1::{CreateJobArrayResponse, Job};
-use trainyard_runtime::daemon::traces::Span;
 use trainyard_runtime::daemon::traces::{
-    Context as Caller, SpanId, TRACEPARENT, TraceId, Traces, now,
+    Context as Caller, Span, SpanId, TRACEPARENT, TraceId, Traces, now,
 };
 
 const SERVICE: &str = "trainyard.v1.JobService";

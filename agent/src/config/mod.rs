@@ -79,6 +79,9 @@ pub struct Config {
     pub task_users: Vec<String>,
     /// Maps clients to accounts; `None`: all jobs share one account.
     pub job_users: Option<JobUsers>,
+    /// Whether neither `isolate_jobs` nor `job_users` is set, so that a node which has run with the
+    /// shared account keeps it.
+    pub has_default_accounts: bool,
     /// What modifies `job_users`.
     pub account_rules: AccountRules,
     /// Whether a job in a container, or of a user without a home, has a `$HOME` apart from its
@@ -92,8 +95,8 @@ pub struct Config {
     pub private_shm: bool,
     /// Whether each attempt has its own `/tmp`.
     pub private_tmp: bool,
-    /// Mode of a job's own directory below a path prefix.
-    pub job_directory_mode: u32,
+    /// Mode of a job's own directory below a path prefix; `None`: it follows `job_users`.
+    pub job_directory_mode: Option<u32>,
     /// The system as an image; `None`: made from /etc/os-release.
     pub image: Option<ImageReference>,
     /// Managed file servers on this node.
@@ -232,8 +235,8 @@ pub struct Settings {
     /// Additional accounts that a cluster can select with `adminUserName`. Default: none.
     #[serde(default)]
     pub task_users: Vec<String>,
-    /// Makes `job_users = "auto"` and `private_shm = true` the defaults. It is enabled on new
-    /// nodes. See [Isolate jobs](docs/admin/isolation.md#settings). Default: false.
+    /// Makes `job_users = "auto"` and `private_shm = true` the defaults. Default: `true`, but a
+    /// node that has run with the shared account [keeps it](docs/admin/isolation.md#settings).
     pub isolate_jobs: Option<bool>,
     /// [Which account runs a user's jobs](docs/admin/isolation.md#accounts): `"auto"`, `"same"` or
     /// a table. Default: `"auto"` with `isolate_jobs`, otherwise `task_user` for all users.
@@ -246,8 +249,7 @@ pub struct Settings {
     /// Default: all users.
     pub shared_account_users: Option<Vec<String>>,
     /// Whether `$HOME` in a container is [apart from the job's
-    /// results](docs/admin/isolation.md#home-and-temporary-files). It is enabled on new nodes.
-    /// Default: false.
+    /// results](docs/admin/isolation.md#home-and-temporary-files). Default: `true`.
     pub private_home: Option<bool>,
     /// `false` makes the host a [login node](docs/admin/login-nodes.md): the agent only identifies
     /// its users, and ignores the settings for jobs and `[http]`. Drain and delete a node before
@@ -424,7 +426,8 @@ impl Settings {
             ));
         }
         let listen = self.listen.unwrap_or_else(|| "0.0.0.0:7422".to_owned());
-        let isolate_jobs = self.isolate_jobs.unwrap_or(false);
+        let has_default_accounts = self.isolate_jobs.is_none() && self.job_users.is_none();
+        let isolate_jobs = self.isolate_jobs.unwrap_or(true);
         let job_users = self.job_users.or_else(|| isolate_jobs.then(JobUsers::auto));
         Ok(Config {
             node,
@@ -448,17 +451,15 @@ impl Settings {
             job_credentials: self.job_credentials.unwrap_or(true),
             private_shm: self.private_shm.unwrap_or(isolate_jobs),
             private_tmp: self.private_tmp.unwrap_or(false),
-            job_directory_mode: match &self.job_directory_mode {
-                Some(text) => directory_mode(text)?,
-                None if job_users.is_some() => 0o700,
-                None => 0o755,
-            },
+            job_directory_mode: (self.job_directory_mode.as_deref().map(directory_mode))
+                .transpose()?,
             job_users,
+            has_default_accounts,
             account_rules: AccountRules {
                 domains: self.account_domains.unwrap_or_default(),
                 shared_users: self.shared_account_users,
             },
-            private_home: self.private_home.unwrap_or(false),
+            private_home: self.private_home.unwrap_or(true),
             image: match &self.image {
                 Some(text) => Some(image::parse(text).map_err(|why| value("image", why))?),
                 None => None,

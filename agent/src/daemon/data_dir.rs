@@ -225,7 +225,9 @@ enum EntryKind {
 /// What agents lay down, see [`crate::layout`].
 fn known(name: &str) -> Option<EntryKind> {
     Some(match name.strip_suffix(".new").unwrap_or(name) {
-        "lock" | "boot" | "reboot" | "term" | "vouched" | "resolved" => EntryKind::Bytes(SHORT),
+        "lock" | "boot" | "reboot" | "term" | "vouched" | "resolved" | "accounts" => {
+            EntryKind::Bytes(SHORT)
+        }
         // Of an agent whose note was removed.
         "gpus.json" | "mounted.json" | "known-mounts.json" | "users.json" => {
             EntryKind::Bytes(RECORD)

@@ -20,6 +20,7 @@ mod platform;
 mod prepare;
 mod registration;
 pub mod reload;
+mod shared_account;
 mod shutdown;
 
 use std::io;

@@ -17,7 +17,7 @@ use trainyard_runtime::tls::{Identity, Live};
 
 use super::checks::{absolute, closed, identity, warnings};
 use super::error::{DaemonError, data};
-use super::{data_dir, data_path, outdated};
+use super::{data_dir, data_path, outdated, shared_account};
 use crate::accounts::job_users::JobOwners;
 use crate::accounts::task_users::{TaskUsers, TaskUsersRequest};
 use crate::attempt::registry::Registry;
@@ -107,6 +107,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let lock = lock(&dirs)?;
     data_dir::note(&dirs.data, &config.node).map_err(data(&dirs.data))?;
     data_path::note(&configured, &dirs.data).map_err(data(&dirs.data))?;
+    let config = &shared_account::settle(config, &dirs).map_err(data(&dirs.data))?;
     wanted.store(&users, &dirs.task_users_file());
     let lease_file = Arc::new(LeaseFile::open(&dirs.lease_file()).map_err(data(&dirs.data))?);
     forget_other_boot(&dirs, &boot_id, &lease_file).map_err(data(&dirs.data))?;

@@ -111,6 +111,7 @@ fn waiting(old: &Config, new: &Config) -> Vec<&'static str> {
         "accept_jobs": accept_jobs,
         "job_credentials": job_credentials,
         "job_users": job_users,
+        "isolate_jobs or job_users": has_default_accounts,
         "account_domains or shared_account_users": account_rules,
         "private_home": private_home,
         "private_shm": private_shm,

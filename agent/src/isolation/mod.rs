@@ -73,6 +73,8 @@ pub(crate) fn decide(config: &Config, host: &HostSupport) -> (Isolation, Vec<Iso
     }
     let per_user = config.job_users.is_some();
     let abilities = host.sandbox.as_ref().ok();
+    let default_mode = if per_user { 0o700 } else { 0o755 };
+    let mode = config.job_directory_mode.unwrap_or(default_mode);
     let private = PrivateDirs {
         shm: config.private_shm && abilities.is_some(),
         tmp: config.private_tmp && abilities.is_some(),
@@ -89,14 +91,22 @@ pub(crate) fn decide(config: &Config, host: &HostSupport) -> (Isolation, Vec<Iso
         shares_mounts,
         sharing: Sharing {
             several_accounts: per_user || !config.task_users.is_empty(),
-            mode: config.job_directory_mode,
+            mode,
             shared_uid: per_user.then_some(host.shared_uid),
         },
     };
     let mut gaps = Vec::new();
     if !per_user {
+        let cause = if config.has_default_accounts {
+            ", which the node keeps because it has run with it before"
+        } else {
+            ""
+        };
         gaps.push(gap(
-            "jobs of all users share one account, and can read each other's files and secrets (change all nodes of a cluster together)",
+            &format!(
+                "jobs of all users share one account{cause}, and can read each other's files and secrets (change all nodes of a cluster \
+                 together)"
+            ),
             "set this in agent.toml: job_users = \"auto\"",
         ));
     }
@@ -107,19 +117,7 @@ pub(crate) fn decide(config: &Config, host: &HostSupport) -> (Isolation, Vec<Iso
             "set this in agent.toml: shared_account_users = [\"admin\"]",
         ));
     }
-    if !config.private_home {
-        gaps.push(gap(
-            "in a container $HOME is the working directory, so readers of a workspace get the files there that are not hidden",
-            "set this in agent.toml: private_home = true",
-        ));
-    }
-    if !config.private_shm {
-        gaps.push(gap(
-            "jobs share /dev/shm, and files that they leave there are not removed",
-            "set this in agent.toml: private_shm = true",
-        ));
-    }
-    if per_user && config.job_directory_mode & 0o007 != 0 {
+    if per_user && mode & 0o007 != 0 {
         gaps.push(gap(
             "every user of the host can read the logs and outputs of jobs",
             "set this in agent.toml: job_directory_mode = \"0700\"",
@@ -178,8 +176,8 @@ mod tests {
     }
 
     #[test]
-    fn an_existing_node_keeps_its_settings_and_the_named_lines_close_all_gaps() {
-        let (isolation, fixes) = decided("", |_| ());
+    fn jobs_are_isolated_by_default_and_the_named_lines_close_all_gaps() {
+        let (isolation, fixes) = decided("isolate_jobs = false\nprivate_home = false", |_| ());
         let only_mounts = PrivateDirs {
             mounts: true,
             named_mounts: true,
@@ -187,41 +185,27 @@ mod tests {
         };
         assert_eq!(isolation.private, only_mounts);
         assert_eq!(isolation.sharing, Sharing::default());
-        assert_eq!(fixes.lines().count(), 4);
+        assert_eq!(fixes.lines().count(), 2);
         let lines = |fixes: &str| fixes.replace("set this in agent.toml: ", "");
         let tightened = decided(&lines(&fixes), |_| ());
         assert_eq!(tightened.1, "");
-        let more = lines(&decided("isolate_jobs = true", |_| ()).1);
-        assert_eq!(
-            more,
-            "shared_account_users = [\"admin\"]\nprivate_home = true"
-        );
-        assert_eq!(
-            tightened,
-            decided(&format!("isolate_jobs = true\n{more}"), |_| ())
-        );
-        let strict = decided(
-            "isolate_jobs = true\nprivate_home = true\njob_users = \"same\"",
-            |_| (),
-        );
-        assert_eq!(strict, tightened);
+        let (isolation, more) = decided("", |_| ());
+        assert_eq!(isolation, tightened.0);
+        assert_eq!(lines(&more), "shared_account_users = [\"admin\"]");
+        assert_eq!(decided("job_users = \"same\"", |_| ()), tightened);
+        assert!(isolation.private.home);
         assert!(tightened.0.private.shm && tightened.0.hides_processes);
         assert_eq!(tightened.0.sharing.mode, 0o700);
     }
 
     #[test]
     fn missing_host_features_are_reported() {
-        let new = "isolate_jobs = true";
-        let (isolation, fixes) = decided(new, |host| host.sandbox = Err("refused".to_owned()));
+        let (isolation, fixes) = decided("", |host| host.sandbox = Err("refused".to_owned()));
         assert!(!isolation.private.shm && !isolation.hides_processes);
         assert!(fixes.contains("CAP_SYS_ADMIN") && fixes.contains("hidepid"));
-        assert!(
-            decided(new, |host| host.has_acls = false)
-                .1
-                .contains("ACLs")
-        );
+        assert!(decided("", |host| host.has_acls = false).1.contains("ACLs"));
         assert_eq!(
-            decided(new, |host| host.is_root = false).1,
+            decided("", |host| host.is_root = false).1,
             "run the agent as root"
         );
     }

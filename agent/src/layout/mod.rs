@@ -8,6 +8,7 @@
 //!
 //! ```text
 //! DATA/owner                           marker of the owning agent, see crate::daemon
+//! DATA/accounts                        whether jobs had the shared account at the last start
 //! DATA/mounted.json                    what the agent has mounted
 //! DATA/known-mounts.json               the host's mount points that hold storages
 //! DATA/lease                           deadline of the node's lease

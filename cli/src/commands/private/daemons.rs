@@ -248,9 +248,7 @@ fn scheduler_settings(site: &SiteDir, host: &str, [api, http]: [u16; 2]) -> Tabl
         ("listen", format!("0.0.0.0:{api}").into()),
         ("data_dir", path_value(&site.0.join("state"))),
         ("administrators", vec![user()].into()),
-        ("restrict_local_metrics", true.into()),
         // As for any new site.
-        ("restrict_bindings", true.into()),
         ("lease_witnesses", true.into()),
         ("max_token_lifetime", "365d".into()),
         ("user_queued_jobs", 100_000.into()),

@@ -347,7 +347,7 @@ pub(crate) fn save_identity(
 fn scheduler_toml(id: u64, members: &[(u64, String)], clients: &[String]) -> String {
     let mut text = format!(
         "# Trainyard scheduler. Every key is explained in the manual; paths are relative to this file.\n\
-         member_id = {id}\ndata_dir = \"data\"\ntls_dir = \"tls\"\nrestrict_local_metrics = true\n"
+         member_id = {id}\ndata_dir = \"data\"\ntls_dir = \"tls\"\n"
     );
     for (_, address) in members.iter().filter(|(member, _)| *member == id) {
         let listen = listen_at(address);
@@ -374,7 +374,7 @@ fn scheduler_toml(id: u64, members: &[(u64, String)], clients: &[String]) -> Str
 fn joining_toml(id: u64, address: &str, schedulers: &[String]) -> String {
     format!(
         "# Trainyard scheduler. Every key is explained in the manual; paths are relative to this file.\n\
-         member_id = {id}\nlisten = \"{}\"\njoin = {}\ndata_dir = \"data\"\ntls_dir = \"tls\"\nrestrict_local_metrics = true\n",
+         member_id = {id}\nlisten = \"{}\"\njoin = {}\ndata_dir = \"data\"\ntls_dir = \"tls\"\n",
         listen_at(address),
         list(schedulers)
     )

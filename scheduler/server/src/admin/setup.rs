@@ -168,7 +168,7 @@ pub fn init_host(place: &HostArgs, site: Option<&Site>) -> Result<(), InitError>
         std::slice::from_ref(&address),
     )?;
     let settings = format!(
-        "{}{NEW_SITE}{}{}{}restrict_local_metrics = true\nadministrators = [\"{ADMINISTRATOR}\"]\n\n[[members]]\nid = 1\naddress = \"{address}\"\n",
+        "{}{NEW_SITE}{}{}{}administrators = [\"{ADMINISTRATOR}\"]\n\n[[members]]\nid = 1\naddress = \"{address}\"\n",
         place.settings(1, &address),
         crate::config::lease::NEW_SITE,
         crate::config::login::NEW_SITE,
@@ -277,8 +277,7 @@ pub async fn join(args: &JoinArgs) -> Result<(), InitError> {
         .collect();
     let id = answer.member_id;
     let copied = answer.settings.unwrap_or_default();
-    let (mut table, notes) = settings_transfer::install(&copied, &place.dir, &listen_at(&address))?;
-    table.entry("restrict_local_metrics").or_insert(true.into());
+    let (table, notes) = settings_transfer::install(&copied, &place.dir, &listen_at(&address))?;
     let all = [others.as_slice(), std::slice::from_ref(&address)].concat();
     let client = create_client_files(place, &authority, &copied.administrator, &all)?;
     let head = place.settings(id, &address);

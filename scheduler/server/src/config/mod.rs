@@ -96,8 +96,7 @@ pub struct Config {
     /// named.
     pub administrators: Vec<String>,
     /// Whether programs on this host need the metrics token too, unless they run as root or as the
-    /// scheduler's account. It is not in `[http]`, because `init` writes it and that table turns
-    /// the port on.
+    /// scheduler's account.
     pub restrict_local_metrics: bool,
     /// Whether jobs keep running while no scheduler leads. `None`: not set, which means no. It is
     /// not in `[lease]`, because `init` writes it and administrators append that table.
@@ -268,9 +267,8 @@ struct File {
     #[serde(default)]
     administrators: Vec<Spanned<String>>,
     /// Whether programs on this host, such as jobs, also need `metrics_token` to read metrics. Root
-    /// and the scheduler's account never need it. Default: false; `init` and `join` write true.
-    #[serde(default)]
-    restrict_local_metrics: bool,
+    /// and the scheduler's account never need it. Default: `true`.
+    restrict_local_metrics: Option<bool>,
     /// Whether jobs keep running while no scheduler leads; see Witnesses. Replicated. Default:
     /// `false`; `init` writes `true`.
     lease_witnesses: Option<bool>,
@@ -281,7 +279,7 @@ struct File {
     /// Replicated. Default: 0 (no limit); `init` writes 128.
     user_stored_mib: Option<u32>,
     /// Whether only operators can change the bindings that other users' jobs may use. Use the same
-    /// value on every scheduler. Default: `false`; `init` writes `true`.
+    /// value on every scheduler. Default: `true`.
     restrict_bindings: Option<bool>,
     batchai: Option<Spanned<BatchAiConfig>>,
     /// Log level, or a level per component, in the syntax of `TRAINYARD_LOG`. That environment
@@ -465,7 +463,7 @@ impl Config {
             node_test,
             repair,
             administrators,
-            restrict_local_metrics: file.restrict_local_metrics,
+            restrict_local_metrics: file.restrict_local_metrics.unwrap_or(true),
             lease_witnesses: file.lease_witnesses,
             user_limits: UserLimitsConfig {
                 queued_jobs: file.user_queued_jobs,

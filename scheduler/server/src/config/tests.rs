@@ -37,6 +37,7 @@ fn paths_are_relative_to_the_file_and_defaults_fill_the_rest() {
     assert_eq!(config.lease.fence_ms, 10_000);
     assert_eq!(config.raft, RaftConfig::default());
     assert_eq!(config.members[1].address, "b.example:7700");
+    assert!(config.restrict_local_metrics && config.user_limits.restricts_bindings());
 }
 
 #[test]

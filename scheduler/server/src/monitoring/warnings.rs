@@ -40,7 +40,6 @@ pub fn current(context: &Context) -> Vec<String> {
     let all = kept.into_iter().chain(disk).chain(certificate);
     let all = all
         .chain(authority::warning(context))
-        .chain(of_metrics(context))
         .chain(context.logins.provider.as_ref().and_then(Provider::warning))
         .chain(site_settings::warnings(context))
         .chain(of_leader(context));
@@ -54,7 +53,7 @@ pub fn user_notices(context: &Context) -> Vec<String> {
     }
     let each_user = context.state().quota("quota").each_user;
     let has_quota = each_user.is_some_and(|limits| limits.stored_mib.is_some());
-    context.config.user_limits.notices(has_quota).collect()
+    Vec::from_iter(context.config.user_limits.notice(has_quota))
 }
 
 /// The leader's advice on settings that new sites have.
@@ -114,17 +113,6 @@ fn of_leader(context: &Context) -> Vec<String> {
         .chain(fencing)
         .chain(deliveries)
         .collect()
-}
-
-/// Metrics name every workspace, and jobs share the network of their host.
-fn of_metrics(context: &Context) -> Option<String> {
-    let http = context.config.http.as_ref()?;
-    let is_chosen = context.config.restrict_local_metrics || http.settings.open_metrics;
-    (!is_chosen && context.state().workspaces("", 2).len() > 1).then(|| {
-        "every user and job on its host can read the metrics of all workspaces: add `restrict_local_metrics = true` at the top of \
-         scheduler.toml and restart the scheduler"
-            .to_owned()
-    })
 }
 
 /// Bytes that a disk has left for this process.

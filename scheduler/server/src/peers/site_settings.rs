@@ -47,7 +47,7 @@ pub fn describe(context: &Context) -> MemberSettings {
     add("[power]", &(&config.power, &config.fence));
     add(
         "restrict_bindings",
-        &(config.user_limits.restrict_bindings == Some(true)),
+        &config.user_limits.restricts_bindings(),
     );
     add("[node_test]", &config.node_test);
     add("[repair]", &config.repair);

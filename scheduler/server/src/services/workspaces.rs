@@ -95,7 +95,7 @@ impl Workspaces {
         if !changes_images {
             wanted.image_bindings.clone_from(&current.image_bindings);
         }
-        let is_restricted = self.0.config.user_limits.restrict_bindings == Some(true);
+        let is_restricted = self.0.config.user_limits.restricts_bindings();
         let rebinding = || {
             state
                 .rebinding_for_operators(current, wanted)

@@ -20,8 +20,8 @@ const V: &str = "workspaces/v";
 async fn start() -> Group {
     let group = Group::start_with(1, |config| {
         config.administrators = vec!["admin".into()];
-        // These borders hold on an existing site too.
-        config.user_limits.restrict_bindings = None;
+        // These borders hold without this restriction too.
+        config.user_limits.restrict_bindings = Some(false);
     })
     .await;
     group.leader().await;

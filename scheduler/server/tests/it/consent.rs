@@ -134,11 +134,7 @@ async fn sharing_needs_both_sides_and_either_side_can_end_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_an_operator_changes_what_the_names_in_jobs_mean() {
-    let group = start(UserLimitsConfig {
-        restrict_bindings: Some(true),
-        ..UserLimitsConfig::default()
-    })
-    .await;
+    let group = start(UserLimitsConfig::default()).await;
     let owner = user(&group, "ann", &[(Role::Owner, W)]).await;
     let operator = user(&group, "op", &[(Role::Operator, "")]).await;
     let images = |others: &[&str]| Workspace {
@@ -217,7 +213,6 @@ async fn a_job_beyond_its_users_limit_does_not_enter_the_log() {
     let group = start(UserLimitsConfig {
         queued_jobs: Some(1),
         stored_mib: Some(1),
-        restrict_bindings: Some(false),
         ..Default::default()
     })
     .await;
@@ -255,11 +250,7 @@ async fn a_job_beyond_its_users_limit_does_not_enter_the_log() {
 async fn an_existing_site_is_told_which_lines_it_lacks() {
     let group = start(UserLimitsConfig::default()).await;
     let notices = user_notices(&group.daemons[0].as_ref().unwrap().context).join("\n");
-    for line in [
-        "`user_queued_jobs = ",
-        "`user_stored_mib = ",
-        "`restrict_bindings = true`",
-    ] {
+    for line in ["`user_queued_jobs = ", "`user_stored_mib = "] {
         assert!(notices.contains(line), "{notices}");
     }
     group.stop().await;

@@ -110,41 +110,6 @@ async fn a_new_site_refuses_metrics_to_other_accounts_of_its_host() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_existing_site_with_several_workspaces_is_told_to_restrict_its_metrics() {
-    use trainyard_grpc::member_service_client::MemberServiceClient;
-    use trainyard_grpc::workspace_service_client::WorkspaceServiceClient;
-    use trainyard_proto::v1::{CreateWorkspaceRequest, ListMembersRequest, Workspace};
-
-    let group = Group::start_with(1, |config| {
-        config.restrict_local_metrics = false;
-        config.http = Some(HttpConfig {
-            listen: "127.0.0.1:0".to_owned(),
-            ..Default::default()
-        });
-    })
-    .await;
-    for (id, is_warned) in [("a", false), ("b", true)] {
-        let request = CreateWorkspaceRequest {
-            workspace_id: id.to_owned(),
-            workspace: Some(Workspace::default()),
-            ..CreateWorkspaceRequest::default()
-        };
-        let mut workspaces = WorkspaceServiceClient::new(group.admin(0));
-        workspaces.create_workspace(request).await.unwrap();
-        let mut members = MemberServiceClient::new(group.admin(0));
-        let listed = members
-            .list_members(ListMembersRequest::default())
-            .await
-            .unwrap();
-        let warnings = listed.into_inner().members[0].warnings.concat();
-        assert_eq!(
-            warnings.contains("restrict_local_metrics = true"),
-            is_warned
-        );
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_scheduler_counts_the_warnings_that_the_leader_lists_for_it() {
     use trainyard_grpc::member_service_client::MemberServiceClient;
     use trainyard_proto::v1::ListMembersRequest;

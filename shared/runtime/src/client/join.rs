@@ -227,12 +227,8 @@ pub fn agent_toml(node: &str, schedulers: &[String], administrators: &[String]) 
     let mut text = format!(
         "# Trainyard agent. Paths are relative to this file.\n\
          node = \"{node}\"\nschedulers = {}\ntls_dir = \"tls\"\ndata_dir = \"{data}\"\n\
-         # Jobs run under their users' own accounts, each with its own /dev/shm.\n\
-         isolate_jobs = true\n\
          # Users who may run jobs under the shared account if they have none on this host. Jobs of other such users are refused.\n\
          shared_account_users = {shared}\n\
-         # A job in a container has a $HOME apart from its results.\n\
-         private_home = true\n\
          # Images that the agent pulled are removed when no job has used them for this many days. 0 keeps them.\n\
          image_keep_days = 30\n",
         list(schedulers)

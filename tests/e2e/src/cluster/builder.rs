@@ -30,7 +30,7 @@ pub struct Builder {
     timing: Timing,
     lease_witnesses: bool,
     task_user: Option<String>,
-    isolate_jobs: bool,
+    isolation_settings: bool,
     snapshot_log_bytes: Option<u64>,
 }
 
@@ -53,7 +53,7 @@ impl Default for Builder {
             timing: Timing::default(),
             lease_witnesses: false,
             task_user: None,
-            isolate_jobs: true,
+            isolation_settings: true,
             snapshot_log_bytes: None,
         }
     }
@@ -122,10 +122,10 @@ impl Builder {
         self
     }
 
-    /// Agents have the settings of a site that an earlier release installed. Default: those of a
-    /// new site.
-    pub fn existing_site(mut self) -> Self {
-        self.isolate_jobs = false;
+    /// Agents have no settings for isolation, as in a file from a template. Default: all users may
+    /// share an account, and the defaults are spelt out for agents of release 0.2.0.
+    pub fn without_isolation_settings(mut self) -> Self {
+        self.isolation_settings = false;
         self
     }
 
@@ -207,7 +207,7 @@ impl Builder {
                 data_dir: PathBuf::from(MACHINE_DATA),
                 gpus: self.gpus,
                 task_user: self.task_user.as_deref(),
-                isolate_jobs: self.isolate_jobs,
+                isolation_settings: self.isolation_settings,
             };
             let file = layout.write_agent(&settings, &members)?;
             let log = layout.log(&name);
@@ -238,7 +238,7 @@ impl Builder {
             data_dir: layout.agent_data(host.name()),
             gpus: self.gpus,
             task_user: self.task_user.as_deref(),
-            isolate_jobs: self.isolate_jobs,
+            isolation_settings: self.isolation_settings,
         };
         layout.write_agent(&settings, members)
     }

@@ -75,7 +75,7 @@ pub(super) struct AgentSettings<'a> {
     /// None: those of the host's driver.
     pub(super) gpus: Option<u32>,
     pub(super) task_user: Option<&'a str>,
-    pub(super) isolate_jobs: bool,
+    pub(super) isolation_settings: bool,
 }
 
 /// The directory of a cluster: `install` as `trainyard-scheduler init` lays it out, and everything
@@ -195,10 +195,10 @@ impl Layout {
             data_dir,
             gpus,
             task_user,
-            isolate_jobs,
+            isolation_settings,
         } = settings;
         let mut text = format!("node = {node:?}\ntls_dir = \"tls\"\n");
-        if *isolate_jobs {
+        if *isolation_settings {
             text.push_str(
                 "isolate_jobs = true\nshared_account_users = [\"*\"]\nprivate_home = true\n",
             );

@@ -108,7 +108,7 @@ fn gpu_host(driver_says: &str) -> (Cluster, std::path::PathBuf) {
     // A gap in the isolation, which reports must leave out.
     let file = site.install().join("nodes/node-1/agent.toml");
     let settings = fs::read_to_string(&file).unwrap();
-    fs::write(file, settings.replace("private_home = true\n", "")).unwrap();
+    fs::write(file, settings.replace("shared_account_users", "# ")).unwrap();
     start(&mut site);
     (site, tools)
 }
@@ -136,7 +136,7 @@ fn a_full_test_finds_faults_and_never_passes_an_imitation() {
     };
     let (status, report) = run("peers");
     assert_eq!(status, 1, "{report:#}");
-    let has_gap = |json: &Value| json.to_string().contains("private_home");
+    let has_gap = |json: &Value| json.to_string().contains("shared_account_users");
     assert!(has_gap(&site.show_node("node-1").unwrap()));
     assert!(!has_gap(&report), "{report:#}");
     assert_check(&report, "p2p", "failed", "the data is corrupt");

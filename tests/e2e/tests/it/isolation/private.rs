@@ -13,8 +13,8 @@ use crate::containers::{Image, TOOLS};
 
 #[test]
 fn a_user_without_an_account_is_refused_with_the_remedy() {
-    let settings = "isolate_jobs = true\nshared_account_users = [\"admin\"]\naccount_domains = [\"example.org\"]";
-    let site = Site::start_as(Cluster::builder().existing_site(), settings);
+    let settings = "shared_account_users = [\"admin\"]\naccount_domains = [\"example.org\"]";
+    let site = Site::start_as(Cluster::builder().without_isolation_settings(), settings);
     let job = JobFile::custom("id -un");
     let error = site.fail("carl", "refused", &job);
     assert!(

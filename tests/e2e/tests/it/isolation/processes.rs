@@ -87,7 +87,9 @@ fn a_new_site_gives_jobs_their_users_accounts_and_their_own_shared_memory() {
 
 #[test]
 fn an_existing_site_keeps_what_jobs_share_and_status_names_it() {
-    let mut site = Site::start_as(Cluster::builder().existing_site().lease_witnesses(), "");
+    const SHARED: &str = "isolate_jobs = false";
+    let builder = Cluster::builder().without_isolation_settings();
+    let mut site = Site::start_as(builder.lease_witnesses(), SHARED);
     let job = JobFile::custom("id -un | tee /dev/shm/kept");
     assert_ne!(site.succeed("ann", "old", &job), "ann\n");
     assert!(on_node(&mut site, "ls /dev/shm").contains("kept"));
@@ -114,13 +116,18 @@ fn an_existing_site_keeps_what_jobs_share_and_status_names_it() {
     site.run("ann", &context).success().unwrap();
     let before = site.exec("ann", "running", "id -un; cat /dev/shm/kept");
 
+    let file = site.cluster.install().join("nodes/node-1/agent.toml");
+    let settings = fs::read_to_string(&file).unwrap();
+    fs::write(&file, settings.replace(SHARED, "")).unwrap();
+    restart_agent(&mut site);
+    assert_ne!(site.succeed("ann", "kept", &on_host), "ann\n");
     let status = site.cluster.attempt(["status"]).unwrap().stdout;
+    assert!(status.contains("keeps"), "{status}");
     let lines = status
         .lines()
         .filter_map(|line| line.trim().strip_prefix("set this in agent.toml: "));
     let lines: Vec<&str> = lines.collect();
-    assert_eq!(lines.len(), 4, "{status}");
-    let file = site.cluster.install().join("nodes/node-1/agent.toml");
+    assert_eq!(lines.len(), 2, "{status}");
     fs::write(
         &file,
         fs::read_to_string(&file).unwrap() + &lines.join("\n"),

@@ -47,7 +47,7 @@ mkdir seen; cd seen
 trainyard job export >export; trainyard events -o json >events; trainyard audit -o json >audit
 trainyard support-bundle bundle; trainyard backup save backup
 cp -r ../dev/logs ../dev/members/1/data .
-cat ../dev/nodes/*/data/spool/*/{execution,environment}* >of-nodes
+cat ../dev/nodes/*/data/spool/*/{execution,environment,std}* >of-nodes
 grep -q 'HEADER=Bearer \\*\\*\\*' of-nodes
 """
 FILES = """

@@ -83,6 +83,8 @@ pub struct SpecOptions {
     pub bounds: Vec<LimitGroup>,
     /// See [`TaskSpec::is_killed_first`].
     pub is_killed_first: bool,
+    /// See [`TaskSpec::masked`].
+    pub masked: Vec<String>,
     /// See [`TaskSpec::sandbox`].
     pub sandbox: Sandbox,
 }
@@ -108,6 +110,7 @@ impl TaskPlan {
                     .then(|| layout.stdouterr_dir.join(name)),
             },
         };
+        let has_logs = !self.stdout.is_empty();
         let job = options.bounds.iter().find(|bound| !bound.joined);
         let group = match job {
             Some(job) => Some(job.group.join(&self.name)),
@@ -140,7 +143,12 @@ impl TaskPlan {
             copy_deadline_ms: COPY_DEADLINE_MS,
             sandbox: options.sandbox.clone(),
             lingers: false,
-            has_logs: !self.stdout.is_empty(),
+            has_logs,
+            masked: if has_logs {
+                options.masked.clone()
+            } else {
+                Vec::new()
+            },
             detaches: self.purpose == Purpose::Remote,
             has_ranks: false,
             default_interface: options.default_interface.clone(),

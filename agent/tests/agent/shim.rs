@@ -62,6 +62,7 @@ impl Scene {
             sandbox: Default::default(),
             lingers: false,
             has_logs: true,
+            masked: Vec::new(),
             detaches: false,
             has_ranks: false,
             is_killed_first: false,

@@ -57,6 +57,40 @@ async fn bytes_arrive_unchanged_and_one_file_keeps_the_order_of_both_streams() {
 }
 
 #[tokio::test]
+async fn secrets_are_masked_in_logs_and_in_no_other_output() {
+    // Each part must reach the log before the next one is printed.
+    let command = "await() { until grep -q \"$1\" ../spool/stdout.txt; do sleep 0.02; done; }
+        printf '50%% steps'; await steps; printf ' a=s3cr'; await a=; printf 'et b=s3c'";
+    let mut step = bash(command, to_file);
+    let log = step.path("spool/stdout.txt");
+    step.spec.slurm.as_mut().unwrap().files.logs[0] = Some(log);
+    step.spec.stdout.spool = step.path("spool/step");
+    let script = bash(command, |task| {
+        task.is_script = true;
+        to_file(task);
+    });
+    let (masked, plain) = ("50% steps a=*** b=s3c", "50% steps a=s3cret b=s3c");
+    for (mut scene, files) in [
+        (Scene::new(command), &[("share/stdout.txt", masked)][..]),
+        (
+            script,
+            &[("spool/stdout.txt", masked), ("work/logs/out", plain)],
+        ),
+        (
+            step,
+            &[("spool/stdout.txt", masked), ("work/logs/out", plain)],
+        ),
+        (bash(command, |_| {}), &[("spool/stdout.txt", plain)]),
+    ] {
+        scene.spec.masked = vec!["s3cret".to_owned()];
+        assert_eq!(scene.run().await.exit_code, 0);
+        for (file, expected) in files {
+            assert_eq!(scene.read(file), *expected, "{file}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_tasks_of_a_step_truncate_their_common_file_once() {
     let mut scene = bash("echo new", to_file);
     std::fs::create_dir(scene.path("work/logs")).unwrap();

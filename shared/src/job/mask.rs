@@ -16,7 +16,8 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
-pub(super) const HIDDEN: &str = "***";
+/// What stands in the place of a secret.
+pub const HIDDEN: &str = "***";
 /// Shortest part of a secret that is hidden on its own: a line, or the password of a URL.
 const MIN_PART_BYTES: usize = 4;
 /// This many letters and digits of a secret in a row are hidden, whatever stands between them. That
@@ -74,6 +75,14 @@ impl Mask {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
+    }
+
+    /// The exact values that are hidden in logs. A value's line end stays in the log.
+    pub fn log_values(&self) -> impl Iterator<Item = String> {
+        let is_long = |part: &&str| part.len() >= MIN_CREDENTIAL_BYTES;
+        let parts = self.parts.iter();
+        let parts = parts.filter_map(move |part| [part.trim(), part].into_iter().find(is_long));
+        parts.map(str::to_owned)
     }
 
     /// The end of a job's output, for quoting. If it `is_cut`, the first line is left out, because

@@ -1,11 +1,11 @@
-//! `logs`: the latency of a line from a task to a client that follows the log, and how fast one
-//! client reads a long log.
+//! `logs`: the latency of a line from a task to a client that follows the log, and how fast a task
+//! writes a long log and one client reads it.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use serde_json::{Value, json};
-use trainyard_proto::v1::StreamLogsRequest;
+use trainyard_proto::v1::{EnvironmentVariableWithSecretValue, StreamLogsRequest};
 use trainyard_runtime::client::Client;
 
 use crate::calls;
@@ -22,6 +22,9 @@ pub(crate) struct LogsArgs {
     /// Size of the long log, in megabytes
     #[arg(long, value_name = "MB", default_value_t = 400, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     megabytes: u32,
+    /// Number of secrets of each job, which are masked in its log
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000))]
+    secrets: u32,
 }
 
 /// Runs the benchmark.
@@ -31,19 +34,23 @@ pub(crate) async fn run(rig_args: &RigArgs, args: &LogsArgs) -> Result<Value> {
     calls::prepare(&client, 1).await?;
     let out = rig.task_dir().display().to_string();
     eprintln!("following {} lines", args.lines);
-    submit(&client, "lines", &chatter(args.lines), &out).await?;
+    submit_with_secrets(&client, "lines", &chatter(args.lines), &out, args.secrets).await?;
     let ways = follow(&client, "lines").await?;
     eprintln!("reading {} MB", args.megabytes);
     let bytes = u64::from(args.megabytes) * 1_000_000;
     let command = format!("yes 0123456789abcdef0123456789abcdef | head -c {bytes}");
-    submit(&client, "long", &command, &out).await?;
+    let begin = Instant::now();
+    submit_with_secrets(&client, "long", &command, &out, args.secrets).await?;
     calls::require_success(&calls::wait_for_job(&client, "long").await?)?;
+    let writing = begin.elapsed();
     let took = read(&client, "long", bytes).await?;
     Ok(json!({
         "line_p50_ms": ways.percentile_ms(50),
         "line_p99_ms": ways.percentile_ms(99),
         "line_max_ms": ways.max_ms(),
         "mb_per_second": round(f64::from(args.megabytes) / took.as_secs_f64()),
+        "written_mb_per_second": round(f64::from(args.megabytes) / writing.as_secs_f64()),
+        "secrets": args.secrets,
         "lines": args.lines,
         "megabytes": args.megabytes,
         "schedulers": rig_args.schedulers,
@@ -58,7 +65,25 @@ pub(crate) fn chatter(lines: u32) -> String {
 
 /// Creates a job that takes a whole node.
 pub(crate) async fn submit(client: &Client, id: &str, command: &str, out: &str) -> Result<()> {
-    let spec = calls::job_spec(calls::BUSY, command, out, 0);
+    submit_with_secrets(client, id, command, out, 0).await
+}
+
+async fn submit_with_secrets(
+    client: &Client,
+    id: &str,
+    command: &str,
+    out: &str,
+    secrets: u32,
+) -> Result<()> {
+    let mut spec = calls::job_spec(calls::BUSY, command, out, 0);
+    spec.secrets.extend((1..=secrets).map(|number| {
+        let digits = u64::from(number).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        EnvironmentVariableWithSecretValue {
+            name: format!("SECRET_{number}"),
+            value: format!("{digits:016x}").repeat(2),
+            value_secret_reference: None,
+        }
+    }));
     let made = calls::create_job(client, id.to_owned(), &spec).await;
     made.map(drop)
         .map_err(|status| BenchError::new(format!("cannot create a job: {status}")))

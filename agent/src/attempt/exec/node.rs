@@ -30,6 +30,7 @@ pub(crate) async fn enter(host: &Host, entry: ExecCommand) -> Result<RunningComm
         sandbox: Sandbox::default(),
         lingers: false,
         has_logs: false,
+        masked: Vec::new(),
         detaches: false,
         has_ranks: false,
         is_killed_first: false,

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use trainyard_proto::v1::{Assignment, StopCause};
 use trainyard_shared::job::heterogeneous::has_script;
+use trainyard_shared::job::mask::Mask;
+use trainyard_shared::job::secret_values::in_environment;
 
 use super::Runner;
 use super::{signals, timing};
@@ -115,6 +117,10 @@ impl Runner {
         }
         let mut spec = plan.spec(layout, &self.host.confinement, &self.spec_options(layout));
         self.name_devices(&mut spec.env);
+        if task.files.logs.iter().any(Option::is_some) {
+            let own = Mask::from_iter(in_environment(&task.environment));
+            spec.masked = self.mask().log_values().chain(own.log_values()).collect();
+        }
         let constraints = self.assignment.spec.iter().flat_map(|it| &it.constraints);
         let mut stop_signals = constraints.map(|it| &it.stop_signal);
         TaskSpec {

@@ -26,6 +26,7 @@ impl Runner {
             default_interface: self.default_interface(),
             bounds: self.bounds(layout),
             is_killed_first: !memory::is_reserved(self.assignment.spec.as_ref()),
+            masked: self.mask().log_values().collect(),
             sandbox: self.sandbox(layout),
         }
     }

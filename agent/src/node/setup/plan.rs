@@ -150,6 +150,7 @@ impl Plan {
             spool: run.spool().join(name),
             share: (!is_withheld).then(|| path.join(name)),
         };
+        let mask = Mask::from_iter(wanted.secrets.iter().map(|secret| secret.value.clone()));
         let spec = TaskSpec {
             umask: None,
             name: "setup".to_owned(),
@@ -183,6 +184,7 @@ impl Plan {
             sandbox: Sandbox::default(),
             lingers: false,
             has_logs: true,
+            masked: mask.log_values().collect(),
             detaches: false,
             has_ranks: false,
             is_killed_first: false,
@@ -201,11 +203,7 @@ impl Plan {
                 withheld,
                 spec,
                 stderr,
-                mask: wanted
-                    .secrets
-                    .iter()
-                    .map(|secret| secret.value.clone())
-                    .collect(),
+                mask,
             }),
         })
     }

@@ -15,6 +15,7 @@ use trainyard_shared::job::files::ORDER_PREFIX;
 
 use super::copier::timeout_until;
 use super::dropped_output::DroppedOutput;
+use super::log_mask::LogMask;
 use super::protocol::{Stream, TaskSpec};
 use super::task::{Pipes, StartError, open_spool, output_pipe};
 
@@ -62,6 +63,7 @@ struct Log {
     pipe: File,
     spool: File,
     dropped: DroppedOutput,
+    mask: LogMask,
     /// False once all writers have closed the pipe.
     is_open: bool,
 }
@@ -70,6 +72,17 @@ impl Log {
     fn append(&mut self, bytes: &[u8]) -> bool {
         self.dropped.append(&mut self.spool, bytes)
     }
+}
+
+/// The next output for a log.
+#[derive(Clone, Copy)]
+enum Piece {
+    /// This many bytes of the buffer.
+    Read(usize),
+    /// What the mask releases in a pause.
+    Released,
+    /// What the mask holds at the end.
+    Last,
 }
 
 impl LogPipes {
@@ -91,6 +104,7 @@ impl LogPipes {
                 pipe,
                 spool,
                 dropped: DroppedOutput::default(),
+                mask: LogMask::new(&spec.masked),
                 is_open: true,
             });
             Ok(write)
@@ -118,10 +132,13 @@ impl LogPipes {
             let open = self.logs.iter().filter(|log| log.is_open);
             let fds = (events.iter().copied()).chain(open.map(|log| log.pipe.as_fd()));
             let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-            let ready = poll(&mut fds, deadline.map_or(PollTimeout::NONE, timeout_until));
+            let releases = self.logs.iter().filter_map(|log| log.mask.release_at());
+            let until = releases.chain(deadline).min();
+            let ready = poll(&mut fds, until.map_or(PollTimeout::NONE, timeout_until));
             let is_ready = |fd: &PollFd<'_>| fd.any() != Some(false);
             let has_event = fds.iter().take(events.len()).any(is_ready);
-            if ready.is_err() || !fds.iter().skip(events.len()).any(is_ready) {
+            let has_output = fds.iter().skip(events.len()).any(is_ready);
+            if ready.is_err() || !has_output && until == deadline {
                 return;
             }
             self.pass();
@@ -137,6 +154,14 @@ impl LogPipes {
             if !self.pass() {
                 return;
             }
+        }
+    }
+
+    /// Copies the last output of a task that has ended.
+    pub(super) fn finish(&mut self) {
+        self.flush();
+        for index in 0..self.logs.len() {
+            self.store(index, Piece::Last);
         }
     }
 
@@ -159,20 +184,37 @@ impl LogPipes {
                 self.buffer = vec![0; CHUNK_BYTES];
             }
             match log.pipe.read(&mut self.buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.store(index, Piece::Released);
+                }
                 Ok(0) | Err(_) => {
                     log.append(&[]);
                     log.is_open = false;
+                    self.store(index, Piece::Last);
                 }
                 Ok(length) => {
                     has_moved = true;
-                    self.order.note(index, &self.logs);
-                    if self.logs[index].append(&self.buffer[..length]) {
-                        self.copied_bytes += length as u64;
-                    }
+                    self.store(index, Piece::Read(length));
                 }
             }
         }
         has_moved
+    }
+
+    /// Appends what the log's mask lets pass.
+    fn store(&mut self, index: usize, piece: Piece) {
+        let mut mask = std::mem::take(&mut self.logs[index].mask);
+        let bytes = match piece {
+            Piece::Read(length) => mask.push(&self.buffer[..length]),
+            Piece::Released => mask.release(),
+            Piece::Last => mask.finish(),
+        };
+        if !bytes.is_empty() {
+            self.order.note(index, &self.logs);
+            if self.logs[index].append(bytes) {
+                self.copied_bytes += bytes.len() as u64;
+            }
+        }
+        self.logs[index].mask = mask;
     }
 }

@@ -36,6 +36,7 @@ mod job_groups;
 pub(crate) mod lease;
 mod limits;
 mod log_limit;
+mod log_mask;
 mod log_pipes;
 mod nccl;
 mod node_guard;

@@ -91,6 +91,10 @@ pub struct TaskSpec {
     /// files.
     #[serde(default)]
     pub has_logs: bool,
+    /// The values that are masked in its logs, and in [`StreamFiles::logs`]. Its other output is
+    /// never altered.
+    #[serde(default)]
+    pub masked: Vec<String>,
     /// Where stdout goes.
     pub stdout: Stream,
     /// Where stderr goes.

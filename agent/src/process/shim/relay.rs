@@ -8,7 +8,7 @@
 //!
 //! The spool of a script is a log: what a full disk refuses is replaced by a mark. Any other spool
 //! is the only way to `srun` or `trainyard-run`, so the task blocks while the disk is full, and
-//! fails if its output cannot be stored in the end.
+//! fails if its output cannot be stored in the end. Secrets are masked only in logs.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -23,8 +23,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Whence, lseek};
 
-use super::copier::{Copier, MOVED, is_remote};
+use super::copier::{Copier, MOVED, is_remote, timeout_until};
 use super::dropped_output::DroppedOutput;
+use super::log_mask::LogMask;
 use super::protocol::{SlurmTask, Stream, StreamFiles, TaskSpec, leave_pipes};
 use super::signals::SignalFile;
 use super::slurm_exec::OPENED;
@@ -58,8 +59,8 @@ const BACKLOG_MAX: u64 = 64 << 20;
 /// The backlog on a disk with little room. It must exceed what a client receives before it
 /// confirms.
 const BACKLOG_MIN: u64 = 2 << 20;
-/// Milliseconds between two checks of a full spool.
-const BACKLOG_CHECK_MS: u16 = 10;
+/// Time between two checks of a full spool.
+const BACKLOG_CHECK: Duration = Duration::from_millis(10);
 
 /// One pipe and its destinations.
 struct Channel {
@@ -77,6 +78,7 @@ struct Channel {
     log: Option<File>,
     /// Only for a log.
     dropped: DroppedOutput,
+    mask: LogMask,
     spooled: u64,
     path: Option<UserPath>,
     file: Option<File>,
@@ -258,6 +260,7 @@ fn follow(channels: &mut [Channel], control: &OwnedFd, report: &File, mut reply:
     while !has_ended {
         let count = channels.len();
         for channel in &mut *channels {
+            channel.write_held(LogMask::release);
             channel.store(
                 channel
                     .refused_at
@@ -265,11 +268,13 @@ fn follow(channels: &mut [Channel], control: &OwnedFd, report: &File, mut reply:
             );
         }
         let mut open: Vec<_> = channels.iter_mut().filter(|it| !it.is_full()).collect();
-        let timeout = (open.len() < count).then_some(BACKLOG_CHECK_MS);
+        let check = (open.len() < count).then(|| Instant::now() + BACKLOG_CHECK);
+        let releases = open.iter().filter_map(|it| it.mask.release_at());
+        let until = releases.chain(check).min();
         let pipes = open.iter().filter_map(|it| it.pipe.as_ref());
         let fds = std::iter::once(control.as_fd()).chain(pipes.map(File::as_fd));
         let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-        let _ = poll(&mut fds, PollTimeout::from(timeout));
+        let _ = poll(&mut fds, until.map_or(PollTimeout::NONE, timeout_until));
         let has_message = fds.first().and_then(PollFd::any).unwrap_or(false);
         for channel in &mut open {
             channel.pass(&mut buffer);
@@ -286,7 +291,8 @@ fn follow(channels: &mut [Channel], control: &OwnedFd, report: &File, mut reply:
                     let _ = reply.write_all(&[MOVED]);
                 }
             } else if let Some(stderr) = channels.last_mut() {
-                stderr.write(message);
+                // A notice must not come between the halves of a secret in the mask.
+                stderr.write(message, &mut LogMask::default());
             }
         }
     }
@@ -330,6 +336,7 @@ impl Channel {
             refused_at: None,
             log: None,
             dropped: DroppedOutput::default(),
+            mask: LogMask::new(&spec.masked),
             spooled: 0,
             path: path.clone(),
             file: None,
@@ -361,7 +368,9 @@ impl Channel {
         match self.pipe.as_mut().map(|pipe| pipe.read(buffer)) {
             Some(Ok(0)) => self.pipe = None,
             Some(Ok(length)) => {
-                self.write(&buffer[..length]);
+                let mut mask = std::mem::take(&mut self.mask);
+                self.write(&buffer[..length], &mut mask);
+                self.mask = mask;
                 return true;
             }
             Some(Err(_)) | None => {}
@@ -369,14 +378,30 @@ impl Channel {
         false
     }
 
-    fn write(&mut self, bytes: &[u8]) {
+    fn write(&mut self, bytes: &[u8], mask: &mut LogMask) {
         let written = self.file.as_mut().map(|file| file.write_all(bytes));
-        self.write_spool(bytes);
-        if let Some(log) = &mut self.log {
-            self.dropped.append(log, bytes);
+        if self.is_data {
+            self.write_spool(bytes);
         }
+        self.write_log(mask.push(bytes));
         if let Some(Err(error)) = written {
             self.fail(&error);
+        }
+    }
+
+    fn write_log(&mut self, masked: &[u8]) {
+        if !self.is_data {
+            self.write_spool(masked);
+        } else if let Some(log) = &mut self.log {
+            self.dropped.append(log, masked);
+        }
+    }
+
+    /// Logs output that the mask has held back.
+    fn write_held(&mut self, take: fn(&mut LogMask) -> &[u8]) {
+        let held = take(&mut self.mask).to_vec();
+        if !held.is_empty() {
+            self.write_log(&held);
         }
     }
 
@@ -429,6 +454,7 @@ impl Channel {
     /// Marks output that the log lacks at its end, and makes the file complete for readers on other
     /// hosts.
     fn finish(&mut self) -> Result<(), String> {
+        self.write_held(LogMask::finish);
         self.write_spool(&[]);
         let remote = self.file.as_ref().filter(|file| is_remote(file));
         if let Some(Err(error)) = remote.map(File::sync_data) {

@@ -154,7 +154,7 @@ pub(super) fn run(spec: &TaskSpec) -> Result<(), RunError> {
     supervisor.dismiss_guard();
     // Nothing is left to fence, and the copier may outlast the lease.
     supervisor.lease = None;
-    supervisor.pipes.flush();
+    supervisor.pipes.finish();
     if let Some(line) = supervisor.filters.notice() {
         match &supervisor.relay {
             Some(relay) => relay.process.notify(&line),

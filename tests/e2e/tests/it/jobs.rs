@@ -272,8 +272,8 @@ fn a_secret_reaches_the_tasks_and_nothing_else() {
     cluster.open_workspace(1).unwrap();
     let open = cluster.open_folder("open").unwrap();
     let gate = Gate::new(&open, "gate").unwrap();
-    // Told in pieces, so that the logs do not hold it.
-    let tell = "echo ${#TOKEN} ${TOKEN%%-*} ${TOKEN##*-}";
+    // The whole value is masked, so its pieces show that it has arrived.
+    let tell = "echo ${#TOKEN} ${TOKEN%%-*} ${TOKEN##*-} $TOKEN";
     let job = JobFile::custom(tell)
         .preparation(&format!("{}; {tell}", gate.wait_command()))
         .set("secrets", json!([{ "name": "TOKEN" }]));
@@ -310,7 +310,7 @@ fn a_secret_reaches_the_tasks_and_nothing_else() {
     cluster.node("node-1").daemon.start().unwrap();
     gate.open().unwrap();
     assert_eq!(cluster.wait("secretive").unwrap(), 0);
-    let told = format!("{} open sesame\n", SECRET.len());
+    let told = format!("{} open sesame ***\n", SECRET.len());
     assert_eq!(cluster.log("secretive", "stdout.txt").unwrap(), told);
     assert_eq!(
         cluster.log("secretive", "stdout-job_prep.txt").unwrap(),

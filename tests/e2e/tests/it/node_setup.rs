@@ -73,7 +73,7 @@ const COUNT: &str = "echo run >>$AZ_BATCHAI_MOUNT_ROOT/share/runs";
 fn a_node_takes_jobs_once_its_setup_task_has_ended_and_again_after_a_retry() {
     let cluster = Cluster::builder().start().unwrap();
     let command = format!(
-        "{COUNT}; echo $GREETING ${{#KEY}}; id -u; [ -e $AZ_BATCHAI_MOUNT_ROOT/share/good ] || {{ echo no drive >&2; exit 7; }}"
+        "{COUNT}; echo $GREETING ${{#KEY}} $KEY; id -u; [ -e $AZ_BATCHAI_MOUNT_ROOT/share/good ] || {{ echo no drive >&2; exit 7; }}"
     );
     open(&cluster, &command);
     cluster.wait_node("node-1", "unusable").unwrap();
@@ -85,7 +85,7 @@ fn a_node_takes_jobs_once_its_setup_task_has_ended_and_again_after_a_retry() {
     );
     assert!(show(&cluster).to_string().contains("NodeSetupTaskFailed"));
     let log = |name: &str| fs::read_to_string(logs(&cluster).join(name)).unwrap();
-    let told = format!("hello {}\n0\n", SECRET.len());
+    let told = format!("hello {} ***\n0\n", SECRET.len());
     assert_eq!(log("stdout-node-1.txt"), told);
     assert!(!show(&cluster).to_string().contains(SECRET));
     assert_eq!(log("stderr-node-1.txt"), "no drive\n");

@@ -23,6 +23,7 @@ END
 trainyard run -d -n here --here -- python3 fail.py
 trainyard run -d -n gang --here --nodes 2 --each-node -- 'set -x; false $HF_TOKEN'
 trainyard run -d -n secret --secret HF_TOKEN -- python3 fail.py
+trainyard run -d -n flag --env HF_TOKEN -- python3 fail.py
 trainyard run -d -n setup --here --setup 'python3 fail.py' -- true
 trainyard job create -n file -f job.yaml
 echo 'workingDirectory: /missing/$HF_TOKEN' >>job.yaml
@@ -41,7 +42,7 @@ while [ -e /proc/$agent ]; do sleep 0.2; done
 xargs -0 env <arguments >>../dev/logs/restarted.log 2>&1 &
 touch go
 """
-JOBS = 11
+JOBS = 12
 COLLECT = """
 mkdir seen; cd seen
 trainyard job export >export; trainyard events -o json >events; trainyard audit -o json >audit

@@ -19,7 +19,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_runtime::private_dir;
 use trainyard_shared::job::log_metrics::last_value;
-use trainyard_shared::job::remote_storage;
+use trainyard_shared::job::{encrypted_variables, remote_storage};
 
 use crate::isolation::PrivateDirs;
 use crate::isolation::container::Container;
@@ -369,6 +369,7 @@ pub fn begin(dir: &Path, assignment: &Assignment) -> io::Result<()> {
     }
     if let Some(spec) = &mut stored.spec {
         spec.secrets.clear();
+        encrypted_variables::take(&mut spec.environment_variables);
         spec.caller_environment.clear();
         if let Some(slurm) = &mut spec.slurm_settings {
             slurm.script.clear();

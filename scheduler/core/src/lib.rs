@@ -60,6 +60,7 @@ pub use model::outcome::{
     AttemptTurn, Change, Event, EventKind, Outcome, Refusal, RefusalKind, Reply,
 };
 pub use model::samples::Samples;
+pub use model::sealed_parts;
 pub use query::filter;
 pub use query::housekeeping;
 pub use query::job_selection::{SelectedJob, Selection};

@@ -15,12 +15,14 @@ use ring::digest::{SHA256, digest};
 use ring::hmac;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tonic::Status;
-use trainyard_core::State;
+use trainyard_core::{State, sealed_parts};
 use trainyard_proto::v1::{
-    Desired, EnvironmentVariableWithSecretValue, JobSpec, NodeSetup, PrivateRegistryCredentials,
-    RemoteStorage, RemoteVolume, SharedDirectory, SlurmSettings, StorageCredentials,
+    Desired, EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec, NodeSetup,
+    PrivateRegistryCredentials, RemoteStorage, RemoteVolume, SharedDirectory, SlurmSettings,
+    StorageCredentials,
 };
 use trainyard_runtime::tls::{self, TlsError};
+use trainyard_shared::job::encrypted_variables::{self, is_encrypted};
 use trainyard_shared::job::remote_storage;
 use trainyard_store::v1::SecretValues;
 
@@ -130,7 +132,22 @@ impl Keyring {
 
     /// Seals values. Nothing for none.
     pub fn seal(&self, values: &SecretValues) -> Option<Vec<u8>> {
-        self.seal_for("", values.encode_to_vec())
+        let seal = |values: &SecretValues| self.seal_for("", values.encode_to_vec());
+        if values.encrypted_variables.is_empty() {
+            return seal(values);
+        }
+        let mut others = values.clone();
+        let variables = SecretValues {
+            encrypted_variables: std::mem::take(&mut others.encrypted_variables),
+            ..SecretValues::default()
+        };
+        let has_others = others != SecretValues::default();
+        let others = if has_others {
+            seal(&others)?
+        } else {
+            Vec::new()
+        };
+        Some(sealed_parts::join(&others, &seal(&variables)?))
     }
 
     /// Seals bytes so that only [`Keyring::open_for`] with the same purpose opens them. `None`:
@@ -153,7 +170,12 @@ impl Keyring {
     /// # Errors
     /// It cannot be.
     pub fn open(&self, sealed: &[u8]) -> Result<SecretValues, DecryptError> {
-        let opened = self.open_for("", sealed)?;
+        let (others, last) = sealed_parts::split(sealed).unwrap_or((&[], sealed));
+        let mut opened = self.open_for("", last)?;
+        if !others.is_empty() {
+            // Two encoded messages in a row are decoded as one.
+            opened.extend(self.open_for("", others)?);
+        }
         SecretValues::decode(opened.as_slice()).map_err(|_| DecryptError::Damaged)
     }
 
@@ -291,11 +313,14 @@ impl Keyring {
 
     fn put(&self, into: &mut impl HasSecrets, sealed: Option<&[u8]>) -> Result<(), DecryptError> {
         let has_script = into.slurm_settings().is_some() || into.environment().is_some();
+        let has_encrypted = into.variables().iter().any(is_encrypted);
         let (variables, credentials) = into.places();
-        if variables.is_empty() && credentials.is_none() && !has_script {
+        if variables.is_empty() && credentials.is_none() && !has_script && !has_encrypted {
             return Ok(());
         }
         let values = self.open(sealed.ok_or(DecryptError::Damaged)?)?;
+        encrypted_variables::restore(into.variables(), &values.encrypted_variables)
+            .ok_or(DecryptError::Damaged)?;
         exchange(into, values);
         Ok(())
     }
@@ -355,9 +380,18 @@ pub trait HasSecrets {
     fn environment(&mut self) -> Option<&mut Vec<String>> {
         None
     }
+
+    /// The variables of which some may be encrypted.
+    fn variables(&mut self) -> &mut [EnvironmentVariable] {
+        &mut []
+    }
 }
 
 impl HasSecrets for JobSpec {
+    fn variables(&mut self) -> &mut [EnvironmentVariable] {
+        &mut self.environment_variables
+    }
+
     fn environment(&mut self) -> Option<&mut Vec<String>> {
         self.inherit_environment
             .then_some(&mut self.caller_environment)
@@ -403,6 +437,7 @@ fn exchange(resource: &mut impl HasSecrets, values: SecretValues) -> SecretValue
     SecretValues {
         script,
         environment,
+        encrypted_variables: Vec::new(),
         variables: variables
             .iter_mut()
             .map(|variable| replace(&mut variable.value, new.next().unwrap_or_default()))

@@ -11,6 +11,7 @@ pub mod curve;
 pub mod curve_file;
 pub mod default_cluster;
 pub mod displayed_state;
+pub mod encrypted_variables;
 pub mod error_code;
 pub mod expansion;
 pub mod file_pattern;

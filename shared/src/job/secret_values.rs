@@ -3,7 +3,7 @@
 
 use trainyard_proto::v1::JobSpec;
 
-use super::inherited;
+use super::{encrypted_variables, inherited};
 
 /// Shorter values in a submitter's environment are switches, as in `USE_TOKEN=true`. Masking them
 /// would garble errors.
@@ -26,10 +26,12 @@ const TOKEN_PREFIXES: &str = "AIza AKIA ASIA eyJ gho_ ghp_ ghs_ github_pat_ glpa
 const CREDENTIAL_PARTS: &str = "accountkey=|accesskey=|access_key=|api_key=|api-key=|apikey=|password=|;pwd=|secret=|signature=|?sig=|&sig=|?token=|&token=|\
     access_token=|\"password\":|secret\":|authorization:|authorization=|bearer |private key-----|hooks.slack.com/|/api/webhooks/|.webhook.office.com/";
 
-/// The values of the job's `secrets`, and the credentials in its inherited environment and script.
+/// The values of the job's `secrets`, and the credentials in its variables, inherited environment
+/// and script.
 pub fn of(spec: &JobSpec) -> Vec<String> {
     let declared = spec.secrets.iter().map(|secret| secret.value.clone());
     declared
+        .chain(encrypted_variables::values(&spec.environment_variables))
         .chain(in_environment(hidden_entries(spec)))
         .collect()
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use trainyard_proto::v1::AttemptNodePhase;
+use trainyard_shared::job::encrypted_variables::is_credential;
 use trainyard_shared::text::signals;
 
 use super::allocation::{self, Hold};
@@ -180,6 +181,12 @@ impl Runner {
         launch::flight_recorder::add(spec, layout, &mut variables);
         for (name, _) in spec.into_iter().flat_map(caller::inherited) {
             variables.remove(name);
+        }
+        let own = spec
+            .into_iter()
+            .flat_map(|spec| &spec.environment_variables);
+        for variable in own.filter(|variable| is_credential(variable)) {
+            variables.remove(&variable.name);
         }
         let is_secret = |name: &str| spec.is_some_and(|s| s.secrets.iter().any(|x| x.name == name));
         let text: String = variables

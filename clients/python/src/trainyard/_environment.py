@@ -111,10 +111,7 @@ def read_secret(path: str | os.PathLike[str], option: str) -> str:
 def add_variables(spec: job_pb2.JobSpec, variables: Iterable[tuple[str, object]]) -> None:
     """Applies the argument `environment`."""
     for name, given in variables:
-        value = value_of(name, given, "environment")
-        if looks_secret(name, value):
-            warn(f"environment[{name}]: every reader of the workspace can see this value; if it is a secret, pass it in secrets")
-        set_variable(spec, name, literal(value))
+        set_variable(spec, name, literal(value_of(name, given, "environment")))
 
 
 def launcher_variables(spec: job_pb2.JobSpec) -> set[str]:

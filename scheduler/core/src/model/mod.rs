@@ -27,6 +27,7 @@ pub(crate) mod restarts;
 pub(crate) mod retry;
 pub(crate) mod run_time;
 pub(crate) mod samples;
+pub mod sealed_parts;
 pub(crate) mod sets;
 pub(crate) mod stops;
 pub(crate) mod subtasks;

@@ -1,5 +1,5 @@
-//! Keeps the sealed script and environment of a job that did not succeed, so that the job can
-//! be retried.
+//! Keeps the sealed script, environment and encrypted variables of a job that did not succeed, so
+//! that the job can be retried.
 //!
 //! They are deleted after [`KEPT_DAYS`], or earlier, oldest first, when all of them take more than
 //! [`MAX_BYTES`]. The secrets of every other job are deleted as soon as it is over.
@@ -11,7 +11,7 @@ use trainyard_proto::v1::{ExecutionState, Job};
 
 use crate::model::job::{end_key, has_secrets, is_batch_job, is_over};
 use crate::model::levels::Feature;
-use crate::model::time;
+use crate::model::{sealed_parts, time};
 use crate::state::State;
 
 /// Days for which a script is kept after its job has ended.
@@ -27,10 +27,28 @@ impl State {
             && job.execution_state() == ExecutionState::Failed
             && (is_batch_job(job) || job.spec.iter().any(|spec| spec.inherit_environment))
             && !job.spec.as_ref().is_some_and(has_secrets);
+        let is_kept = is_kept || self.keep_only_variables(name, job).is_some();
         match self.secrets.get(&**name).filter(|_| is_kept) {
-            Some(sealed) => (self.indexes.scripts).insert(end_key(job), name, sealed.len()),
+            Some(sealed) => (self.indexes.scripts).insert(end_key(job), name, sealed),
             None => drop(self.secrets.remove(&**name)),
         }
+    }
+
+    /// Reduces the sealed values of a failed job to its encrypted variables, if it has any.
+    fn keep_only_variables(&mut self, name: &str, job: &Job) -> Option<()> {
+        let is_wanted = self.level.has(Feature::ENCRYPTED_VARIABLES)
+            && job.execution_state() == ExecutionState::Failed;
+        let (others, variables) =
+            sealed_parts::split(self.secrets.get(name).filter(|_| is_wanted)?)?;
+        if !others.is_empty() {
+            let kept = sealed_parts::join(&[], variables);
+            // The jobs of an array continue to share theirs.
+            let sibling = self.indexes.scripts.sibling(&end_key(job));
+            let shared = sibling.and_then(|sibling| self.secrets.get(&**sibling));
+            let shared = shared.filter(|shared| ***shared == *kept).cloned();
+            self.keep_secrets(name, &shared.unwrap_or_else(|| kept.into()));
+        }
+        Some(())
     }
 
     /// Builds the index after a snapshot was read.
@@ -39,7 +57,7 @@ impl State {
         for (name, sealed) in sealed.filter(|(name, _)| self.jobs.model(name).is_none()) {
             let job = self.jobs.lean(name).filter(|job| is_over(job));
             if let Some((job, name)) = job.zip(self.jobs.key(name)) {
-                (self.indexes.scripts).insert(end_key(&job), &name, sealed.len());
+                (self.indexes.scripts).insert(end_key(&job), &name, sealed);
             }
         }
     }

@@ -13,7 +13,10 @@ use trainyard_store::v1::Command;
 
 /// New fields that do not raise the level of a command, such as those that only `apply` writes.
 /// Each has the feature that the code asks for before it sets the field.
-const GUARDED: &[(&str, Feature)] = &[];
+const GUARDED: &[(&str, Feature)] = &[(
+    ".trainyard.store.v1.SecretValues.encrypted_variables",
+    Feature::ENCRYPTED_VARIABLES,
+)];
 
 const STORE: &str = ".trainyard.store.v1.";
 

@@ -1,6 +1,6 @@
 //! How long the state keeps the sealed secrets of a resource: as long as somebody may need them.
 
-use trainyard_core::{Reply, State};
+use trainyard_core::{Reply, State, sealed_parts};
 use trainyard_proto::v1::{Cluster, ExecutionState, Job, ParameterSweep, SweepParameter};
 use trainyard_store::v1::{self as store, command::Kind};
 
@@ -9,6 +9,10 @@ use crate::world::{World, job, spec};
 const SEALED: &[u8] = b"sealed";
 
 fn submit(w: &mut World, id: &str) {
+    submit_sealed(w, id, SEALED.to_vec());
+}
+
+fn submit_sealed(w: &mut World, id: &str, secrets: Vec<u8>) {
     w.ok(Kind::CreateJob(store::CreateJob {
         job: Some(Job {
             name: job(id),
@@ -16,9 +20,32 @@ fn submit(w: &mut World, id: &str) {
             spec: Some(spec(1)),
             ..Job::default()
         }),
-        secrets: SEALED.to_vec(),
+        secrets,
         ..store::CreateJob::default()
     }));
+}
+
+#[test]
+fn only_encrypted_variables_outlive_a_failed_job_and_only_for_a_while() {
+    let mut w = World::new(1, 0);
+    w.rise();
+    for (id, exit_code) in [("done", 0), ("failed", 1)] {
+        submit_sealed(&mut w, id, sealed_parts::join(SEALED, b"variables"));
+        w.run(id, exit_code);
+    }
+    let kept = sealed_parts::join(b"", b"variables");
+    let all = Vec::from_iter(w.state.all_sealed_secrets());
+    assert_eq!(all, [(&*job("failed"), &*kept)]);
+    assert_eq!(
+        State::from_snapshot(&w.state.to_snapshot()).unwrap(),
+        w.state
+    );
+    let mut before = w.time();
+    before.seconds += 1;
+    w.ok(Kind::DropScripts(store::DropScripts {
+        before: Some(before),
+    }));
+    assert_eq!(w.state.all_sealed_secrets().count(), 0);
 }
 
 #[test]

@@ -278,6 +278,9 @@ impl Call<'_> {
     }
 
     fn add_secrets(&mut self, job: &str) -> Result<(), Status> {
+        if self.given_secrets.is_none() && self.change.action() == JobAction::Retry {
+            return retries::check_kept(self.context, job);
+        }
         if let Some(given) = self.given_secrets
             && let Some(values) = retries::secrets_for(self.context, job, given)?
         {

@@ -389,6 +389,7 @@ impl JobService for Jobs {
         let request = request.into_inner();
         let name: JobName = name("name", &request.name)?;
         check_retry(&self.0, &name)?;
+        retries::check_kept(&self.0, name.as_str())?;
         let meant = store::JobReference {
             name: request.name,
             uid: String::new(),

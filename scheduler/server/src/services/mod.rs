@@ -18,6 +18,7 @@ mod groups;
 pub mod inside;
 mod job_changes;
 mod job_search;
+mod job_secrets;
 mod job_summaries;
 mod jobs;
 mod login;

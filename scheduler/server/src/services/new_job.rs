@@ -20,6 +20,7 @@ use trainyard_store::v1::{CreateExperiment, command::Kind};
 
 use super::continuation::Earlier;
 use super::fields::{check, check_request_id, child, name, required};
+use super::job_secrets;
 use crate::agents::storage::write_problem;
 use crate::auth;
 use crate::context::{Context, current_request, new_uid};
@@ -83,8 +84,10 @@ pub(super) async fn prepare(
     if !request.validate_only && parent.as_str() != request.parent {
         create_experiment(context, &parent).await?;
     }
+    let (secrets, warning) = job_secrets::seal(context, &mut spec)?;
+    warnings.extend(warning);
     Ok(NewJob {
-        secrets: context.secrets.take(&mut spec)?,
+        secrets,
         job: Job {
             spec: Some(spec),
             held: request.hold,
@@ -118,6 +121,7 @@ pub(super) async fn complete_job(
     spec.caller_environment
         .retain(|entry| entry.split('=').next().is_some_and(is_inherited));
     let mut warnings = Vec::from_iter(earlier.iter().flat_map(|it| it.complete(spec)));
+    job_secrets::check_values(spec)?;
     let has_default_output = storage::has_default_output(spec);
     warnings.extend(complete(context, name, spec, sweep.as_deref())?);
     let undefined = sweep::undefined_parameter(spec, sweep.as_deref());

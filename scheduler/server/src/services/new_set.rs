@@ -13,6 +13,7 @@ use trainyard_store::v1::{CreateJobSet, NewSetJob};
 
 use super::continuation::Earlier;
 use super::fields::{check, check_request_id, child};
+use super::job_secrets;
 use super::new_job::{self, read_file};
 use crate::context::Context;
 use crate::rpc::status;
@@ -60,11 +61,12 @@ pub(super) async fn prepare(
         let completed = new_job::complete_job(context, target, &mut spec, (None, namesake)).await;
         let (_, own) =
             completed.map_err(|refused| status::inside(refused, &format!("jobs[{index}]")))?;
+        let (secrets, warning) = job_secrets::seal(context, &mut spec)?;
         warnings.extend(
             own.iter()
+                .chain(&warning)
                 .map(|warning| format!("{}: {warning}", entry.name)),
         );
-        let secrets = context.secrets.take(&mut spec)?;
         for replica in replicas(entry.replicas) {
             let mut spec = spec.clone();
             spec.set_member.get_or_insert_default().replica = replica;

@@ -1,8 +1,11 @@
 //! What a retry needs beyond the job's record, and what its caller is told.
 
 use tonic::Status;
-use trainyard_proto::v1::{JobSpec, RetrySecrets};
+use trainyard_core::SCRIPT_KEPT_DAYS;
+use trainyard_proto::v1::{EnvironmentVariable, ExecutionState, JobSpec, RetrySecrets};
+use trainyard_shared::job::encrypted_variables::is_encrypted;
 use trainyard_shared::job::inherited::is_inherited;
+use trainyard_shared::job::variables::MAX_VARIABLE_BYTES;
 use trainyard_shared::names::ids;
 use trainyard_shared::text::plural;
 use trainyard_shared::validate;
@@ -17,7 +20,59 @@ use crate::secrets;
 /// Most jobs and arrays that a hint names.
 const MAX_NAMES: usize = 20;
 
-/// The values to seal for a job that had secrets. `None` if it had none.
+/// Refuses a retry without new values, if the job's encrypted variables were deleted.
+pub(super) fn check_kept(context: &Context, name: &str) -> Result<(), Status> {
+    let state = context.state();
+    let job = state
+        .sealed_secrets(name)
+        .is_none()
+        .then(|| state.job(name));
+    let failed = (job.flatten()).filter(|job| job.execution_state() == ExecutionState::Failed);
+    let specs = failed.iter().flat_map(|job| &job.spec);
+    let mut variables = specs.flat_map(|spec| &spec.environment_variables);
+    let lost = variables.find(|variable| is_encrypted(variable));
+    lost.map_or(Ok(()), |variable| Err(deleted(name, variable)))
+}
+
+fn deleted(job: &str, variable: &EnvironmentVariable) -> Status {
+    let text = format!(
+        "the value of {0} in {job} was deleted, because it is kept for at most {SCRIPT_KEPT_DAYS} days; pass --secret {0}",
+        variable.name
+    );
+    status::precondition("SECRETS", job, text)
+}
+
+/// The job's encrypted variables, with the given values or else the kept ones.
+fn variables_for(
+    (name, spec): (&str, &JobSpec),
+    given: &RetrySecrets,
+    kept: Option<&SecretValues>,
+) -> Result<Vec<EnvironmentVariable>, Status> {
+    let encrypted = (spec.environment_variables.iter()).filter(|variable| is_encrypted(variable));
+    let found = encrypted.map(|variable| {
+        let Some(again) = given.variables.iter().rfind(|it| it.name == variable.name) else {
+            let mut kept = kept.into_iter().flat_map(|kept| &kept.encrypted_variables);
+            let kept = kept.find(|kept| kept.name == variable.name);
+            return kept.cloned().ok_or_else(|| deleted(name, variable));
+        };
+        let size = again.name.len() + again.value.len();
+        if again.value.is_empty() || again.value.contains('\0') || size >= MAX_VARIABLE_BYTES {
+            let text = format!(
+                "{} needs a value that is shorter than 128 KiB and has no NUL",
+                again.name
+            );
+            return Err(status::invalid_field("secrets", text));
+        }
+        Ok(EnvironmentVariable {
+            name: again.name.clone(),
+            value: again.value.replace('$', "\\$"),
+        })
+    });
+    found.collect()
+}
+
+/// The values to seal for a job that had secrets, or that gets new values for its encrypted
+/// variables. `None` if it needs nothing beyond what was kept.
 pub(super) fn secrets_for(
     context: &Context,
     name: &str,
@@ -53,8 +108,15 @@ pub(super) fn secrets_for(
         credentials.password.clone_from(&given.registry_password);
         has_secrets = true;
     }
-    if !has_secrets {
-        return Ok(None);
+    let kept = context.state().sealed_secrets(name).map(<[u8]>::to_vec);
+    let kept = kept.and_then(|sealed| context.secrets.open(&sealed).ok());
+    let encrypted_variables = variables_for((name, &spec), given, kept.as_ref())?;
+    if !has_secrets && (kept.is_some() || encrypted_variables.is_empty()) {
+        let outdated = kept.filter(|kept| kept.encrypted_variables != encrypted_variables);
+        return Ok(outdated.map(|kept| SecretValues {
+            encrypted_variables,
+            ..kept
+        }));
     }
     if spec.slurm_settings.is_some() {
         return refuse("lost its script with its secrets; submit it again".to_owned());
@@ -72,7 +134,10 @@ pub(super) fn secrets_for(
         spec.caller_environment = inherited.cloned().collect();
     }
     check(&name, &validate::job(&spec))?;
-    Ok(Some(secrets::extract(&mut spec)))
+    Ok(Some(SecretValues {
+        encrypted_variables,
+        ..secrets::extract(&mut spec)
+    }))
 }
 
 /// Says that retried jobs do not see later changes, if their code was sent with them.

@@ -13,6 +13,7 @@ mod borders;
 mod common;
 mod consent;
 mod credentials;
+mod encrypted_variables;
 mod files;
 mod formats;
 mod group;

@@ -209,6 +209,11 @@ pub fn fixed_and_swept(spec: &JobSpec, sweep: &ParameterSweep) -> Option<FieldVi
     })
 }
 
+/// One text with these values. `None`: it becomes larger than a job may be.
+pub(super) fn fill_text(text: &str, values: &Values) -> Option<String> {
+    substitute::in_text(text, values, MAX_RESOURCE_BYTES)
+}
+
 /// An array's job specification, scanned for parameters once for all its jobs.
 #[derive(Debug, Clone)]
 pub struct Template(Option<substitute::Template>);

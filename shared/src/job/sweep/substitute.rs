@@ -163,7 +163,7 @@ fn write(parts: &[Part], values: &Values, budget: &mut usize, into: &mut Vec<u8>
 }
 
 /// A name ends where the shell would end it. What is not a parameter stays as it is.
-fn in_text(text: &str, values: &Values, limit: usize) -> Option<String> {
+pub(super) fn in_text(text: &str, values: &Values, limit: usize) -> Option<String> {
     let mut result = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {

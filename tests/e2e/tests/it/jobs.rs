@@ -268,12 +268,13 @@ fn holders(folder: &Path, text: &str) -> String {
 #[test]
 fn a_secret_reaches_the_tasks_and_nothing_else() {
     const SECRET: &str = "open-$HOME-sesame";
+    const CREDENTIAL: &str = "given-$with-env";
     let mut cluster = Cluster::builder().schedulers(3).start().unwrap();
     cluster.open_workspace(1).unwrap();
     let open = cluster.open_folder("open").unwrap();
     let gate = Gate::new(&open, "gate").unwrap();
     // The whole value is masked, so its pieces show that it has arrived.
-    let tell = "echo ${#TOKEN} ${TOKEN%%-*} ${TOKEN##*-} $TOKEN";
+    let tell = "echo ${#TOKEN} ${TOKEN%%-*} ${TOKEN##*-} $TOKEN ${HF_TOKEN%-*} $HF_TOKEN";
     let job = JobFile::custom(tell)
         .preparation(&format!("{}; {tell}", gate.wait_command()))
         .set("secrets", json!([{ "name": "TOKEN" }]));
@@ -293,7 +294,8 @@ fn a_secret_reaches_the_tasks_and_nothing_else() {
         &create,
         &["-n", "secretive", "-c", CLUSTER, "-f", &file],
     ));
-    command.env("TOKEN", SECRET);
+    command.env("TOKEN", SECRET).env("HF_TOKEN", CREDENTIAL);
+    command.args(["--env", "HF_TOKEN"]);
     run(command).unwrap().success().unwrap();
 
     // Whoever continues with the job learns it again: neither the agent nor a scheduler has it on
@@ -307,10 +309,11 @@ fn a_secret_reaches_the_tasks_and_nothing_else() {
     cluster.scheduler(leader).daemon.kill().unwrap();
     cluster.node("node-1").daemon.kill().unwrap();
     assert_eq!(holders(cluster.folder(), SECRET), "");
+    assert_eq!(holders(cluster.folder(), "with-env"), "");
     cluster.node("node-1").daemon.start().unwrap();
     gate.open().unwrap();
     assert_eq!(cluster.wait("secretive").unwrap(), 0);
-    let told = format!("{} open sesame ***\n", SECRET.len());
+    let told = format!("{} open sesame *** given-$with ***\n", SECRET.len());
     assert_eq!(cluster.log("secretive", "stdout.txt").unwrap(), told);
     assert_eq!(
         cluster.log("secretive", "stdout-job_prep.txt").unwrap(),

@@ -20,8 +20,8 @@ use crate::output::console::note;
 
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct EnvironmentArgs {
-    /// Set an environment variable for the job; without a value, it is copied from your shell. Can
-    /// be repeated
+    /// Set an environment variable for the job; without a value, it is copied from your shell. A
+    /// credential is stored encrypted. Can be repeated
     #[arg(long = "env", value_name = "NAME[=VALUE]")]
     variables: Vec<String>,
     /// Read environment variables from a file of NAME=VALUE lines; credentials are passed as
@@ -84,11 +84,6 @@ impl EnvironmentArgs {
                     "--env {name}: this environment variable is not set; set it, or pass {name}=VALUE"
                 ))
             })?;
-            if is_secret(name, &value) {
-                applied.warnings.push(format!(
-                    "--env {name}: every reader of the workspace can see this value; if it is a secret, pass it with --secret {name}"
-                ));
-            }
             applied.flag(set(spec, name, literal(&value)), "--env");
         }
         for (name, value) in &self.fixed_parameters {
@@ -273,7 +268,6 @@ mod tests {
         assert_eq!(plain, ["LR=2", "COST=\\$5", "API_KEY=open"]);
         assert_eq!(spec.secrets[0].value, "hush");
         assert_eq!(Vec::from_iter(args.secret_files()), [file.path()]);
-        assert_eq!(applied.warnings.len(), 1);
-        assert!(applied.warnings[0].ends_with("--secret API_KEY"));
+        assert!(applied.warnings.is_empty());
     }
 }

@@ -153,4 +153,6 @@ impl Feature {
     pub const AGENT_LEVELS: Self = Self(22);
     /// Stored messages do not say that a replica which crashed too late to restart has succeeded.
     pub const LATE_REPLICAS: Self = Self(22);
+    /// The credentials among a job's variables are stored encrypted, and kept for a retry.
+    pub const ENCRYPTED_VARIABLES: Self = Self(22);
 }

@@ -22,7 +22,6 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::file::{self, Format, Issue, Parsed};
 use trainyard_shared::job::accessors::{clusters, set_clusters};
-use trainyard_shared::job::secret_values::is_secret;
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::ExperimentName;
 
@@ -185,17 +184,6 @@ impl<'a> Submission<'a> {
                 "This page creates one job or sweep. Create a set with `trainyard job create`.";
             verdict.errors.push(draft.remark("jobs", None, text));
             return None;
-        }
-        let mut variables = parsed.message.environment_variables.iter();
-        if let Some(exposed) = variables.find(|variable| is_secret(&variable.name, &variable.value))
-        {
-            let text = format!(
-                "every reader of the workspace can see {}; if it is a secret, list it under secrets in a job file",
-                exposed.name
-            );
-            verdict
-                .warnings
-                .push(draft.remark("environmentVariables", None, &text));
         }
         let id = match draft.get("cluster").split_once('/') {
             Some((workspace, cluster)) => format!("workspaces/{workspace}/clusters/{cluster}"),

@@ -14,6 +14,7 @@ use trainyard_core::access::Need;
 use trainyard_core::summarized_count;
 use trainyard_proto::v1::{Job, NotificationChannel as Channel, NotificationEvent, Role};
 use trainyard_runtime::daemon::spawn::boxed;
+use trainyard_shared::job::encrypted_variables::is_encrypted;
 use trainyard_shared::job::notifications::subscriber;
 use trainyard_shared::job::{inherited, secret_values};
 use trainyard_shared::rpc::redact;
@@ -352,11 +353,17 @@ async fn last_output(context: &Arc<Context>, message: &Notification) -> String {
     tail.ok().flatten().unwrap_or_default()
 }
 
-/// Whether the job's inherited environment or script has credentials, or can no longer be checked.
+/// Whether the job's variables, inherited environment or script have credentials, or can no longer
+/// be checked.
 fn may_have_inherited_secrets(context: &Context, name: &str) -> bool {
     let state = context.state();
     let inherits = |job: &Job| job.spec.iter().any(inherited::has_environment);
-    if state.job(name).is_some_and(|job| !inherits(&job)) {
+    let job = state.job(name);
+    let specs = job.iter().flat_map(|job| &job.spec);
+    if (specs.flat_map(|spec| &spec.environment_variables)).any(is_encrypted) {
+        return true;
+    }
+    if job.is_some_and(|job| !inherits(&job)) {
         return false;
     }
     let sealed = state.sealed_secrets(name);

@@ -31,6 +31,7 @@ pub mod log_metrics;
 pub mod mask;
 pub mod memory;
 pub mod mount_options;
+pub mod mpi_program;
 pub mod notifications;
 pub mod oom_kills;
 pub mod programs;

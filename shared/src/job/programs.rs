@@ -97,6 +97,16 @@ pub fn is_script(before: &[String]) -> bool {
     false
 }
 
+/// Whether the program gives ranks to its children, which then need none from their step.
+#[must_use]
+pub fn assigns_ranks(name: &str) -> bool {
+    is_mpi_launcher(name)
+        || matches!(
+            Program::of(name),
+            Some(Program::Torchrun | Program::Deepspeed)
+        )
+}
+
 /// Whether the program gives MPI ranks to its children, and prints their output.
 #[must_use]
 pub fn is_mpi_launcher(name: &str) -> bool {

@@ -6,6 +6,10 @@ use trainyard_proto::v1::{StepGpuBinding, StepMpi, TaskTotals, TaskUsage};
 /// The entry of `SlurmSettings.variables` with the default of `StepStart.mpi`.
 pub const MPI_DEFAULT_VARIABLE: &str = "SLURM_MPI_DEFAULT";
 
+/// In the environment of a heterogeneous step, whose `StepStart.mpi` is always none: the user has
+/// asked for independent tasks.
+pub const INDEPENDENT_TASKS: &[u8] = b"SLURM_MPI_TYPE=none";
+
 /// Reads a value of `srun --mpi`. The version in `pmix_v4` has no meaning, because each node uses
 /// the library that it has.
 #[must_use]

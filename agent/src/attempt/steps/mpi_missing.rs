@@ -1,21 +1,19 @@
 //! Notices a running task that has loaded MPICH in a step without an MPI server, where it takes
 //! itself for the only rank.
 //!
-//! `process::mpi::detect` examines the command, and so covers short programs. This covers MPI that
-//! is loaded indirectly. Open MPI reports the problem itself, and many programs that never use it
-//! are linked to it.
+//! `shared::job::mpi_program` examines the command, and so covers short programs. This covers MPI
+//! that is loaded indirectly. Many programs that never use Open MPI are linked to it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::process::Command;
 use trainyard_runtime::daemon::program::{self, Keep};
-use trainyard_shared::job::programs::is_mpi_launcher;
+use trainyard_shared::job::programs::assigns_ranks;
 
 use crate::os::processes::{self, descendants};
 use crate::process::shim;
 
-pub(super) const WARNING: &str = "task 0 has loaded MPICH, in which each task of this step is rank 0 of 1; --mpi=pmi2 connects them";
 /// The names of MPICH's library and of those with its ABI, such as Intel MPI.
 const LIBRARY: &str = r"/libmpi(ch)?\.so\.12";
 /// Seconds before each check.
@@ -54,7 +52,7 @@ fn memory_maps(tasks: &Path, name: &str) -> Option<Vec<String>> {
     let all = descendants(&processes::all(), task.shim, None);
     let has_launcher = all
         .iter()
-        .any(|process| is_mpi_launcher(process.name.as_str()));
+        .any(|process| assigns_ranks(process.name.as_str()));
     let files = all
         .iter()
         .take(PROCESSES_MAX)

@@ -1,7 +1,7 @@
 //! Decides whether a step has MPI servers, and plans the one on this node. Pure.
 
 use trainyard_proto::v1::{Assignment, StepMpi, StepPlan, StepStart};
-use trainyard_shared::job::steps::{MPI_DEFAULT_VARIABLE, mpi_named};
+use trainyard_shared::job::steps::{INDEPENDENT_TASKS, MPI_DEFAULT_VARIABLE, mpi_named};
 
 use super::task_names::server_name;
 use crate::attempt::remote_run::PlannedTask;
@@ -40,6 +40,17 @@ pub(super) fn has_server(plan: &StepPlan) -> bool {
     matches!(plan.mpi(), StepMpi::Pmi2 | StepMpi::Pmix)
 }
 
+/// Whether an MPI program would fall apart in this step, although the user has not asked for that.
+pub(super) fn refuses_mpi(start: &StepStart, plan: &StepPlan) -> bool {
+    if start.heterogeneous.is_some() {
+        return !start
+            .environment
+            .iter()
+            .any(|entry| entry == INDEPENDENT_TASKS);
+    }
+    start.mpi() == StepMpi::Unspecified && !has_server(plan) && plan.task_nodes.len() > 1
+}
+
 /// Tells this node's tasks what to do about MPI, and returns their server if they have one. It
 /// always runs on the host.
 pub(crate) fn plan_mpi(
@@ -60,7 +71,8 @@ pub(crate) fn plan_mpi(
         task.mpi = if has_server(plan) {
             Some(TaskMpi::Connect(paths.task_socket(), *rank))
         } else {
-            (*rank == 0 && plan.task_nodes.len() > 1).then_some(TaskMpi::Warn)
+            let is_heterogeneous = start.heterogeneous.is_some();
+            (*rank == 0 && refuses_mpi(start, plan)).then_some(TaskMpi::Refuse { is_heterogeneous })
         };
     }
     let task = &tasks.first().filter(|_| has_server(plan))?.spec;

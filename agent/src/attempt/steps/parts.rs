@@ -17,7 +17,7 @@ use trainyard_proto::v1::{
 
 use super::context::{Context, Counted, QUEUED, changed, until};
 use super::gather::Gathers;
-use super::mpi_plan::has_server;
+use super::mpi_plan::refuses_mpi;
 use super::part::{Order, Part, Refusal, State};
 use super::placement::NODE_TASKS_MAX;
 use super::task_names::{parse_server_name, parse_task_name, task_name};
@@ -25,6 +25,7 @@ use super::{mpi_missing, output, usage};
 use crate::attempt::ending::Ending;
 use crate::attempt::input_pipe::until_stored;
 use crate::launch::slurm::SCRIPT;
+use crate::process::mpi::task::{LACKS_SERVER, refusal};
 
 /// Removed parts that a delayed request cannot start again.
 const REMOVED_MAX: usize = 256;
@@ -207,8 +208,10 @@ impl Parts {
             })
         };
         let offsets: Vec<StepOffsets> = ranks.iter().map(offsets_of).collect();
-        let is_first_of_several = ranks.first() == Some(&0) && plan.task_nodes.len() > 1;
-        let lacks_mpi = (is_first_of_several && !has_server(plan) && start.attempt == 0)
+        let is_heterogeneous = start.heterogeneous.is_some();
+        let lacks_mpi = (ranks.first() == Some(&0)
+            && refuses_mpi(start, plan)
+            && start.attempt == 0)
             .then(|| mpi_missing::loads_mpich(self.context.tasks_dir(), task_name(plan.number, 0)));
         let part = self.part(plan.number);
         let refusal = self.refusal(&part, ranks.len());
@@ -228,7 +231,7 @@ impl Parts {
                 result = store_input(&part, unstored) => result,
                 () = send_input_offsets(&part, &sender) => Ok(()),
                 () = send_mpi_status(&part, &sender) => Ok(()),
-                never = warn_of_mpi(&part, lacks_mpi, &sender) => match never {},
+                never = refuse_loaded_mpi(&part, lacks_mpi, is_heterogeneous, &sender) => match never {},
                 result = send_tasks(&part, offsets, &sender) => result,
             };
             if let Err(status) = result {
@@ -328,18 +331,29 @@ async fn send_input_offsets(part: &Part, sender: &Sender) {
     }
 }
 
-async fn warn_of_mpi(
+async fn refuse_loaded_mpi(
     part: &Part,
     lacks_mpi: Option<impl Future<Output = bool>>,
+    is_heterogeneous: bool,
     sender: &Sender,
 ) -> ! {
     until(&part.state, |state| !state.is_starting).await;
     if let Some(lacks_mpi) = lacks_mpi
         && lacks_mpi.await
     {
-        send(sender, Kind::Warning(mpi_missing::WARNING.to_owned()), 0).await;
+        let reason = refusal("task 0, which has loaded MPICH,", is_heterogeneous);
+        send(sender, Kind::Mpi(abort(reason)), 0).await;
     }
     std::future::pending().await
+}
+
+/// Makes the client end the step.
+fn abort(abort_reason: String) -> StepMpiStatus {
+    StepMpiStatus {
+        abort_reason,
+        abort_status: 1,
+        ..StepMpiStatus::default()
+    }
 }
 
 /// Reports what the tasks do with MPI for as long as the receiver listens.
@@ -366,14 +380,6 @@ async fn send_tasks(
     sender: &Sender,
 ) -> Result<(), Status> {
     until(&part.state, |state| !state.is_starting).await;
-    let warning = part
-        .mpi
-        .notes()
-        .as_mut()
-        .and_then(|notes| notes.warning.take());
-    if let Some(warning) = warning {
-        send(sender, Kind::Warning(warning), 0).await;
-    }
     let mut tasks = JoinSet::new();
     for offsets in offsets {
         tasks.spawn(send_task(Arc::clone(part), offsets, sender.clone()));
@@ -411,6 +417,9 @@ async fn send_task(
                     notes.complete(&mut exit);
                     notes.status.clone()
                 });
+                let is_refused = exit.message.contains(LACKS_SERVER);
+                let status =
+                    status.or_else(|| is_refused.then(|| abort("it has no MPI server".to_owned())));
                 // The client must learn of an abort before the exit that it has caused.
                 if let Some(status) = status {
                     send(&sender, Kind::Mpi(status), 0).await;

@@ -10,11 +10,11 @@
 //! reads an MPI library's messages or loads `libpmix`. The agent trusts nothing that the server
 //! sends. See `docs/dev/steps.md`.
 //!
-//! With `--mpi=none`, MPICH runs each task as rank 0 of 1. A step with several tasks therefore
-//! warns if its command, or a shell script in it, names a program that is linked to MPI or a script
-//! that imports mpi4py, also through a module beside it. It also warns if its first task has loaded
-//! MPICH after 2, 10, 60 or 300 seconds. A shorter program that loads MPI indirectly gets no
-//! warning.
+//! Without a server, MPICH and Open MPI 5 run each task as rank 0 of 1. `srun` therefore requests
+//! one if it [recognises](trainyard_shared::job::mpi_program) the command. Unless the user has
+//! passed `--mpi=none`, a step with several tasks and no server fails if its first task recognises
+//! the command, or has loaded MPICH after 2, 10, 60 or 300 seconds. [`no_pmix`] covers a server
+//! that lacks PMIx.
 //!
 //! | Between | Through | Carries |
 //! |---|---|---|
@@ -25,9 +25,9 @@
 //!
 //! PMIx supports neither partial barriers nor requests for single ranks; Open MPI's defaults need
 //! neither. A step without a server gets no `PMI_*` variables, which frameworks take as a sign of
-//! MPI. `detect` and `mpi_missing` warn instead.
+//! MPI.
 
-pub(crate) mod detect;
+mod no_pmix;
 pub(crate) mod notes;
 mod pmi;
 mod pmix;

@@ -18,7 +18,6 @@ const TEXT_MAX: usize = 400;
 pub(super) enum Note {
     /// Tasks can connect.
     Ready,
-    Warning(String),
     /// The task with this rank has started an MPI program.
     Started(u32),
     Finalized(u32),
@@ -60,7 +59,6 @@ pub(crate) struct Notes {
     /// How much of the file has been read.
     pub(crate) offset: u64,
     pub(crate) is_ready: bool,
-    pub(crate) warning: Option<String>,
     pub(crate) status: StepMpiStatus,
     /// For each rank of the node: how many programs it has started, and whether the last is
     /// unfinished.
@@ -90,7 +88,6 @@ impl Notes {
     fn take(&mut self, note: Note) {
         match note {
             Note::Ready => self.is_ready = true,
-            Note::Warning(text) => self.warning = Some(printable(&text)),
             Note::Started(rank) => {
                 if let Some(task) = self.tasks.get_mut(&rank) {
                     *task = (task.0.saturating_add(1), true);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use trainyard_proto::v1::{StepContribution, StepGathered};
 use trainyard_runtime::rpc::frame;
 
+use super::no_pmix::Port;
 use super::notes::Note;
 use super::pmi::{Effect, Pmi};
 use super::pmix::{self, Fence};
@@ -54,7 +55,7 @@ fn serve() -> io::Result<()> {
     let (short, _directory) = frame::shorten(&world.paths.task_socket())?;
     let listener = UnixListener::bind(short)?;
     let (sender, events) = mpsc::channel();
-    let mut of_pmix = start_pmix(&world, sender.clone());
+    let mut of_pmix = start_pmix(&world, sender.clone())?;
     std::thread::Builder::new().spawn(move || {
         if let Err(error) = accept(&listener, &sender) {
             let _ = sender.send(Event::Failed(error));
@@ -86,16 +87,25 @@ fn serve() -> io::Result<()> {
     Ok(())
 }
 
-/// The variables of each rank. Many scripts request PMIx for programs that do not use it, so its
-/// absence is only a warning.
-fn start_pmix(world: &World, events: Sender<Event>) -> BTreeMap<u32, Vec<String>> {
-    if !world.has_pmix {
-        return BTreeMap::new();
+/// The PMIx variables of each rank. Many scripts request PMIx for programs that do not use it, so
+/// its absence ends the step only when a task asks for it.
+fn start_pmix(world: &World, events: Sender<Event>) -> io::Result<BTreeMap<u32, Vec<String>>> {
+    let reason = if world.has_pmix {
+        match pmix::start(world, move |fence| drop(events.send(Event::Fence(fence)))) {
+            Ok(variables) => return Ok(variables),
+            Err(why) => format!(
+                "its program needs PMIx, which is not available ({why}); start it with mpirun, or ask an administrator to install libpmix"
+            ),
+        }
+    } else {
+        "its program needs PMIx, which --mpi=pmi2 does not serve; pass --mpi=pmix".to_owned()
+    };
+    if world.size() == 1 {
+        return Ok(BTreeMap::new());
     }
-    pmix::start(world, move |fence| drop(events.send(Event::Fence(fence)))).unwrap_or_else(|why| {
-        Note::Warning(format!("PMIx is not available ({why}), so start Open MPI programs with mpirun, or ask an administrator to install libpmix")).write();
-        BTreeMap::new()
-    })
+    let port = Port::open(&world.name, move || Note::Abort(1, reason.clone()).write())?;
+    let ranks = world.ranks_on(world.node).into_iter();
+    Ok(ranks.map(|rank| (rank, port.variables(rank))).collect())
 }
 
 fn accept(listener: &UnixListener, events: &Sender<Event>) -> io::Result<()> {
@@ -118,7 +128,13 @@ fn accept(listener: &UnixListener, events: &Sender<Event>) -> io::Result<()> {
 }
 
 impl Server {
-    fn welcome(&mut self, rank: u32, mut task: UnixStream, mut variables: Vec<String>) {
+    fn welcome(&mut self, rank: u32, mut task: UnixStream, of_pmix: Vec<String>) {
+        let (mut variables, if_mpi) = match rank {
+            _ if self.world.has_pmix => (of_pmix, Vec::new()),
+            // One task is enough to end the step, and spares the others the search.
+            0 => (Vec::new(), of_pmix),
+            _ => Default::default(),
+        };
         variables.extend([
             format!("PMI_RANK={rank}"),
             format!("PMI_SIZE={}", self.world.size()),
@@ -130,6 +146,7 @@ impl Server {
         let _ = task.write_all(&frame::encode(&Welcome {
             variables,
             without_pmi,
+            if_mpi,
         }));
         self.tasks.insert(rank, task);
     }

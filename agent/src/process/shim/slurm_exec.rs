@@ -22,8 +22,6 @@ use super::exit::{ExitReason, ExitRecord};
 use super::limits;
 use super::protocol::{SlurmTask, StreamFiles, TaskSpec};
 use crate::isolation::paths::{AsUser, UserPath};
-use crate::process::mpi::detect::mpi_program;
-use crate::process::mpi::task::{TaskMpi, connect};
 
 /// What the relay reports when the output files are open. Anything else is the reason why they are
 /// not.
@@ -140,25 +138,9 @@ fn environment(spec: &TaskSpec, task: &SlurmTask) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Connects the task to its MPI server, or warns if it seems to need one.
 fn with_mpi(task: &SlurmTask, mut environment: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, String> {
-    match &task.mpi {
-        Some(TaskMpi::Connect(socket, rank)) => connect(socket, *rank, &mut environment)
-            .map_err(|error| format!("cannot connect to the step's MPI server: {error}"))?,
-        Some(TaskMpi::Warn) => {
-            let variable = |name: &str| {
-                Some(
-                    String::from_utf8_lossy(value(&environment, &format!("{name}="))?).into_owned(),
-                )
-            };
-            if let Some(program) = mpi_program(&task.argv, variable) {
-                let warning = format!(
-                    "srun: warning: {program} uses MPI, but its tasks cannot find each other in this step; add --mpi=pmix\n"
-                );
-                let _ = io::stderr().write_all(warning.as_bytes());
-            }
-        }
-        None => {}
+    if let Some(mpi) = &task.mpi {
+        mpi.apply(&task.argv, &mut environment)?;
     }
     Ok(environment)
 }

@@ -11,6 +11,7 @@ use tokio::task::{JoinSet, LocalSet};
 use trainyard_proto::v1::{HeterogeneousStep, StepMpi};
 use trainyard_shared::job::heterogeneous::MAX_COMPONENTS;
 use trainyard_shared::job::slurm_tasks::{compress, split_evenly};
+use trainyard_shared::job::steps::INDEPENDENT_TASKS;
 
 use super::options;
 use super::policy::Progress;
@@ -83,6 +84,12 @@ pub(super) fn combine(steps: &mut [(Target, Step)]) -> Result<(), Error> {
     for (target, step) in steps.iter_mut() {
         fix_layout(target, step)?;
         let start = &mut step.start;
+        if start.mpi() == StepMpi::None {
+            start
+                .environment
+                .retain(|entry| !entry.starts_with(b"SLURM_MPI_TYPE="));
+            start.environment.push(INDEPENDENT_TASKS.to_vec());
+        }
         start.set_mpi(StepMpi::None);
         start.heterogeneous = Some(HeterogeneousStep {
             first_rank: tasks,

@@ -9,6 +9,7 @@ mod groups;
 mod input;
 mod lines;
 mod link;
+mod mpi;
 mod options;
 mod policy;
 mod resume;
@@ -316,6 +317,7 @@ fn place(
         job_nodes: &target.nodes,
     }
     .apply(start)?;
+    mpi::serve_if_needed(start, &target.default_mpi);
     let bind = typed
         .gpu_bind
         .as_ref()

@@ -8,6 +8,7 @@ use trainyard_proto::v1::Job;
 use trainyard_runtime::client::step_socket::STEP_SOCKET_VARIABLE;
 use trainyard_shared::job::file_pattern::Fields;
 use trainyard_shared::job::heterogeneous::GROUP_INFIX;
+use trainyard_shared::job::steps::MPI_DEFAULT_VARIABLE;
 use trainyard_shared::names::{host_list, last_segment};
 
 use super::link::Route;
@@ -27,6 +28,8 @@ pub(super) struct Target {
     pub(super) nodes: Vec<String>,
     /// The job's number of tasks, or 0 if it was not looked up.
     pub(super) tasks: u32,
+    /// The job's default for `--mpi`. Empty if it has none, or if that was not looked up.
+    pub(super) default_mpi: String,
     pub(super) route: Route,
 }
 
@@ -146,6 +149,7 @@ impl Target {
                 .and_then(|list| host_list::expand(&list).ok())
                 .unwrap_or_default(),
             tasks: 0,
+            default_mpi: variable(MPI_DEFAULT_VARIABLE).unwrap_or_default(),
             route: Route::Socket { path, job: number },
         })
     }
@@ -158,6 +162,7 @@ impl Target {
             number,
             nodes: nodes.map(|node| last_segment(node).to_owned()).collect(),
             name: job.display_name,
+            default_mpi: String::new(),
             tasks: job.details.map_or(0, |details| details.task_count),
             user: variable("USER").unwrap_or(job.user),
             array: job
@@ -187,6 +192,15 @@ impl Target {
                 .unwrap_or_default(),
             user: variable("USER").unwrap_or_else(|| job.user.clone()),
             array: None,
+            default_mpi: (job.spec.as_ref())
+                .and_then(|spec| {
+                    spec.slurm_settings
+                        .as_ref()?
+                        .variables
+                        .get(MPI_DEFAULT_VARIABLE)
+                })
+                .cloned()
+                .unwrap_or_default(),
             tasks: 0,
             nodes: nodes
                 .map(|node| last_segment(&node.node).to_owned())

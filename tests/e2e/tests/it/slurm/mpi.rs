@@ -88,13 +88,24 @@ fn nightly_a_task_that_fails_or_aborts_ends_its_mpi_step() {
 }
 
 #[test]
-fn nightly_a_plain_srun_warns_until_the_site_has_a_default_for_mpi() {
+fn nightly_a_plain_srun_forms_one_world_or_fails() {
     let site = site();
-    assert_steps(&site, &[("sh -c ./mpich", "0 0"), ("hostname", "0 0")]);
-    assert_eq!(site.read("job.err").matches("add --mpi=pmix").count(), 1);
-    site.write("indirect.py", "import ctypes, time\nctypes.CDLL('libmpich.so.12')\nwhile 'has loaded MPICH' not in open('job.err').read(): time.sleep(.1)\n");
-    site.write("job.err", "");
-    assert_steps(&site, &[("python3 indirect.py", "0 0")]);
+    site.write(
+        "indirect.py",
+        "import ctypes, time\nctypes.CDLL('libmpich.so.12')\ntime.sleep(60)\n",
+    );
+    assert_steps(
+        &site,
+        &[
+            ("sh -c ./mpich", "0 5"),
+            ("./openmpi", "0 5"),
+            ("--mpi=none ./mpich", "0 0"),
+            ("printenv PMIX_RANK PMI_RANK", "1 0"),
+            ("--mpi=pmi2 printenv PMIX_RANK", "1 0"),
+            ("python3 indirect.py", "1 0"),
+        ],
+    );
+    assert_contains(&site.read("job.err"), &["has loaded MPICH"]);
     let of_submitter = site.run(&format!(
         "SLURM_MPI_TYPE=pmi2 sbatch -W {JOB} -o own.out --wrap 'srun ./pmi2' && cat own.out"
     ));
@@ -149,6 +160,11 @@ fn nightly_mpi_starts_in_a_container() {
         )
     };
     assert_steps(&site, &[(&step("openmpi"), "0 5"), (&step("mpich"), "0 5")]);
+    assert_steps(&site, &[(&step("mpich").replace("--mpi=pmix", ""), "1 0")]);
+    assert_contains(
+        &site.read("job.err"),
+        &["/bin/mpich uses MPI", "pass --mpi=pmix"],
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Recognises a command that uses MPI. Without a server, MPICH runs each task as rank 0 of 1 and
-//! reports no error.
+//! Recognises a command that uses MPI. Without a server, MPICH and Open MPI 5 run each task as rank
+//! 0 of 1, and succeed.
 //!
 //! It only reads files, as the job's user: a `PMI_*` variable in every step would change what other
 //! programs do. It follows the words of the command and of shell scripts, and the imports of local
@@ -11,7 +11,7 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use trainyard_shared::job::programs::is_mpi_launcher;
+use super::programs::assigns_ranks;
 
 /// Words that are looked up. Each costs a request to a file server for every directory of the
 /// `PATH`.
@@ -19,21 +19,24 @@ const WORDS_MAX: usize = 64;
 /// How much of a file is read. A program names its libraries near its start.
 const READ_MAX: u64 = 1 << 20;
 
-/// The word that names an MPI program. `variable` returns the value of one of the task's
-/// environment variables.
-pub(crate) fn mpi_program(
-    argv: &[Vec<u8>],
-    variable: impl Fn(&str) -> Option<String>,
-) -> Option<String> {
+/// The word that names an MPI program. The task starts in `start`, and has these variables as
+/// `NAME=VALUE`.
+#[must_use]
+pub fn mpi_program(argv: &[Vec<u8>], environment: &[Vec<u8>], start: &Path) -> Option<String> {
+    let variable = |name: &str| {
+        let value = (environment.iter())
+            .find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
+        Some(String::from_utf8_lossy(value).into_owned())
+    };
     let path = variable("PATH").unwrap_or_default();
     let mut texts: VecDeque<String> =
         [String::from_utf8_lossy(&argv.join(&b' ')).into_owned()].into();
-    let (mut seen, mut directory, mut follows_cd) = (BTreeSet::new(), PathBuf::from("."), false);
+    let (mut seen, mut directory, mut follows_cd) = (BTreeSet::new(), start.to_owned(), false);
     while let Some(text) = texts.pop_front() {
         for word in words(&text) {
-            let word = expand(word, &variable);
+            let word = expand(word, variable);
             let name = word.rsplit('/').next().unwrap_or_default();
-            if seen.len() == WORDS_MAX || is_mpi_launcher(name) {
+            if seen.len() == WORDS_MAX || assigns_ranks(name) {
                 return None;
             }
             if word.split('.').next() == Some("mpi4py") {
@@ -47,7 +50,7 @@ pub(crate) fn mpi_program(
             if !seen.insert(directory.join(&word)) {
                 continue;
             }
-            match read(&word, &path, &directory) {
+            match read(&word, &path, &directory, start) {
                 Some(content) if uses_mpi(&content) => return Some(word),
                 Some(content) if is_shell_script(&word, &content) => {
                     texts.push_back(String::from_utf8_lossy(&content).into_owned())
@@ -82,13 +85,13 @@ fn expand(word: &str, variable: impl Fn(&str) -> Option<String>) -> String {
 }
 
 /// The start of the program or script that a word names.
-fn read(word: &str, path: &str, current: &Path) -> Option<Vec<u8>> {
+fn read(word: &str, path: &str, current: &Path, start: &Path) -> Option<Vec<u8>> {
     let directories = path.split(':').filter(|_| !word.contains('/'));
     let mut candidates = directories
         .chain(["."])
         .map(|directory| current.join(directory).join(word))
         // A script may have returned to its first directory.
-        .chain([word.into()]);
+        .chain([start.join(word)]);
     let is_script = word.ends_with(".py") || word.ends_with(".sh");
     let is_program = |path: &PathBuf| {
         path.metadata().is_ok_and(|file| {
@@ -178,12 +181,10 @@ mod tests {
             std::fs::set_permissions(dir.path().join(name), PermissionsExt::from_mode(0o755))
                 .unwrap();
         }
-        let is_found = |command: &str| {
-            mpi_program(&[command.into()], |_| {
-                Some(dir.path().display().to_string())
-            })
-            .is_some()
-        };
+        let variables = ["PATH", "BIN"].map(|name| format!("{name}={}", dir.path().display()));
+        let variables = variables.map(String::into_bytes);
+        let is_found =
+            |command: &str| mpi_program(&[command.into()], &variables, "/".as_ref()).is_some();
         for command in [
             "solver",
             "plain -x solver",
@@ -195,7 +196,13 @@ mod tests {
         ] {
             assert!(is_found(command), "{command}");
         }
-        for command in ["plain /dev/zero", "loop", "mpirun.mpich solver", ""] {
+        for command in [
+            "plain /dev/zero",
+            "loop",
+            "mpirun.mpich solver",
+            "torchrun sum.py",
+            "",
+        ] {
             assert!(!is_found(command), "{command}");
         }
     }

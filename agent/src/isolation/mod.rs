@@ -1,5 +1,6 @@
 //! What root does with the paths of users: safe access to [`paths`], and the mounts of a job's
-//! [`sandbox`], [`container`] and [`mount_paths`]. `docs/dev/agent.md` has a guide for reviewers.
+//! [`sandbox`], [`container`], [`mount_paths`] and [`snapshot`]. `docs/dev/agent.md` has a guide
+//! for reviewers.
 //!
 //! This file decides how a node isolates jobs, from its settings and the host's capabilities, and
 //! lists what remains shared. Pure.
@@ -9,6 +10,7 @@ pub mod mount_paths;
 pub(crate) mod nfs_subdirectory;
 pub mod paths;
 pub mod sandbox;
+pub mod snapshot;
 
 use serde::{Deserialize, Serialize};
 use trainyard_proto::v1::IsolationGap;

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::isolation::mount_paths::MountPath;
 use crate::isolation::paths::attach::{Binds, Detached};
 use crate::isolation::paths::{UserPath, beneath};
+use crate::isolation::snapshot::Snapshot;
 use crate::os::mountinfo::{self, MountEntry};
 use crate::os::user::Credentials;
 
@@ -60,6 +61,9 @@ pub struct Sandbox {
     /// the caller.
     #[serde(default)]
     pub mount_paths: Vec<MountPath>,
+    /// The job's context, which covers the submitted directory. Also left to the caller.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<Box<Snapshot>>,
     /// The job's volumes.
     #[serde(default)]
     pub views: Vec<View>,

@@ -155,6 +155,21 @@ print(importlib.util.find_spec('pkg.later'), open(sys.argv[2]).read())"""
         write(dict.fromkeys([*modules, "bin/train.py", "a b.yaml", "src/pkg/later.py"], "print('new')"))
         self.assertEqual(self.outputs(jobs), {"old old old old old None old 0"})
 
+    def test_the_context_is_imported_without_the_hook(self) -> None:
+        shell(f"{sys.executable} -m venv --without-pip .venv")
+        modules = ["src/pkg/__init__.py", "src/pkg/sub/part.py", "src/plain/__init__.py", "src/named/__init__.py", "flat.py"]
+        script = "import importlib.util, pkg.sub.part, pkg.sub.generated, plain, named, flat; print(importlib.util.find_spec('pkg.later'))"
+        run = f"python -I bin/t.py; PYTHONPATH= python bin/t.py; touch {self.root}/result {self.root}/src/pkg/out/result"
+        write({**dict.fromkeys(modules, "print('old')"), "bin/t.py": script, "run.sh": run, ".gitignore": ".venv\ngenerated.py"})
+        write({f".venv/{SITE}/pkg.pth": f"{self.root}/src\n{self.root}", "src/pkg/sub/generated.py": "", "src/pkg/out/.gitkeep": ""})
+        shell("chmod 777 . src/named src/pkg/out")
+        line = f"sh run.sh; touch {self.root}/src/named/result"
+        jobs = self.submit(line, venv=".venv") + self.submit(line, venv=".venv", unpack_on="node")
+        write(dict.fromkeys([*modules, "src/pkg/later.py"], "print('new')"))
+        shell("sed -i s/new/replaced/ src/pkg/sub/part.py src/plain/__init__.py")
+        self.assertEqual(self.outputs(jobs), {"old old old old old None old old old old old None"})
+        shell("ls result src/named/result src/pkg/out/result")
+
     def test_a_job_fails_without_its_environment(self) -> None:
         job = self.client.run("true", gpus=0, venv="/no/such/env", setup="exit 0").wait(check=False)
         self.assertEqual(job.state, "failed")

@@ -5,6 +5,7 @@ use trainyard_shared::job::memory;
 use super::Runner;
 use crate::isolation::paths::UserPath;
 use crate::isolation::sandbox::{self, Sandbox};
+use crate::isolation::snapshot::Snapshot;
 use crate::launch;
 use crate::layout::{Layout, caller};
 use crate::os::controllers::{LimitGroup, most_processes};
@@ -76,9 +77,20 @@ impl Runner {
             visible,
             hosts: Some(layout.hosts_path()).filter(|path| path.exists()),
             mount_paths: layout.mount_paths.clone(),
+            snapshot: self.snapshot(layout).map(Box::new),
             views: layout.views.clone(),
             container_mounts: None,
         }
+    }
+
+    /// The context of a job with Python files, once the job preparation has unpacked it.
+    fn snapshot(&self, layout: &Layout) -> Option<Snapshot> {
+        let context = self.assignment.spec.as_ref()?.context.as_ref()?;
+        let is_absolute = context.directory.starts_with('/');
+        (context.import_hook && is_absolute && self.progress.prepared).then(|| Snapshot {
+            source: UserPath::from(&context.directory),
+            copy: layout.work_dir.clone(),
+        })
     }
 
     /// What holds the job to its share of this node.

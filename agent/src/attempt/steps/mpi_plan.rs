@@ -111,6 +111,7 @@ pub(crate) fn plan_mpi(
         ..task.clone()
     };
     server.sandbox.mount_paths.clear();
+    server.sandbox.snapshot = None;
     Some(server)
 }
 

@@ -2,6 +2,7 @@
 //! after its archive has expired.
 //!
 //! The file has one record for each entry: `KIND SIZE MODE MODIFIED CRC32 PATH`, and a zero byte.
+//! `isolation::snapshot` reads the kinds and paths too.
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead, Read, Write};

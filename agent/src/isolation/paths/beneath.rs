@@ -61,6 +61,14 @@ pub(super) fn refuse_proc(opened: OwnedFd) -> io::Result<OwnedFd> {
     Ok(opened)
 }
 
+/// Opens an entry of any kind below `root` as a place in the tree. No link is followed.
+pub(in crate::isolation) fn open_entry(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
+    refuse_proc(openat2(root, path, how)?)
+}
+
 /// Opens a directory below `root` as a place in the tree. No link is followed.
 ///
 /// # Errors

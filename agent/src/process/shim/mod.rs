@@ -51,6 +51,7 @@ mod session;
 mod shells;
 mod signals;
 mod slurm_exec;
+mod snapshot;
 mod slurm_signals;
 mod spool_watch;
 mod stop;

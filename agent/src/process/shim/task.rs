@@ -308,6 +308,9 @@ fn enter(image: &Image<'_>) -> Result<(), StartError> {
     // SAFETY: plain system calls without pointers.
     unsafe {
         mount_paths::enter(&spec.sandbox.mount_paths, &spec.user).map_err(StartError::MountPath)?;
+        if let Some(snapshot) = spec.sandbox.snapshot.as_ref().filter(|_| is_root) {
+            super::snapshot::enter(spec, snapshot).map_err(StartError::Snapshot)?;
+        }
         if image.has_terminal {
             check(libc::setsid())?;
             check(libc::ioctl(0, libc::TIOCSCTTY, 0))?;
@@ -411,6 +414,8 @@ pub(super) enum StartError {
     Sandbox(io::Error),
     #[error("cannot mount a directory at its mountPath: {0}")]
     MountPath(io::Error),
+    #[error("cannot mount the context over the submitted directory: {0}; submit the job again")]
+    Snapshot(io::Error),
     #[error("cannot mount a path in the container: {0}")]
     ContainerMount(io::Error),
     #[error("cannot set up the task's process: {0}")]

@@ -93,6 +93,11 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
         ["t", "$PARAM_lr", "-b=${PARAM_B}", "a $PARAM_B", "$PARAM_C"],
         {"set_params": {"lr": 0.1, "B": "$5 x"}},
     ),
+    (
+        "--env 'A=$PARAM_X ${PARAM_Y:-$5}' --set X=2 -- t '${PARAM_X:-5}'",
+        ["t", "${PARAM_X:-5}"],
+        {"environment": {"A": "$PARAM_X ${PARAM_Y:-$5}"}, "set_params": {"X": 2}},
+    ),
     ("--env-file .env --env A=2 true", "true", {"env_file": ".env", "environment": "A=2"}),
     ("--env-file .env -g 1 --each-node true", "true", {"env_file": ".env", "gpus": 1, "each_node": True}),
     ("--env-file .env --torchrun /srv/t.py", "/srv/t.py", {"env_file": ".env", "torchrun": True}),

@@ -22,10 +22,10 @@ pub fn is_expanded(name: &str) -> bool {
     DIRECTORIES.contains(&name) || name.starts_with(PREFIX)
 }
 
-/// Whether a word refers to such a variable, with or without an escape.
+/// Whether a word refers to such a variable, with or without an escape or an operator.
 #[must_use]
 pub fn has_variable(word: &str) -> bool {
-    references(word).next().is_some()
+    references(word).next().is_some() || word.contains("${PARAM_")
 }
 
 /// The references in a word: start, name and end.
@@ -66,23 +66,70 @@ fn line_after(before: &[String], words: &[String], spec: &JobSpec) -> String {
 
 fn with_variables(word: &str, variables: &HashSet<&str>) -> String {
     let (mut quoted, mut copied) = (String::new(), 0);
-    let is_set = |name: &str| variables.contains(name);
     let text = |text: &str| (!text.is_empty()).then(|| quote(text));
-    for (start, name, end) in references(word) {
-        let before = &word[copied..start];
+    for (start, _) in word.match_indices('$') {
+        let Some(before) = word.get(copied..start) else {
+            continue;
+        };
+        let tail = &word[start..];
+        let (for_bash, rest) = match reference(tail).filter(|(name, _)| is_expanded(name)) {
+            Some((name, rest)) if variables.contains(name) => (Some(format!("${{{name}}}")), rest),
+            Some((name, rest)) => {
+                let is_directory = DIRECTORIES.contains(&name);
+                (is_directory.then(|| format!("${{{name}:?}}")), rest)
+            }
+            None => match operation(tail, 0) {
+                Some((operation, rest)) => (Some(operation), rest),
+                None => continue,
+            },
+        };
         if let Some(before) = before.strip_suffix('\\') {
             // The quote ends after the dollar sign, so that a sweep finds no parameter either.
             quoted.push_str(&quote(&format!("{before}$")));
             copied = start + 1;
-        } else if DIRECTORIES.contains(&name) || is_set(name) {
-            let required = if is_set(name) { "" } else { ":?" };
+        } else if let Some(for_bash) = for_bash {
             quoted.extend(text(before));
-            quoted.push_str(&format!("\"${{{name}{required}}}\""));
-            copied = end;
+            quoted.push_str(&format!("\"{for_bash}\""));
+            copied = word.len() - rest.len();
         }
     }
     quoted.extend(text(&word[copied..]));
     quoted
+}
+
+/// If the text starts with an operation on a parameter, such as `${PARAM_X:-5}` or `${PARAM_X%.*}`:
+/// that operation as bash needs it in double quotes, and the rest of the text. Its operand can
+/// refer to the same variables as a word, and never runs a command.
+fn operation(text: &str, depth: usize) -> Option<(String, &str)> {
+    const MAX_DEPTH: usize = 8;
+    let name = text.strip_prefix("${")?.strip_prefix(PREFIX)?;
+    let mut rest = name.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
+    let has_operator = match rest.strip_prefix(':') {
+        // Bash evaluates the offsets of a substring, so they must be plain numbers.
+        Some(after) => {
+            after.starts_with(['-', '=', '+', '?'])
+                || (after.trim_start_matches(|c: char| c.is_ascii_digit() || c == ':'))
+                    .starts_with('}')
+        }
+        None => rest.starts_with(['-', '=', '+', '?', '%', '#', '/', '^', ',']),
+    };
+    if !has_operator || depth > MAX_DEPTH {
+        return None;
+    }
+    let mut written = text[..text.len() - rest.len()].to_owned();
+    loop {
+        let (before, tail) = rest.split_at(rest.find(['}', '$', '\\', '"', '`', '\''])?);
+        let (special, after) = tail.split_at(1);
+        let (part, after) = match reference(tail).filter(|(name, _)| is_expanded(name)) {
+            Some((name, after)) => (format!("${{{name}}}"), after),
+            None if tail.starts_with("${PARAM_") => operation(tail, depth + 1)?,
+            None if special == "}" => return Some((format!("{written}{before}}}"), after)),
+            None if special == "'" => ("\"'\"".to_owned(), after),
+            None => (format!("\\{special}"), after),
+        };
+        written.extend([before, &part]);
+        rest = after;
+    }
 }
 
 /// A word as the text of a path in a job file, in which nodes expand only the same variables.
@@ -190,6 +237,24 @@ mod tests {
         ] {
             let printed = run(&["printf", "%s|", "eval", word]);
             assert_eq!(printed, format!("eval|{expected}|"), "{word}");
+        }
+    }
+
+    #[test]
+    fn bash_applies_the_operators_of_a_parameter() {
+        for (word, expected) in [
+            ("${PARAM_X:-5}", VALUE),
+            (r#"{"lr": ${PARAM_Y:-5}}"#, r#"{"lr": 5}"#),
+            ("${PARAM_Y:-}", ""),
+            ("${PARAM_Y-${PARAM_Z:-$TRAINYARD_OUTPUT}/x}", "/o u/x"),
+            (
+                r#"${PARAM_Y:-it's "$(id)" `id` \n}"#,
+                r#"it's "$(id)" `id` \n"#,
+            ),
+            ("${PARAM_X%%;*}-${PARAM_X:0:1}", "a b-a"),
+            (r"\${PARAM_X:-5} ${PARAM_X:-", "${PARAM_X:-5} ${PARAM_X:-"),
+        ] {
+            assert_eq!(run(&["printf", "%s|", word]), format!("{expected}|"));
         }
     }
 

@@ -54,9 +54,14 @@ def command_job(config: Config, command: Command, options: Mapping[str, Any]) ->
     return word(options.get("name") or name_of(line), "name"), spec
 
 
+def has_variable(text: str) -> bool:
+    """Whether a word refers to a variable that is expanded in arguments, perhaps with a default."""
+    return bool(VARIABLE.search(text)) or "${PARAM_" in text
+
+
 def quoted(words: list[str], spec: job_pb2.JobSpec) -> str:
     """Returns the words as a command line. If they refer to variables, the schedulers get them as `arguments`, and the line is empty."""
-    if any(map(VARIABLE.search, words)):
+    if any(map(has_variable, words)):
         spec.arguments.extend(words)
         return ""
     return " ".join(map(quote, words))
@@ -103,7 +108,7 @@ def set_torchrun(spec: job_pb2.JobSpec, words: list[str]) -> None:
         raise invalid(
             "command", f"torchrun=True needs a Python script, not `{program}`; name only the script, or pass each_node=True instead"
         )
-    settings.python_interpreter_args = " ".join(for_shell(path(it)) if VARIABLE.search(it) else quote(it) for it in words[:at])
+    settings.python_interpreter_args = " ".join(for_shell(path(it)) if has_variable(it) else quote(it) for it in words[:at])
     settings.command_line_args = quoted(arguments, spec)
 
 

@@ -111,7 +111,8 @@ def read_secret(path: str | os.PathLike[str], option: str) -> str:
 def add_variables(spec: job_pb2.JobSpec, variables: Iterable[tuple[str, object]]) -> None:
     """Applies the argument `environment`."""
     for name, given in variables:
-        set_variable(spec, name, literal(value_of(name, given, "environment")))
+        text = literal(value_of(name, given, "environment"))
+        set_variable(spec, name, text if given is None else re.sub(r"\\(?=\$\{?PARAM_)", "", text))
 
 
 def launcher_variables(spec: job_pb2.JobSpec) -> set[str]:

@@ -204,9 +204,11 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
         spec.custom_toolkit_settings.each_node = True
     for file in several(options.get("env_file")):
         _environment.add_env_file(spec, Path(file))
-    _environment.add_variables(spec, pairs(options.get("environment"), "=", "environment"))
-    for name, value in fixed_parameters(options).items():
+    # First, because a node expands the variables in order.
+    fixed = fixed_parameters(options)
+    for name, value in fixed.items():
         _environment.set_variable(spec, name, _environment.literal(value))
+    _environment.add_variables(spec, [it for it in pairs(options.get("environment"), "=", "environment") if it[0] not in fixed])
     if options.get("venv"):
         _environment.use_venv(spec, options["venv"])
     if spec.inherit_environment:

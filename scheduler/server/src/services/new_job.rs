@@ -123,6 +123,7 @@ pub(super) async fn complete_job(
     let mut warnings = Vec::from_iter(earlier.iter().flat_map(|it| it.complete(spec)));
     job_secrets::check_values(spec)?;
     let has_default_output = storage::has_default_output(spec);
+    sweep::resolve_variables(spec, sweep.as_deref());
     warnings.extend(complete(context, name, spec, sweep.as_deref())?);
     let undefined = sweep::undefined_parameter(spec, sweep.as_deref());
     check(name, undefined.as_slice())?;

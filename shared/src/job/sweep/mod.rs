@@ -17,6 +17,7 @@ mod substitute;
 mod typed;
 mod undefined;
 mod values;
+mod variables;
 
 use trainyard_proto::v1::{
     EnvironmentVariable, JobSpec, ParameterSweep, SweepMode, SweepParameter,
@@ -30,6 +31,7 @@ use values::{DEFAULT_DECIMALS, MAX_DECIMALS, all_values, drawn, number, values_c
 pub use typed::{as_typed, keep_points};
 pub use undefined::undefined_parameter;
 pub use values::{MAX_JOBS, PREFIX, Values};
+pub use variables::resolve_variables;
 
 /// Most parameters of one sweep: each has at least one value.
 pub(crate) const MAX_PARAMETERS: usize = 64;

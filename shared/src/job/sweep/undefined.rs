@@ -10,6 +10,8 @@ use serde_json::Value;
 use trainyard_proto::v1::{JobSpec, ParameterSweep};
 
 use super::values::PREFIX;
+use super::variables::{dollars, resolve_variables};
+use crate::job::variables::reference;
 use crate::job::{expansion, words};
 use crate::text::json::to_json;
 use crate::violation::{FieldViolation, violation};
@@ -58,13 +60,30 @@ pub fn undefined_parameter(
         .collect();
     let mut spec = spec.clone();
     expansion::append(&mut spec);
+    resolve_variables(&mut spec, sweep);
     // A sweep replaces parameters even after the backslash with which `--env` escapes each `$`.
     for variable in &mut spec.environment_variables {
         if sweep.is_some() && !variable.name.starts_with(PREFIX) {
-            variable.value = variable.value.replace("\\$", "$");
+            variable.value = without_escapes(&variable.value);
         }
     }
     search(&to_json(&spec), "", &defined)
+}
+
+/// Removes the backslash before each `$NAME` and `${NAME}`.
+fn without_escapes(text: &str) -> String {
+    let is_escape = |at: usize| reference(&text[at + 1..]).is_some();
+    let characters = text.char_indices();
+    let kept = characters.filter(|(at, character)| *character != '\\' || !is_escape(*at));
+    kept.map(|(_, character)| character).collect()
+}
+
+/// The first parameter with an operator, as in `${PARAM_X%.*}`, which only a shell could apply.
+fn with_operator(text: &str) -> Option<&str> {
+    dollars(text).find_map(|at| {
+        let (name, rest) = parameter(text[at..].strip_prefix("${")?)?;
+        (!rest.starts_with('}')).then_some(name)
+    })
 }
 
 fn search(value: &Value, path: &str, defined: &BTreeSet<&str>) -> Option<FieldViolation> {
@@ -79,9 +98,13 @@ fn search(value: &Value, path: &str, defined: &BTreeSet<&str>) -> Option<FieldVi
             let is_shell = path.ends_with(".commandLine") || path.ends_with("Args");
             let mut needed = if is_shell {
                 in_command(text)
+            } else if let Some(name) = with_operator(text) {
+                let message = format!(
+                    "${{{PREFIX}{name}...}} cannot be expanded here; write ${{{PREFIX}{name}}}, or move the expression into the command"
+                );
+                return Some(violation(path.trim_start_matches('.'), message));
             } else {
-                let found = references(text).filter(|(_, is_optional)| !is_optional);
-                found.map(|(name, _)| name).collect()
+                references(text).map(|(name, _)| name).collect()
             };
             needed.retain(|name| !defined.contains(name));
             let message = message(needed.first()?, defined, is_shell);
@@ -97,7 +120,7 @@ fn message(name: &str, defined: &BTreeSet<&str>, is_shell: bool) -> String {
         Some((known, rest)) => format!("write ${{{PREFIX}{known}}}{rest} if you mean {known}"),
         None => "check its name".to_owned(),
     };
-    let optional = format!(", or write ${{{PREFIX}{name}:-DEFAULT}} in a shell command");
+    let optional = format!(", or write ${{{PREFIX}{name}:-DEFAULT}}");
     let optional = if is_shell { optional.as_str() } else { "" };
     format!(
         "nothing defines ${PREFIX}{name}; {remedy}, or give the job this parameter with --param or --set{optional}"
@@ -214,6 +237,8 @@ mod tests {
         for keys in [
             json!({"arguments": ["$PARAM_X"]}),
             json!({"workingDirectory": "/runs/$PARAM_X"}),
+            json!({"workingDirectory": "/runs/${PARAM_LR:-1}"}),
+            json!({"environmentVariables": variable("A", "${PARAM_LR%.*}")}),
             json!({"environmentVariables": variable("A", r"\$PARAM_X")}),
         ] {
             assert!(refusal("t", keys.clone()).is_some(), "{keys}");

@@ -60,7 +60,7 @@ impl EnvironmentArgs {
         self.env_file.iter().filter(has_secret).cloned()
     }
 
-    /// Applies the files, then `--env` and `--set`, then `--venv`. `shell` looks up the user's
+    /// Applies the files, then `--set` and `--env`, then `--venv`. `shell` looks up the user's
     /// environment variables.
     pub(super) fn add_to(
         &self,
@@ -74,6 +74,10 @@ impl EnvironmentArgs {
         for path in &self.env_file {
             add_file(spec, path, shell, applied)?;
         }
+        // First, because a node expands the variables in order.
+        for (name, value) in &self.fixed_parameters {
+            applied.flag(set(spec, name, literal(value)), "--set");
+        }
         for text in &self.variables {
             let (name, value) = match text.split_once('=') {
                 Some((name, value)) => (name, Some(value.to_owned())),
@@ -84,10 +88,14 @@ impl EnvironmentArgs {
                     "--env {name}: this environment variable is not set; set it, or pass {name}=VALUE"
                 ))
             })?;
-            applied.flag(set(spec, name, literal(&value)), "--env");
-        }
-        for (name, value) in &self.fixed_parameters {
-            applied.flag(set(spec, name, literal(value)), "--set");
+            if self.fixed_parameters.iter().all(|(fixed, _)| fixed != name) {
+                let escape = if text.contains('=') {
+                    with_parameters
+                } else {
+                    literal
+                };
+                applied.flag(set(spec, name, escape(&value)), "--env");
+            }
         }
         if let Some(directory) = &self.venv {
             let directory = std::path::absolute(directory)?;
@@ -206,6 +214,12 @@ fn add_file(
 /// The text of a job file that agents expand to exactly this value.
 pub(crate) fn literal(value: &str) -> String {
     value.replace('$', "\\$")
+}
+
+/// As [`literal`], except that the value can refer to parameters.
+fn with_parameters(value: &str) -> String {
+    let text = literal(value).replace(r"\$PARAM_", "$PARAM_");
+    text.replace(r"\${PARAM_", "${PARAM_")
 }
 
 /// Sets or replaces an environment variable, and returns its field.

@@ -178,6 +178,15 @@ fn a_name_refers_to_each_users_own_newest_job() {
 }
 
 #[test]
+fn parameters_and_their_defaults_reach_arguments_and_variables() {
+    let site = Site::start("");
+    let flags = "--env A=$PARAM_X,${PARAM_Y:-y} --set X=2";
+    let script = ["bash", "-c", "echo $A $0", "${PARAM_X:-5},${PARAM_Y:-5}"];
+    let done = site.launch("ann", flags, &script);
+    assert_eq!(done.success().unwrap(), "2,y 2,5\n");
+}
+
+#[test]
 fn inputs_are_the_outputs_of_jobs_and_sweeps_on_any_storage() {
     let site = Site::start("");
     let second: PathBuf = site.cluster.open_folder("second").unwrap();

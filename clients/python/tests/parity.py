@@ -114,6 +114,7 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--mount logs:/data/ true", "true", {"mounts": {"logs": "/data/"}}),
     ("--no-output-storage true", "true", {"output_storage": False}),
     ("--output-storage logs true", "true", {"output_storage": "logs"}),
+    ("--venv ./new/ --setup 'make new' true", "true", {"venv": "./new/", "setup": "make new"}),
     ("--context . --setup 'uv sync' --venv venv true", "true", {"context": ".", "setup": "uv sync", "venv": "venv"}),
     ("--context . --context-storage logs --unpack-on node true", "true", {"context": ".", "context_storage": "logs", "unpack_on": "node"}),
     ("--context . --no-output-storage true", "true", {"context": ".", "output_storage": False}),

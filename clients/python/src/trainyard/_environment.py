@@ -191,18 +191,31 @@ def venv_directory(venv: Any) -> Path:
     return Path(sys.prefix if venv is True else venv).expanduser().absolute()
 
 
-def use_venv(spec: job_pb2.JobSpec, venv: Any) -> None:
+def venv_in_job(venv: Any, setup: list[str]) -> str | None:
+    """Returns a relative path in the job's working directory, where the setup may create the environment. It takes precedence."""
+    if venv is True or not setup or Path(venv).expanduser().is_absolute():
+        return None
+    return f"$AZ_BATCHAI_JOB_WORK_DIR/{literal(str(Path(venv)))}"
+
+
+def use_venv(spec: job_pb2.JobSpec, venv: Any, setup: list[str]) -> None:
     """Puts a virtual or conda environment first on the job's PATH."""
     directory = venv_directory(venv)
     if directory.is_dir() and not (directory / "bin").is_dir():
         raise invalid("venv", f"{directory} is not a virtual or conda environment, because it has no bin directory")
-    name = literal(str(directory))
-    set_variable(spec, "CONDA_PREFIX" if (directory / "conda-meta").is_dir() else "VIRTUAL_ENV", name)
+    name, in_job = literal(str(directory)), venv_in_job(venv, setup)
     path = next((it.value for it in spec.environment_variables if it.name == "PATH"), "$PATH")
-    set_variable(spec, "PATH", f"{name}/bin:{path}")
+    path = f"{name}/bin:{path}"
+    if in_job:
+        path = f"{in_job}/bin:{path}"
+        # The setup's own tools, such as `uv pip`, follow the variable.
+        if not directory.is_dir() or any("venv" in command or str(Path(venv)) in command for command in setup):
+            name = in_job
+    set_variable(spec, "CONDA_PREFIX" if (directory / "conda-meta").is_dir() else "VIRTUAL_ENV", name)
+    set_variable(spec, "PATH", path)
 
 
-def require_venv(spec: job_pb2.JobSpec, venv: Any) -> None:
+def require_venv(spec: job_pb2.JobSpec, venv: Any, setup: list[str]) -> None:
     """Fails the job if the environment is missing at the end of its preparation."""
     directory = venv_directory(venv)
     # `python` is often a link to an interpreter elsewhere, which the node must have too. A conda environment need not have Python.
@@ -210,9 +223,12 @@ def require_venv(spec: job_pb2.JobSpec, venv: Any) -> None:
     test = f"[ -x {python} ]"
     if not (directory / "bin/python").exists():
         test += f" || {{ [ -d {quote(str(directory / 'bin'))} ] && [ ! -L {python} ]; }}"
+    place = ""
+    if in_job := venv_in_job(venv, setup):
+        test, place = f"[ -x {for_shell(f'{in_job}/bin/python')} ] || {test}", " and in the job's working directory"
     error = (
-        f"trainyard: the environment {directory} or its Python is missing on this node; check the path, put the environment on shared "
-        "storage, or create it with --setup"
+        f"trainyard: the environment {directory} or its Python is missing on this node{place}; check the path, put the environment on "
+        "shared storage, or create it with --setup"
     )
     check, own = f"{test} || {{ echo {quote(error)} >&2; exit 1; }}", spec.job_preparation.command_line
     # In a subshell, `exit 0` and `exec` do not skip the check.

@@ -209,15 +209,16 @@ def apply(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
     for name, value in fixed.items():
         _environment.set_variable(spec, name, _environment.literal(value))
     _environment.add_variables(spec, [it for it in pairs(options.get("environment"), "=", "environment") if it[0] not in fixed])
+    setup = [word(it, "setup") for it in several(options.get("setup"))]
     if options.get("venv"):
-        _environment.use_venv(spec, options["venv"])
+        _environment.use_venv(spec, options["venv"], setup)
     if spec.inherit_environment:
         _environment.inherit(spec)
     add_storage(spec, options)
     add_secrets(spec, options)
-    add_setup(spec, [word(it, "setup") for it in several(options.get("setup"))])
+    add_setup(spec, setup)
     if options.get("venv"):
-        _environment.require_venv(spec, options["venv"])
+        _environment.require_venv(spec, options["venv"], setup)
     plain = spec.custom_toolkit_settings
     if (
         "nodes" in options

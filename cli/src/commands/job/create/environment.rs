@@ -13,7 +13,7 @@ use trainyard_shared::job::sweep::PREFIX;
 use trainyard_shared::text::{env_file, lookalikes};
 
 use super::applied::{Applied, put};
-use super::venv;
+use super::venv::Venv;
 use crate::error::Error;
 use crate::input::read_text;
 use crate::output::console::note;
@@ -60,8 +60,8 @@ impl EnvironmentArgs {
         self.env_file.iter().filter(has_secret).cloned()
     }
 
-    /// Applies the files, then `--set` and `--env`, then `--venv`. `shell` looks up the user's
-    /// environment variables.
+    /// Applies the files, then `--set` and `--env`. `shell` looks up the user's environment
+    /// variables.
     pub(super) fn add_to(
         &self,
         spec: &mut JobSpec,
@@ -97,25 +97,13 @@ impl EnvironmentArgs {
                 applied.flag(set(spec, name, escape(&value)), "--env");
             }
         }
-        if let Some(directory) = &self.venv {
-            let directory = std::path::absolute(directory)?;
-            if directory.is_dir() && !directory.join("bin").is_dir() {
-                return Err(Error::usage(format!(
-                    "--venv {}: this is not a virtual or conda environment, because it has no bin directory",
-                    directory.display()
-                )));
-            }
-            venv::activate(spec, &directory);
-        }
         Ok(())
     }
 
-    /// Makes the job fail without its `--venv`. Call it when the job preparation is complete.
-    pub(super) fn require_venv(&self, spec: &mut JobSpec) -> Result<(), Error> {
-        if let Some(directory) = &self.venv {
-            venv::require(spec, &std::path::absolute(directory)?);
-        }
-        Ok(())
+    /// The environment of `--venv`, in a job with these `--setup` commands.
+    pub(super) fn venv(&self, setup: &[String]) -> Result<Option<Venv>, Error> {
+        let path = self.venv.as_deref();
+        path.map(|path| Venv::new(path, setup)).transpose()
     }
 }
 

@@ -105,12 +105,18 @@ impl JobArgs {
             settings.each_node = true;
         }
         self.environment.add_to(spec, &variable, &mut applied)?;
+        let venv = self.environment.venv(&self.setup)?;
+        if let Some(venv) = &venv {
+            venv.activate(spec);
+        }
         applied.given.extend(self.secrets.add_to(spec, variable)?);
         if !self.setup.is_empty() {
             setup::add_to(spec, &self.setup)?;
             applied.flag("jobPreparation", "--setup");
         }
-        self.environment.require_venv(spec)?;
+        if let Some(venv) = venv {
+            venv.require(spec);
+        }
         if self.resources.nodes.is_some() {
             let warning = command_checks::first_node_only(spec);
             applied.warnings.extend(warning);

@@ -18,6 +18,9 @@ use crate::isolation::paths::UserPath;
 use crate::layout::environment::expand;
 use crate::layout::{Layout, absolute};
 
+const RUN_AGAIN: &str = "run that job again";
+const WITH_STORAGE: &str = "run that job again with a storage";
+
 /// The name of a link, and its target.
 type Link = (String, UserPath);
 
@@ -34,6 +37,7 @@ impl Required<'_> {
 struct Lack {
     name: String,
     why: String,
+    remedy: &'static str,
     is_required: bool,
 }
 
@@ -70,12 +74,7 @@ impl Runner {
                 lack.name, lack.why
             );
             if lack.is_required {
-                let remedy = if is_on_node(&input.path_prefix) {
-                    "run that job again with a storage"
-                } else {
-                    "ask that job's user for access, or run it again yourself"
-                };
-                let problem = Problem::launch(&assignment, format!("{text}; {remedy}."));
+                let problem = Problem::launch(&assignment, format!("{text}; {}.", lack.remedy));
                 return Err(problem.of_definition().into());
             }
             self.note_missing(text);
@@ -107,6 +106,7 @@ impl Runner {
             return Ok(Some(Lack {
                 name: input.name.clone(),
                 why: "its storage or its path prefix does not exist for this job".to_owned(),
+                remedy: RUN_AGAIN,
                 is_required: inputs::outputs(input).any(|output| required.has(input, &output)),
             }));
         };
@@ -127,6 +127,10 @@ impl Runner {
                 let lack = Lack {
                     name: output.name.clone(),
                     why: error.to_string(),
+                    remedy: match error {
+                        JobFilesError::Missing(_) => RUN_AGAIN,
+                        _ => "ask that job's user for access, or run it again yourself",
+                    },
                     is_required,
                 };
                 note(&mut problem, lack);
@@ -186,6 +190,7 @@ impl Runner {
                 return Ok(Some(Lack {
                     name,
                     why,
+                    remedy: WITH_STORAGE,
                     is_required,
                 }));
             }
@@ -203,7 +208,8 @@ impl Runner {
                     Err(error) => error.to_string(),
                 },
                 None if attempts.is_empty() => {
-                    "that job has no storage, and did not run on this node".to_owned()
+                    "that job has no storage, and its last attempt did not run on this node"
+                        .to_owned()
                 }
                 None => match newest_first.find_map(|files| files.removed.of(OUTPUT)) {
                     Some(removed) => removed.clone(),
@@ -214,6 +220,7 @@ impl Runner {
             let lack = Lack {
                 name,
                 why,
+                remedy: WITH_STORAGE,
                 is_required,
             };
             note(&mut problem, lack);

@@ -130,7 +130,10 @@ impl State {
             .as_ref()
             .map(|mounts| self.volumes_or_gaps(workspace, mounts, "mountVolumes"))
             .unwrap_or_default();
-        let inputs = inputs::order(self, job, &mut job_volumes);
+        let mut inputs = inputs::order(self, job, &mut job_volumes);
+        if phase_of(mine) <= AttemptNodePhase::Preparing {
+            inputs::hide_outdated(self, &spec, node, &mut inputs);
+        }
         let (_, earlier) = job.attempts.split_last()?;
         let image = resolve::image(workspace, &spec).unwrap_or_default();
         Some(Assignment {

@@ -2,10 +2,11 @@
 //! that they need.
 
 use trainyard_proto::v1::{
-    DependencyCondition, ExecutionState, Job, JobDependency, JobInput, JobSpec, ResourceId, Volume,
+    Attempt, DependencyCondition, ExecutionState, Job, JobDependency, JobInput, JobSpec,
+    ResourceId, Volume,
 };
-use trainyard_shared::job::inputs::{are_needed, outputs, succeeded};
-use trainyard_shared::job::storage::expand;
+use trainyard_shared::job::inputs::{Output, are_needed, outputs, succeeded};
+use trainyard_shared::job::storage::{expand, is_on_node};
 
 use crate::model::job::workspace_of;
 use crate::rules::resolve;
@@ -56,6 +57,44 @@ pub(super) fn add_successes(state: &State, job: &Job, spec: &mut JobSpec) {
                 array: false,
             });
         }
+    }
+}
+
+/// Removes the UUID of each output that is on the disks of other nodes, so that `node` does not
+/// take the files of an earlier attempt for it. An array with such an output is split into its
+/// jobs.
+pub(super) fn hide_outdated(state: &State, spec: &JobSpec, node: &str, inputs: &mut Vec<JobInput>) {
+    let is_outdated = |output: &Output| {
+        let names = state.indexes.sets.jobs(&output.job);
+        let of_set = names.filter_map(|name| state.jobs.lean(name));
+        let mut jobs = state.jobs.lean(&output.job).into_iter().chain(of_set);
+        jobs.find(|job| job.uid == output.uid).is_some_and(|job| {
+            let has_node = |attempt: &Attempt| attempt.nodes.iter().any(|it| it.node == node);
+            job.attempts.iter().any(has_node) && !job.attempts.last().is_some_and(has_node)
+        })
+    };
+    for input in std::mem::take(inputs) {
+        if !is_on_node(&input.path_prefix) || !outputs(&input).any(|it| is_outdated(&it)) {
+            inputs.push(input);
+            continue;
+        }
+        // The node requires an input by the name in the job's dependency.
+        let is_required = (spec.depends_on.iter().filter_map(succeeded)).any(|it| it == input.job);
+        inputs.extend(outputs(&input).map(|output| JobInput {
+            uid: if is_outdated(&output) {
+                String::new()
+            } else {
+                output.uid
+            },
+            job: if is_required {
+                input.job.clone()
+            } else {
+                output.job
+            },
+            name: output.name,
+            array_size: 0,
+            ..input.clone()
+        }));
     }
 }
 

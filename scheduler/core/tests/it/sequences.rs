@@ -215,3 +215,31 @@ fn an_order_tells_which_optional_dependencies_have_succeeded() {
     let succeeded = dependencies.filter_map(trainyard_shared::job::inputs::succeeded);
     assert_eq!(Vec::from_iter(succeeded), [job("good")]);
 }
+
+#[test]
+fn an_order_hides_the_output_that_an_earlier_attempt_left_on_the_node() {
+    let mut w = World::new(2, 0);
+    w.rise();
+    create(&mut w, ("ann", "prepare"), IfExists::Unspecified, &[]);
+    w.plan();
+    let first = w.nodes_of("prepare").remove(0);
+    w.lose(&first);
+    w.run("prepare", 0);
+    let last = w.nodes_of("prepare").remove(0);
+    assert_ne!(first, last);
+    for (id, node, is_there) in [("here", &last, true), ("there", &first, false)] {
+        if !is_there {
+            w.lose(&last);
+            w.hello(&first, 0, "boot-1", vec![]);
+        }
+        create(&mut w, ("ann", id), IfExists::Unspecified, &["prepare"]);
+        w.plan();
+        let order = w
+            .state
+            .desired(&format!("nodes/{node}"))
+            .assignments
+            .remove(0);
+        assert_eq!(order.inputs[0].uid == w.job("prepare").uid, is_there);
+        w.run(id, 0);
+    }
+}

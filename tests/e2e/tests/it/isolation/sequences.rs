@@ -254,6 +254,7 @@ fn inputs_are_the_outputs_of_jobs_and_sweeps_on_any_storage() {
     assert_ne!(done.status, 0, "{}", done.stderr);
     let said = &done.stderr;
     assert!(said.contains("INPUTS/other is not available"), "{said}");
+    assert!(!said.contains("for access"), "{said}");
 }
 
 #[test]

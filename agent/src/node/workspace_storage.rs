@@ -27,8 +27,9 @@ use crate::node::host::Host;
 use crate::process::program::{HelperProcess, Role, write_line};
 use crate::storage::on_demand::{Access, Mounter};
 use crate::storage::volumes::{self, KnownMounts};
-use trainyard_runtime::rpc::frame;
+use trainyard_runtime::rpc::{frame, overload};
 use trainyard_shared::job::remote_storage::bucket;
+use trainyard_shared::rpc::reason::STORAGE_NOT_MOUNTED;
 
 type ResponseSender = mpsc::Sender<Result<StorageResponse, Status>>;
 
@@ -54,7 +55,7 @@ pub(crate) async fn begin(
     if let Some((path, mounts)) = &on_host
         && let Some(refusal) = mounts.refusal(path, &host.node)
     {
-        return Err(Status::unavailable(refusal));
+        return Err(overload::unavailable_for(STORAGE_NOT_MOUNTED, refusal));
     }
     host.facts.owners.learn(&host.helper, &place.user).await;
     let access = host.mount_on_demand(place).await?;

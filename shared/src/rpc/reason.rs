@@ -39,6 +39,10 @@ pub const NODE_DELETED: &str = "NODE_DELETED";
 /// The schedulers respond, but a node or its storage does not.
 pub const NODE_UNREACHABLE: &str = "NODE_UNREACHABLE";
 
+/// The file system that holds a storage is not mounted on the node. With FAILED_PRECONDITION, no
+/// other node has it either.
+pub const STORAGE_NOT_MOUNTED: &str = "STORAGE_NOT_MOUNTED";
+
 /// With UNAUTHENTICATED, as a key in the metadata of the details: the credential has expired by
 /// this scheduler's clock. Nothing was carried out, and another scheduler may accept it.
 pub const EXPIRED_KEY: &str = "expired";

@@ -7,8 +7,8 @@ use trainyard_core::StoragePlace;
 use trainyard_grpc::node_inside_service_client::NodeInsideServiceClient;
 use trainyard_proto::v1::storage_start::Operation;
 use trainyard_proto::v1::{
-    FileInfo, NodeStorageRequest, SharedDirectory, StorageDelete, StorageEnd, StorageRequest,
-    StorageStart, StorageWrite, storage_request, storage_response,
+    FileInfo, NodeStorageRequest, SharedDirectory, StorageDelete, StorageEnd, StorageList,
+    StorageRequest, StorageStart, StorageWrite, storage_request, storage_response,
 };
 use trainyard_shared::job::storage::CONTEXTS;
 
@@ -33,6 +33,31 @@ pub(crate) fn places(
     let mut places = places.map_err(|refusal| status::refusal(&refusal))?;
     places.sort_by_key(|place| context.channels.last_silence(&place.node));
     Ok(places)
+}
+
+/// After `node` has lacked the mount of a storage: whether one of the `others` has it. If so,
+/// [`places`] puts that one before `node`. An empty directory does not count, because it may be the
+/// bare mount point on a node that has never seen the mount.
+pub(crate) async fn prefer_mounted(
+    context: &Context,
+    node: &str,
+    others: &[StoragePlace],
+    user: &str,
+) -> bool {
+    let search = async {
+        for place in others {
+            let list = Operation::List(StorageList::default());
+            let listed = call(context, place, user, "", list, CHECK_WAIT).await;
+            if listed.is_ok_and(|(files, _)| !files.is_empty()) {
+                context.channels.note_silence(node);
+                return true;
+            }
+            context.channels.note_silence(&place.node);
+        }
+        false
+    };
+    let found = tokio::time::timeout(2 * CHECK_WAIT, search).await;
+    found.unwrap_or(false)
 }
 
 /// Why the user cannot write to a storage. An agent tries that under the same rules as for a job's

@@ -36,6 +36,13 @@ pub fn delay(status: &Status) -> Option<Duration> {
     })
 }
 
+/// An UNAVAILABLE status for which [`is_refused_for`] holds.
+#[must_use]
+pub fn unavailable_for(reason: &str, message: impl Into<String>) -> Status {
+    let details = ErrorDetails::with_error_info(reason, DOMAIN, HashMap::<String, String>::new());
+    Status::with_error_details(Code::Unavailable, message, details)
+}
+
 /// Whether a call was refused for this reason, one of [`trainyard_shared::rpc::reason`].
 #[must_use]
 pub fn is_refused_for(status: &Status, reason: &str) -> bool {

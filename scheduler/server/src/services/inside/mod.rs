@@ -29,7 +29,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::rpc::overload;
-use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
+use trainyard_shared::rpc::reason::{NODE_UNREACHABLE, STORAGE_NOT_MOUNTED};
 
 use crate::agents::stacks;
 use crate::auth::{audit, open_streams};
@@ -269,6 +269,9 @@ fn explain(context: &Context, place: &Target, error: Status) -> Status {
     let node = &place.node;
     if let Some(delay) = overload::delay(&error) {
         return status::overloaded(format!("{node}: {}", error.message()), delay);
+    }
+    if overload::is_refused_for(&error, STORAGE_NOT_MOUNTED) {
+        return status::precondition(STORAGE_NOT_MOUNTED, node, error.message());
     }
     // What the connection itself says has a source, whatever its code is.
     let broken = std::error::Error::source(&error).is_some();

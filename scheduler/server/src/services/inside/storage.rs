@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status, Streaming};
+use trainyard_core::StoragePlace;
 use trainyard_core::access::Need;
 use trainyard_grpc::node_inside_service_client::NodeInsideServiceClient;
 use trainyard_grpc::storage_service_server::StorageService;
@@ -10,8 +11,10 @@ use trainyard_proto::v1::{
     FileAttributes, NodeStorageRequest, Role, SharedDirectory, StorageRequest, StorageResponse,
     StorageStart, StorageWrite, storage_request, storage_start::Operation,
 };
+use trainyard_runtime::rpc::overload::is_refused_for;
 use trainyard_shared::job::storage::archive_path;
 use trainyard_shared::names::WorkspaceName;
+use trainyard_shared::rpc::reason::{NODE_UNREACHABLE, STORAGE_NOT_MOUNTED};
 
 use super::locate::{Target, full};
 use super::{Inside, Relayed, first, no_start};
@@ -86,10 +89,11 @@ impl Storages {
             let found = state.find_storage(workspace, &start.storage);
             (start.storage, _) = found.map_err(|text| status::invalid_field("context", text))?;
         }
-        let (place, directory) = self.find(start)?;
+        let (place, directory, others) = self.find(start)?;
+        let node = place.node.clone();
         let first = NodeStorageRequest {
             place: Some(SharedDirectory {
-                user,
+                user: user.clone(),
                 as_nobody: !auth::acts_as_account(&self.0),
                 ..directory
             }),
@@ -104,12 +108,25 @@ impl Storages {
             agent.store_here(messages).await
         };
         let inside = Inside(Arc::clone(&self.0));
-        inside.relay(place, first, messages, wrap, call).await
+        match inside.relay(place, first, messages, wrap, call).await {
+            Err(error)
+                if is_refused_for(&error, STORAGE_NOT_MOUNTED)
+                    && storage::prefer_mounted(&self.0, &node, &others, &user).await =>
+            {
+                // The client's messages are spent, so it must repeat the request.
+                Err(status::unavailable(NODE_UNREACHABLE, error.message()))
+            }
+            result => result,
+        }
     }
 
     /// The requested node, or else the first that has the storage. Nodes that were silent recently
-    /// come last, so that an interrupted copy resumes through another.
-    fn find(&self, start: &StorageStart) -> Result<(Target, SharedDirectory), Status> {
+    /// come last, so that an interrupted copy resumes through another. Also returns the nodes that
+    /// could serve instead.
+    fn find(
+        &self,
+        start: &StorageStart,
+    ) -> Result<(Target, SharedDirectory, Vec<StoragePlace>), Status> {
         let workspace: WorkspaceName = start
             .workspace
             .parse()
@@ -121,10 +138,9 @@ impl Storages {
         let places = storage::places(&self.0, workspace.as_ref(), &start.storage, everywhere)?;
         let nodes: Vec<String> = places.iter().map(|place| place.node.clone()).collect();
         let asked = full(&start.node);
-        let chosen = places
-            .into_iter()
-            .find(|place| start.node.is_empty() || place.node == asked);
-        let chosen = chosen.ok_or_else(|| {
+        let mut allowed =
+            (places.into_iter()).filter(|place| start.node.is_empty() || place.node == asked);
+        let chosen = allowed.next().ok_or_else(|| {
             let text = format!(
                 "{asked} does not have {}; it is available on {}",
                 start.storage,
@@ -139,7 +155,7 @@ impl Storages {
             ..Target::default()
         };
         let directory = self.0.secrets.unlock(chosen.directory, &self.0.state());
-        Ok((place, directory))
+        Ok((place, directory, allowed.collect()))
     }
 }
 

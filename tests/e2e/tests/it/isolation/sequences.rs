@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use trainyard_e2e::cluster::{Cluster, EXPERIMENT, Finished, WORKSPACE, in_experiment};
 
+use super::processes::on_node;
 use super::{Site, snapshot};
 use crate::containers::{Image, TOOLS};
 
@@ -51,6 +52,19 @@ impl Site {
 const FIRST: &str = r#"echo 900 >"$TRAINYARD_OUTPUT/step"; mkdir .venv
 printf '#!/bin/sh\ncat %s/step %s/made\n' "$TRAINYARD_OUTPUT" "$(pwd -P)" >.venv/tool
 chmod +x .venv/tool; echo earlier >made; exit 3"#;
+
+#[test]
+fn a_file_command_names_the_missing_mount_at_once() {
+    let mut site = Site::start("");
+    let logs = site.cluster.logs().display().to_string();
+    let list = |site: &Site| site.run("ann", &["file", "ls", "-w", WORKSPACE, "logs:"]);
+    on_node(&mut site, &format!("mount -t tmpfs tmpfs {logs}"));
+    list(&site).success().unwrap();
+    on_node(&mut site, &format!("umount -l {logs}"));
+    let refused = list(&site);
+    refused.refused(1, &["is not mounted on"]).unwrap();
+    assert!(!refused.stderr.contains("respond"), "{}", refused.stderr);
+}
 
 #[test]
 fn a_job_continues_with_new_code_and_the_earlier_files_at_the_same_paths() {

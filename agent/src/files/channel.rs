@@ -9,8 +9,8 @@ use prost::bytes::Bytes;
 use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::{
-    FileFailure, StorageFailure, StorageRequest, StorageResponse, StorageStart, StorageWork,
-    storage_request,
+    FileFailure, StorageEnd, StorageFailure, StorageRequest, StorageResponse, StorageStart,
+    StorageWork, storage_request,
 };
 
 use crate::os::user::Credentials;
@@ -29,6 +29,8 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// Whether the storage is full, so that further writes would fail too.
     pub(crate) is_full: bool,
+    /// The files and bytes that a failed removal has removed.
+    pub(crate) removed: Option<(u64, u64)>,
 }
 
 impl Failure {
@@ -37,6 +39,7 @@ impl Failure {
             code,
             message: message.into(),
             is_full: false,
+            removed: None,
         }
     }
 
@@ -92,6 +95,7 @@ impl Failure {
             code,
             message,
             is_full,
+            removed: None,
         }
     }
 }
@@ -152,10 +156,17 @@ impl AgentChannel {
     /// Tells the agent why the operation failed, if it did.
     pub(crate) fn conclude(&mut self, result: Result<(), Abort>) -> Result<(), Abort> {
         match result {
-            Err(Abort::Failed(Failure { code, message, .. })) => {
-                let code = i32::from(code);
-                self.send(Kind::Failure(StorageFailure { code, message }))
-            }
+            Err(Abort::Failed(failure)) => self.send(Kind::Failure(StorageFailure {
+                code: failure.code.into(),
+                message: failure.message,
+                removed: failure
+                    .removed
+                    .map(|(removed_files, removed_bytes)| StorageEnd {
+                        removed_files,
+                        removed_bytes,
+                        ..StorageEnd::default()
+                    }),
+            })),
             result => result,
         }
     }

@@ -183,7 +183,10 @@ impl StorageHelper {
                 turn.has_spoken.store(true, Ordering::Relaxed);
                 let last = match &answer.kind {
                     Some(Kind::Failure(failure)) => {
-                        let status = Status::new(Code::from(failure.code), failure.message.clone());
+                        let mut status = Status::new(Code::from(failure.code), &failure.message);
+                        if let Some(removed) = &failure.removed {
+                            trainyard_runtime::rpc::partial_removal::attach(&mut status, removed);
+                        }
                         return Some(broken().unwrap_or(status));
                     }
                     Some(Kind::End(_)) => true,

@@ -81,6 +81,7 @@ pub(super) fn remove_trees(
         let files = plural::count(outcome.files, "other file");
         failure.message += &format!("; deleted {files}");
     }
+    failure.removed = Some((outcome.files, outcome.bytes));
     Err(failure.into())
 }
 

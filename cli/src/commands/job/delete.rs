@@ -42,7 +42,14 @@ pub(super) async fn run(context: &Context, args: &DeleteArgs) -> Result<u8, Erro
     let mut console = Console::standard();
     if args.files {
         let result = super::delete_files::delete(&api, &target, args.yes.yes).await?;
-        return conclude(context, &result, args).await;
+        let status = conclude(context, &result, args).await?;
+        return match result.files.map_or(0, |files| files.failed_jobs) {
+            0 => Ok(status),
+            failed => Err(Error::failure(format!(
+                "files of {} could not be removed; fix the cause, and remove them with `trainyard file rm -r`",
+                count(failed, "deleted job")
+            ))),
+        };
     }
     let described = match &target {
         Target::Named(names) => {

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from signal import Signals
 
 from ._environment import inherit, read_secret
-from ._errors import invalid
+from ._errors import FailedPreconditionError, invalid
 from ._messages import fill
 from ._options import PathLike, Secrets, add_secrets
 from ._units import Duration, filter_in_utc
@@ -93,6 +93,9 @@ def changes_of(answer: services_pb2.ChangeJobsResponse) -> Changes:
         log.info("the files of %s are still being removed", counted(answer.files.pending_jobs, "job"))
     for warning in (*answer.files.reasons, *answer.warnings):
         log.warning("%s", warning)
+    if answer.files.failed_jobs:
+        jobs, reasons = counted(answer.files.failed_jobs, "deleted job"), "; ".join(answer.files.reasons)
+        raise FailedPreconditionError(f"files of {jobs} could not be removed: {reasons}", code="FAILED_PRECONDITION")
     return Changes(answer.changed, list(answer.jobs), [Skipped(it.count, it.reason, it.refused) for it in answer.skipped])
 
 

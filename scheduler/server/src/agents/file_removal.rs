@@ -19,6 +19,7 @@ use trainyard_proto::v1::{
     StorageRemoveJob,
 };
 use trainyard_runtime::daemon::spawn;
+use trainyard_runtime::rpc::partial_removal;
 use trainyard_shared::job::continuation::output_segment;
 use trainyard_shared::job::set;
 use trainyard_shared::job::storage::{expanded, is_on_node};
@@ -58,6 +59,8 @@ struct Outcome {
     files: u64,
     bytes: u64,
     problem: Option<String>,
+    /// Whether files that no job needs stay on a storage.
+    has_failed: bool,
 }
 
 impl Directories {
@@ -104,7 +107,7 @@ impl Directories {
 impl Outcome {
     async fn add(&mut self, context: &Context, user: &str, at: &Located, order: StorageRemoveJob) {
         let mut problem = Some("no connected node can reach its directory".to_owned());
-        let mut is_reached = false;
+        let (mut is_reached, mut partial) = (false, None);
         for place in &at.places {
             let operation = Operation::RemoveJob(order);
             match storage::call(context, place, user, &at.path, operation, NODE_WAIT).await {
@@ -119,10 +122,21 @@ impl Outcome {
                 }
                 // Another node has removed it, or the job did not get as far as creating it.
                 Err(error) if error.code() == Code::NotFound => is_reached = true,
-                Err(error) => problem = Some(format!("{}: {}", place.node, error.message())),
+                Err(error) => {
+                    problem = Some(format!("{}: {}", place.node, error.message()));
+                    if let Some(end) = partial_removal::of(&error) {
+                        self.files += end.removed_files;
+                        self.bytes += end.removed_bytes;
+                        partial = partial.or(problem.clone());
+                        if order.measure {
+                            break;
+                        }
+                    }
+                }
             }
         }
-        if let Some(problem) = problem.filter(|_| !is_reached) {
+        if let Some(problem) = partial.or(problem.filter(|_| !is_reached)) {
+            self.has_failed = true;
             self.problem = Some(format!("{problem}; they are in {} on its storage", at.path));
         }
     }
@@ -328,6 +342,7 @@ async fn on_storages(
                 tracing::info!("{reason}");
             }
             progress.kept_jobs += 1;
+            progress.failed_jobs += u64::from(outcome.has_failed);
             (progress.reasons).extend((progress.reasons.len() < MAX_REASONS).then_some(reason));
         }
     });

@@ -6,6 +6,7 @@ pub mod coalesce;
 pub mod frame;
 pub mod http2;
 pub mod overload;
+pub mod partial_removal;
 pub mod replay;
 pub mod request_body;
 pub mod status_size;

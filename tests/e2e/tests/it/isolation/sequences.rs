@@ -349,3 +349,19 @@ fn a_user_removes_their_own_files_below_the_directories_of_root() {
         .unwrap();
     assert!(!site.has_file("ann.pt") && site.has_file("bob.pt"));
 }
+
+#[test]
+fn a_deletion_that_leaves_a_mount_counts_the_other_files_and_fails() {
+    let mut site = Site::start("");
+    let script = "cd $TRAINYARD_OUTPUT; mkdir data; touch model; echo $TRAINYARD_OUTPUT";
+    let done = site.launch("ann", "-n train --output-storage logs", &[script]);
+    let output = done.success().unwrap();
+    on_node(
+        &mut site,
+        &format!("mount -t tmpfs tmpfs {}/data", output.trim()),
+    );
+    let deleted = site.job("ann", "delete", "-y --files -n train");
+    assert_eq!(deleted.status, 1, "{}", deleted.stderr);
+    let amount = |before: &str| deleted.stderr.split_once(before)?.1.lines().next();
+    assert_eq!(amount("and removes "), amount("\nremoved "));
+}

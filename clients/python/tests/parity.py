@@ -216,6 +216,13 @@ class Parity(unittest.TestCase):
         expected = job_of(json.loads(command("run", "--dry-run", "-o", "json", *flags, "true")))
         self.assertEqual(job_of(self.client.dry_run("true", **options)), expected)
 
+    def test_a_reference_that_would_stay_text_is_refused(self) -> None:
+        with self.assertRaisesRegex(InvalidArgumentError, "NODE_RANK would reach"):
+            self.client.dry_run(["t", "--rank=${NODE_RANK}"])
+        Path("saved").write_text("DATA=$HOME/data")
+        with self.assertRaisesRegex(InvalidArgumentError, "DATA would be passed literally"):
+            self.client.dry_run("true", env_file="saved")
+
     def test_parameters_are_the_same(self) -> None:
         for text in ["[1,[2]], (3,4)", "'1,2','3'", r"it's,a\,b", "0.0:1.0:4", "1.0:3:3", "0.00001:1:4:log"]:
             with self.subTest(text):

@@ -10,6 +10,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use trainyard_proto::v1::JobSpec;
 use trainyard_shared::job::expansion;
 use trainyard_shared::job::hardware::takes_whole_nodes;
+use trainyard_shared::job::programs::is_script;
 use trainyard_shared::text::duration;
 
 use super::args::RunArgs;
@@ -66,9 +67,11 @@ pub(super) fn command(
             "-t allocates a terminal; for a time limit, pass --time {program}"
         )));
     }
+    if let Some(problem) = unexpanded_variable(&args.command) {
+        return Err(Error::usage(problem));
+    }
     let mut warnings = Vec::from_iter(misspelt_program(program));
     warnings.extend(misplaced_gpus(&words, spec));
-    warnings.extend(unexpanded_variable(&args.command));
     let Some(script) = script(&words, args.torchrun) else {
         return Ok(warnings);
     };
@@ -178,7 +181,9 @@ fn unexpanded_variable(command: &[String]) -> Option<String> {
     {
         return None;
     }
-    let references = command.iter().flat_map(|word| word.split('$').skip(1));
+    let words = (command.iter().enumerate())
+        .filter(|(index, word)| word.contains('$') && !is_script(&command[..*index]));
+    let references = words.flat_map(|(_, word)| word.split('$').skip(1));
     let mut names = references.map(|rest| {
         let rest = rest.trim_start_matches('{');
         let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
@@ -187,7 +192,7 @@ fn unexpanded_variable(command: &[String]) -> Option<String> {
     let is_of_job = |name: &str| JOB_VARIABLES.iter().any(|it| name.starts_with(it));
     let name = names.find(|name| is_of_job(name) && !expansion::is_expanded(name))?;
     Some(format!(
-        "${name} reaches the program as text, because only $TRAINYARD_OUTPUT, $TRAINYARD_INPUTS, $TRAINYARD_CONTEXT and $PARAM_ \
+        "${name} would reach the program as text, because only $TRAINYARD_OUTPUT, $TRAINYARD_INPUTS, $TRAINYARD_CONTEXT and $PARAM_ \
          variables are expanded in separate words; to use its value, read it in the program, or \
          quote the whole command as one argument"
     ))
@@ -248,6 +253,7 @@ mod tests {
             (&["--", "--gpus", "1", "id"], "before `--`"),
             (&["--env", "A=1", "B=2", "--", "printenv"], "--env B=VALUE"),
             (&["-t", "2:00:00", "id"], "--time 2:00:00"),
+            (&["echo", "--rank=${NODE_RANK}"], "$NODE_RANK would reach"),
         ] {
             let error = checked(words).unwrap_err();
             assert!(error.contains(advice), "{words:?}: {error}");
@@ -263,7 +269,6 @@ mod tests {
                 &["--dry-run", "python", "trian.py"],
                 "did you mean train.py?",
             ),
-            (&["echo", "--rank=${NODE_RANK}"], "$NODE_RANK reaches"),
         ] {
             assert!(checked(words).unwrap().contains(advice), "{words:?}");
         }
@@ -275,6 +280,7 @@ mod tests {
             &["python $SCRIPT"],
             &["A=1", "git", "log", "--", "file"],
             &["bash", "-c", "echo $NODE_RANK"],
+            &["trainyard-run", "node-2", "echo $NODE_RANK"],
             &["--setup", "git clone URL .", "python", "x.py"],
         ] {
             assert_eq!(checked(words).as_deref(), Ok(""), "{words:?}");

@@ -27,6 +27,9 @@ NOT_FOR_TORCHRUN = re.compile(
 EXPANDED = r"(?:TRAINYARD_OUTPUT|TRAINYARD_INPUTS|TRAINYARD_CONTEXT|PARAM_\w*)"
 VARIABLE = re.compile(rf"\$(?:{EXPANDED}\b|\{{{EXPANDED}\}})", re.ASCII)
 """A reference to a variable that is expanded in arguments."""
+UNEXPANDED = re.compile(rf"\$\{{?(?!{EXPANDED}\b)((?:TRAINYARD_|AZ_BATCH|NODE_RANK|NNODES|MASTER_ADDR|MASTER_PORT)\w*)", re.ASCII)
+"""A reference to another variable that exists only in the job."""
+STARTS_SHELL = re.compile(r"-(?!-).*c|eval|trap|(.*/)?(ssh|trainyard-run|(ba|da|z|k)?sh)")
 INTERPRETER_OPTION = re.compile(r"-(?=.)[bBdEiIOPqsSuvx]*([WX].+)?")
 
 
@@ -35,6 +38,8 @@ def command_job(config: Config, command: Command, options: Mapping[str, Any]) ->
     given: Any = command if is_list(command) else [command]
     words = [word(it, f"command[{index}]") for index, it in enumerate(given)]
     line = words[0] if isinstance(command, str) else " ".join(map(quote, words))
+    if len(words) > 1 and not any(map(STARTS_SHELL.fullmatch, words)) and (found := UNEXPANDED.search(" ".join(words))):
+        raise invalid("command", f"${found[1]} would reach the program as text; read it in the program, or pass the command as one string")
     spec = job_pb2.JobSpec(node_count=1, inherit_environment=bool(options.get("here", config.here)))
     if spec.inherit_environment and "context" not in options:
         spec.working_directory = literal(os.getcwd())

@@ -145,9 +145,10 @@ def add_env_file(spec: job_pb2.JobSpec, path: Path) -> None:
         if name in of_launcher:
             continue
         if has_reference:
-            warn(
-                f"env_file: {path}: {name} is passed literally, because $NAME, ~ and commands are not expanded in an env file; write "
-                "the full value, export it in the job's command, or put it in single quotes to confirm"
+            raise invalid(
+                "env_file",
+                f"{path}: {name} would be passed literally, because $NAME, ~ and commands are not expanded in an env file; write the full "
+                "value, export it in the job's command, or put it in single quotes to confirm",
             )
         if "\n" in value and ("\\" in value or value[1:3] == ":\n"):
             warn(f"env_file: {path}: {name} has a line break; in double quotes `\\n` is one, so put a Windows path in single quotes")

@@ -160,10 +160,10 @@ fn add_file(
             continue;
         };
         if entry.has_reference {
-            applied.warnings.push(format!(
-                "{place}: {name} is passed literally, because $NAME, ~ and commands are not expanded in an env file; write the full value, \
+            return Err(Error::usage(format!(
+                "{place}: {name} would be passed literally, because $NAME, ~ and commands are not expanded in an env file; write the full value, \
                  export it in the job's command, or put it in single quotes to confirm"
-            ));
+            )));
         }
         // As in "C:\new\train".
         if value.contains('\n') && (value.contains('\\') || value.get(1..3) == Some(":\n")) {
@@ -235,6 +235,17 @@ pub(super) fn set_secret(spec: &mut JobSpec, name: &str, value: String) -> Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reference_in_a_file_is_refused_unless_it_is_quoted() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (line, is_accepted) in [("DATA=$HOME/data", false), ("DATA='$HOME'", true)] {
+            std::fs::write(&file, line).unwrap();
+            let (mut spec, mut applied) = (JobSpec::default(), Applied::default());
+            let result = add_file(&mut spec, file.path(), &|_| None, &mut applied);
+            assert_eq!(result.is_ok(), is_accepted, "{line}");
+        }
+    }
 
     #[test]
     fn a_file_loses_only_the_variables_that_this_jobs_launcher_sets() {

@@ -150,10 +150,13 @@ impl SweepArgs {
             let is_repeated = self.parameters[..position]
                 .iter()
                 .any(|earlier| earlier.name == parameter.name);
-            let repeated = is_repeated.then(|| {
-                "this replaces the earlier values; to use all, write them in one list".to_owned()
-            });
-            if let Some(doubt) = repeated.or_else(|| value_list::doubt(&parameter.values)) {
+            if is_repeated {
+                return Err(Error::usage(format!(
+                    "--param {0} is given twice; write all its values in one list, as in {0}=A,B",
+                    parameter.name
+                )));
+            }
+            if let Some(doubt) = value_list::doubt(&parameter.values) {
                 note(&format!("warning: --param {}: {doubt}", parameter.name));
             }
             let present = sweep
@@ -227,6 +230,15 @@ impl SweepArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_repeated_parameter_is_refused() {
+        let args = SweepArgs {
+            parameters: ["A=1", "A=2"].map(|text| parameter(text).unwrap()).into(),
+            ..SweepArgs::default()
+        };
+        assert!(args.over(None).is_err());
+    }
 
     #[test]
     fn lists_and_ranges_are_told_apart() {

@@ -65,11 +65,17 @@ impl Details {
         tags.any(|tag| repository(tag) == PREPARED)
     }
 
-    /// Its digest in the repository of `image`. podman lists several, and names the one it prefers.
-    fn digest_for(&self, image: &str) -> String {
+    /// Its digests in the repository of `image`.
+    pub(super) fn digests_for(&self, image: &str) -> Vec<&str> {
         let all = self.repo_digests.iter().flatten();
         let digests = all.filter(|name| repository(name) == repository(image));
         let digests = digests.filter_map(|name| Some(name.split_once('@')?.1));
+        digests.collect()
+    }
+
+    /// podman lists several digests, and names the one it prefers.
+    fn digest_for(&self, image: &str) -> String {
+        let digests = self.digests_for(image).into_iter();
         let digest = digests.min_by_key(|digest| Some(*digest) != self.digest.as_deref());
         digest.unwrap_or_default().to_owned()
     }

@@ -79,7 +79,9 @@ impl Runtime {
             self.cancel_pull(&pull, wanted);
             return Err(error);
         }
-        let image = match copy.filter(|_| is_unchanged) {
+        // The first pull of an image that was built here gives it the registry's digest.
+        let is_pulled = |copy: &&Image| self.was_pulled(name, &copy.version.id);
+        let image = match copy.filter(|_| is_unchanged).filter(is_pulled) {
             Some(copy) => Some(copy.clone()),
             None => self.find_image(name, source).await,
         };

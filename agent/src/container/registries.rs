@@ -10,6 +10,8 @@ pub struct ImageAccess {
     pub workspace: String,
     /// UUID of the job's array, or of the job. The node asks a registry only once for each.
     pub sweep: String,
+    /// Whether the job's name for the image has no registry, as that of a local build usually does.
+    pub is_local_name: bool,
     /// The setting `allowed_registries`.
     pub registries: Option<Vec<String>>,
 }

@@ -3,8 +3,8 @@
 //! | the node has | the job gets |
 //! |---|---|
 //! | no copy that the workspace may use | the registry's version |
-//! | a copy from the registry | the registry's version, or the copy if the registry does not answer promptly |
-//! | an image that was built or loaded here | that image |
+//! | a copy from the registry, or any copy of a name with a registry's host | the registry's version, or the copy if the registry does not answer promptly |
+//! | an image that was built or loaded here under another name | that image |
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -25,8 +25,8 @@ use super::runtime::{ContainerError, ContainerSpec, Runtime};
 
 /// How many answers of registries the agent remembers.
 const ANSWERS_MAX: usize = 512;
-/// For how long an image counts as built on this node after its registry did not know it. Without
-/// this, every job on a site without internet access would wait for the registry.
+/// For how long an image with a local name counts as built on this node after Docker Hub did not
+/// know it. Without this, every job on a site without internet access would wait for Docker Hub.
 const BUILT_HERE_FOR: Duration = Duration::from_secs(600);
 /// Bytes of a runtime's error that a warning quotes.
 const REASON_MAX: usize = 300;
@@ -159,7 +159,7 @@ impl Runtime {
         said: &mut impl FnMut(&str),
     ) -> Result<(Instant, Image), ContainerError> {
         let (name, id, asked) = (&wanted.image, copy.version.id.clone(), Instant::now());
-        if !self.was_pulled(name, &id) {
+        if wanted.access.is_local_name && !self.was_pulled(name, &id) {
             // An administrator may have pulled it, and then the registry knows its digest.
             let exact = format!("{}@{}", repository(name), copy.version.digest);
             let quiet = &mut |_: &str| ();
@@ -173,14 +173,34 @@ impl Runtime {
             .pull(wanted, name, Some(&copy), Patience::Prompt, said)
             .await
         {
-            Ok(image) => Ok((asked, current(image))),
+            Ok(mut image) => {
+                if image.version.id == id && !self.was_pulled(name, &id) {
+                    self.choose_digest(wanted, &mut image).await;
+                }
+                Ok((asked, current(image)))
+            }
             Err(PullError::Failed(error)) => Err(error),
             Err(PullError::NoAnswer(error)) => {
                 copy.version.warning = format!(
                     "{name} may be outdated: the node could not get the tag from the registry ({})",
                     cut(&error.0, REASON_MAX)
                 );
-                Ok((Instant::now(), copy))
+                Ok((Instant::now(), self.without_foreign_digest(copy)))
+            }
+        }
+    }
+
+    /// Gives an image that was built here and pushed the digest by which other nodes can pull it.
+    /// podman prefers the one from before the push, which no registry knows.
+    async fn choose_digest(&self, wanted: &ContainerSpec, image: &mut Image) {
+        let digests = image.details.digests_for(&wanted.image);
+        for digest in digests.iter().filter(|_| digests.len() > 1) {
+            let exact = format!("{}@{digest}", repository(&wanted.image));
+            let quiet = &mut |_: &str| ();
+            let known = self.pull(wanted, &exact, Some(image), Patience::Prompt, quiet);
+            if known.await.is_ok() {
+                image.version.digest = (*digest).to_owned();
+                return;
             }
         }
     }
@@ -242,7 +262,8 @@ impl Runtime {
         if version.is_current && *name != exact {
             // The newest version is the one to use while the registry is down.
             let tagged = self.find_image(name, name).await;
-            if tagged.is_none_or(|tagged| self.was_pulled(name, &tagged.version.id)) {
+            let is_pulled = |tagged: Image| self.was_pulled(name, &tagged.version.id);
+            if !wanted.access.is_local_name || tagged.is_none_or(is_pulled) {
                 self.tag(&image.version.id, name).await?;
             }
         }
@@ -292,7 +313,7 @@ impl Runtime {
         };
         // podman names the images that it builds `localhost/NAME`.
         self.was_pulled(name, &copy.version.id)
-            || !copy.version.digest.is_empty()
+            || (!wanted.access.is_local_name || !copy.version.digest.is_empty())
                 && reference.registry() != "localhost"
                 && registries::check(wanted.access.registries.as_deref(), name).is_ok()
     }
@@ -336,7 +357,8 @@ impl Runtime {
         let (asker, answers) = (self.asker(wanted), ANSWERS.lock());
         let mut own = answers.iter().filter(|it| it.asker == asker);
         let is_built_here = |it: &Answer| {
-            it.version.id == id
+            wanted.access.is_local_name
+                && it.version.id == id
                 && !self.was_pulled(&wanted.image, id)
                 && it.version.digest.is_empty()
                 && it.valid.elapsed() < BUILT_HERE_FOR

@@ -154,6 +154,14 @@ pub fn qualified(image: &str) -> String {
     Reference::parse(image).map_or_else(|_| image.to_owned(), |reference| reference.to_string())
 }
 
+/// Whether a reference starts with the host of a registry. `localhost` is none: podman names the
+/// images that it builds `localhost/NAME`.
+#[must_use]
+pub fn names_registry(image: &str) -> bool {
+    let first = image.split_once('/').map_or("", |(first, _)| first);
+    first.contains(['.', ':'])
+}
+
 fn is_source(text: &str) -> bool {
     let has_transport = text.split_once(':').is_some_and(|(prefix, rest)| {
         rest.starts_with('/') || TRANSPORTS.iter().any(|t| t.eq_ignore_ascii_case(prefix))
@@ -217,6 +225,17 @@ fn is_digest(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_host_names_a_registry() {
+        let named = ["docker.io/a", "localhost:5000/a", "r.example/a:1"];
+        assert!(named.into_iter().all(names_registry));
+        assert!(
+            !["a:1.0", "a/b.c", "localhost/a"]
+                .into_iter()
+                .any(names_registry)
+        );
+    }
 
     #[test]
     fn references_are_displayed_fully_qualified() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use trainyard_proto::v1::StepContainer;
-use trainyard_shared::job::image::{Reference, qualified};
+use trainyard_shared::job::image::{Reference, names_registry, qualified};
 use trainyard_shared::names::JobName;
 
 use super::Runner;
@@ -77,6 +77,7 @@ impl Runner {
             made.map_err(|error| Problem::node(&self.assignment, "the job's cgroup", &error))?;
         }
         wanted.image = qualified(&self.assignment.image);
+        wanted.access.is_local_name = !names_registry(&self.assignment.image);
         wanted.login = registry.and_then(|registry| Login::of(registry, &wanted.image));
         let added = self.add_extras(layout, &mut wanted);
         added.map_err(|why| refuse(&why).of_definition())?;
@@ -172,6 +173,7 @@ impl Runner {
             access: ImageAccess {
                 workspace: job.workspace().to_string(),
                 sweep: array.map_or(&self.assignment.uid, |it| &it.uid).clone(),
+                is_local_name: false,
                 registries: self.host.allowed_registries.clone(),
             },
             image: String::new(),

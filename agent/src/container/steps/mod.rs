@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use trainyard_proto::v1::{ImageBinding, StepContainer, StepMount, image_binding};
 use trainyard_runtime::daemon::spawn;
-use trainyard_shared::job::image::qualified;
+use trainyard_shared::job::image::{names_registry, qualified};
 use trainyard_shared::validate;
 
 use super::{ContainerError, ContainerSpec, Runtime, Started, Starter};
@@ -383,15 +383,17 @@ impl Shared {
 
     async fn start(&self, number: u64, image: &str) -> Result<Started, String> {
         let (starter, template) = self.setup.template.as_ref().map_err(String::clone)?;
-        let image = match self.binding(image) {
-            Some(image_binding::Target::OtherImage(other)) => qualified(other),
-            _ => qualified(image),
+        let named = match self.binding(image) {
+            Some(image_binding::Target::OtherImage(other)) => other,
+            _ => image,
         };
-        let wanted = ContainerSpec {
+        let image = qualified(named);
+        let mut wanted = ContainerSpec {
             name: name_of(&template.name, number),
             image: image.clone(),
             ..template.clone()
         };
+        wanted.access.is_local_name = !names_registry(named);
         let (since, (directory, name)) = (Instant::now(), &self.setup.log);
         let mut log = ExecutionLog::open(directory, name.clone());
         let mut said = |line: &str| log.line(line);

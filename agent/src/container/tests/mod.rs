@@ -7,8 +7,8 @@ use trainyard_proto::v1::{ImageSourceRegistry, ImageVersion, PrivateRegistryCred
 use super::apptainer::tests::wanted;
 use super::{ContainerError, ContainerSpec, Login, Runtime};
 
-/// `tags/NAME` and `registry/NAME` hold an ID. `images/ID` holds the image's name if it was pulled.
-/// An image's digest equals its ID. The files `down` and `full` make pulls fail.
+/// `tags/NAME` and `registry/NAME` hold an ID. `images/ID` holds the image's name if it was pulled,
+/// or several. An image's digest equals its ID. The files `down` and `full` make pulls fail.
 const DOCKER: &str = r#"cd "$0"; for last; do :; done; name=${last##*/}
 case $name in *@*) id=${name#*@sha256:} ;; *) id=$(cat "tags/$name" 2>/dev/null || echo "$name") ;; esac
 case $1 in
@@ -22,7 +22,7 @@ case $1 in
     [ ! -e down ] && id=$(cat "registry/${name#*@sha256:}") || { echo denied >&2; exit 1; }
     echo "latest: Pulling from $name"
     [ ! -e full ] || { echo "write: no space left on device" >&2; exit 1; }
-    echo "\"${last%@*}@sha256:$id\"" >"images/$id"
+    grep -qs , "images/$id" || echo "\"${last%@*}@sha256:$id\"" >"images/$id"
     case $name in *@*) ;; *) echo "$id" >"tags/$name" ;; esac ;;
 esac"#;
 

@@ -81,7 +81,7 @@ async fn submit_with_secrets(
         EnvironmentVariableWithSecretValue {
             name: format!("SECRET_{number}"),
             value: format!("{digits:016x}").repeat(2),
-            value_secret_reference: None,
+            ..Default::default()
         }
     }));
     let made = calls::create_job(client, id.to_owned(), &spec).await;

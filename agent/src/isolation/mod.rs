@@ -68,10 +68,9 @@ pub(crate) struct HostSupport {
 pub(crate) fn decide(config: &Config, host: &HostSupport) -> (Isolation, Vec<IsolationGap>) {
     if !host.is_root {
         let problem = "the agent is not root, so all jobs share its account, /dev/shm and /tmp";
-        return (
-            Isolation::default(),
-            vec![gap(problem, "run the agent as root")],
-        );
+        let mut isolation = Isolation::default();
+        isolation.sharing.mode = config.job_directory_mode.unwrap_or(isolation.sharing.mode);
+        return (isolation, vec![gap(problem, "run the agent as root")]);
     }
     let per_user = config.job_users.is_some();
     let abilities = host.sandbox.as_ref().ok();
@@ -210,5 +209,7 @@ mod tests {
             decided("", |host| host.is_root = false).1,
             "run the agent as root"
         );
+        let closed = decided("job_directory_mode = \"0700\"", |host| host.is_root = false);
+        assert_eq!(closed.0.sharing.mode, 0o700);
     }
 }

@@ -10,11 +10,12 @@ use super::task_plan::Purpose;
 
 const KEY: &str = "caffeSettings";
 
-/// Makes rank 0 warn about a Caffe without MPI. It is no error, because MPI may be linked
-/// statically.
-const WARN_WITHOUT_MPI: &str = "if [ $AZ_BATCHAI_TASK_INDEX = 0 ] && libraries=$(ldd \"$(command -v caffe)\" 2>/dev/null) && \
-    [[ $libraries != *libmpi* ]]; then echo 'trainyard: warning: caffe is not linked to MPI, so each process trains a separate model; \
-    use a Caffe that was built with MPI, or one process' >&2; fi; ";
+/// Fails a rank whose Caffe has no MPI. The search for the function's name also finds an MPI that
+/// is linked statically. A program that `ldd` cannot read, such as a script, is not judged.
+const REQUIRE_MPI: &str = "if libraries=$(ldd \"$(command -v caffe)\" 2>/dev/null) && \
+    ! grep -qs MPI_Init \"$(command -v caffe)\" $(grep -o '/[^ ]*' <<<\"$libraries\"); then \
+    echo 'trainyard: caffe is not linked to MPI, so each process would train a separate model; \
+    use a Caffe that was built with MPI, or one process' >&2; exit 1; fi; ";
 
 pub(super) fn ranks(context: &Context<'_>, settings: &CaffeSettings) -> Result<Ranks, LaunchError> {
     if settings.config_file_path.is_empty() {
@@ -35,7 +36,7 @@ pub(super) fn ranks(context: &Context<'_>, settings: &CaffeSettings) -> Result<R
         settings.process_count,
     )?;
     if uses_mpirun(context.assignment) {
-        ranks.command.insert_str(0, WARN_WITHOUT_MPI);
+        ranks.command.insert_str(0, REQUIRE_MPI);
     }
     Ok(ranks)
 }

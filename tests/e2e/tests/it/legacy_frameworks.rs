@@ -1,6 +1,7 @@
 //! Trains with the real CNTK, Caffe and Caffe2, on one node and on two.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use serde_json::json;
 use trainyard_e2e::cluster::{Cluster, JobFile, in_experiment};
@@ -60,12 +61,26 @@ fn caffe_trains_on_one_and_two_nodes_and_saves_when_it_is_terminated() {
     // Last, so that the environment's programs do not hide the host's.
     let bin = interpreter("caffe").with_file_name("");
     let path = format!("$PATH:{}", bin.display());
-    for nodes in [1, 2] {
-        let name = format!("solver-{nodes}");
+    let submit = |name: &str, nodes, path: &str| {
         let job = JobFile::of("caffeSettings", json!({"configFilePath": file}))
             .nodes(nodes)
-            .set("environmentVariables", variables(&[("PATH", &path)]));
-        cluster.submit(&name, &job).unwrap();
+            .set("environmentVariables", variables(&[("PATH", path)]));
+        cluster.submit(name, &job).unwrap();
+    };
+    submit("without-mpi", 2, &path);
+    assert_ne!(cluster.wait("without-mpi").unwrap(), 0);
+    let log = cluster.log("without-mpi", "stderr.txt").unwrap();
+    assert!(log.contains("is not linked to MPI") && !log.contains("Iteration 0"));
+
+    // A script hides that this Caffe has no MPI, so that its stop can be tested on two nodes.
+    let wrapper = programs.join("caffe");
+    let script = format!("#!/bin/sh\nexec {}/caffe \"$@\"\n", bin.display());
+    fs::write(&wrapper, script).unwrap();
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
+    let wrapped = format!("{}:{path}", programs.display());
+    for (nodes, path) in [(1, &path), (2, &wrapped)] {
+        let name = format!("solver-{nodes}");
+        submit(&name, nodes, path);
         let count = |words: &str| {
             let log = cluster.log(&name, "stderr.txt").unwrap_or_default();
             u32::try_from(log.matches(words).count()).unwrap()
@@ -77,7 +92,7 @@ fn caffe_trains_on_one_and_two_nodes_and_saves_when_it_is_terminated() {
         let terminate = in_experiment(&["job", "terminate"], &["-n", &name]);
         cluster.command(terminate).unwrap();
         cluster.wait(&name).unwrap();
-        let counts = ["Snapshotting solver state", "is not linked to MPI"].map(count);
-        assert_eq!(counts, [nodes, nodes - 1], "{}", story(&cluster, &name));
+        let snapshots = count("Snapshotting solver state");
+        assert_eq!(snapshots, nodes, "{}", story(&cluster, &name));
     }
 }

@@ -143,10 +143,12 @@ class Site(unittest.TestCase):
             self.assertEqual((jobs.id, "".join(jobs["a"].logs())), (f"twice-{jobs[0].number}", runs))
             self.assertEqual(self.client.jobs.get("twice").name, jobs.name)
 
-    def test_a_download_warns_that_a_set_without_storage_shares_no_output(self) -> None:
-        jobs = self.create("local", entry("a"), entry("b", "touch $TRAINYARD_OUTPUT/b"), output_storage=False).wait(60)
-        with self.assertWarnsRegex(UserWarning, "its own output directory"):
-            self.assertEqual(jobs.download("b", self.directory), [self.directory / "b"])
+    def test_a_download_from_a_set_without_storage_leaves_out_no_job(self) -> None:
+        both = entry("a", "touch $TRAINYARD_OUTPUT/a"), entry("b", "touch $TRAINYARD_OUTPUT/b")
+        jobs = self.create("local", *both, output_storage=False).wait(60)
+        self.assertEqual(jobs.download("b", self.directory), [self.directory / "b"])
+        with self.assertRaisesRegex(InvalidArgumentError, "local-a and local-b each have their own files"):
+            jobs.download(to=self.directory)
 
     def test_an_event_loop_explains_cancels_and_retries_a_set(self) -> None:
         async def run() -> None:

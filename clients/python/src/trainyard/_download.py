@@ -19,7 +19,7 @@ from stat import S_ISREG
 from typing import NamedTuple
 
 from ._archive import LOG_NAME
-from ._errors import NotFoundError, TrainyardError, error_of
+from ._errors import NotFoundError, TrainyardError, error_of, invalid
 from ._logs import stream_checked
 from ._messages import warn
 from ._selection import DELETED, Entry, Selection, Version, failure_of, is_fatal, select
@@ -56,13 +56,25 @@ def download(
 
 
 def download_first(
-    places: Sequence[tuple[JobStatus, str]], path: str | os.PathLike[str], to: str | os.PathLike[str], attempt: int, ignore_times: bool
+    places: Sequence[tuple[JobStatus, str]],
+    path: str | os.PathLike[str],
+    to: str | os.PathLike[str],
+    attempt: int,
+    ignore_times: bool,
+    *,
+    is_separate: bool = False,
 ) -> Steps[list[Path]]:
-    """Copies the matches of the first place that has any. A place is a job and the ID of one of its directories."""
+    """Copies the matches of the first place that has any. A place is a job and the ID of one of its directories.
+
+    `is_separate` says that the jobs share no directory, so that the matches of a second job would be left out.
+    """
     pattern = [part for part in os.fspath(path).split("/") if part not in ("", ".")]
     wanted = f"file {'/'.join(pattern)}" if pattern else "files"
     problems: dict[str, str] = {}
+    first: Selection | None = None
     for job, candidate in places:
+        if first and (not is_separate or job is first.job):
+            continue
         try:
             found = yield from select(job, candidate, pattern, attempt)
         except NotFoundError as error:
@@ -70,10 +82,15 @@ def download_first(
             continue
         for text in found.warnings:
             warn(text)
-        if found.entries or found.failures or found.deleted:
-            return (yield from Download(found, Path(to).expanduser()).run(ignore_times))
-        problems.setdefault(candidate, f"{job.name} has no {wanted} in the directory {candidate}")
-    raise NotFoundError("; ".join(dict.fromkeys(problems.values())), code="NOT_FOUND")
+        if not (found.entries or found.failures or found.deleted):
+            problems.setdefault(candidate, f"{job.name} has no {wanted} in the directory {candidate}")
+        elif first:
+            raise invalid("path", f"without a storage, {first.job.id} and {job.id} each have their own {wanted}; download from each job")
+        else:
+            first = found
+    if not first:
+        raise NotFoundError("; ".join(dict.fromkeys(problems.values())), code="NOT_FOUND")
+    return (yield from Download(first, Path(to).expanduser()).run(ignore_times))
 
 
 class Download:

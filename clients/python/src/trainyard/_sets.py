@@ -11,7 +11,6 @@ from ._changes import change_request
 from ._download import download_first, result_directories
 from ._errors import NotFoundError, error_of, invalid
 from ._logs import LOGS, logs
-from ._messages import warn
 from ._operations import ArrayStatus, J, send_change, wait
 from ._steps import Emit, Steps
 from .v1 import services_pb2
@@ -71,10 +70,9 @@ class SetStatus(ArrayStatus[J]):
         if directory in ("workdir", LOGS):
             raise invalid("directory", f"each job of a set has its own {directory}; download from one of the jobs")
         yield from self._refresh()
-        if any(job.message.spec.output_storage == "none" for job in self._jobs):
-            warn(f"{self.name}: without storage, each job has its own output directory, and only the first with a match is copied")
         # Usually the first job has the directory, but entries may declare different ones.
         places = [(job, it) for job in self._jobs for it in result_directories(job) if it != "workdir" and directory in (None, it)]
         if not places:
             raise NotFoundError(f"{self.name} has no output directory {directory or ''}".strip(), code="NOT_FOUND")
-        return (yield from download_first(places, path, to, 0, ignore_times))
+        is_separate = any(job.message.spec.output_storage == "none" for job in self._jobs)
+        return (yield from download_first(places, path, to, 0, ignore_times, is_separate=is_separate))

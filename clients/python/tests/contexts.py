@@ -170,6 +170,16 @@ print(importlib.util.find_spec('pkg.later'), open(sys.argv[2]).read())"""
         self.assertEqual(self.outputs(jobs), {"old old old old old None old old old old old None"})
         shell("ls result src/named/result src/pkg/out/result")
 
+    def test_data_in_a_package_stays_the_original(self) -> None:
+        run = f"cat {self.root}/data/a.csv {self.root}/pkg/tables/b.csv {self.root}/data/__init__.py; touch {self.root}/data/lock"
+        files = ["data/__init__.py", "data/a.csv", "pkg/__init__.py", "pkg/tables/b.csv"]
+        write({**dict.fromkeys(files, "old\n"), "run.sh": run})
+        shell("chmod 777 data")
+        jobs = self.submit("sh run.sh")
+        write(dict.fromkeys(files, "new\n"))
+        self.assertEqual(self.outputs(jobs), {"new new old"})
+        shell("ls data/lock")
+
     def test_a_job_fails_without_its_environment(self) -> None:
         job = self.client.run("true", gpus=0, venv="/no/such/env", setup="exit 0").wait(check=False)
         self.assertEqual(job.state, "failed")

@@ -17,6 +17,12 @@ pub(super) struct Sent {
     pub(super) with_modules: BTreeSet<OsString>,
 }
 
+impl Sent {
+    pub(super) fn has_modules(&self) -> bool {
+        !(self.modules.is_empty() && self.with_modules.is_empty())
+    }
+}
+
 /// All paths are relative to the submitted directory.
 #[derive(Debug)]
 pub(super) struct Contents {
@@ -77,6 +83,13 @@ impl Contents {
 
 fn is_module(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "py")
+}
+
+/// Whether a file is neither hidden nor something that Python imports. A job that reads it by its
+/// original path means the original.
+pub(super) fn is_data(name: &OsStr) -> bool {
+    let name = name.as_bytes();
+    !(name.starts_with(b".") || name.ends_with(b".py") || name.ends_with(b".so"))
 }
 
 /// Whether a command or variable names this directory of `source`, or a path in it. The start of

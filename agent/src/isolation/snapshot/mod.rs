@@ -6,10 +6,10 @@
 //!
 //! | In the submitted directory | The task sees |
 //! |---|---|
-//! | A package | The copy's directory, so that a file which an editor replaces stays covered |
-//! | What that copy lacks, such as compiled modules and data | The original |
+//! | A package of only code | The copy's directory, so that a replaced file stays covered |
+//! | What that copy lacks, such as compiled modules | The original |
 //! | Any other Python file of the context | The copy's file |
-//! | Everything else | The original, to which the job can write |
+//! | Everything else, and all data | The original, to which the job can write |
 //!
 //! Only the files of a package are covered if the job names its path, because the job may then
 //! write there. The user opens both trees, without following links in them. Covering what the user
@@ -36,7 +36,7 @@ use crate::isolation::mount_paths::isolate;
 use crate::isolation::paths::attach::Detached;
 use crate::isolation::paths::{AsUser, UserPath, beneath};
 use crate::os::user::Credentials;
-use contents::{Contents, INIT, is_named};
+use contents::{Contents, INIT, Sent, is_data, is_named};
 
 /// Most entries that the copy of a package's directory may lack. Each needs a mount.
 const LACKING_MAX: usize = 256;
@@ -115,7 +115,7 @@ impl Cover<'_> {
     ) -> io::Result<()> {
         let sent = self.contents.directories.get(path);
         let is_whole = (shows_copy || self.contents.is_package(path))
-            && sent.is_some()
+            && sent.is_some_and(Sent::has_modules)
             && !is_named(self.texts, self.source_name, path);
         let listed = is_whole
             .then(|| self.compare(path, original, copy))
@@ -154,7 +154,7 @@ impl Cover<'_> {
     }
 
     /// The entries of the copy, and those of the original that stay visible. `None` if there are
-    /// too many of those, or the user cannot list them.
+    /// too many of those, if one is data, or if the user cannot list them.
     fn compare(
         &self,
         path: &Path,
@@ -171,9 +171,10 @@ impl Cover<'_> {
             })?;
             Ok((own, lacking))
         });
-        listed
-            .ok()
-            .filter(|(_, lacking)| lacking.len() <= LACKING_MAX)
+        listed.ok().filter(|(own, lacking)| {
+            let mut files = own.iter().chain(lacking).filter(|(_, kind)| !kind.is_dir());
+            lacking.len() <= LACKING_MAX && !files.any(|(name, _)| is_data(name))
+        })
     }
 
     /// Covers `path` with a file system in memory that has the entries of both directories, of

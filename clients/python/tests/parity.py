@@ -85,6 +85,11 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
         ["python", "-X", "$PARAM_X", "$TRAINYARD_INPUTS/$a/t.py", "${TRAINYARD_OUTPUT}", r"\$PARAM_X"],
         {"torchrun": True},
     ),
+    (
+        r"--env 'A=$TRAINYARD_OUTPUT/a ${TRAINYARD_CONTEXT} $TRAINYARD_OUTPUTS \$TRAINYARD_INPUTS' true",
+        "true",
+        {"environment": {"A": r"$TRAINYARD_OUTPUT/a ${TRAINYARD_CONTEXT} $TRAINYARD_OUTPUTS \$TRAINYARD_INPUTS"}},
+    ),
     ("--notify all true", "true", {"notify": "all"}),
     ("--depends-on a --depends-on w/e/b:end true", "true", {"depends_on": ["a", "w/e/b:end"]}),
     ("--env 'A=$5' --env LR=0.1 --env FROM_SHELL true", "true", {"environment": {"A": "$5", "LR": 0.1, "FROM_SHELL": None}}),

@@ -28,6 +28,12 @@ pub fn has_variable(word: &str) -> bool {
     references(word).next().is_some() || word.contains("${PARAM_")
 }
 
+/// Whether a text starts with a reference to such a variable.
+#[must_use]
+pub fn starts_with_variable(text: &str) -> bool {
+    reference(text).is_some_and(|(name, _)| is_expanded(name)) || text.starts_with("${PARAM_")
+}
+
 /// The references in a word: start, name and end.
 fn references(word: &str) -> impl Iterator<Item = (usize, &str, usize)> {
     word.match_indices('$').filter_map(|(start, _)| {

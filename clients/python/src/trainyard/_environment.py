@@ -28,6 +28,9 @@ REFERENCE = re.compile(r"\$[a-zA-Z_{(]")
 EACH_NODE = {"MASTER_ADDR", "MASTER_PORT", "NNODES", "NODE_RANK"}
 RANKS = {"GROUP_RANK", "LOCAL_RANK", "LOCAL_WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT", "RANK", "WORLD_SIZE"}
 GPUS = "CUDA_VISIBLE_DEVICES"
+DIRECTORY = "TRAINYARD_(?:OUTPUT|INPUTS|CONTEXT)"
+ESCAPE_OF_EXPANDED = re.compile(rf"\\(?=\$(?:\{{?PARAM_|{DIRECTORY}\b|\{{{DIRECTORY}\}}))", re.ASCII)
+"""The backslash before a variable that arguments can refer to."""
 
 
 class EnvEntry(NamedTuple):
@@ -112,7 +115,7 @@ def add_variables(spec: job_pb2.JobSpec, variables: Iterable[tuple[str, object]]
     """Applies the argument `environment`."""
     for name, given in variables:
         text = literal(value_of(name, given, "environment"))
-        set_variable(spec, name, text if given is None else re.sub(r"\\(?=\$\{?PARAM_)", "", text))
+        set_variable(spec, name, text if given is None else ESCAPE_OF_EXPANDED.sub("", text))
 
 
 def launcher_variables(spec: job_pb2.JobSpec) -> set[str]:

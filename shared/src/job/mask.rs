@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::secret_values::{MIN_CREDENTIAL_BYTES, url_passwords};
+use super::secret_values::{MIN_CREDENTIAL_BYTES, long_words, url_passwords};
 use crate::text::escape::without_terminal_codes;
 
 /// What a URL must encode.
@@ -46,7 +46,7 @@ impl FromIterator<String> for Mask {
             all_letters.extend(letters(&secret).map(|(_, letter)| letter).chain([' ']));
             let lines = secret.lines().map(str::trim).chain(url_passwords(&secret));
             parts.extend(
-                lines
+                (lines.chain(long_words(&secret)))
                     .filter(|line| line.len() >= MIN_PART_BYTES)
                     .map(str::to_owned),
             );
@@ -180,6 +180,14 @@ mod tests {
         ] {
             assert_eq!(mask.text(text), shown);
         }
+    }
+
+    #[test]
+    fn a_token_inside_a_secret_is_hidden_in_logs() {
+        let mask = Mask::from_iter(["--learning_rate 0.1 --token hf_abcdefghijklmnopq".to_owned()]);
+        let values = Vec::from_iter(mask.log_values());
+        assert!(values.iter().any(|value| value == "hf_abcdefghijklmnopq"));
+        assert!(values.iter().all(|value| value != "--learning_rate"));
     }
 
     #[test]

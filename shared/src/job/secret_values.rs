@@ -43,11 +43,27 @@ pub fn hidden_entries(spec: &JobSpec) -> Vec<Vec<u8>> {
     inherited.chain(of_script).collect()
 }
 
-/// The literal values that a shell script gives to variables and options, as `NAME=VALUE`.
+/// The literal values that a shell script gives to variables and options, as `NAME=VALUE`, and its
+/// tokens of a well-known form, without a name.
 pub fn assignments(script: &[u8]) -> Vec<Vec<u8>> {
     let script = String::from_utf8_lossy(script);
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(tokens(&script).map(|token| format!("={token}").into_bytes()));
+    // As in `${NAME:-VALUE}` and `${NAME:=VALUE}`.
+    for expression in script
+        .split("${")
+        .filter_map(|rest| Some(rest.split_once('}')?.0))
+    {
+        if let Some((name, default)) = expression.split_once(['-', '='])
+            && !default.contains(['$', '`'])
+        {
+            let (name, default) = (
+                name.trim_end_matches(':'),
+                default.trim_matches(['"', '\'']),
+            );
+            found.push(format!("{name}={default}").into_bytes());
+        }
+    }
     for line in script.lines() {
         let mut rest = line;
         while let Some((before, after)) = rest.split_once('=') {
@@ -123,7 +139,12 @@ pub fn is_secret(name: &str, value: &str) -> bool {
                 "TOKEN" => {
                     !(is_marker || value.len() < 4 || has(TOKENIZER_WORDS) && value.len() < 16)
                 }
-                "KEY" => !(is_readable || value.len() < MIN_CREDENTIAL_BYTES),
+                // A number is a seed, and masking it would garble the job's metrics.
+                "KEY" => {
+                    !(is_readable
+                        || value.len() < MIN_CREDENTIAL_BYTES
+                        || value.parse::<u32>().is_ok())
+                }
                 "PASS" | "PAT" => value.len() > 2,
                 _ => true,
             }
@@ -152,19 +173,22 @@ pub(super) fn url_passwords(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
+/// The words of a text that are as long and unbroken as a generated one.
+pub(super) fn long_words(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-');
+    words.filter(|word| word.split(['_', '-']).any(|part| part.len() >= 16))
+}
+
+/// The tokens of common services in a text.
+fn tokens(text: &str) -> impl Iterator<Item = &str> {
+    long_words(text).filter(|word| TOKEN_PREFIXES.split(' ').any(|it| word.starts_with(it)))
+}
+
 /// Whether the text has a well-known form of credential.
 fn has_credential(value: &str) -> bool {
-    let is_token = |word: &str| {
-        TOKEN_PREFIXES
-            .split(' ')
-            .any(|prefix| word.starts_with(prefix))
-            && word.split(['_', '-']).any(|part| part.len() >= 16)
-    };
     let lower = value.to_ascii_lowercase();
     url_passwords(value).next().is_some()
-        || value
-            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-')
-            .any(is_token)
+        || tokens(value).next().is_some()
         || CREDENTIAL_PARTS.split('|').any(|part| lower.contains(part))
 }
 
@@ -250,6 +274,16 @@ mod tests {
     }
 
     #[test]
+    fn a_default_and_a_bare_token_in_a_script_are_secret() {
+        let script = b"A_TOKEN=${A_TOKEN:-madeupword}\n: ${LR:=0.00001} ${B_TOKEN:=\"otherword\"}\nlogin hf_abcdefghijklmnopqrst";
+        let found: Vec<String> = in_environment(assignments(script)).collect();
+        assert_eq!(
+            found,
+            ["hf_abcdefghijklmnopqrst", "madeupword", "otherword"]
+        );
+    }
+
+    #[test]
     fn the_value_decides_where_the_name_does_not() {
         let judge = |entry: &str| {
             entry
@@ -262,7 +296,7 @@ mod tests {
             assert!(judge(entry), "{entry}");
         }
         let settings = "USE_AUTH_TOKEN=True SORT_KEY=eval/top1_loss EOT_TOKEN=<|endoftext|> MAX_TOKEN=4096 NUM_PASS=3 HF_TOKEN_PATH=my/token \
-            SSH_AUTH_SOCK=/tmp/agent.1 CACHE=hf_datasets_cache_directory TOKEN_BUDGET=1000000000";
+            SSH_AUTH_SOCK=/tmp/agent.1 CACHE=hf_datasets_cache_directory TOKEN_BUDGET=1000000000 PRNG_KEY=123456";
         for entry in settings.split(' ') {
             assert!(!judge(entry), "{entry}");
         }

@@ -48,7 +48,7 @@ def looks_secret(name: str, value: str) -> bool:
     if SECRET_NAME.search(name):
         settings = {
             "TOKEN": is_marker or size < 4 or has(TOKENIZER_WORDS) and size < 16,
-            "KEY": is_readable or size < 6,
+            "KEY": is_readable or size < 6 or bool(re.fullmatch(r"\+?[0-9]{1,24}", value)) and int(value) < 1 << 32,
             "PASS": size <= 2,
             "PAT": size <= 2,
         }

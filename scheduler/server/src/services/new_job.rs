@@ -13,7 +13,7 @@ use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::job::inherited::is_inherited;
-use trainyard_shared::job::{expansion, storage, sweep};
+use trainyard_shared::job::{expansion, inputs, storage, sweep};
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::validate;
 use trainyard_store::v1::{CreateExperiment, command::Kind};
@@ -126,6 +126,7 @@ pub(super) async fn complete_job(
     sweep::resolve_variables(spec, sweep.as_deref());
     warnings.extend(complete(context, name, spec, sweep.as_deref())?);
     let undefined = sweep::undefined_parameter(spec, sweep.as_deref());
+    let undefined = undefined.or_else(|| inputs::missing_dependency(spec));
     check(name, undefined.as_slice())?;
     let continuation = earlier.map(|earlier| earlier.check(spec)).transpose()?;
     warnings.extend(dependencies_of_others(

@@ -453,10 +453,11 @@ impl Router {
                 request.headers_mut().insert(CERTIFIED, role);
             }
         }
-        let mut since = tokio::time::Instant::now();
-        // Such a request may itself change the leader, and is answered only afterwards.
-        let changes_members =
-            Method::of(request.uri().path()).demand == Some(RequestClass::Administration);
+        let since = tokio::time::Instant::now();
+        // Such a request may itself change the leader, and is answered only after the election.
+        let method = Method::of(request.uri().path());
+        let changes_members = method.demand == Some(RequestClass::Administration)
+            && matches!(method.answered_by, AnsweredBy::Leader);
         let answer = async {
             let ready = channel.ready().await?;
             let text = format!("the connection to the leader at {address} broke; retry");
@@ -468,7 +469,7 @@ impl Router {
             // An error means that replication has stopped here; the answer may still come.
             let _ = log.wait_for(|s| s.leader != Some(leader)).await;
             if changes_members {
-                since = tokio::time::Instant::now();
+                tokio::time::sleep(LEADER_WAIT).await;
             }
             tokio::time::sleep_until(since + DEPOSED_WAIT).await;
         };

@@ -1,5 +1,7 @@
 """Prepares data, fine-tunes with transformers on two nodes, and evaluates. Training crashes, and one command continues it with fixed code.
 
+Then half of a LoRA sweep crashes, and one command repairs it with its merge.
+
 Two users do this twice each, with the same names in the experiment that they share.
 """
 
@@ -47,6 +49,30 @@ from transformers import GPT2LMHeadModel
 model, tokens = GPT2LMHeadModel.from_pretrained(sys.argv[1]), torch.arange(8)[None]
 print(f"the model of {model.config.label} has learnt: {model(tokens, labels=tokens).loss.item() < 3}")
 """
+LORA = """\
+import sys, torch
+from peft import LoraConfig, get_peft_model
+from transformers import GPT2LMHeadModel
+from settings import BROKEN_RANKS
+
+base, rank, out = sys.argv[1:]
+assert int(rank) not in BROKEN_RANKS, "a bug for this rank"
+model = get_peft_model(GPT2LMHeadModel.from_pretrained(base), LoraConfig(r=int(rank), task_type="CAUSAL_LM", fan_in_fan_out=True))
+optimizer, tokens = torch.optim.Adam(model.parameters(), 1e-2), torch.arange(8).flip(0)[None]
+for _ in range(20):
+    loss = model(tokens, labels=tokens).loss
+    loss.backward(), optimizer.step(), optimizer.zero_grad()
+print(f"loss={loss.item():.4f}")
+model.save_pretrained(out)
+"""
+MERGE = """\
+import sys
+from peft import AutoPeftModelForCausalLM
+for adapter in sys.argv[1:]:
+    model = AutoPeftModelForCausalLM.from_pretrained(adapter)
+    print(f"merged rank {model.peft_config['default'].r} into {model.merge_and_unload().config.label}")
+"""
+SWEEP = "-n lora -g 1 --param RANK=2,4 --depends-on train -- python lora.py '$TRAINYARD_INPUTS/train/model' '$PARAM_RANK' '$TRAINYARD_OUTPUT'"
 
 
 def expect(output: str, *texts: str) -> None:
@@ -70,7 +96,20 @@ def pipeline(site: Site, user: str, label: str) -> None:
     expect(continued, *(f"rank {rank} has {label} and starts from checkpoint-50" for rank in (0, 1)), "trainyard job retry")
     again = site.run(user, "trainyard job retry evaluate; trainyard job wait evaluate; trainyard logs evaluate")
     expect(again, f"of {label} has learnt: True")
-    print("passed", label, flush=True)
+
+
+def repaired_sweep(site: Site, user: str, label: str) -> None:
+    """The merge finds the base model only by the path that PEFT has stored."""
+    for name, text in {"lora.py": LORA, "merge.py": MERGE, "settings.py": "BROKEN_RANKS = [4]\n"}.items():
+        site.run(user, f"cat >pipeline/{name}", text)
+    site.run(user, f"{RUN} -d --new {SWEEP}")
+    site.run(user, f"{RUN} -d --new -n merge -g 0 --depends-on lora -- 'python merge.py $TRAINYARD_INPUTS/lora-*'")
+    expect(site.attempt(user, "trainyard job wait lora merge 2>&1; trainyard job explain merge").stdout, "1 of 3 jobs", "a bug for this rank")
+
+    site.run(user, "echo BROKEN_RANKS = [] >pipeline/settings.py")
+    expect(site.run(user, f"{RUN} --continue --with-dependents {SWEEP} 2>&1"), "continued 1 job", "2 of 2 jobs succeeded")
+    merged = site.run(user, "trainyard job wait lora merge; trainyard logs merge")
+    expect(merged, *(f"merged rank {rank} into {label}" for rank in (2, 4)))
 
 
 def check(site: Site) -> int:
@@ -83,6 +122,8 @@ def check(site: Site) -> int:
     for turn in (1, 2):
         for user in ("ann", "carl"):
             pipeline(site, user, f"{user}-{turn}")
+            repaired_sweep(site, user, f"{user}-{turn}")
+            print("passed", user, turn, flush=True)
     deleted = site.run("ann", "trainyard job delete -y --files --filter 'name >= train AND name < traio AND user = ann' 2>&1")
     expect(deleted, "deletes 4 jobs")
     models = site.run("admin", "find /srv/storage/workspaces/lab/experiments/runs/jobs -path '*/results/model' -printf '%u\\n'")

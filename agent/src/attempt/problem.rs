@@ -74,6 +74,11 @@ impl Problem {
         Problem::new(code, message, vec![detail("node", node)])
     }
 
+    /// A service did not accept connections.
+    pub(super) fn not_ready(assignment: &Assignment, message: String) -> Problem {
+        Problem::on_node(assignment, ErrorCode::ServiceNotReady, message).of_definition()
+    }
+
     /// The client of an allocation reported a failure, or disappeared.
     pub(super) fn allocation(
         assignment: &Assignment,

@@ -152,6 +152,9 @@ pub struct Status {
     /// See the protocol.
     #[serde(default)]
     pub set_port: u32,
+    /// See the protocol.
+    #[serde(default)]
+    pub is_listening: bool,
     /// Seconds since 1970 and nanoseconds.
     pub failure_time: Option<(i64, i32)>,
     /// See the protocol.
@@ -277,6 +280,7 @@ impl Status {
             files: self.files.clone(),
             rendezvous_port: self.rendezvous_port,
             set_port: self.set_port,
+            is_listening: self.is_listening,
             failure_time: self
                 .failure_time
                 .map(|(seconds, nanos)| Timestamp { seconds, nanos }),

@@ -56,6 +56,12 @@ fn with_context(
     words.extend(context.import_hook.then(|| "--import-hook".to_owned()));
     let is_continuation = assignment.continuation.is_some();
     words.extend(is_continuation.then(|| "--continues".to_owned()));
+    words.extend(
+        context
+            .overwrite
+            .iter()
+            .map(|path| format!("--overwrite={path}")),
+    );
     let mut rest = format!("cd -P {} || exit\n", quote(&place));
     rest.extend(own.map(|own| format!("(:\n{own}\n) || exit\n")));
     if context.unpack_on() != UnpackPlace::Node {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use trainyard_proto::v1::Assignment;
 use trainyard_shared::job::continuation::shared_segment;
+use trainyard_shared::job::storage::OUTPUT;
 
 use super::environment::{Environment, expand};
 use super::{Layout, LayoutError, NamedPath, absolute, relative};
@@ -60,10 +61,7 @@ impl Layout {
             ("AZ_BATCHAI_JOB_WORK_DIR".to_owned(), self.work_dir.clone()),
         ];
 
-        if !spec.depends_on.is_empty() {
-            found.push(("TRAINYARD_INPUTS".to_owned(), self.inputs_dir().into()));
-        }
-
+        let mut own_output = None;
         let shared = shared_segment(Some(spec), assignment.continuation.as_deref());
         let segment = relative("pathSegment", shared.unwrap_or(&assignment.path_segment))?;
         for (index, output) in spec.output_directories.iter().enumerate() {
@@ -77,6 +75,9 @@ impl Layout {
             let rest = UserPath::from("outputs").join(suffix);
             let seen = prefix.join(&segment).join(rest.clone());
             let directory = self.directory(&field, prefix, &segment, sharing);
+            if output.id.eq_ignore_ascii_case(OUTPUT) {
+                own_output = Some(directory.clone());
+            }
             let path = self.add_directory(directory, rest);
             found.push((format!("AZ_BATCHAI_OUTPUT_{}", output.id), seen));
             self.outputs.push(NamedPath {
@@ -85,6 +86,12 @@ impl Layout {
             });
         }
         found.extend(self.stable_output());
+        if !spec.depends_on.is_empty() {
+            found.push((
+                "TRAINYARD_INPUTS".to_owned(),
+                self.place_inputs(assignment, own_output),
+            ));
+        }
         for input in &spec.input_directories {
             let path = UserPath::from(expand(&input.path, &visible));
             found.push((format!("AZ_BATCHAI_INPUT_{}", input.id), path.clone()));
@@ -139,7 +146,7 @@ impl Layout {
     }
 
     /// Adds `rest` below the job's own directory to those to create, and returns its path.
-    fn add_directory(&mut self, own: JobDirectory, rest: UserPath) -> UserPath {
+    pub(super) fn add_directory(&mut self, own: JobDirectory, rest: UserPath) -> UserPath {
         let directory = JobDirectory { rest, ..own };
         let path = directory.path();
         self.directories.push(directory);

@@ -23,7 +23,7 @@
 //! DATA/jobs/UID12-N/                   scratch of an attempt           $AZ_BATCHAI_JOB_TEMP
 //! DATA/jobs/UID12-N/tmp/               temporary files                 $TMPDIR
 //! DATA/jobs/UID12-N/.home/             with `private_home`             $HOME
-//! DATA/jobs/UID12-N/.inputs/           links to dependencies' outputs   $TRAINYARD_INPUTS
+//! DATA/jobs/UID12-N/.inputs/           the last line's, without a storage
 //! DATA/jobs/UID12-N/bin/               trainyard-run, if there are several nodes
 //! DATA/jobs/UID12-N/run.sock           socket from trainyard-run to the agent
 //! DATA/jobs/UID12-N/slurm_script       copy of a Slurm job's script
@@ -35,6 +35,7 @@
 //! DATA/spool/UID-N/                    local copy of the stdouterr files
 //! PREFIX/SEGMENT/stdouterr/            the same on the job's volume
 //! PREFIX/SEGMENT/outputs[/SUFFIX]      an output directory
+//! PREFIX/SEGMENT/inputs/UID12/         links to dependencies' outputs  $TRAINYARD_INPUTS
 //! ```
 //!
 //! The scratch directory has a short name because Open MPI keeps sockets below it, whose paths are
@@ -54,7 +55,7 @@ mod dirs;
 pub mod environment;
 mod error;
 mod facts;
-mod inputs;
+pub(crate) mod inputs;
 mod job_paths;
 mod job_volumes;
 mod key;
@@ -175,6 +176,8 @@ pub struct Layout {
     pub outputs: Vec<NamedPath>,
     /// Input directories, in the order of the job file.
     pub inputs: Vec<NamedPath>,
+    /// `$TRAINYARD_INPUTS` on the host, if it is on a storage: see [`inputs`].
+    pub lasting_inputs: Option<UserPath>,
     /// The input directories that have a `mountPath`.
     pub mount_paths: Vec<MountPath>,
     /// The directories to create once the volumes are mounted: stdouterr, outputs and the shared
@@ -270,6 +273,7 @@ impl Layout {
             directories: Vec::new(),
             outputs: Vec::new(),
             inputs: Vec::new(),
+            lasting_inputs: None,
             mount_paths: Vec::new(),
             user,
             umask: inherited::umask(spec),

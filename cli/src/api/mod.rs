@@ -116,6 +116,7 @@ impl Api {
         JobServiceClient: create_job(CreateJobRequest) -> Job;
         JobServiceClient: create_job_array(CreateJobArrayRequest) -> CreateJobArrayResponse;
         JobServiceClient: create_job_set(CreateJobSetRequest) -> CreateJobArrayResponse;
+        JobServiceClient: search_jobs(SearchJobsRequest) -> SearchJobsResponse;
         JobServiceClient: find_job(FindJobRequest) -> FindJobResponse;
         JobServiceClient: list_jobs(ListJobsRequest) -> ListJobsResponse;
         JobServiceClient: list_job_files(ListJobFilesRequest) -> ListJobFilesResponse;

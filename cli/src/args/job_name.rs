@@ -13,9 +13,11 @@ use trainyard_proto::v1::{
     FindJobRequest, Job, JobNumber, JobSpec, ListJobSummariesRequest, ListWorkspacesRequest,
     WhoAmIRequest,
 };
-use trainyard_shared::job::accessors::{array_name, array_of};
+use trainyard_shared::job::accessors::{self, array_name, array_of};
+use trainyard_shared::job::continuation::keep_current_members;
 use trainyard_shared::names::{ExperimentName, JobName};
 
+use crate::api::errors::is_not_found;
 use crate::api::{Api, Query};
 use crate::args::ExperimentArg;
 use crate::args::scope::{any_experiment, every_experiment, is_any, job_name, lacks_workspace};
@@ -47,6 +49,12 @@ impl NameArg {
     pub(crate) async fn find(&self, context: &Context) -> Result<JobName, Error> {
         find(context, &self.experiment, &self.name).await
     }
+
+    /// The same for a command that does not take an array or a set.
+    pub(crate) async fn find_single(&self, context: &Context) -> Result<JobName, Error> {
+        let name = self.find(context).await?;
+        single(&context.api()?, name).await
+    }
 }
 
 /// The resource name of a job that exists. Asks the schedulers unless the name is a full one.
@@ -54,6 +62,16 @@ pub(crate) async fn find(
     context: &Context,
     within: &ExperimentArg,
     name: &str,
+) -> Result<JobName, Error> {
+    look_up(context, within, name, false).await
+}
+
+/// With `only_own`, a short name of another user's job is refused.
+async fn look_up(
+    context: &Context,
+    within: &ExperimentArg,
+    name: &str,
+    only_own: bool,
 ) -> Result<JobName, Error> {
     if name.contains('/') {
         return job_name(within, name);
@@ -66,7 +84,7 @@ pub(crate) async fn find(
     let parent = any_experiment(&within)?;
     let wanted = short_name(name)?;
     let api = context.api()?;
-    let found = meant(&api, &parent, wanted.id(), calling_job).await?;
+    let found = meant(&api, &parent, (wanted.id(), only_own), calling_job).await?;
     if found.is_empty() && !is_any(&parent) {
         return job_name(&within, name);
     }
@@ -91,13 +109,14 @@ fn calling_job(within: &ExperimentArg) -> Option<String> {
 async fn meant(
     api: &Api,
     parent: &str,
-    id: &str,
+    (id, only_own): (&str, bool),
     calling_job: Option<String>,
 ) -> Result<Vec<String>, Status> {
     let request = FindJobRequest {
         parent: parent.to_owned(),
         job_id: id.to_owned(),
         calling_job: calling_job.unwrap_or_default(),
+        only_own,
     };
     match api.find_job(request).await {
         Err(status) if status.code() == Code::PermissionDenied && !is_any(parent) => Ok(Vec::new()),
@@ -175,15 +194,18 @@ async fn numbered(
     Ok(Some(found))
 }
 
-/// The caller's job that a new job with this name would continue.
+/// The caller's job that a new job with this name would continue, or one job of that array.
 pub(crate) async fn continuation_source(
     api: &Api,
     experiment: &ExperimentName,
     id: &str,
 ) -> Option<Job> {
-    let found = meant(api, experiment.as_str(), id, None).await.ok()?;
-    let job = api.get_job(found.first()?.as_str()).await.ok()?;
-    (caller(api).await.ok()? == job.user).then_some(job)
+    let found = meant(api, experiment.as_str(), (id, true), None).await;
+    let name = found.ok()?.pop()?;
+    match api.get_job(&name).await {
+        Ok(job) => Some(job),
+        Err(_) => array_members(api, &name.parse().ok()?).await.ok()?.pop(),
+    }
 }
 
 /// Gives full names to the dependencies of a new job in `experiment` that are numbers, or jobs of
@@ -202,7 +224,7 @@ pub(crate) async fn name_dependencies(
             let found = meant(
                 &context.api()?,
                 experiment.as_str(),
-                &job.id,
+                (&job.id, false),
                 calling.clone(),
             )
             .await?;
@@ -226,7 +248,7 @@ fn is_by_number(name: &str, found: &JobName) -> bool {
 pub(crate) enum Lookup {
     /// With [`find`].
     Change,
-    /// The same, but a number is not accepted.
+    /// The same, but a number is not accepted, and another user's job needs its full name.
     Deletion,
     /// With [`find_anywhere`].
     Anywhere,
@@ -246,7 +268,8 @@ pub(crate) async fn all_to_change(
     let mut jobs = Vec::new();
     for name in names {
         let found = match lookup {
-            Lookup::Change | Lookup::Deletion => find(context, within, name).await,
+            Lookup::Change => find(context, within, name).await,
+            Lookup::Deletion => look_up(context, within, name, true).await,
             Lookup::Anywhere => find_anywhere(context, within, name).await,
         };
         match found.and_then(|job| to_change(within, name, job, lookup == Lookup::Deletion)) {
@@ -302,7 +325,7 @@ pub(crate) async fn find_anywhere(
     if !named(&api, &experiment, found.id(), "").await?.is_empty() {
         return Ok(found);
     }
-    let candidates = meant(&api, &everywhere, found.id(), None).await?;
+    let candidates = meant(&api, &everywhere, (found.id(), false), None).await?;
     let mut owned = Vec::new();
     for job in candidates.iter().flat_map(|name| name.parse::<JobName>()) {
         owned.extend(own(&api, job.experiment().as_str(), job.id()).await?);
@@ -399,10 +422,33 @@ async fn arrays_called(
     Ok(Vec::from_iter(arrays))
 }
 
-/// The jobs of the array or set with this name, in order of index. Empty if there is no such array.
+/// The jobs of the array or set with this name, in order of index. A continuation stands in the
+/// place of the job that it continues. Empty if there is no such array.
 pub(crate) async fn array_members(api: &Api, array: &JobName) -> Result<Vec<Job>, Status> {
     let filter = starting_with(array.id());
-    members_matching(api, array.experiment().to_string(), filter, array.id()).await
+    let mut jobs =
+        members_matching(api, array.experiment().to_string(), filter, array.id()).await?;
+    keep_current_members(&mut jobs);
+    Ok(jobs)
+}
+
+/// Refuses the name of an array or a set, for a command that needs one job.
+pub(crate) async fn single(api: &Api, name: JobName) -> Result<JobName, Error> {
+    let is_missing = api
+        .get_job(name.as_str())
+        .await
+        .is_err_and(|it| is_not_found(&it));
+    let members = if is_missing {
+        array_members(api, &name).await?
+    } else {
+        Vec::new()
+    };
+    members.first().map_or(Ok(name.clone()), |first| {
+        Err(Error::failure(format!(
+            "{name} is an array or a set; name one of its jobs, such as {}",
+            accessors::short_name(first)
+        )))
+    })
 }
 
 async fn members_matching(
@@ -418,19 +464,13 @@ async fn members_matching(
     };
     let mut jobs = api.query_jobs(&query).await?.jobs;
     jobs.retain(|job| array_of(job).map(last_segment) == Some(id));
-    jobs.sort_by_key(|job| job.array.as_ref().map(|array| array.index));
     Ok(jobs)
 }
 
-/// The flags that select this job, for hints.
+/// The flag that selects this job, for hints. A short name could mean a later job by the time the
+/// hint is used.
 pub(crate) fn flags(name: &JobName) -> String {
-    let experiment = name.experiment();
-    format!(
-        "-w {} -e {} -n {}",
-        name.workspace().id(),
-        experiment.id(),
-        name.id()
-    )
+    format!("-n {}", ids(name.as_str()))
 }
 
 #[cfg(test)]
@@ -465,6 +505,6 @@ mod tests {
     #[test]
     fn a_job_is_named_as_it_is_shown() {
         let name: JobName = "workspaces/w/experiments/e/jobs/j".parse().unwrap();
-        assert_eq!(flags(&name), "-w w -e e -n j");
+        assert_eq!(flags(&name), "-n w/e/j");
     }
 }

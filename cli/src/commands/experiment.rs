@@ -13,9 +13,11 @@ use trainyard_shared::text::json::to_json;
 use trainyard_shared::names::check_id;
 
 use crate::api::{Api, Query};
-use crate::args::job_name::starting_with;
+use crate::args::ExperimentArg;
+use crate::args::job_name::{find, starting_with};
 use crate::args::scope::{experiment_name, or_only_workspace, workspace, workspace_for};
 use crate::args::{Format, WaitArg, WorkspaceArg, YesArg};
+use crate::commands::experiment_summary;
 use crate::commands::job::metrics::Objective;
 use crate::commands::job::outcome::result;
 use crate::commands::job::selection::unfinished;
@@ -32,7 +34,7 @@ use crate::wait::interruptible;
 pub(crate) enum Command {
     /// Create an experiment; an existing experiment is left unchanged
     Create(NameArg),
-    /// Show an experiment, or its best jobs by a metric
+    /// Show an experiment's states, failures and GPU-hours, or its best jobs by a metric
     Show(ShowArgs),
     /// List the experiments of a workspace
     List(WorkspaceArg),
@@ -122,8 +124,13 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         }
         Command::Show(ShowArgs { name: args, .. }) => {
             let name = args.find(context).await?.to_string();
-            let experiment = context.api()?.get_experiment(&name).await?;
-            context.output().one(&experiment, details)?;
+            let api = context.api()?;
+            let experiment = api.get_experiment(&name).await?;
+            let mut details = details(&experiment);
+            if context.output().format() == Format::Table {
+                experiment_summary::add(&api, &name, &mut details).await?;
+            }
+            context.output().one(&experiment, |_| details.render())?;
         }
         Command::List(args) => {
             let parent = workspace(&or_only_workspace(context, &args).await?)?;
@@ -179,9 +186,17 @@ async fn show_best(
 ) -> Result<(), Error> {
     let is_uuid =
         |text: &str| text.len() == 36 && text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
+    let mut stored = array.map(str::to_owned);
     let filter = match array {
         Some(uid) if is_uuid(uid) => format!("array = {uid:?}"),
-        Some(id) if check_id("array", id).is_ok() => starting_with(id),
+        Some(id) if check_id("array", id).is_ok() => {
+            let within = ExperimentArg {
+                experiment: Some(parent.clone()),
+                ..ExperimentArg::default()
+            };
+            let meant = find(context, &within, id).await?;
+            starting_with(stored.insert(meant.id().to_owned()))
+        }
         _ => String::new(),
     };
     let query = Query {
@@ -191,8 +206,8 @@ async fn show_best(
     };
     let mut jobs = context.api()?.query_jobs_checked(&query).await?.jobs;
     let mut place = ids(&parent);
-    if let Some(array) = array {
-        jobs.retain(|job| is_member(job, array));
+    if let Some((array, stored)) = array.zip(stored) {
+        jobs.retain(|job| is_member(job, &stored));
         if jobs.is_empty() {
             return Err(Error::failure(format!(
                 "{place} has no array {array}; pass the name of its jobs without the index, such as `lr` for `lr-0`"
@@ -200,6 +215,7 @@ async fn show_best(
         }
         place = format!("the array {array}");
     }
+    jobs.retain(|job| job.continued_by.is_empty());
     let goal = goal.among(&jobs);
     let (missing, total) = (goal.missing(&place, &jobs), jobs.len());
     let best = goal.order(jobs);
@@ -303,6 +319,7 @@ async fn wait(api: &Api, name: &str, console: &mut Console) -> Result<JobCounts,
         ..Query::default()
     };
     let mut jobs = api.query_jobs_checked(&query).await?.jobs;
+    jobs.retain(|job| job.continued_by.is_empty());
     let tally = JobCounts::of(&jobs);
     jobs.retain(|job| job.execution_state() == ExecutionState::Failed);
     jobs.sort_by_key(is_cancelled);
@@ -333,12 +350,12 @@ fn table(experiments: &[Experiment], now: &Timestamp) -> String {
     table.render()
 }
 
-fn details(experiment: &Experiment) -> String {
+fn details(experiment: &Experiment) -> Details {
     let mut details = Details::default();
     details
         .add("Name", &experiment.name)
         .add("Created", time(experiment.creation_time.as_ref()));
-    details.render()
+    details
 }
 
 impl NameArg {

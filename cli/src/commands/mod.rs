@@ -15,6 +15,7 @@ mod config;
 mod dev;
 mod events;
 mod experiment;
+mod experiment_summary;
 mod file;
 mod file_server;
 mod goodput;

@@ -8,7 +8,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::accessors::has_ended;
 
-use crate::args::job_name::find;
+use crate::args::job_name::{find, single};
 use crate::args::{ExperimentArg, Format};
 use crate::context::Context;
 use crate::error::Error;
@@ -49,7 +49,10 @@ pub(crate) async fn nodes(
 /// Shows what jobs use.
 pub(crate) async fn jobs(context: &Context, args: &JobTopArgs) -> Result<(), Error> {
     let job = match &args.name {
-        Some(name) => find(context, &args.experiment, name).await?.to_string(),
+        Some(name) => {
+            let name = find(context, &args.experiment, name).await?;
+            single(&context.api()?, name).await?.to_string()
+        }
         None => String::new(),
     };
     if args.history {

@@ -48,6 +48,10 @@ pub(crate) struct ContextArgs {
     /// copies would exceed about 10 GB]
     #[arg(long, value_enum, value_name = "PLACE", requires = "context")]
     unpack_on: Option<UnpackOn>,
+    /// With --continue: use your version of this file of the context, or of the files below this
+    /// directory, although the earlier job wrote another. Can be repeated
+    #[arg(long, value_name = "PATH", requires = "context")]
+    overwrite: Vec<String>,
     /// Storage of the workspace for the job's output directory, $TRAINYARD_OUTPUT [default: the
     /// context's storage, or the workspace's default storage; none for a job file that has
     /// stdOutErrPathPrefix and no context]
@@ -78,6 +82,7 @@ impl ContextArgs {
             let context = spec.context.get_or_insert_default();
             context.directory = directory.to_string_lossy().into_owned();
             context.sha256.clear();
+            context.overwrite.clone_from(&self.overwrite);
             if let Some(storage) = &self.context_storage {
                 context.storage.clone_from(storage);
             }

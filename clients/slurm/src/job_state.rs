@@ -101,6 +101,7 @@ impl State {
             | ErrorCode::NodeReclaimed
             | ErrorCode::NodeReserved => State::Preempted,
             ErrorCode::JobFailed
+            | ErrorCode::ServiceNotReady
             | ErrorCode::JobPreparationFailed
             | ErrorCode::JobStalled
             | ErrorCode::LossIsNaN

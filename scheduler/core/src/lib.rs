@@ -71,6 +71,7 @@ pub use query::storage::StoragePlace;
 pub use query::summaries::SummaryPage;
 pub use query::usage::Accounts;
 pub use rules::access::certificates::Revocations;
+pub use rules::succession::Predecessor;
 pub use rules::{access, idle_gpus, job_limits, lease, site_settings, user_limits};
 pub use state::State;
 pub use state::history::History;

@@ -2,7 +2,7 @@
 
 use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, BatchAiError, ExecutionState, Job, JobAction,
-    JobArrayMember, JobChange, JobSpec, NameValuePair, ResourceId,
+    JobArrayMember, JobChange, JobSpec, NameValuePair, ResourceId, SetPhase,
 };
 
 use crate::job::error_code::ErrorCode;
@@ -160,11 +160,54 @@ pub fn array_name(job: &str) -> Option<&str> {
     index.parse::<u32>().is_ok().then_some(array)
 }
 
+/// The first job number. Training frameworks derive a port from the last four digits, which gives
+/// privileged ports for shorter numbers. Every index of an array is smaller.
+pub const FIRST_NUMBER: u32 = 10_000;
+
+/// Splits `train-10042` into the name and the job number.
+#[must_use]
+pub fn split_number(name: &str) -> Option<(&str, u32)> {
+    let (plain, number) = name.rsplit_once('-')?;
+    let number = number.parse().ok().filter(|number| *number >= FIRST_NUMBER);
+    Some((plain, number?))
+}
+
+/// As [`array_name`], also for a job that continues one of the array: `lr` for `lr-7-10042`.
+#[must_use]
+pub fn sweep_name(job: &str) -> Option<&str> {
+    array_name(split_number(job).map_or(job, |(plain, _)| plain))
+}
+
+/// The name that leads to this job in its experiment: see `Job.short_name`.
+#[must_use]
+pub fn short_name(job: &Job) -> &str {
+    match job.short_name.as_str() {
+        "" => crate::names::last_segment(&job.name),
+        name => name,
+    }
+}
+
+/// Whether the job's program has succeeded, but a restart of its set can still undo that.
+#[must_use]
+pub fn is_provisional(job: &Job) -> bool {
+    job.execution_state() == ExecutionState::Succeeded && job.set_phase() != SetPhase::Unspecified
+}
+
+/// The job's state as users see it: a success counts only when it is final.
+#[must_use]
+pub fn reported_state(job: &Job) -> ExecutionState {
+    if is_provisional(job) {
+        ExecutionState::Running
+    } else {
+        job.execution_state()
+    }
+}
+
 /// The name of the array or set that a job with this name and this place belongs to.
 #[must_use]
 pub fn array_of_member<'a>(job: &'a str, member: &'a JobArrayMember) -> Option<&'a str> {
     match member.set.as_str() {
-        "" => array_name(job),
+        "" => sweep_name(job),
         set => Some(set),
     }
 }

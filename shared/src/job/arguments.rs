@@ -14,7 +14,7 @@ use super::mask::{HIDDEN, Mask};
 use super::programs::is_shell;
 use super::secret_values::{in_environment, is_secret};
 use super::sweep::PREFIX;
-use super::variables::is_reserved;
+use super::variables::{is_reserved, reference};
 use super::words::{Word, split};
 
 /// Characters of a value that are shown.
@@ -65,7 +65,15 @@ impl fmt::Display for Argument {
 #[must_use]
 pub fn differences<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> Vec<Vec<Argument>> {
     let of_job = |job: &Job| job.spec.as_ref().map(of).unwrap_or_default();
-    let (parameters, others): (Vec<_>, Vec<_>) = jobs.into_iter().map(of_job).unzip();
+    let (parameters, mut others): (Vec<_>, Vec<_>) = jobs.into_iter().map(of_job).unzip();
+    // A sweep has filled in its values, but a job that continues one of its jobs has variables.
+    let varying = columns(&others).into_iter().filter(|(_, it)| varies(it));
+    let varying = BTreeSet::from_iter(varying.map(|(name, _)| name.to_owned()));
+    for (parameters, others) in parameters.iter().zip(&mut others) {
+        for other in others.iter_mut().filter(|it| varying.contains(&it.name)) {
+            other.value = filled(&other.value, parameters);
+        }
+    }
     let mut differing = columns(&others);
     differing.retain(|_, column| column.len() < others.len() || varies(column));
     // An argument that only passes a parameter on would show its value twice.
@@ -131,6 +139,20 @@ fn of(spec: &JobSpec) -> (Vec<Argument>, Vec<Argument>) {
         }
     }
     (for_display(parameters), for_display(others))
+}
+
+fn filled(text: &str, parameters: &[Argument]) -> String {
+    let (mut done, mut rest) = (String::new(), text);
+    while let Some((before, from)) = rest.find('$').map(|at| rest.split_at(at)) {
+        let known = reference(from).and_then(|(name, after)| {
+            let name = name.strip_prefix(PREFIX)?;
+            Some((&*parameters.iter().find(|it| it.name == name)?.value, after))
+        });
+        let (value, after) = known.unwrap_or(from.split_at(1));
+        done.extend([before, value]);
+        rest = after;
+    }
+    done + rest
 }
 
 fn argument(name: &str, value: &str) -> Argument {
@@ -278,6 +300,11 @@ mod tests {
             "PARAM_LR=2 PARAM_SEED=7 :: a --lr 2 --out $PARAM_LR",
         ];
         assert_eq!(shown(jobs), ["LR=1 SEED=7", "LR=2 SEED=7"]);
+        let continued = shown([
+            jobs[0],
+            "PARAM_LR=2 PARAM_SEED=7 :: a --lr ${PARAM_LR} --out $PARAM_LR",
+        ]);
+        assert_eq!(continued, ["LR=1 SEED=7", "LR=2 SEED=7"]);
         let mixed = shown([jobs[0], jobs[1], "a --lr 3 --out $PARAM_LR"]);
         assert_eq!(mixed, ["LR=1 SEED=7", "LR=2 SEED=7", "--lr=3"]);
     }

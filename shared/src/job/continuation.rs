@@ -31,6 +31,14 @@ pub fn files_uid(job: &Job) -> &str {
     last_segment(output_segment(job))
 }
 
+/// Leaves, for each place in an array or a set, only the newest of the jobs that have had it, and
+/// sorts the jobs by their places.
+pub fn keep_current_members(jobs: &mut Vec<Job>) {
+    let index = |job: &Job| job.array.as_ref().map(|array| array.index);
+    jobs.sort_by_key(|job| (index(job), std::cmp::Reverse(job.sequence)));
+    jobs.dedup_by_key(|job| index(job));
+}
+
 /// The first node of the last of the `earlier` attempts that has run, or else that of the job
 /// which this one continues.
 #[must_use]

@@ -49,7 +49,7 @@ impl DisplayedState {
     /// Combines the execution state with the job's hold, warnings and errors.
     #[must_use]
     pub fn of(job: &Job) -> Self {
-        match Self::from(job.execution_state()) {
+        match Self::from(super::accessors::reported_state(job)) {
             Self::Queued if job.held => Self::Held,
             Self::Running if stall::of(job).is_some() => Self::Stalled,
             Self::Running if idle_gpus::of(job).is_some() => Self::Idle,

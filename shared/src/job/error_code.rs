@@ -58,6 +58,8 @@ error_codes! {
     SetFailed,
     /// The job was not restarted, because the other jobs of its set had finished.
     SetFinished,
+    /// A service with [`readyWithin`](docs/user/sets.md#start) did not accept connections in time.
+    ServiceNotReady,
     /// A condition in `dependsOn` can no longer be satisfied.
     DependencyFailed,
     /// All GPUs of the job were [idle](docs/admin/scheduling-policy.md#idle-gpus) for longer than

@@ -23,7 +23,13 @@ type AgentRule = (u32, fn(&JobSpec) -> bool);
 
 /// The fields of a job that an agent of the last release would ignore, each with its feature level.
 /// Test only fields of that level: a site that is held below it stores no agent's level.
-const AGENT_RULES: &[AgentRule] = &[];
+const AGENT_RULES: &[AgentRule] = &[(22, |spec| {
+    (spec.set_member.iter()).any(|member| member.ready_within.is_some())
+        || spec
+            .context
+            .iter()
+            .any(|context| !context.overwrite.is_empty())
+})];
 
 /// Whether a text can be a label of a node.
 #[must_use]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use trainyard_proto::v1::{JobSetEntry, JobSpec};
 
 use crate::job::set::{MAX_JOBS, member_id, replicas, variable_suffix};
+use crate::limits::DEFAULT_WALL_CLOCK_S;
 use crate::violation::{FieldViolation, violation};
 
 /// Everything that is wrong with a set, as far as that is known without the schedulers.
@@ -44,6 +45,32 @@ pub fn job_set(entries: &[JobSetEntry]) -> Vec<FieldViolation> {
         let path = format!("jobs[{index}]");
         found.extend(wrong.into_iter().map(|violation| violation.inside(&path)));
     }
+    found.extend(sibling_dependencies("", entries));
+    found
+}
+
+/// Refuses the dependencies that name another job of the set `set`. They would refer to an earlier
+/// job with that name.
+#[must_use]
+pub fn sibling_dependencies(set: &str, entries: &[JobSetEntry]) -> Vec<FieldViolation> {
+    let names = |entry: &JobSetEntry, id: &str| {
+        let mut ids = replicas(entry.replicas).map(|replica| member_id(&entry.name, replica));
+        id == entry.name || ids.any(|own| own == id)
+    };
+    let mut found = Vec::new();
+    for (index, entry) in entries.iter().enumerate() {
+        let dependencies = entry.spec.iter().flat_map(|spec| &spec.depends_on);
+        for (place, dependency) in dependencies.enumerate() {
+            let id = dependency.job.as_ref().map_or("", |job| &job.id);
+            let in_set = id.strip_prefix(set).and_then(|rest| rest.strip_prefix('-'));
+            if (entries.iter()).any(|it| names(it, id) || in_set.is_some_and(|id| names(it, id))) {
+                let text = format!(
+                    "{id} is in the same set, whose jobs start together; submit it as a job of its own, or write the full name of an earlier job"
+                );
+                found.push(violation(format!("jobs[{index}].dependsOn[{place}]"), text));
+            }
+        }
+    }
     found
 }
 
@@ -56,6 +83,17 @@ fn own_fields(entry: &JobSetEntry) -> Vec<FieldViolation> {
     {
         let text = "write a name of up to 48 letters, digits, `-` and `_`, starting with a letter, such as `trainer`";
         wrong.push(violation("name", text));
+    }
+    if let Some(limit) = entry.ready_within {
+        let problem = if !entry.service {
+            Some("applies only to a service; add `service: true`")
+        } else if entry.restart_alone {
+            Some("needs the entry's port, which a job with restartAlone lacks; remove one of them")
+        } else {
+            (!(1..=DEFAULT_WALL_CLOCK_S).contains(&limit.seconds))
+                .then_some("must be between 1s and 7d; write the longest start, such as 10m")
+        };
+        wrong.extend(problem.map(|text| violation("readyWithin", text)));
     }
     if entry.replicas == Some(0) {
         wrong.push(violation(

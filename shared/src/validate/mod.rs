@@ -27,7 +27,7 @@ pub use administration::{node_class, quota};
 pub use container::step_container;
 pub use job::{job, job_changes, sealed_job, stop_grace_ms, sweep};
 pub use job_change::{changed_constraints, job_change, requested};
-pub use job_set::job_set;
+pub use job_set::{job_set, sibling_dependencies};
 pub use resources::{cluster, file_server, workspace};
 pub use slurm_config::slurm_config;
 pub use storage::draft;

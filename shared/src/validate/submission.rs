@@ -66,11 +66,31 @@ fn command_lengths(c: &mut Checker, spec: &JobSpec) {
     }
 }
 
+/// Refuses a parameter whose only value is a range in another tool's syntax, such as `0-199`.
+fn false_range(parameter: &trainyard_proto::v1::SweepParameter) -> Option<FieldViolation> {
+    let ([value], name) = (&parameter.values[..], &parameter.name) else {
+        return None;
+    };
+    let (start, end) = value.split_once("..").or_else(|| value.split_once('-'))?;
+    let (start, end) = (start.parse::<u32>().ok()?, end.parse::<u32>().ok()?);
+    let count = u64::from(end.checked_sub(start).filter(|steps| *steps > 0)?) + 1;
+    let text = format!(
+        "{name}={value} is one value; write {name}={start}:{end}:{count} for a range, or --set {name}={value}"
+    );
+    Some(crate::violation::violation(
+        "parameterSweep.parameters",
+        text,
+    ))
+}
+
 /// Violations of the first job of an array that breaks these rules once its parameters are filled
 /// in. The other rules, and the sweep itself, are checked when the array is created.
 #[must_use]
 pub fn array_members(spec: &JobSpec, sweep: &ParameterSweep) -> Vec<FieldViolation> {
     if let Some(violation) = sweep::fixed_and_swept(spec, sweep) {
+        return vec![violation];
+    }
+    if let Some(violation) = sweep.parameters.iter().find_map(false_range) {
         return vec![violation];
     }
     let named = |name: &String| EnvironmentVariable {

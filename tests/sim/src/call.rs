@@ -203,13 +203,10 @@ pub(crate) fn name_earlier_job(command: &mut Kind, state: &State) -> bool {
     if let Kind::CreateJob(store::CreateJob { job: Some(job), .. }) = command
         && job.spec.iter().any(|spec| spec.if_exists != 0)
     {
-        let earlier = state.job_to_continue(&job.user, &job.name);
-        job.continuation = earlier.map(|earlier| {
-            Box::new(trainyard_proto::v1::JobContinuation {
-                uid: earlier.uid.clone(),
-                ..Default::default()
-            })
-        });
+        let earlier = state.predecessor(&job.user, &job.name);
+        if let Some(trainyard_core::Predecessor::Job(earlier)) = earlier {
+            job.continuation.get_or_insert_default().uid = earlier.uid;
+        }
         return job.continuation.is_some();
     }
     false

@@ -208,15 +208,13 @@ pub(crate) fn wrongly_resized(job: &Job) -> Option<String> {
 
 /// Of the jobs that have the same output directory, at most one job or set is unfinished.
 pub(crate) fn shares_files(state: &State, job: &Job) -> Option<String> {
-    let others = state.others_with_files(output_segment(job), &job.uid);
-    let is_unfinished = |name: &&String| {
+    let is_unfinished = |name: &str| {
         state
             .job(name)
             .is_some_and(|other| !has_ended(&other) && other.sequence != job.sequence)
     };
-    let other = others
-        .iter()
-        .find(is_unfinished)
+    let other = state
+        .last_with_files(output_segment(job), is_unfinished)
         .filter(|_| !has_ended(job))?;
     Some(format!(
         "{} and {other} can write to the same files",

@@ -16,6 +16,8 @@ pub(super) enum Event {
     GoalChanged,
     /// It is time to check for processes that were killed for lack of memory.
     MemoryCheck,
+    /// Whether a service has accepted a connection in time.
+    Readiness(bool),
     /// A container has exited under its tasks.
     ContainerExited,
     /// The time of the workers that follow the master is over.

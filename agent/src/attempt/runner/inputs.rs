@@ -19,6 +19,7 @@ use crate::layout::environment::expand;
 use crate::layout::{Layout, absolute};
 
 const RUN_AGAIN: &str = "run that job again";
+const LINKS_AT_ONCE: usize = 50;
 const WITH_STORAGE: &str = "run that job again with a storage";
 
 /// The name of a link, and its target.
@@ -80,17 +81,51 @@ impl Runner {
             self.note_missing(text);
         }
         let (owned, count) = (layout.clone(), links.len());
-        let linked = tokio::task::spawn_blocking(move || owned.link_inputs(&links)).await;
-        match linked.unwrap_or_else(|error| Err(error.into())) {
+        let linked = if let Some(directory) = &layout.lasting_inputs {
+            let lasting = |(name, path)| (name, layout.lasting_path(layout.on_host(&path)));
+            let linked = self.link_on_storage(directory, links.into_iter().map(lasting).collect());
+            linked.await?.map_err(std::io::Error::other)
+        } else {
+            let linked = tokio::task::spawn_blocking(move || owned.link_inputs(&links)).await;
+            linked.unwrap_or_else(|error| Err(error.into()))
+        };
+        match linked {
             Ok(()) => self
                 .log
                 .line(&format!("links in $TRAINYARD_INPUTS: {count}")),
+            Err(error) if are_needed && layout.lasting_inputs.is_some() => {
+                let text = format!("$TRAINYARD_INPUTS cannot be created: {error}");
+                return Err(Problem::launch(&assignment, text).into());
+            }
             Err(error) if are_needed => {
                 return Err(Problem::node(&assignment, "$TRAINYARD_INPUTS", &error).into());
             }
             Err(error) => self.note_missing(format!("$TRAINYARD_INPUTS is incomplete: {error}")),
         }
         Ok(())
+    }
+
+    async fn link_on_storage(
+        &mut self,
+        directory: &UserPath,
+        links: Vec<Link>,
+    ) -> Step<Result<(), JobFilesError>> {
+        let (share, paths) = (Arc::clone(&self.share), [directory.clone()]);
+        // Each part has its own deadline, because an object store takes a request for each link.
+        for part in links.chunks(LINKS_AT_ONCE) {
+            let (share, directory, links) = (Arc::clone(&share), directory.clone(), part.to_vec());
+            let link = move |deadline| {
+                let (share, directory) = (share.within(deadline), directory.clone());
+                let links = links.clone();
+                async move { share.create_links(directory, links).await }
+            };
+            let usual = self.host.share.deadline;
+            let linked = self.on_storage(ErrorCode::LaunchError, &paths, usual, link);
+            if let Err(error) = linked.await? {
+                return Ok(Err(error));
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// Of the outputs of an array that are not required, only the first is checked.

@@ -31,6 +31,7 @@ mod output;
 mod peers;
 mod prepare;
 mod processes;
+mod readiness;
 mod requests;
 mod running;
 mod script_start;

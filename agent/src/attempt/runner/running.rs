@@ -235,6 +235,7 @@ impl Runner {
         let mut interrupted = false;
         let mut time_limit = Box::pin(self.watch_time_limit());
         let mut container_exit = Box::pin(self.watch_containers());
+        let mut readiness = Box::pin(self.watch_readiness());
         self.start_metrics();
         let mut hold = self.holds_allocation().then(Hold::new);
         let is_held = hold.is_some() || self.only_runs_steps();
@@ -271,6 +272,7 @@ impl Runner {
                     () = until(dismissal), if !dismissed => Event::FollowersOverdue,
                     () = &mut container_exit => Event::ContainerExited,
                     never = &mut time_limit => match never {},
+                    is_ready = &mut readiness => Event::Readiness(is_ready),
                     () = self.step_images.changed.notified() => Event::GoalChanged,
                     () = super::signals::allocation_check() => Event::GoalChanged,
                     () = script_start::next_check(self.script_start) => Event::GoalChanged,
@@ -294,6 +296,10 @@ impl Runner {
                     if let Some(result) = finished {
                         return result;
                     }
+                }
+                Event::Readiness(is_ready) => {
+                    self.note_readiness(is_ready)?;
+                    readiness.set(self.watch_readiness());
                 }
                 Event::Ordered(order) => Box::pin(self.carry_out(order)).await,
                 Event::ContainerExited => return Err(Box::pin(self.container_lost()).await.into()),
@@ -368,7 +374,7 @@ impl Runner {
                 self.progress.status.failure_time =
                     Some((problem.time.seconds, problem.time.nanos));
             }
-            None => {}
+            None => self.check_was_ready()?,
         }
         self.progress.status.exit_code = exit_code;
         self.set_phase(AttemptNodePhase::Exited);

@@ -54,7 +54,10 @@ impl Runner {
                     let problem = Box::pin(self.container_lost()).await;
                     self.fail_afterwards(problem);
                 }
-                Event::GoalChanged | Event::MemoryCheck | Event::FollowersOverdue => {
+                Event::GoalChanged
+                | Event::MemoryCheck
+                | Event::Readiness(_)
+                | Event::FollowersOverdue => {
                     if let (true, Err(Interrupt::Failed(problem))) =
                         (uses_gpus, self.check_running_gpus())
                     {

@@ -49,6 +49,9 @@ struct Unpack {
     /// Whether another job may have unpacked its context there.
     #[arg(long = "continues")]
     continuation: bool,
+    /// See `JobContext.overwrite`.
+    #[arg(long)]
+    overwrite: Vec<PathBuf>,
 }
 
 /// Entry point of the hidden subcommand.
@@ -101,21 +104,15 @@ impl Unpack {
             return Ok(());
         }
         let mut copy = self.checked_archive()?;
+        let change = replace::plan(&copy, directory, &manifest, &self.overwrite)?;
         fs::create_dir_all(state)?;
         if unpacked.exists() {
             fs::remove_file(&unpacked)?;
         }
-        let kept = replace::prepare(&copy, directory, &manifest)?;
-        if let Some(first) = kept.differing.first() {
-            let more = match kept.differing.len() - 1 {
-                0 => String::new(),
-                count => format!(" and {count} more"),
-            };
-            eprintln!(
-                "warning: an earlier job created {first:?}{more}, so the context's version is not used; to use it, \
-                 give it another name, or pass --new"
-            );
-        }
+        let kept = change
+            .map(|it| it.clear(&manifest))
+            .transpose()?
+            .unwrap_or_default();
         copy.rewind()?;
         let mut records = Vec::new();
         extract::extract(copy, directory, &kept, &mut records)?;
@@ -226,6 +223,7 @@ mod tests {
             claim: None,
             import_hook: false,
             continuation: false,
+            overwrite: Vec::new(),
         }
     }
 
@@ -309,24 +307,33 @@ mod tests {
         for name in own {
             fs::write(at(name), "job").unwrap();
         }
-        let downloaded = [
-            ("older", "1"),
-            ("same", "job"),
-            ("linked/file", "2"),
-            ("directory", "2"),
-            ("code", "2"),
-        ];
+        let read = || own.map(|name| fs::read_to_string(at(name)).unwrap());
+        for conflict in ["older", "linked/file", "directory"] {
+            let files = [("code", "2"), (conflict, "2")];
+            let error = continuation(root.path(), &files)
+                .run()
+                .unwrap_err()
+                .to_string();
+            assert!(
+                error.contains(&format!("--overwrite {conflict}")),
+                "{error}"
+            );
+            assert_eq!(read(), ["job"; 3]);
+            assert_eq!(fs::read_to_string(at("code")).unwrap(), "1");
+        }
+        let downloaded = [("same", "job"), ("linked/file", "1"), ("code", "2")];
         for files in [&downloaded[..], &[("code", "3")]] {
             unpack(files);
-            assert_eq!(
-                own.map(|name| fs::read_to_string(at(name)).unwrap()),
-                ["job"; 3]
-            );
-            assert_eq!(
-                fs::read_to_string(at("code")).unwrap(),
-                files.last().unwrap().1
-            );
+            assert_eq!(read(), ["job"; 3]);
+            let code = fs::read_to_string(at("code")).unwrap();
+            assert_eq!(code, files.last().unwrap().1);
         }
+        let mut chosen = continuation(root.path(), &[("older", "mine"), ("same", "mine")]);
+        chosen.overwrite = vec!["./older".into()];
+        assert!(chosen.run().unwrap_err().to_string().contains("same"));
+        chosen.overwrite.push("same".into());
+        chosen.run().unwrap();
+        assert_eq!(read(), ["mine", "mine", "job"]);
     }
 
     #[test]
@@ -336,7 +343,8 @@ mod tests {
         let second = continuation(root.path(), &[("code", "22"), ("new", "22")]);
         let manifest = root.path().join(manifest::STATE).join(manifest::MANIFEST);
         let archive = File::open(&second.archive).unwrap();
-        replace::prepare(&archive, &second.place, &manifest).unwrap();
+        let change = replace::plan(&archive, &second.place, &manifest, &[]);
+        change.unwrap().unwrap().clear(&manifest).unwrap();
         fs::write(second.place.join("new"), "2").unwrap();
         second.run().unwrap();
         assert_eq!(fs::read(second.place.join("new")).unwrap(), b"22");
@@ -352,14 +360,20 @@ mod tests {
         for name in ["state", "both", "dropped", "checkpoint"] {
             fs::write(at(name), "job").unwrap();
         }
+        // A local test run must not replace the job's checkpoint.
+        assert!(continuation(root.path(), &[("both", "2")]).run().is_err());
         // The job's changes also outlast a third context.
         for version in ["2", "3"] {
-            unpack(&[
+            let files = [
                 ("code", version),
                 ("state", "1"),
                 ("both", version),
                 ("became/x", ""),
-            ]);
+            ];
+            let mut next = continuation(root.path(), &files);
+            next.overwrite
+                .extend((version == "2").then(|| "both".into()));
+            next.run().unwrap();
             let names = ["code", "state", "both", "dropped", "checkpoint", "became/x"];
             let found = names.map(|name| fs::read_to_string(at(name)).unwrap());
             assert_eq!(found, [version, "job", version, "job", "job", ""]);

@@ -1,18 +1,19 @@
 //! Clears a working directory of an earlier context, before the next one is unpacked into it.
 //!
-//! | the file of the earlier context | in the new context | result |
+//! | the file in the directory | in the new context | result |
 //! |---|---|---|
-//! | is unchanged | anything | removed, so the new context decides |
-//! | was changed by the job | the same as before, or missing | stays |
-//! | was changed by the job | different | replaced |
+//! | is as the earlier context had it | anything | removed, so the new context decides |
+//! | was written by the job | missing, as in the earlier context, or as the job left it | stays |
+//! | was written by the job | another version | a conflict, unless the user has chosen that version |
 //!
-//! What the job has created always stays, and never becomes a file of a context.
+//! Only contents count, because a newer local file may come from a test run. A conflict is found
+//! before anything changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -22,31 +23,190 @@ use nix::unistd::UnlinkatFlags;
 use super::manifest::{self, Kind, Record};
 use super::unchanged::{has_content, unlink};
 use crate::isolation::paths::beneath;
-use crate::os::removal::open_below;
+use crate::os::removal::{names, open_below};
 
-/// Removes what is as it was unpacked, and returns the records of what the job has changed.
-fn clear(
-    root: &OwnedFd,
-    manifest: File,
-    block: &mut [u8],
-) -> io::Result<BTreeMap<PathBuf, Record>> {
-    let (mut changed, mut directories) = (BTreeMap::new(), BTreeSet::new());
-    let mut records = BufReader::new(manifest);
-    while let Some(record) = manifest::next_record(&mut records)? {
-        let own = usize::from(record.kind != Kind::Directory);
-        directories.extend(record.path.ancestors().skip(own).map(Path::to_owned));
-        match remove(root, &record, block) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Ok(true) => {}
-            Ok(false) | Err(_) => drop(changed.insert(record.path.clone(), record)),
+/// Conflicts that the error names.
+const SHOWN: usize = 3;
+
+/// The entries of an archive that are not unpacked.
+#[derive(Default)]
+pub(super) struct Kept {
+    /// The job has changed these, and the archive has the earlier version again.
+    pub(super) changed: BTreeSet<PathBuf>,
+    /// The job has written something at these paths, or above them.
+    pub(super) created: BTreeSet<PathBuf>,
+}
+
+/// What a new archive does to a directory.
+pub(super) struct Change {
+    root: OwnedFd,
+    /// The files and links to remove.
+    outdated: BTreeSet<PathBuf>,
+    /// Those of the earlier context. They are removed if they become empty.
+    directories: BTreeSet<PathBuf>,
+    /// What the job has changed of the earlier context, and what is about to be unpacked.
+    records: BTreeMap<PathBuf, Record>,
+    kept: Kept,
+    block: Vec<u8>,
+}
+
+/// `None` if the directory has no earlier context. Changes nothing.
+pub(super) fn plan(
+    archive: &File,
+    directory: &Path,
+    manifest: &Path,
+    overwrite: &[PathBuf],
+) -> io::Result<Option<Change>> {
+    let opened = File::open(manifest).and_then(|file| Ok((file, beneath::open_root(directory)?)));
+    let (earlier, root) = match opened {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let mut change = Change::after(root, earlier)?;
+    let plain = |path: &PathBuf| {
+        PathBuf::from_iter(path.components().filter(|it| *it != Component::CurDir))
+    };
+    let (overwrite, mut conflicts) = (Vec::from_iter(overwrite.iter().map(plain)), Vec::new());
+    for entry in tar::Archive::new(archive).entries_with_seek()? {
+        let entry = entry?;
+        let Some(record) = Record::of(&entry)? else {
+            continue;
+        };
+        let is_chosen = overwrite.iter().any(|path| record.path.starts_with(path));
+        let content = || Ok(manifest::record_of(entry)?.unwrap_or_else(|| record.clone()));
+        if !change.admit(&record, content, is_chosen)? {
+            let is_below = |other: &PathBuf| record.path.starts_with(other);
+            conflicts.extend((!conflicts.last().is_some_and(is_below)).then_some(record.path));
         }
     }
-    for path in directories.iter().rev() {
-        if let Ok((above, name)) = parent(root, path) {
-            let _ = unlink(&above, name, UnlinkatFlags::RemoveDir);
-        }
+    let Some(first) = conflicts.first().map(|path| path.display()) else {
+        return Ok(Some(change));
+    };
+    let shown = conflicts
+        .iter()
+        .take(SHOWN)
+        .map(|path| path.display().to_string());
+    let mut shown = Vec::from_iter(shown).join(", ");
+    if conflicts.len() > SHOWN {
+        shown += &format!(" and {} more", conflicts.len() - SHOWN);
     }
-    Ok(changed)
+    Err(io::Error::other(format!(
+        "it has another version of {shown} than the earlier job wrote, so nothing was changed; continue again with \
+         --overwrite {first} to use yours, or list the file in .trainyardignore to keep the job's"
+    )))
+}
+
+impl Change {
+    /// Compares the directory with the earlier context.
+    fn after(root: OwnedFd, manifest: File) -> io::Result<Self> {
+        let mut change = Self {
+            root,
+            outdated: BTreeSet::new(),
+            directories: BTreeSet::new(),
+            records: BTreeMap::new(),
+            kept: Kept::default(),
+            block: vec![0; 256 << 10],
+        };
+        let mut records = BufReader::new(manifest);
+        while let Some(record) = manifest::next_record(&mut records)? {
+            let own = usize::from(record.kind != Kind::Directory);
+            (change.directories).extend(record.path.ancestors().skip(own).map(Path::to_owned));
+            // Without a checksum, it was about to be unpacked when that was interrupted.
+            let is_partial = record.crc32 == 0 && record.size > 0;
+            let is_unchanged = change
+                .find(&record.path)
+                .and_then(|(above, name, is_directory)| {
+                    Ok(!is_directory
+                        && (is_partial || has_content(&above, name, &record, &mut change.block)?))
+                });
+            match is_unchanged {
+                _ if record.kind == Kind::Directory => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Ok(true) => drop(change.outdated.insert(record.path)),
+                Ok(false) | Err(_) => drop(change.records.insert(record.path.clone(), record)),
+            }
+        }
+        Ok(change)
+    }
+
+    /// The directory that has an entry, the entry's name, and whether it is a directory.
+    fn find<'a>(&self, path: &'a Path) -> io::Result<(OwnedFd, &'a Path, bool)> {
+        let (above, name) = parent(&self.root, path)?;
+        let status = fstatat(&above, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
+        Ok((above, name, beneath::kind(&status) == SFlag::S_IFDIR))
+    }
+
+    /// Whether nothing is left at this path once the earlier context is removed.
+    fn is_vacated(&self, path: &Path) -> bool {
+        let is_empty = || {
+            let entries = open_below(&self.root, path)
+                .ok()
+                .and_then(|it| names(&it).ok());
+            entries.is_some_and(|names| names.iter().all(|name| self.is_vacated(&path.join(name))))
+        };
+        self.outdated.contains(path) || self.directories.contains(path) && is_empty()
+    }
+
+    /// Decides about one entry of the new archive. False: it is a conflict.
+    fn admit(
+        &mut self,
+        record: &Record,
+        content: impl FnOnce() -> io::Result<Record>,
+        is_chosen: bool,
+    ) -> io::Result<bool> {
+        let (path, wants_directory) = (&record.path, record.kind == Kind::Directory);
+        let found = self.find(path);
+        let is_free = match &found {
+            Ok((.., true)) if wants_directory => return Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+            _ => path.ancestors().any(|it| self.outdated.contains(it)) || self.is_vacated(path),
+        };
+        if is_free {
+            self.records.insert(path.clone(), record.clone());
+            return Ok(true);
+        }
+        let now = content()?;
+        let key = |record: &Record| (record.kind, record.size, record.crc32);
+        let is_as_before = self
+            .records
+            .get(path)
+            .is_some_and(|it| key(it) == key(&now))
+            || wants_directory && self.directories.contains(path);
+        let file = found.ok().filter(|(.., is_directory)| !is_directory);
+        let is_same = file.as_ref().is_some_and(|(above, name, _)| {
+            has_content(above, name, &now, &mut self.block).unwrap_or(false)
+        });
+        if is_chosen && file.is_some() {
+            self.outdated.insert(path.clone());
+            self.records.insert(path.clone(), record.clone());
+        } else if is_as_before && !wants_directory {
+            self.kept.changed.insert(path.clone());
+        } else if is_as_before || is_same {
+            self.kept.created.insert(path.clone());
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Removes the earlier context. The manifest then lists all that is about to be unpacked, so a
+    /// file that an interrupted unpacking leaves is not taken for the job's.
+    pub(super) fn clear(self, manifest: &Path) -> io::Result<Kept> {
+        for path in &self.outdated {
+            let (above, name) = parent(&self.root, path)?;
+            unlink(&above, name, UnlinkatFlags::NoRemoveDir)
+                .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+        }
+        for path in self.directories.iter().rev() {
+            if let Ok((above, name)) = parent(&self.root, path) {
+                let _ = unlink(&above, name, UnlinkatFlags::RemoveDir);
+            }
+        }
+        let mut bytes = Vec::new();
+        (self.records.values()).try_for_each(|record| record.write(&mut bytes))?;
+        store(manifest, &bytes)?;
+        Ok(self.kept)
+    }
 }
 
 /// Replaces a manifest in one step.
@@ -56,20 +216,6 @@ pub(super) fn store(manifest: &Path, records: &[u8]) -> io::Result<()> {
     fs::rename(new, manifest)
 }
 
-/// Returns whether the entry was unchanged. Directories are left for later.
-fn remove(root: &OwnedFd, record: &Record, block: &mut [u8]) -> io::Result<bool> {
-    let (above, name) = parent(root, &record.path)?;
-    let status = fstatat(&above, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
-    if record.kind == Kind::Directory {
-        return Ok(beneath::kind(&status) == SFlag::S_IFDIR);
-    }
-    let is_unchanged = has_content(&above, name, record, block)?;
-    if is_unchanged {
-        unlink(&above, name, UnlinkatFlags::NoRemoveDir)?;
-    }
-    Ok(is_unchanged)
-}
-
 fn parent<'a>(root: &OwnedFd, path: &'a Path) -> io::Result<(OwnedFd, &'a Path)> {
     let parts = path.parent().zip(path.file_name());
     let (above, name) = parts
@@ -77,71 +223,4 @@ fn parent<'a>(root: &OwnedFd, path: &'a Path) -> io::Result<(OwnedFd, &'a Path)>
         .ok_or(Errno::ENOENT)?;
     let above = open_below(root, above)?;
     Ok((above, name.as_ref()))
-}
-
-/// The entries of an archive that are not unpacked.
-#[derive(Default)]
-pub(super) struct Kept {
-    /// The job has changed these, and the archive has the earlier version again.
-    pub(super) changed: BTreeSet<PathBuf>,
-    /// The job has created something at these paths, or above them.
-    pub(super) created: BTreeSet<PathBuf>,
-    /// Those of `created` where the archive has something else.
-    pub(super) differing: Vec<PathBuf>,
-}
-
-/// Prepares the directory for an archive. The manifest then lists all that is about to be unpacked,
-/// so a file that an interrupted unpacking leaves is not taken for the job's.
-pub(super) fn prepare(archive: &File, directory: &Path, manifest: &Path) -> io::Result<Kept> {
-    let mut kept = Kept::default();
-    let opened = File::open(manifest).and_then(|file| Ok((file, beneath::open_root(directory)?)));
-    let (earlier, root) = match opened {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(kept),
-        opened => opened?,
-    };
-    let mut block = vec![0; 256 << 10];
-    let mut records = clear(&root, earlier, &mut block)?;
-    for entry in tar::Archive::new(archive).entries_with_seek()? {
-        let entry = entry?;
-        let Some(record) = Record::of(&entry)? else {
-            continue;
-        };
-        let path = record.path.clone();
-        let found = parent(&root, &path).and_then(|(above, name)| {
-            let status = fstatat(&above, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
-            Ok((above, name, beneath::kind(&status) == SFlag::S_IFDIR))
-        });
-        let before = records.get(&path).filter(|it| it.kind != Kind::Directory);
-        let is_same = match (found, record.kind == Kind::Directory) {
-            (Err(error), _) if error.kind() == io::ErrorKind::NotFound => {
-                records.insert(path, record);
-                continue;
-            }
-            (Ok((.., true)), true) => continue,
-            (Ok((above, name, false)), false) => {
-                let now = manifest::record_of(entry)?.unwrap_or(record);
-                let content = |record: &Record| (record.kind, record.size, record.crc32);
-                match before.map(content) {
-                    Some(before) if before == content(&now) => {
-                        kept.changed.insert(path);
-                        continue;
-                    }
-                    Some(_) => {
-                        records.insert(path, Record { crc32: 0, ..now });
-                        continue;
-                    }
-                    None => has_content(&above, name, &now, &mut block).unwrap_or(false),
-                }
-            }
-            _ => false,
-        };
-        if !is_same && !path.ancestors().any(|above| kept.created.contains(above)) {
-            kept.differing.push(path.clone());
-        }
-        kept.created.insert(path);
-    }
-    let mut bytes = Vec::new();
-    (records.values()).try_for_each(|record| record.write(&mut bytes))?;
-    store(manifest, &bytes)?;
-    Ok(kept)
 }

@@ -72,6 +72,13 @@ pub enum Operation {
         /// In order.
         directories: Vec<JobDirectory>,
     },
+    /// Create symbolic links. Those that another node or attempt has created stay.
+    Link {
+        /// Their directory.
+        directory: UserPath,
+        /// Names and targets.
+        links: Vec<(String, UserPath)>,
+    },
     /// Append to a file of the share what the agent's own file has beyond it.
     Copy {
         /// On the agent's disk.
@@ -205,6 +212,17 @@ pub fn main() -> ExitCode {
     }
 }
 
+fn link(user: &AsUser<'_>, directory: &UserPath, links: &[(String, UserPath)]) -> io::Result<()> {
+    let directory = user.open_directory(directory)?;
+    for (name, target) in links {
+        match nix::unistd::symlinkat(user.path(target), &directory, name.as_str()) {
+            Ok(()) | Err(nix::errno::Errno::EEXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
 fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
     loop {
         let mut line = String::new();
@@ -225,6 +243,10 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
             Operation::Make { directories } => nothing(AsUser::during(credentials, |user| {
                 job_dirs::create(user, &directories)
             })),
+            Operation::Link { directory, links } => {
+                let done = AsUser::during(credentials, |user| link(user, &directory, &links));
+                nothing(done.map_err(|error| directory.error(error)))
+            }
             Operation::Copy {
                 from,
                 to,

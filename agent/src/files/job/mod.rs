@@ -168,6 +168,19 @@ impl JobFiles {
         self.call(what, Operation::Make { directories }).await
     }
 
+    /// Creates symbolic links, each by its name and its target, in a directory.
+    ///
+    /// # Errors
+    /// See [`JobFilesError`].
+    pub async fn create_links(
+        &self,
+        directory: UserPath,
+        links: Vec<(String, UserPath)>,
+    ) -> Result<(), JobFilesError> {
+        let what = format!("linking in {directory}");
+        self.call(what, Operation::Link { directory, links }).await
+    }
+
     /// Appends to `to` what `from`, on the agent's disk, has beyond it.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use super::remove::remove_trees;
 use crate::files::channel::{Abort, AgentChannel, Failure};
 use crate::isolation::paths::identity::{MARKER, Trust};
 use crate::isolation::paths::{AsUser, beneath};
+use crate::layout::inputs::INPUTS;
 use crate::os::removal::{Purpose, names};
 
 pub(super) fn remove(
@@ -33,7 +34,10 @@ pub(super) fn remove(
     let mut doomed = Vec::new();
     let list = || names(&directory).map_err(|error| failed(error.into()));
     for name in list()? {
-        let is_kept = if name == Path::new("outputs") {
+        let is_kept = if ["outputs", INPUTS]
+            .iter()
+            .any(|kept| name == Path::new(kept))
+        {
             order.keep_outputs
         } else {
             order.keep_logs || name == Path::new(MARKER)

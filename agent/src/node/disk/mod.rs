@@ -154,7 +154,7 @@ fn condition(
         let (workspace, experiment) = (job.workspace(), job.experiment());
         let (workspace, experiment, job) = (workspace.id(), experiment.id(), job.id());
         message.push_str(&format!(
-            "; job {job} keeps {amount} of results there, which you can remove with `trainyard job delete -w {workspace} -e {experiment} -n {job}`"
+            "; job {job} keeps {amount} of results there, which you can remove with `trainyard job delete -n {workspace}/{experiment}/{job}`"
         ));
     }
     Some(error("DiskFull", message))

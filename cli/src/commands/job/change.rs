@@ -92,6 +92,9 @@ pub(crate) struct RetryArgs {
     /// minutes
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit, conflicts_with = "max_wall_clock_time")]
     time: Option<Duration>,
+    /// Also retry your jobs that failed only because they depend on these, through all stages
+    #[arg(long)]
+    with_dependents: bool,
     #[command(flatten)]
     secrets: SecretArgs,
 }
@@ -178,6 +181,7 @@ pub(super) async fn retry(context: &Context, args: &RetryArgs) -> Result<u8, Err
     let request = ChangeJobsRequest {
         change: Some(change),
         secrets: args.secrets.for_retry()?,
+        with_dependents: args.with_dependents,
         ..ChangeJobsRequest::default()
     };
     let result = bulk::send(&context.api()?, &target, request).await?;

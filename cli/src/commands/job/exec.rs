@@ -68,7 +68,7 @@ async fn begin(
     command: Vec<String>,
     streams: StreamArgs,
 ) -> Result<u8, Error> {
-    let name = name.find(context).await?;
+    let name = name.find_single(context).await?;
     let api = context.api()?;
     if part.wait {
         running::wait(&api, &name, &mut Console::standard()).await?;

@@ -35,7 +35,7 @@ pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> 
     if let Some(first) = members.first().filter(|job| set::name(job).is_none()) {
         return Err(Error::failure(format!(
             "{name} is an array; pass one of its jobs, such as {}",
-            last_segment(&first.name)
+            trainyard_shared::job::accessors::short_name(first)
         )));
     }
     let mut values = Vec::new();
@@ -48,7 +48,11 @@ pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> 
         match context.output().format() {
             Format::Table if is_final(explanation.execution_state()) => {
                 let job = api.get_job(name).await?;
-                write_lines(reasons(&job))?;
+                let mut lines = reasons(&job);
+                // The job's own error names only the stage before it.
+                let is_consequence = !explanation.first_failure.is_empty();
+                lines.extend(is_consequence.then(|| format!("  {}", output::table::one_line(&explanation.summary))));
+                write_lines(lines)?;
             }
             Format::Table => output::write(&text(&explanation, &now()))?,
             Format::Name => output::write(&format!("{}\n", explanation.job))?,

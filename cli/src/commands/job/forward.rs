@@ -62,7 +62,7 @@ fn ports(text: &str) -> Result<Ports, String> {
 }
 
 pub(super) async fn run(context: &Context, args: ForwardArgs) -> Result<u8, Error> {
-    let name = args.name.find(context).await?;
+    let name = args.name.find_single(context).await?;
     let api = context.api()?;
     if args.part.wait {
         running::wait(&api, &name, &mut Console::standard()).await?;

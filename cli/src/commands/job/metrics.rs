@@ -1,6 +1,7 @@
 //! The metrics that jobs have printed: the last and the best value of each. Pure.
 
 use trainyard_proto::v1::{ExecutionState, Job};
+use trainyard_shared::job::accessors::short_name;
 use trainyard_shared::job::arguments::{Argument, differences};
 use trainyard_shared::job::log_metrics::{
     Direction, METRICS_MAX, Score, diverged_loss, last_value, metrics, range, relevance, resolve,
@@ -9,7 +10,7 @@ use trainyard_shared::job::log_metrics::{
 
 use super::state::shown_state;
 use crate::output::table::{Table, one_line};
-use crate::output::text::{abbreviated_list, count, last_segment};
+use crate::output::text::{abbreviated_list, count};
 
 /// Columns of metrics in a list on a terminal.
 const TERMINAL_COLUMNS: usize = 6;
@@ -164,12 +165,7 @@ impl Objective {
                 "ranked after the others because their pass over the data is unfinished",
                 |score| score.is_unfinished && !score.has_diverged,
             ),
-            failed.map(|job| {
-                format!(
-                    "the best job, {}, failed or was cancelled",
-                    last_segment(&job.name)
-                )
-            }),
+            failed.map(|job| format!("the best job, {}, failed or was cancelled", short_name(job))),
             (unranked > 0).then(|| {
                 format!(
                     "not ranked: {} without {}",
@@ -197,7 +193,7 @@ impl Objective {
                 continue;
             };
             table.row([
-                last_segment(&job.name).to_owned(),
+                short_name(job).to_owned(),
                 short(score.best),
                 short(score.last),
                 shown_state(job),

@@ -3,7 +3,9 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
-use trainyard_shared::job::accessors::{is_cancelled, is_late_replica, output_warnings};
+use trainyard_shared::job::accessors::{
+    is_cancelled, is_late_replica, output_warnings, short_name,
+};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::{log_metrics, oom_kills};
 use trainyard_shared::names::JobName;
@@ -16,9 +18,20 @@ const OUTSIDE: &[ErrorCode] = &[ErrorCode::NodeLost, ErrorCode::JobTerminated];
 
 /// The result of a finished job: one sentence, and a line for each further error.
 pub(crate) fn result(job: &Job) -> Vec<String> {
+    let mut lines = own_result(job);
+    if !job.continued_by.is_empty() {
+        lines.push(format!(
+            "  it was continued by {}",
+            last_segment(&job.continued_by)
+        ));
+    }
+    lines
+}
+
+fn own_result(job: &Job) -> Vec<String> {
     let info = job.execution_info.clone().unwrap_or_default();
     let took = took(info.start_time.as_ref(), info.end_time.as_ref());
-    let name = last_segment(&job.name);
+    let name = short_name(job);
     if job.execution_state() == ExecutionState::Succeeded && !is_late_replica(job) {
         let mut lines = vec![format!("{name} succeeded{took}")];
         lines.extend(
@@ -81,7 +94,7 @@ fn took(start: Option<&Timestamp>, end: Option<&Timestamp>) -> String {
 }
 
 /// An error as a sentence: code, message, and those details that the message does not hold already.
-pub(super) fn error_text(error: &BatchAiError) -> String {
+pub(crate) fn error_text(error: &BatchAiError) -> String {
     let details: Vec<String> = error
         .details
         .iter()
@@ -188,7 +201,7 @@ mod tests {
 
     #[test]
     fn the_first_cause_comes_with_its_log() {
-        let see = |file: &str| format!("  see: trainyard job logs -w w -e e -n j --file {file}");
+        let see = |file: &str| format!("  see: trainyard job logs -n w/e/j --file {file}");
         for (code, details, log) in [
             (
                 "JobFailed",

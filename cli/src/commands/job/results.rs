@@ -8,7 +8,7 @@ use trainyard_shared::job::continuation::output_segment;
 use trainyard_shared::job::error_code::{ErrorCode, is_mount_error};
 use trainyard_shared::job::files::WORKDIR;
 use trainyard_shared::job::storage::{OUTPUT, directory, expanded, is_on_node};
-use trainyard_shared::names::JobName;
+use trainyard_shared::names::{JobName, ids};
 
 use super::logs::path;
 use crate::api::Api;
@@ -31,6 +31,12 @@ pub(super) async fn location(api: &Api, job: &Job, id: &str) -> Vec<String> {
         let written = format!("{prefix}/{segment}/outputs/{}", found.path_suffix);
         path::resolve(api, job, written).await
     };
+    if !job.continued_by.is_empty() {
+        return vec![format!(
+            "with the files of {}: {place}",
+            ids(&job.continued_by)
+        )];
+    }
     vec![place, download(&name, &found.id)]
 }
 

@@ -9,7 +9,7 @@ use trainyard_proto::v1::{
     DependencyCondition, ExecutionState, ImageVersion, Job, JobCredential, JobExplanation, JobSpec,
     StreamLogsRequest,
 };
-use trainyard_shared::job::accessors::{clusters, has_ended};
+use trainyard_shared::job::accessors::{self, clusters, has_ended};
 use trainyard_shared::job::arguments::masked_command;
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::files::WORKDIR;
@@ -209,7 +209,7 @@ fn array_details(name: &str, jobs: &[Job]) -> String {
             let state = DisplayedState::of(job).label();
             format!(
                 "  {}  {state}{}\n",
-                last_segment(&job.name),
+                accessors::short_name(job),
                 why.unwrap_or_default()
             )
         });
@@ -272,6 +272,7 @@ fn place_in_set(job: &Job) -> String {
     let roles = [
         (member.service, ", as a service"),
         (member.restart_alone, ", restarts alone"),
+        (member.ready_within.is_some(), ", starts first"),
     ];
     let roles = roles.into_iter().filter(|(has, _)| *has);
     last_segment(name).to_owned() + &roles.map(|(_, role)| role).collect::<String>()
@@ -433,6 +434,11 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add_all(
             "Continues",
             job.continuation.iter().map(|earlier| ids(&earlier.job)),
+        )
+        .add_all(
+            "Continued by",
+            (!job.continued_by.is_empty())
+                .then(|| format!("{}, which has taken over its files", ids(&job.continued_by))),
         )
         .add_all("Idle GPUs", idle_gpus::of(job).map(idle_gpus::describe))
         .add("GPU-hours", goodput::summary(job))

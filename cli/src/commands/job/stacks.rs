@@ -30,7 +30,7 @@ pub(crate) struct StacksArgs {
 
 /// Collects the stacks, or prints the saved report.
 pub(super) async fn run(context: &Context, args: &StacksArgs) -> Result<u8, Error> {
-    let name = args.name.find(context).await?.to_string();
+    let name = args.name.find_single(context).await?.to_string();
     let api = context.api()?;
     let job = api.get_job(&name).await?;
     let format = context.output().format();

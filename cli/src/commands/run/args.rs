@@ -51,7 +51,7 @@ pub(crate) struct RunArgs {
     pub(super) mpi: Option<u32>,
     /// Start in the current directory with your environment, as srun does. --context and
     /// --directory choose another directory [default: the setting `here`]
-    #[arg(long, overrides_with = "no_here")]
+    #[arg(long, overrides_with = "no_here", conflicts_with = "no_venv")]
     here: bool,
     /// Ignore the setting `here`
     #[arg(long)]
@@ -61,9 +61,6 @@ pub(crate) struct RunArgs {
     pub(super) directory: Option<String>,
     #[command(flatten)]
     pub(super) brought: ContextArgs,
-    /// Do not use the virtual or conda environment that is active in your shell
-    #[arg(long, conflicts_with_all = ["venv", "here"])]
-    pub(super) no_venv: bool,
     /// Directory on the nodes under which the logs are stored [default: next to $TRAINYARD_OUTPUT]
     #[arg(long, value_name = "DIR")]
     pub(super) logs: Option<String>,
@@ -85,7 +82,7 @@ pub(crate) struct RunArgs {
 impl RunArgs {
     /// Whether the job gets this shell's directory and environment.
     pub(super) fn is_here(&self) -> Result<bool, Error> {
-        if self.here || self.no_here || self.no_venv {
+        if self.here || self.no_here || self.job.no_venv {
             return Ok(self.here);
         }
         defaults::get(Key::Here)?.map_or(Ok(false), |value| defaults::switch(&value))

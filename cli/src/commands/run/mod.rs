@@ -20,7 +20,7 @@ use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::accessors::set_clusters;
 use trainyard_shared::text::json;
 
-use super::job::create::{Submission, literal, slurm_directives, use_active_venv};
+use super::job::create::{Submission, literal, slurm_directives, use_active_venv, venv_remark};
 use crate::args::Format;
 use crate::args::job_name::{continuation_source, name_dependencies};
 use crate::context::Context;
@@ -34,7 +34,7 @@ use working_dir::WorkingDir;
 
 pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> {
     let (mut plan, place) = plan(args)?;
-    let (Submission { spec, sweep }, remarks) = (&mut plan.wanted, &mut plan.remarks);
+    let (Submission { spec, sweep, .. }, remarks) = (&mut plan.wanted, &mut plan.remarks);
     let secret_files = args.job.secret_files();
     if args.dry_run {
         set_clusters(spec, scope::known_clusters(args)?);
@@ -100,11 +100,16 @@ fn plan(args: &RunArgs) -> Result<(Plan, WorkingDir), Error> {
     let mut warnings = checks::command(args, &spec, &place, &here)?;
     let scripts = args.brought.context.as_deref().unwrap_or(&here);
     warnings.extend(slurm_directives(&spec, scripts));
-    let venv = spec::active_venv(args, &spec);
+    let venv = args.job.active_venv(&spec);
     if let Some(venv) = &venv {
         use_active_venv(&mut spec, venv);
     }
-    let wanted = Submission { spec, sweep };
+    let with_dependents = args.job.with_dependents;
+    let wanted = Submission {
+        spec,
+        sweep,
+        with_dependents,
+    };
     let wrong = wanted.violations();
     if !wrong.is_empty() {
         let wrong = wrong.into_iter().map(|it| (it.field, it.message));
@@ -113,12 +118,7 @@ fn plan(args: &RunArgs) -> Result<(Plan, WorkingDir), Error> {
     let pasted = trainyard_shared::text::lookalikes::first(&args.command.join(" "));
     warnings.extend(pasted.map(|found| format!("the command has {found}")));
     warn(&[warnings, applied.warnings].concat());
-    let venv = venv.map(|venv| {
-        format!(
-            "using the active environment {}, which --no-venv turns off",
-            venv.display()
-        )
-    });
+    let venv = venv.as_deref().map(venv_remark);
     let plan = Plan {
         wanted,
         given: applied.given,

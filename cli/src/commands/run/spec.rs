@@ -1,7 +1,5 @@
 //! Builds a job from the command line of `trainyard run`.
 
-use std::path::PathBuf;
-
 use trainyard_proto::v1::{CustomMpiSettings, CustomToolkitSettings, JobSpec};
 use trainyard_shared::job::{expansion, storage};
 
@@ -71,22 +69,6 @@ pub(super) fn of(args: &RunArgs, place: &WorkingDir) -> Result<(JobSpec, Applied
         applied.flag("cluster", format!("--cluster {cluster}"));
     }
     Ok((spec, applied))
-}
-
-/// The virtual or conda environment that is active in the user's shell, unless the command line
-/// chooses the job's programs itself.
-pub(super) fn active_venv(args: &RunArgs, spec: &JobSpec) -> Option<PathBuf> {
-    const VARIABLES: [&str; 2] = ["VIRTUAL_ENV", "CONDA_PREFIX"];
-    let mut names = spec.environment_variables.iter().map(|it| it.name.as_str());
-    let is_chosen = names.any(|name| name == "PATH" || VARIABLES.contains(&name));
-    if args.no_venv || is_chosen || spec.inherit_environment || spec.container_settings.is_some() {
-        return None;
-    }
-    let mut active = VARIABLES
-        .iter()
-        .filter_map(std::env::var_os)
-        .map(PathBuf::from);
-    active.find(|path| path.is_absolute() && path.join("bin").is_dir())
 }
 
 /// The command as a bash command line for this job.

@@ -10,7 +10,7 @@ use super::{checks, interactive, name, spec};
 use crate::api::Api;
 use crate::api::errors::violations;
 use crate::commands::job::create::{
-    Created, FieldFlags, Submission, announce, missing_default, report_array,
+    Created, FieldFlags, Submission, Then, announce, missing_default, report_array,
 };
 use crate::commands::job::follow::{Follow, Options};
 use crate::commands::job::results;
@@ -49,7 +49,12 @@ pub(super) async fn submit(
         Created::Job(job) => job,
         Created::Array(array) => {
             say(remarks);
-            return report_array(context, &api, &name, &array, !args.detach, false).await;
+            let then = if args.detach {
+                Then::Return
+            } else {
+                Then::Wait
+            };
+            return report_array(context, &api, &name, &array, then, false).await;
         }
     };
     if has_default_output

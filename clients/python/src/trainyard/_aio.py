@@ -12,10 +12,9 @@ from . import _download, _logs, _operations, _usage
 from ._changes import Changes
 from ._job_file import Spec
 from ._logs import File
-from ._operations import ArrayStatus
 from ._schedulers import AsyncSchedulers
 from ._scope import Scope
-from ._sets import SetStatus
+from ._sets import SetStatus, SweepStatus
 from ._status import JobStatus
 from ._submit import Created, create, get
 from ._units import Duration
@@ -116,10 +115,15 @@ class AsyncJob(JobStatus):
         )
 
     async def retry(
-        self, *, time_limit: Duration | None = None, secrets: Secrets | None = None, registry_password_file: PathLike | None = None
+        self,
+        *,
+        time_limit: Duration | None = None,
+        secrets: Secrets | None = None,
+        registry_password_file: PathLike | None = None,
+        with_dependents: bool = False,
     ) -> AsyncJob:
         """See `Job.retry`."""
-        return await self._change("retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file)
+        return await self._change("retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents)
 
     async def requeue(self) -> AsyncJob:
         """See `Job.requeue`."""
@@ -134,7 +138,7 @@ class AsyncJob(JobStatus):
         return self
 
 
-class AsyncJobArray(ArrayStatus[AsyncJob]):
+class AsyncJobArray(SweepStatus[AsyncJob]):
     """The jobs of a sweep, as a sequence of snapshots."""
 
     def __init__(self, schedulers: AsyncSchedulers, created: Created) -> None:
@@ -162,30 +166,35 @@ class AsyncJobArray(ArrayStatus[AsyncJob]):
         """See `JobArray.delete`."""
         await self._schedulers.resolve(self._change("delete", keep_context=keep_context, files=files))
 
-
-class AsyncJobSet(SetStatus[AsyncJob], AsyncJobArray):
-    """See `JobSet`."""
-
     async def retry(
-        self, *, time_limit: Duration | None = None, secrets: Secrets | None = None, registry_password_file: PathLike | None = None
-    ) -> AsyncJobSet:
-        """See `JobSet.retry`."""
-        await self._schedulers.resolve(self._retry(time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file))
+        self,
+        *,
+        time_limit: Duration | None = None,
+        secrets: Secrets | None = None,
+        registry_password_file: PathLike | None = None,
+        with_dependents: bool = False,
+    ) -> Self:
+        """See `JobArray.retry`."""
+        await self._schedulers.resolve(self._retry(time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents))
         return self
 
-    async def explain(self) -> str:
-        """See `JobSet.explain`."""
-        return await self._schedulers.resolve(self._explain())
-
     def logs(self, *, follow: bool = True, stderr: bool | None = None, all_ranks: bool = False) -> AsyncIterator[str]:
-        """See `JobSet.logs`."""
+        """See `JobArray.logs`."""
         return self._schedulers.iterate(self._logs(follow, stderr, all_ranks))
 
     async def download(
         self, path: PathLike = "", to: PathLike = ".", *, directory: str | None = None, ignore_times: bool = False
     ) -> list[Path]:
-        """See `JobSet.download`."""
+        """See `JobArray.download`."""
         return await self._schedulers.resolve(self._download(path, to, directory, ignore_times))
+
+
+class AsyncJobSet(SetStatus[AsyncJob], AsyncJobArray):
+    """See `JobSet`."""
+
+    async def explain(self) -> str:
+        """See `JobSet.explain`."""
+        return await self._schedulers.resolve(self._explain())
 
 
 def job_or_array(schedulers: AsyncSchedulers, created: Created) -> AsyncJob | Any:

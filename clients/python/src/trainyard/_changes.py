@@ -52,6 +52,7 @@ def change_request(
     files: bool = False,
     secrets: Secrets | None = None,
     registry_password_file: PathLike | None = None,
+    with_dependents: bool = False,
 ) -> services_pb2.ChangeJobsRequest:
     """Builds a request that changes the named jobs and arrays, or the jobs of `parent` that match the filter."""
     if bool(names) == (filter is not None):
@@ -65,7 +66,7 @@ def change_request(
     filter = filter and filter_in_utc(filter)
     request = services_pb2.ChangeJobsRequest(names=full_names, parent="" if names else parent, filter=filter, change=change)
     request.remove_contexts = change.action == services_pb2.JOB_ACTION_DELETE and not keep_context
-    request.remove_files = files
+    request.remove_files, request.with_dependents = files, with_dependents
     if secrets or registry_password_file:
         spec = job_pb2.JobSpec()
         add_secrets(spec, {"secrets": secrets})

@@ -12,10 +12,9 @@ from . import _download, _logs, _operations, _usage
 from ._changes import Changes
 from ._job_file import Spec
 from ._logs import File
-from ._operations import ArrayStatus
 from ._schedulers import Schedulers
 from ._scope import Scope
-from ._sets import SetStatus
+from ._sets import SetStatus, SweepStatus
 from ._status import JobStatus
 from ._submit import Created, create, get
 from ._units import Duration
@@ -47,7 +46,7 @@ class Job(JobStatus):
         """Waits until the job has finished.
 
         Raises JobFailedError if the job failed, unless `check` is false, and TimeoutError after `timeout` seconds.
-        A job of a set runs again if the set restarts; wait for the set to get the final result.
+        A job of a set succeeds only when its set has finished, because a restart of the set would run it again.
         """
         self._schedulers.resolve(_operations.wait([self], timeout, check))
         return self
@@ -136,10 +135,18 @@ class Job(JobStatus):
         )
 
     def retry(
-        self, *, time_limit: Duration | None = None, secrets: Secrets | None = None, registry_password_file: PathLike | None = None
+        self,
+        *,
+        time_limit: Duration | None = None,
+        secrets: Secrets | None = None,
+        registry_password_file: PathLike | None = None,
+        with_dependents: bool = False,
     ) -> Job:
-        """Requeues the failed job with its earlier code, optionally with a new time limit. Its secrets must be given again."""
-        return self._change("retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file)
+        """Requeues the failed job with its earlier code, optionally with a new time limit. Its secrets must be given again.
+
+        `with_dependents` also requeues your jobs that failed only because they depend on this one, through all stages.
+        """
+        return self._change("retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents)
 
     def requeue(self) -> Job:
         """Stops the job, allowing its grace period, and requeues it. Does not count as a retry."""
@@ -154,7 +161,7 @@ class Job(JobStatus):
         return self
 
 
-class JobArray(ArrayStatus[Job]):
+class JobArray(SweepStatus[Job]):
     """The jobs of a sweep, as a sequence of snapshots."""
 
     def __init__(self, schedulers: Schedulers, created: Created) -> None:
@@ -182,28 +189,33 @@ class JobArray(ArrayStatus[Job]):
         """Deletes all jobs. Removes the unchanged files of their contexts, unless `keep_context` is true. For `files`, see `Job.delete`."""
         self._schedulers.resolve(self._change("delete", keep_context=keep_context, files=files))
 
-
-class JobSet(SetStatus[Job], JobArray):
-    """The jobs of a set, as a sequence of snapshots. `wait` raises JobFailedError for the job whose failure stopped the others."""
-
     def retry(
-        self, *, time_limit: Duration | None = None, secrets: Secrets | None = None, registry_password_file: PathLike | None = None
-    ) -> JobSet:
-        """Requeues the failed set. For the arguments, see `Job.retry`."""
-        self._schedulers.resolve(self._retry(time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file))
+        self,
+        *,
+        time_limit: Duration | None = None,
+        secrets: Secrets | None = None,
+        registry_password_file: PathLike | None = None,
+        with_dependents: bool = False,
+    ) -> Self:
+        """Requeues the failed jobs. For the arguments, see `Job.retry`."""
+        self._schedulers.resolve(self._retry(time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents))
         return self
-
-    def explain(self) -> str:
-        """Returns one line for each job, which explains why the job is waiting."""
-        return self._schedulers.resolve(self._explain())
 
     def logs(self, *, follow: bool = True, stderr: bool | None = None, all_ranks: bool = False) -> Iterator[str]:
         """Yields the output of one job after another, services last, each below the line `==> NAME <==`. See `Job.logs`."""
         return self._schedulers.iterate(self._logs(follow, stderr, all_ranks))
 
     def download(self, path: PathLike = "", to: PathLike = ".", *, directory: str | None = None, ignore_times: bool = False) -> list[Path]:
-        """Copies files of the output directories, which the jobs share. Searches no working directory. See `Job.download`."""
+        """Copies each job's files into `to/NAME-INDEX`. For a set, copies its shared output directories into `to`. See `Job.download`."""
         return self._schedulers.resolve(self._download(path, to, directory, ignore_times))
+
+
+class JobSet(SetStatus[Job], JobArray):
+    """The jobs of a set, as a sequence of snapshots. `wait` raises JobFailedError for the job whose failure stopped the others."""
+
+    def explain(self) -> str:
+        """Returns one line for each job, which explains why the job is waiting."""
+        return self._schedulers.resolve(self._explain())
 
 
 def job_or_array(schedulers: Schedulers, created: Created) -> Job | Any:
@@ -228,7 +240,7 @@ class Jobs:
         return job_or_array(self._schedulers, self._schedulers.resolve(create(self._schedulers.config, name, spec, options)))
 
     def get(self, name: str, *, workspace: str | None = None, experiment: str | None = None) -> Job | Any:
-        """Fetches a job, or a `JobSet`, by its resource name or its short name."""
+        """Fetches a job, a `JobArray` or a `JobSet` by its resource name or its short name."""
         return job_or_array(self._schedulers, self._schedulers.resolve(get(self._schedulers.config, name, workspace, experiment)))
 
     def change(

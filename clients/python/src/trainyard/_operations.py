@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import copy
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Callable, Generic, TypeVar, overload
 
 from ._changes import Changes, change_request, changes_of
-from ._errors import JobFailedError, NotFoundError, PermissionDeniedError, TrainyardError, UnavailableError
+from ._errors import JobFailedError, NotFoundError, PermissionDeniedError, TrainyardError, UnavailableError, error_of
 from ._ranking import best
 from ._status import JobStatus
 from ._steps import Emit, Next, Once, Pause, Steps
@@ -18,6 +19,7 @@ from .v1 import job_pb2, services_pb2
 J = TypeVar("J", bound=JobStatus)
 POLL_S = 0.5
 DELETE_TRIES = 3
+FIRST_NUMBER = 10_000
 NOT_REPEATABLE = (
     services_pb2.JOB_ACTION_RETRY,
     services_pb2.JOB_ACTION_REQUEUE,
@@ -39,18 +41,17 @@ def watch(job: JobStatus) -> Steps[None]:
 
 
 def wait(jobs: Sequence[JobStatus], timeout: float | None, check: bool, *, for_set: bool = False) -> Steps[None]:
-    """Waits until all jobs have finished, and with `for_set` until their set can no longer restart them. See `Job.wait`."""
+    """Waits until all jobs have finished. With `for_set`, a late replica is no failure. See `Job.wait`."""
     deadline = time.monotonic() + (math.inf if timeout is None else timeout)
     for job in jobs:
-        if timeout is not None or for_set:
+        if timeout is not None:
             yield from job._refresh()
-        while not job.has_ended or for_set and job.message.set_phase:
-            if timeout is None and not job.has_ended:
+        while not job.has_ended:
+            if timeout is None:
                 yield from watch(job)
                 continue
             if time.monotonic() >= deadline:
-                state = f"{job.message.array.set} has not finished" if job.has_ended else f"{job.name} is {job.state}"
-                raise TimeoutError(f"{state} after {timeout:g} s")
+                raise TimeoutError(f"{job.name} is {job.state} after {timeout:g} s")
             yield Pause(min(POLL_S, max(deadline - time.monotonic(), 0)))
             yield from job._refresh()
     if check and (failed := [job for job in jobs if job.state == "failed" and not (for_set and job._is_late_replica())]):
@@ -135,6 +136,24 @@ def array_filter(name: str, uid: str) -> str:
     return f'array = "{uid}" AND name >= "{short}-" AND name < "{short}."'
 
 
+def place_of(name: str) -> str:
+    """Returns `lr-7` for the job `lr-7` of a sweep, and for a job that continues it, such as `lr-7-10042`."""
+    first, _, last = name.rpartition("-")
+    return first if last.isdigit() and int(last) >= FIRST_NUMBER else name
+
+
+def newest_of_each_place(jobs: Iterable[job_pb2.Job]) -> list[job_pb2.Job]:
+    """Sorts the jobs of an array by index. A continuation replaces the job that it continues."""
+    return list({job.array.index: job for job in sorted(jobs, key=lambda job: (job.array.index, job.sequence))}.values())
+
+
+def current_members(name: str, uid: str) -> Steps[list[job_pb2.Job]]:
+    """Fetches the jobs of an array or a set."""
+    found: list[job_pb2.Job] = []
+    yield from each_job(services_pb2.ListJobsRequest(parent=name.rpartition("/jobs/")[0], filter=array_filter(name, uid)), found.append)
+    return newest_of_each_place(found)
+
+
 class ArrayStatus(Sequence[J], Generic[J]):
     """The last fetched state of the jobs of a sweep, in order of their index."""
 
@@ -168,17 +187,33 @@ class ArrayStatus(Sequence[J], Generic[J]):
         return best(self._jobs, metric)
 
     def _refresh(self) -> Steps[None]:
-        by_name = {job.name: job for job in self._jobs}
-
-        def update(message: job_pb2.Job) -> None:
-            if message.name in by_name:
-                by_name[message.name].message = message
-
-        yield from each_job(services_pb2.ListJobsRequest(parent=self._parent(), filter=self._filter()), update)
+        current = {message.array.index: message for message in (yield from current_members(self.name, self.uid))}
+        for place, job in enumerate(self._jobs):
+            message = current.get(job.message.array.index, job.message)
+            if message.name != job.name:
+                # A caller may still hold the job that was continued.
+                self._jobs[place] = copy.copy(job)
+            self._jobs[place].message = message
 
     def _wait(self, timeout: float | None, check: bool) -> Steps[None]:
+        deadline = None if timeout is None else time.monotonic() + timeout
         yield from self._refresh()
-        yield from wait(self._jobs, timeout, check)
+        # A job may be continued or retried while the others still run.
+        while not all(job.has_ended for job in self._jobs):
+            try:
+                yield from wait(self._jobs, deadline and max(deadline - time.monotonic(), 0), False)
+            except TimeoutError:
+                unfinished = next(job for job in self._jobs if not job.has_ended)
+                raise TimeoutError(f"{unfinished.name} is {unfinished.state} after {timeout:g} s") from None
+            yield from self._refresh()
+        yield from wait(self._jobs, None, check, for_set=any(job.message.array.set for job in self._jobs))
+
+    def _retry(self, **values: Any) -> Steps[None]:
+        changes = yield from send_change(change_request("retry", [self.name], **values))
+        yield from self._refresh()
+        # The schedulers report an error only for the name of a single job.
+        if problems := [it for it in changes.skipped if it.refused] or ([] if changes.changed else changes.skipped):
+            raise error_of("FAILED_PRECONDITION", problems[0].reason)
 
     def _change(self, action: str, **values: Any) -> Steps[None]:
         yield from send_change(change_request(action, [], self._parent(), self._filter(), **values))

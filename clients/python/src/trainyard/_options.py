@@ -39,6 +39,7 @@ class CommonOptions(TypedDict, total=False):
     experiment: str | None
     cluster: Names | None
     if_exists: str | None
+    with_dependents: bool | None
     nodes: int | None
     segment: int | None
     gpus: int | str | None
@@ -80,6 +81,7 @@ class CommonOptions(TypedDict, total=False):
     context: PathLike | None
     context_storage: str | None
     unpack_on: str | None
+    overwrite: PathLike | Iterable[PathLike] | None
     output_storage: str | bool | None
     sweep_mode: str | None
     max_running: int | None
@@ -311,6 +313,12 @@ def add_storage(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
             raise invalid("context", "the job already has a working directory; remove that, or omit context")
         spec.context.directory, spec.context.sha256 = os.path.expanduser(word(options["context"], "context") or "."), ""
         spec.context.storage = os.environ.get("TRAINYARD_CONTEXT_STORAGE") or spec.context.storage
+    if "context" in options or "overwrite" in options:
+        paths = options.get("overwrite", ())
+        if paths and not spec.HasField("context"):
+            raise invalid("overwrite", "applies only to a job with a context")
+        if spec.HasField("context"):
+            spec.context.overwrite[:] = [word(path, "overwrite") for path in ([paths] if isinstance(paths, (str, os.PathLike)) else paths)]
     for option in options.keys() & {"context_storage", "unpack_on"}:
         if not spec.HasField("context"):
             raise invalid(option, "applies only to a job with a context")

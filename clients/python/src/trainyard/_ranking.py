@@ -47,7 +47,7 @@ def best(jobs: Iterable[J], metric: str) -> J:
     wanted, _, chosen = metric.rpartition(":") if ":" in metric else (metric, "", "")
     if chosen not in ("", "min", "max"):
         raise invalid("metric", f"{chosen!r} is neither min nor max; use NAME, NAME:min or NAME:max")
-    jobs = list(jobs)
+    jobs = [job for job in jobs if not job.continued_by]
     names = list(dict.fromkeys(name for job in jobs for name in job.metrics))
     name = resolve(wanted, names)
     if name is None:
@@ -60,7 +60,7 @@ def best(jobs: Iterable[J], metric: str) -> J:
     if found.has_diverged:
         warn(f"all jobs that printed {name} have diverged")
     elif found.is_unfinished:
-        warn(f"the best job, {winner.id}, has not finished a pass over its data")
+        warn(f"the best job, {winner.short_name}, has not finished a pass over its data")
     elif winner.state == "failed":
-        warn(f"the best job, {winner.id}, failed or was cancelled")
+        warn(f"the best job, {winner.short_name}, failed or was cancelled")
     return winner

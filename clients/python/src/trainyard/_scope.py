@@ -8,7 +8,7 @@ from typing import Any
 
 from ._changes import Changes, change_request
 from ._config import Config
-from ._errors import InvalidArgumentError, TrainyardError, UnavailableError
+from ._errors import InvalidArgumentError, PermissionDeniedError
 from ._operations import send_change
 from ._options import spelled_out
 from ._steps import Steps
@@ -38,7 +38,7 @@ class Scope:
         parent = "" if is_qualified else (yield from self.experiment(workspace, experiment))
         found = []
         for name in names:
-            found.append(name if "/" in name else (yield from self._find(name, parent, workspace or experiment)))
+            found.append(name if "/" in name else (yield from self._find(name, parent, workspace or experiment, action == "delete")))
         return (yield from send_change(change_request(action, found, parent, filter, **values)))
 
     def name_dependencies(self, spec: job_pb2.JobSpec, parent: str, chosen: str | None) -> Steps[None]:
@@ -54,14 +54,12 @@ class Scope:
         is_own_workspace = job.partition("/experiments/")[0] == parent.partition("/experiments/")[0]
         return job if is_own_workspace and not (chosen or self._config.experiment) else ""
 
-    def _find(self, name: str, parent: str, chosen: str | None) -> Steps[str]:
+    def _find(self, name: str, parent: str, chosen: str | None, only_own: bool = False) -> Steps[str]:
         """Returns the resource name that a short name refers to. Unless a scope was `chosen`, the calling job's experiment comes first."""
         calling_job = self._calling_job(parent, chosen)
         try:
-            found = (yield services_pb2.FindJobRequest(parent=parent, job_id=name, calling_job=calling_job)).names
-        except UnavailableError:
-            raise
-        except TrainyardError:
+            found = (yield services_pb2.FindJobRequest(parent=parent, job_id=name, calling_job=calling_job, only_own=only_own)).names
+        except (InvalidArgumentError, PermissionDeniedError):
             # The next request reports the same error.
             found = []
         return str(found[0]) if found else f"{parent}/jobs/{name}"

@@ -1,22 +1,48 @@
-"""The operations on a whole job set, which `JobSet` and `AsyncJobSet` share."""
+"""The operations on all jobs of a sweep or a set, which the blocking and the asynchronous classes share."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, overload
+from typing import overload
 
-from ._changes import change_request
-from ._download import download_first, result_directories
-from ._errors import NotFoundError, error_of, invalid
+from ._download import download, download_first, result_directories
+from ._errors import NotFoundError, invalid
 from ._logs import LOGS, logs
-from ._operations import ArrayStatus, J, send_change, wait
+from ._operations import ArrayStatus, J, place_of
 from ._steps import Emit, Steps
 from .v1 import services_pb2
 
 
-class SetStatus(ArrayStatus[J]):
+class SweepStatus(ArrayStatus[J]):
+    """Reads the logs and the files of all jobs."""
+
+    def _logs(self, follow: bool, stderr: bool | None, all_ranks: bool) -> Steps[None]:
+        yield from self._refresh()
+        # Following a service first would hold back all other output until the set has finished.
+        jobs = sorted(self._jobs, key=lambda job: job.message.spec.set_member.service)
+        shown: dict[str, int] = {}
+        # A job whose output has been shown runs again if the set restarts.
+        while pending := [job for job in jobs if shown.get(job.name) != job._attempt_number()]:
+            for job in pending:
+                yield Emit(("\n" if shown else "") + f"==> {job.short_name} <==\n")
+                yield from logs(job, "", follow, 0, stderr, all_ranks)
+                shown[job.name] = job._attempt_number()
+            for job in jobs if follow else []:
+                yield from job._refresh()
+
+    def _download(
+        self, path: str | os.PathLike[str], to: str | os.PathLike[str], directory: str | None, ignore_times: bool
+    ) -> Steps[list[Path]]:
+        yield from self._refresh()
+        copies: list[Path] = []
+        for job in self._jobs:
+            copies += yield from download(job, path, Path(to, place_of(job.id)), directory, 0, ignore_times)
+        return copies
+
+
+class SetStatus(SweepStatus[J]):
     """The last fetched state of the jobs of a set, in the order of its job file."""
 
     def __repr__(self) -> str:
@@ -35,34 +61,11 @@ class SetStatus(ArrayStatus[J]):
             raise KeyError(f"{self.id} has no job {index}; its jobs are {', '.join(by_name)}")
         return by_name[index]
 
-    def _wait(self, timeout: float | None, check: bool) -> Steps[None]:
-        return wait(self._jobs, timeout, check, for_set=True)
-
-    def _retry(self, **values: Any) -> Steps[None]:
-        changes = yield from send_change(change_request("retry", [self.name], **values))
-        yield from self._refresh()
-        # The schedulers report an error only for the name of a single job.
-        if problems := [it for it in changes.skipped if it.refused] or ([] if changes.changed else changes.skipped):
-            raise error_of("FAILED_PRECONDITION", problems[0].reason)
-
     def _explain(self) -> Steps[str]:
         lines = []
         for job in self._jobs:
-            lines.append(f"{job.id}: {(yield services_pb2.ExplainJobRequest(name=job.name)).summary}")
+            lines.append(f"{job.short_name}: {(yield services_pb2.ExplainJobRequest(name=job.name)).summary}")
         return "\n".join(lines)
-
-    def _logs(self, follow: bool, stderr: bool | None, all_ranks: bool) -> Steps[None]:
-        # Following a service first would hold back all other output until the set has finished.
-        jobs = sorted(self._jobs, key=lambda job: job.message.spec.set_member.service)
-        shown: dict[str, int] = {}
-        # A job whose output has been shown runs again if the set restarts.
-        while pending := [job for job in jobs if shown.get(job.name) != job._attempt_number()]:
-            for job in pending:
-                yield Emit(("\n" if shown else "") + f"==> {job.id} <==\n")
-                yield from logs(job, "", follow, 0, stderr, all_ranks)
-                shown[job.name] = job._attempt_number()
-            for job in jobs if follow else []:
-                yield from job._refresh()
 
     def _download(
         self, path: str | os.PathLike[str], to: str | os.PathLike[str], directory: str | None, ignore_times: bool

@@ -24,8 +24,18 @@ class JobStatus:
 
     @property
     def id(self) -> str:
-        """The short name: the last segment of the resource name."""
+        """The last segment of the resource name."""
         return self.name.rpartition("/")[2]
+
+    @property
+    def short_name(self) -> str:
+        """The name that leads to this job in its experiment. It has the job's number if `id` has been used again."""
+        return str(self.message.short_name) or self.id
+
+    @property
+    def continued_by(self) -> str:
+        """Resource name of the newest job that has taken over this job's files, or an empty text."""
+        return str(self.message.continued_by)
 
     @property
     def state(self) -> str:

@@ -15,7 +15,7 @@ from ._errors import InvalidArgumentError, NotFoundError, PermissionDeniedError,
 from ._hardware import entries, set_clusters
 from ._job_file import NO_SWEEP, SWEEP, Spec, read_job_file
 from ._messages import warn, word
-from ._operations import array_filter, each_job
+from ._operations import current_members, each_job, newest_of_each_place, place_of
 from ._options import SWEEP_KEYS, JobOptions, RunOptions, apply, given, spelled_out, sweep_of
 from ._scope import Scope
 from ._steps import Steps
@@ -46,7 +46,7 @@ class Created(NamedTuple):
 
 def run(config: Config, command: Command, options: Mapping[str, Any]) -> Steps[Created]:
     """See `Client.run`."""
-    return (yield from submit((yield from plan_command(config, command, options, dry_run=False))))
+    return (yield from submit((yield from plan_command(config, command, options, dry_run=False)), options))
 
 
 def dry_run(config: Config, command: Command, options: Mapping[str, Any]) -> Steps[dict[str, Any]]:
@@ -67,7 +67,7 @@ def create(config: Config, name: str, source: Spec, options: Mapping[str, Any]) 
         return (yield from create_set(config, experiment, word(name, "name"), file.jobs, options))
     apply(file.spec, options)
     draft = Plan(experiment, word(name, "name"), file.spec, sweep_of(file.sweep if file.HasField("sweep") else None, options))
-    return (yield from submit((yield from complete(config, draft, options, dry_run=False))))
+    return (yield from submit((yield from complete(config, draft, options, dry_run=False)), options))
 
 
 def create_set(
@@ -85,7 +85,7 @@ def create_set(
         except InvalidArgumentError as error:
             error.args = (f"jobs[{index}]: {error}",)
             raise
-    answer = yield job_set_pb2.CreateJobSetRequest(parent=experiment, job_id=name, jobs=jobs)
+    answer = yield job_set_pb2.CreateJobSetRequest(parent=experiment, job_id=name, jobs=jobs, with_dependents=options.get("with_dependents"))
     created = yield from members(answer.set, answer.uid)
     report(created, answer.warnings, [entry.spec for entry in jobs])
     return created
@@ -99,12 +99,12 @@ def get(config: Config, name: str, workspace: str | None, experiment: str | None
     except NotFoundError:
         parent, _, short = name.rpartition("/jobs/")
         found: list[job_pb2.Job] = []
-        # The name of an entry starts with a letter, so the range omits the jobs of sweeps and of numbered sets.
-        request = services_pb2.ListJobsRequest(parent=parent, filter=f'name >= "{short}-A" AND name < "{short}."')
+        request = services_pb2.ListJobsRequest(parent=parent, filter=f'name >= "{short}-" AND name < "{short}."')
         with contextlib.suppress(NotFoundError, InvalidArgumentError, PermissionDeniedError):
             yield from each_job(request, found.append)
-        if jobs := sorted((job for job in found if job.array.set == name), key=lambda job: job.array.index):
-            return Created(name, jobs[0].array.uid, jobs)
+        for job in found:
+            if job.array.uid and name == (job.array.set or place_of(job.name).rpartition("-")[0]):
+                return Created(name, job.array.uid, newest_of_each_place(it for it in found if it.array.uid == job.array.uid))
         raise
 
 
@@ -138,15 +138,16 @@ def complete(config: Config, draft: Plan, options: Mapping[str, Any], *, dry_run
     return draft
 
 
-def submit(plan: Plan) -> Steps[Created]:
+def submit(plan: Plan, options: Mapping[str, Any]) -> Steps[Created]:
     """Creates the job or the array."""
     job, name = job_pb2.Job(spec=plan.spec), f"{plan.experiment}/jobs/{plan.name}"
+    common = {"parent": plan.experiment, "job_id": plan.name, "job": job, "with_dependents": options.get("with_dependents")}
     if plan.sweep is None:
-        answer = yield services_pb2.CreateJobRequest(parent=plan.experiment, job_id=plan.name, job=job)
+        answer = yield services_pb2.CreateJobRequest(**common)
         created = Created(answer.name, "", [answer])
     else:
-        answer = yield services_pb2.CreateJobArrayRequest(parent=plan.experiment, job_id=plan.name, job=job, sweep=plan.sweep)
-        name = answer.jobs[0].rpartition("-")[0] if answer.jobs else name
+        answer = yield services_pb2.CreateJobArrayRequest(**common, sweep=plan.sweep)
+        name = place_of(answer.jobs[0]).rpartition("-")[0] if answer.jobs else name
         created = yield from members(name, answer.uid)
     report(created, answer.warnings, [plan.spec])
     return created
@@ -154,11 +155,7 @@ def submit(plan: Plan) -> Steps[Created]:
 
 def members(name: str, uid: str) -> Steps[Created]:
     """Fetches the jobs of a new array or set."""
-    created = Created(name, uid, [])
-    request = services_pb2.ListJobsRequest(parent=name.rpartition("/jobs/")[0], filter=array_filter(name, uid))
-    yield from each_job(request, created.jobs.append)
-    created.jobs.sort(key=lambda member: member.array.index)
-    return created
+    return Created(name, uid, (yield from current_members(name, uid)))
 
 
 def report(created: Created, warnings: Sequence[str], specs: Sequence[job_pb2.JobSpec]) -> None:

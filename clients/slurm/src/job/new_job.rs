@@ -78,6 +78,7 @@ impl NewJob {
             |channel| JobServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let request = CreateJobRequest {
             job_file: String::new(),
+            with_dependents: false,
             parent: format!("{}/experiments/{EXPERIMENT}", self.workspace),
             job_id: NAME_PREFIX.to_owned(),
             job: Some(Job {
@@ -92,6 +93,7 @@ impl NewJob {
         let (number, jobs, warnings) = if !self.others.is_empty() {
             let request = CreateJobSetRequest {
                 job_file: String::new(),
+                with_dependents: false,
                 parent: request.parent,
                 job_id: request.job_id,
                 jobs: self.entries(),
@@ -109,6 +111,7 @@ impl NewJob {
         } else if self.sweep.is_some() {
             let request = CreateJobArrayRequest {
                 job_file: String::new(),
+                with_dependents: false,
                 parent: request.parent,
                 job_id: request.job_id,
                 job: request.job,

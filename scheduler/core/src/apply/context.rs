@@ -11,6 +11,7 @@ use trainyard_shared::names::WorkspaceName;
 use trainyard_store::v1::Command;
 
 use crate::apply::jobs::array_dependencies;
+use crate::apply::jobs::readers::Rewrites;
 use crate::model::job::is_early;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::state::State;
@@ -30,6 +31,8 @@ pub(super) struct Context {
     pub(super) changes: BTreeSet<Change>,
     /// The sets whose jobs have changed: see [`State::follow_sets`].
     pub(super) sets: BTreeSet<String>,
+    /// See [`State::follow_rewrites`].
+    pub(super) rewrites: Rewrites,
     /// The arrays that dependencies have named so far.
     pub(super) arrays: array_dependencies::Summaries,
     /// What the short names of dependencies have referred to so far. All jobs of an array ask.
@@ -48,6 +51,7 @@ impl Context {
             restored_before: 0,
             changes: BTreeSet::new(),
             sets: BTreeSet::new(),
+            rewrites: Rewrites::default(),
             arrays: array_dependencies::Summaries::default(),
             names: RefCell::default(),
         }

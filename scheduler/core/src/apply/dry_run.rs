@@ -8,6 +8,7 @@ use trainyard_store::v1::command::Kind;
 
 use crate::apply::context::{Applied, Context};
 use crate::apply::jobs::arrays::NewArray;
+use crate::apply::jobs::sweep_continuation;
 use crate::model::outcome::{Refusal, RefusalKind, Reply};
 use crate::state::State;
 
@@ -30,7 +31,10 @@ impl State {
                 .into_reply(Reply::Experiment),
             Some(Kind::CreateJob(c)) => self
                 .prepare_job(context, c)?
-                .into_reply(|job| Reply::Job(Box::new(job))),
+                .into_reply(|new| Reply::Job(Box::new(new.job))),
+            Some(Kind::CreateJobArray(c)) if sweep_continuation::applies(c) => self
+                .prepare_continued_sweep(context, c)?
+                .into_reply(|sweep| Reply::JobArray(sweep.answer)),
             Some(Kind::CreateJobArray(c)) => self
                 .prepare_job_array(context, c)?
                 .into_reply(NewArray::into_reply),

@@ -13,6 +13,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health;
 use trainyard_shared::job::accessors::is_cancelled;
+use trainyard_shared::job::accessors::is_provisional;
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::text::plural;
 use trainyard_store::v1::{Command, command::Kind};
@@ -221,6 +222,7 @@ fn of_node(node: &Node, now: &Timestamp) -> String {
 fn of_job(job: &Job) -> String {
     let attempt = job.attempts.last();
     let text = match job.execution_state() {
+        ExecutionState::Succeeded if is_provisional(job) => "waiting for its set".to_owned(),
         ExecutionState::Unspecified | ExecutionState::Queued => match job.waiting_for.as_slice() {
             [] if job.held => "held".to_owned(),
             [] if attempt.is_some() => "queued again".to_owned(),

@@ -53,6 +53,7 @@ impl State {
         let made = self.about_to_create(command);
         let before = self.before_entry(command);
         let reply = self.unless_repeated(command, |state| state.dispatch(&mut context, command));
+        self.follow_rewrites(&mut context);
         self.follow_sets(&mut context);
         if let Some(caller) = &command.caller {
             self.note(index, command, caller, &reply);

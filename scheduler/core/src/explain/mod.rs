@@ -21,6 +21,8 @@ mod wait_reasons;
 
 use std::collections::BTreeSet;
 
+use crate::model::attempt::is_prepared;
+use crate::model::sets::is_awaited;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     AttemptOutcome, BatchAiError, BehindOthers, Blocker, Cluster, ClusterDeleting,
@@ -28,7 +30,9 @@ use trainyard_proto::v1::{
     SchedulingPriority, SharedNodes, StartEstimate, WaitingForJobs, blocker::Reason,
 };
 use trainyard_shared::health::outage;
-use trainyard_shared::job::accessors::{SINGLETON_SUFFIX, is_cancelled, is_late_replica};
+use trainyard_shared::job::accessors::{
+    SINGLETON_SUFFIX, is_cancelled, is_late_replica, is_provisional, reported_state,
+};
 use trainyard_shared::job::stall;
 use trainyard_shared::names::{host_list, last_segment};
 use trainyard_shared::text::{plural, time};
@@ -61,13 +65,35 @@ impl State {
         let job = &*self.jobs.lean(job)?;
         let mut explanation = JobExplanation {
             job: job.name.clone(),
-            execution_state: job.execution_state,
+            execution_state: reported_state(job).into(),
             ..JobExplanation::default()
         };
         if job.execution_state() != ExecutionState::Queued {
             explanation.location = location::of(self, job);
             explanation.preparing_nodes = location::preparing_nodes(job, now);
-            explanation.summary = state_summary(job, &explanation);
+            let (first, cause) = self.first_failure(job).unzip();
+            explanation.first_failure = first.unwrap_or_default();
+            explanation.summary = match cause {
+                Some(cause) if job.attempts.is_empty() => {
+                    format!("the job never started, because {cause}")
+                }
+                Some(cause) => format!("the job was stopped, because {cause}"),
+                None => state_summary(job, &explanation),
+            };
+            let is_held_back = job
+                .attempts
+                .last()
+                .is_some_and(|it| it.awaits_set && is_prepared(it));
+            let mut services = self
+                .open_jobs_of_set(job)
+                .filter(|it| is_held_back && is_awaited(it));
+            if let Some(service) =
+                services.find(|it| it.attempts.last().is_some_and(|it| !it.awaits_set))
+            {
+                let service = last_segment(&service.name);
+                explanation.summary =
+                    format!("the job's program starts when {service} accepts connections");
+            }
             explanation.growth_obstacle = growth::obstacle(self, job, unresponsive, now);
             if !explanation.growth_obstacle.is_empty() {
                 explanation.summary += &format!("; {}", explanation.growth_obstacle);
@@ -503,6 +529,9 @@ fn state_summary(job: &Job, explanation: &JobExplanation) -> String {
         }
         ExecutionState::Running => "the job is running".to_owned(),
         ExecutionState::Terminating => "the job is stopping".to_owned(),
+        ExecutionState::Succeeded if is_provisional(job) => {
+            "the job's program has exited with 0, and runs again if its set restarts".to_owned()
+        }
         ExecutionState::Succeeded if is_late_replica(job) => {
             "the job was cancelled, because its set finished before it could restart".to_owned()
         }

@@ -52,7 +52,10 @@ impl State {
         })?;
         let id = last_segment(&other.name);
         if awaits_retry(&other) {
-            let remedy = format!("run `trainyard job retry {}`", last_segment(set));
+            let remedy = format!(
+                "run `trainyard job retry {}`",
+                trainyard_shared::names::ids(set)
+            );
             return Some(waits_for(
                 Some(&other),
                 format!("{id} of its set has failed"),

@@ -45,7 +45,8 @@ pub(super) fn add_successes(state: &State, job: &Job, spec: &mut JobSpec) {
         return;
     }
     let has_succeeded = |name: &str| {
-        let slot = state.jobs.slot(name);
+        let later = state.current_name(name);
+        let slot = state.jobs.slot(later.as_deref().unwrap_or(name));
         slot.is_some_and(|(_, slot)| slot.state() == ExecutionState::Succeeded)
     };
     for output in others.into_iter().flat_map(outputs) {
@@ -73,28 +74,45 @@ pub(super) fn hide_outdated(state: &State, spec: &JobSpec, node: &str, inputs: &
             job.attempts.iter().any(has_node) && !job.attempts.last().is_some_and(has_node)
         })
     };
+    // A node has the files of an array's job under the UUID of the job that continues it.
+    let current = |input: &JobInput, output: Output| {
+        let later = state.newest_with_files(&output.path_segment);
+        match later.filter(|_| input.array_size > 0) {
+            Some(job) => Output {
+                job: job.name.clone(),
+                uid: job.uid.clone(),
+                ..output
+            },
+            None => output,
+        }
+    };
     for input in std::mem::take(inputs) {
-        if !is_on_node(&input.path_prefix) || !outputs(&input).any(|it| is_outdated(&it)) {
+        let is_plain = |it: Output| !is_outdated(&it) && current(&input, it.clone()) == it;
+        if !is_on_node(&input.path_prefix) || outputs(&input).all(is_plain) {
             inputs.push(input);
             continue;
         }
         // The node requires an input by the name in the job's dependency.
         let is_required = (spec.depends_on.iter().filter_map(succeeded)).any(|it| it == input.job);
-        inputs.extend(outputs(&input).map(|output| JobInput {
-            uid: if is_outdated(&output) {
-                String::new()
-            } else {
-                output.uid
-            },
-            job: if is_required {
-                input.job.clone()
-            } else {
-                output.job
-            },
-            name: output.name,
-            array_size: 0,
-            ..input.clone()
-        }));
+        inputs.extend(
+            outputs(&input)
+                .map(|it| current(&input, it))
+                .map(|output| JobInput {
+                    uid: if is_outdated(&output) {
+                        String::new()
+                    } else {
+                        output.uid
+                    },
+                    job: if is_required {
+                        input.job.clone()
+                    } else {
+                        output.job
+                    },
+                    name: output.name,
+                    array_size: 0,
+                    ..input.clone()
+                }),
+        );
     }
 }
 

@@ -5,7 +5,7 @@
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, ExecutionState, Job, PrintedMetric, SchedulingPriority};
-use trainyard_shared::job::accessors::{held_nodes, is_final};
+use trainyard_shared::job::accessors::{held_nodes, is_final, reported_state};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::log_metrics;
 
@@ -33,6 +33,7 @@ pub(crate) struct Facts {
     pub(crate) number: u32,
     pub(crate) state: ExecutionState,
     pub(crate) status: DisplayedState,
+    pub(crate) is_continued: bool,
     pub(crate) priority: SchedulingPriority,
     pub(crate) node_count: u32,
     /// Whether the job is queued in other clusters besides [`Digest::cluster`].
@@ -55,7 +56,7 @@ pub(crate) struct Facts {
 impl<'a> Digest<&'a str> {
     pub(crate) fn of(job: &'a Job) -> Self {
         let (spec, info) = (job.spec.as_ref(), job.execution_info.as_ref());
-        let state = job.execution_state();
+        let state = reported_state(job);
         let attempt = shown_attempt(job);
         let node_count = spec.map_or(0, |spec| spec.node_count);
         let requested = spec.and_then(|spec| spec.resources_per_node?.gpus);
@@ -65,6 +66,7 @@ impl<'a> Digest<&'a str> {
             number: job.number,
             state,
             status: DisplayedState::of(job),
+            is_continued: !job.continued_by.is_empty(),
             priority: match spec.map(|spec| spec.scheduling_priority()) {
                 None | Some(SchedulingPriority::Unspecified) => SchedulingPriority::Normal,
                 Some(priority) => priority,

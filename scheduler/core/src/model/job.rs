@@ -5,10 +5,12 @@ use std::cmp::Reverse;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
-    Attempt, AttemptNodePhase, AttemptPhase, ExecutionState, Job, JobSpec, Quota,
-    SchedulingPriority, SetPhase,
+    Attempt, AttemptNodePhase, AttemptPhase, ExecutionState, Job, JobDependency, JobInput, JobSpec,
+    Quota, SchedulingPriority, SetPhase,
 };
+use trainyard_shared::job::accessors::array_of;
 use trainyard_shared::job::accessors::has_ended;
+use trainyard_shared::job::continuation::output_segment;
 use trainyard_shared::job::hardware;
 pub(crate) use trainyard_shared::limits::DEFAULT_WALL_CLOCK_S;
 
@@ -141,6 +143,30 @@ pub(crate) fn node_is_involved(attempt: &Attempt, phase: AttemptNodePhase) -> bo
 /// Whether nothing will happen to the job any more.
 pub(crate) fn is_over(job: &Job) -> bool {
     has_ended(job) && open_attempt(job).is_none() && job.set_phase() == SetPhase::Unspecified
+}
+
+/// Resource name of the job, array or set that a dependency names.
+pub(crate) fn dependency_id(dependency: &JobDependency) -> &str {
+    dependency.job.as_ref().map_or("", |job| &job.id)
+}
+
+/// The output directory that the job has from this dependency.
+pub(crate) fn input_of<'a>(job: &'a Job, dependency: &JobDependency) -> Option<&'a JobInput> {
+    (job.inputs.iter()).find(|input| input.job == dependency_id(dependency))
+}
+
+/// What a dependency is filed under: the path segment of its output, which lasts through
+/// continuations, or else its name.
+pub(crate) fn dependency_key<'a>(job: &'a Job, dependency: &'a JobDependency) -> &'a str {
+    let input = input_of(job, dependency).filter(|input| !input.path_segment.is_empty());
+    input.map_or(dependency_id(dependency), |input| &input.path_segment)
+}
+
+/// The values of [`dependency_key`] for dependencies on this job, or on its array or set.
+pub(crate) fn keys_of(job: &Job) -> impl Iterator<Item = &str> {
+    [output_segment(job), &job.name]
+        .into_iter()
+        .chain(array_of(job))
 }
 
 /// Whether this is a Slurm job with a script.

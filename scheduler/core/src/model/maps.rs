@@ -1,7 +1,8 @@
 //! Changes of maps that leave no empty entry behind, so that an index equals one that was rebuilt.
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Edits an inner map, which is created if it is missing and removed if it ends up empty. The key
 /// is copied only for a new map.
@@ -45,5 +46,29 @@ pub(crate) fn decrement<K: Ord>(counts: &mut BTreeMap<K, u32>, key: &K) {
         _ => {
             counts.remove(key);
         }
+    }
+}
+
+/// Adds a job's name to the set of `key`, or takes it out. An empty set is removed.
+pub(crate) fn set_name(
+    map: &mut BTreeMap<String, BTreeSet<Arc<str>>>,
+    key: &str,
+    name: &Arc<str>,
+    present: bool,
+) {
+    match map.get_mut(key) {
+        Some(names) if present => {
+            names.insert(Arc::clone(name));
+        }
+        Some(names) => {
+            names.remove(name);
+            if names.is_empty() {
+                map.remove(key);
+            }
+        }
+        None if present => {
+            map.insert(key.to_owned(), BTreeSet::from([Arc::clone(name)]));
+        }
+        None => {}
     }
 }

@@ -7,7 +7,7 @@
 //! | the remaining jobs only wait to restart alone, and another has succeeded | they do not restart |
 //! | a job is interrupted, and does not restart alone | the others are stopped, and all are queued: see `verdicts::sets` |
 //! | all jobs are queued, and nothing blocks any | they become `READY`, and placement starts them together |
-//! | all jobs that started together are prepared | their tasks are launched |
+//! | all jobs that started together are prepared | their tasks are launched, first those of services with `readyWithin` |
 //! | all jobs have finished | they leave the set's run, and are over |
 //!
 //! A job that has succeeded is not over until its set is, so it keeps its secrets for a restart.
@@ -20,7 +20,7 @@ use trainyard_shared::job::accessors::{detail, forbids_requeue, has_ended};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::set::member;
 use trainyard_shared::job::set::was_stopped_for_set;
-use trainyard_shared::names::last_segment;
+use trainyard_shared::names::{ids, last_segment};
 
 use crate::model::attempt::{is_prepared, ran_too_long};
 use crate::model::job::{is_queued, is_unblocked, is_underway, open_attempt};
@@ -47,6 +47,17 @@ type Steps<'a> = Vec<(&'a Job, Step)>;
 
 pub(crate) fn is_service(job: &Job) -> bool {
     member(job).is_some_and(|member| member.service)
+}
+
+/// Whether the set's other programs wait until this job accepts connections.
+fn starts_first(job: &Job) -> bool {
+    member(job).is_some_and(|member| member.ready_within.is_some())
+}
+
+/// Whether the set's other programs are still waiting for this job.
+pub(crate) fn is_awaited(job: &Job) -> bool {
+    let status = (job.attempts.last()).and_then(|last| last.nodes.first()?.status.as_ref());
+    starts_first(job) && !has_ended(job) && !status.is_some_and(|status| status.is_listening)
 }
 
 pub(crate) fn restarts_alone(job: &Job) -> bool {
@@ -104,7 +115,7 @@ pub(crate) fn interrupted_by(job: &str) -> BatchAiError {
 pub(crate) fn steps<'a>(jobs: &[&'a Job], level: Level) -> Steps<'a> {
     let mut live = jobs.to_vec();
     live.retain(|job| job.set_phase() != SetPhase::Unspecified);
-    let mut steps = (cancellations(&live).or_else(|| completion(jobs, &live, level)))
+    let mut steps = (cancellations(&live, level).or_else(|| completion(jobs, &live, level)))
         .unwrap_or_else(|| progress(jobs, &live));
 
     let is_done = |job: &&Job| has_ended(job) && open_attempt(job).is_none();
@@ -137,7 +148,7 @@ fn is_waiting_for_nodes(job: &Job) -> bool {
     is_queued(job) && open_attempt(job).is_none()
 }
 
-fn cancellations<'a>(live: &[&'a Job]) -> Option<Steps<'a>> {
+fn cancellations<'a>(live: &[&'a Job], level: Level) -> Option<Steps<'a>> {
     // Slurm lets a running job give back one of its components.
     let is_released = |job: &Job, error: &BatchAiError| {
         error.code == ErrorCode::JobTerminated
@@ -159,8 +170,13 @@ fn cancellations<'a>(live: &[&'a Job]) -> Option<Steps<'a>> {
             format!("The job was cancelled together with {id}, which is in the same set.");
         ErrorCode::JobTerminated.error(message, details)
     } else {
+        let name = if level.has(Feature::SUCCESSORS) {
+            ids(&failed.name)
+        } else {
+            id.to_owned()
+        };
         let message = format!(
-            "The job was stopped because {id} of its set failed with {}; `trainyard job show {id}` says more.",
+            "The job was stopped because {id} of its set failed with {}; `trainyard job show {name}` says more.",
             cause.code
         );
         ErrorCode::SetFailed.error(message, details)
@@ -227,7 +243,9 @@ fn progress<'a>(jobs: &[&'a Job], live: &[&'a Job]) -> Steps<'a> {
         let starting: Vec<&Job> = starting.collect();
         let are_prepared =
             (starting.iter()).all(|job| job.attempts.last().is_some_and(is_prepared));
-        let launched = starting.into_iter().filter(|_| are_prepared);
+        let are_ready = !unfinished().any(is_awaited);
+        let launched =
+            (starting.into_iter()).filter(|job| are_prepared && (are_ready || starts_first(job)));
         return launched.map(|job| (job, Step::Launch)).collect();
     }
 

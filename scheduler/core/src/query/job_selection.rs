@@ -1,7 +1,7 @@
 //! Selects the jobs of a bulk change: by name, as members of an array, or by a filter.
 
 use trainyard_proto::v1::{ExecutionState, Job};
-use trainyard_shared::job::accessors::array_of;
+use trainyard_shared::job::accessors::{array_of, has_ended, is_provisional};
 
 use crate::model::job::{OrderKey, order_key};
 use crate::query::filter::Filter;
@@ -27,6 +27,10 @@ pub struct SelectedJob {
     pub name: String,
     /// Its state when it was selected.
     pub state: ExecutionState,
+    /// Whether a continuation has taken its place.
+    pub is_continued: bool,
+    /// Whether it has succeeded, but its set can still restart it.
+    pub is_provisional: bool,
 }
 
 impl SelectedJob {
@@ -35,6 +39,8 @@ impl SelectedJob {
             order: order_key(job),
             name: job.name.clone(),
             state: job.execution_state(),
+            is_continued: !job.continued_by.is_empty(),
+            is_provisional: is_provisional(job),
         }
     }
 }
@@ -48,6 +54,14 @@ impl State {
     /// Resource name of the set of the job with this name.
     pub fn set_of(&self, job: &str) -> Option<String> {
         self.indexes.sets.of(job).map(str::to_owned)
+    }
+
+    /// For a job whose success is not final: an unfinished job of its set, with which the whole set
+    /// is cancelled.
+    pub fn peer_to_cancel(&self, name: &str) -> Option<String> {
+        let job = self.jobs.model(name).filter(|job| is_provisional(job))?;
+        let peer = self.open_jobs_of_set(job).find(|job| !has_ended(job))?;
+        Some(peer.name.clone())
     }
 
     /// The jobs of the set with this resource name.

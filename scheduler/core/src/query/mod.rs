@@ -10,6 +10,7 @@ pub(crate) mod history;
 pub mod housekeeping;
 pub(crate) mod job_selection;
 pub(crate) mod job_usage;
+mod job_view;
 pub(crate) mod lists;
 pub(crate) mod partitions;
 pub(crate) mod related_jobs;

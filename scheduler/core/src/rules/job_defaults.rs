@@ -19,13 +19,6 @@ use crate::state::State;
 const MAX_ARRAY_BYTES: u64 = 10 << 30;
 
 impl State {
-    /// Completes a job for a client: see [`storage::show_directories`].
-    pub fn show_directories(&self, job: &mut Job) {
-        if let Some(spec) = &mut job.spec {
-            storage::show_directories(spec, self.workspaces.get(workspace_of(&job.name)));
-        }
-    }
-
     /// The bindings and then the file servers, each with whether it is an object store.
     pub(crate) fn storages(&self, workspace: &Workspace) -> Vec<(String, bool)> {
         let prefix = format!("{}/fileServers/", workspace.name);

@@ -9,6 +9,7 @@ use trainyard_shared::job::set;
 use crate::model::iterators::merge;
 use crate::model::job::{EndKey, clusters_of, is_startable, workspace_of};
 use crate::state::State;
+use crate::state::index::reused_names::Naming;
 use crate::state::index::user_totals::Amount;
 use crate::state::jobs::sealed::Finished;
 use crate::state::jobs::shared_job::SharedJob;
@@ -44,6 +45,8 @@ impl State {
             self.indexes
                 .singletons
                 .insert(model, job.order_key(), &name);
+            (self.indexes.reused_names).note((&name, job.number()), model, true);
+            self.indexes.readers.note(&name, model, true);
             let amount = Amount::submitted(1, model.size);
             (self.indexes.user_totals).add(&model.user, workspace_of(&name), amount);
             if model.number > 0 {
@@ -67,8 +70,17 @@ impl State {
             number,
             end,
             stored,
+            reuses_name,
+            array,
             job,
         } = finished;
+        if reuses_name {
+            self.indexes.reused_names.insert(Naming {
+                name: &name,
+                number,
+                array: array.as_ref(),
+            });
+        }
         if let Some((user, amount)) = stored {
             (self.indexes.user_totals).add(&user, workspace_of(&name), amount);
         }

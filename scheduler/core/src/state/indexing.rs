@@ -20,14 +20,14 @@ use crate::model::job::{
     begin_time, cluster_of, clusters_of, end_key, is_over, is_startable, order_key, queue_key,
     workspace_of,
 };
-use crate::model::maps::remove_nested;
+use crate::model::maps::{edit_nested, remove_nested, set_name};
 use crate::model::run_time::Run;
 use crate::state::State;
 use crate::state::index::fleet::Fleet;
 use crate::state::index::queue::QueueIndex;
 use crate::state::index::running::RunningJobs;
 use crate::state::index::user_totals::Amount;
-use crate::state::index::{Indexes, set_member, set_name};
+use crate::state::index::{Indexes, set_member};
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::jobs::variables::Variables;
 
@@ -155,8 +155,12 @@ impl State {
         }
         self.indexes.sets.note(name, &kept);
         if job.continuation.is_some() || set::name(job).is_some() {
-            set_name(&mut self.indexes.continuing, files_uid(job), name, true);
+            edit_nested(&mut self.indexes.continuing, files_uid(job), |jobs| {
+                jobs.insert(kept.order_key(), Arc::clone(name))
+            });
         }
+        (self.indexes.reused_names).note((name, kept.number()), job, true);
+        self.indexes.readers.note(name, job, true);
         if job.number > 0 {
             self.indexes.numbers.insert(kept.number(), Arc::clone(name));
         }
@@ -225,6 +229,7 @@ impl State {
     pub(crate) fn leave_queue(&mut self, name: &str) {
         if let Some((name, job)) = self.jobs.entry(name) {
             self.set_deferred(&name, job.model(), false);
+            self.indexes.readers.note(&name, job.model(), false);
             for cluster in clusters_of(job.model()) {
                 self.indexes.remove_from_queue(cluster, &job.queue_key());
                 set_name(&mut self.indexes.unfinished, cluster, &name, false);
@@ -270,7 +275,11 @@ impl State {
         self.indexes.sets.remove(&job);
         self.indexes.singletons.remove(&job, order_key(&job));
         let key = Arc::from(name);
-        set_name(&mut self.indexes.continuing, files_uid(&job), &key, false);
+        let continuing = &mut self.indexes.continuing;
+        remove_nested(continuing, files_uid(&job), &order_key(&job));
+        (self.indexes.reused_names).note((name, job.number), &job, false);
+        self.indexes.readers.note(&key, &job, false);
+        self.return_files(&job);
         for cluster in clusters_of(&job) {
             self.indexes.remove_from_queue(cluster, &queue_key(&job));
             set_name(&mut self.indexes.unfinished, cluster, &key, false);
@@ -283,6 +292,18 @@ impl State {
             for node in &attempt.nodes {
                 remove_nested(&mut self.indexes.holdings, &node.node, name);
                 self.nodes.touch(&node.node);
+            }
+        }
+    }
+
+    /// A continuation that is removed before it has started has changed no file, so the job that it
+    /// continued counts again.
+    fn return_files(&mut self, removed: &Job) {
+        let is_unused = removed.attempts.is_empty() && removed.continued_by.is_empty();
+        if let Some(earlier) = removed.continuation.as_ref().filter(|_| is_unused) {
+            let marked = self.jobs.lean(&earlier.job);
+            if marked.is_some_and(|job| job.continued_by == removed.name) {
+                self.jobs.edit(&earlier.job, |job| job.continued_by.clear());
             }
         }
     }

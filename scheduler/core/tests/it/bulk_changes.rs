@@ -325,8 +325,9 @@ fn a_failure_passes_through_a_chain_of_large_arrays() {
     w.check();
     assert_eq!(w.error_code("b-1000"), "DependencyFailed");
     assert!(is_released(&w, "alert"));
-    let dependents = w.state.failed_dependents(&[job("a-500")]);
-    assert_eq!(dependents, (1_001, vec![&*job("b")]));
+    let dependents = w.state.failed_dependents("", &[job("a-500")]);
+    assert_eq!(dependents.len(), 1_001);
+    assert_eq!(w.state.groups_of(&dependents), [job("b")]);
     refused(
         &mut w,
         "b-3",

@@ -13,10 +13,20 @@ use trainyard_store::v1::Command;
 
 /// New fields that do not raise the level of a command, such as those that only `apply` writes.
 /// Each has the feature that the code asks for before it sets the field.
-const GUARDED: &[(&str, Feature)] = &[(
-    ".trainyard.store.v1.SecretValues.encrypted_variables",
-    Feature::ENCRYPTED_VARIABLES,
-)];
+const GUARDED: &[(&str, Feature)] = &[
+    (
+        ".trainyard.store.v1.SecretValues.encrypted_variables",
+        Feature::ENCRYPTED_VARIABLES,
+    ),
+    (
+        ".trainyard.v1.AttemptNodeStatus.is_listening",
+        Feature::READY_SERVICES,
+    ),
+    (".trainyard.v1.Job.continued_by", Feature::SUCCESSORS),
+    // Only in responses.
+    (".trainyard.v1.Job.retried_dependents", Feature::SUCCESSORS),
+    (".trainyard.v1.Job.short_name", Feature::SUCCESSORS),
+];
 
 const STORE: &str = ".trainyard.store.v1.";
 

@@ -1,6 +1,6 @@
 //! Names that are used again, jobs that continue others, and the inputs of dependencies.
 
-use trainyard_core::{Refusal, Reply};
+use trainyard_core::{Predecessor, Refusal, Reply};
 use trainyard_proto::v1::*;
 use trainyard_store::v1::{self as store, command::Kind};
 
@@ -18,7 +18,10 @@ fn command(w: &World, (user, id): (&str, &str), reuse: IfExists, on: &[&str]) ->
         job: Some(ResourceId { id: (*id).into() }),
         ..JobDependency::default()
     });
-    let earlier = w.state.job_to_continue(user, &job(id));
+    let earlier = match w.state.predecessor(user, &job(id)) {
+        Some(Predecessor::Job(job)) => Some(job),
+        _ => None,
+    };
     let uid = format!("uid-{}", w.state.index());
     store::CreateJob {
         request_id: uid.clone(),
@@ -77,7 +80,8 @@ fn a_short_name_refers_to_its_users_newest_job() {
     let mut w = world();
     let first = create(&mut w, ("ann", "train"), IfExists::New, &[]);
     assert_eq!(id(&first), "train");
-    let find = |w: &World, user, id: &str| w.state.find_job(user, (E, id), |_| true);
+    let find =
+        |w: &World, user, id: &str| w.state.find_job((user, false), (E, id), |_| true).unwrap();
     assert_eq!(find(&w, "bob", "train"), [job("train")]);
     let of_bob = create(&mut w, ("bob", "train"), IfExists::New, &[]);
     let second = create(&mut w, ("ann", "train"), IfExists::New, &[]);
@@ -143,14 +147,17 @@ fn only_the_newest_job_with_the_same_files_can_run() {
         IfExists::Continue,
         &[],
     );
-    assert!(
-        apply(&mut w, fork)
-            .unwrap_err()
-            .message
-            .contains("continue that job")
-    );
+    let fourth = apply(&mut w, fork).unwrap();
+    assert_eq!(id(&fourth), format!("train-{}", fourth.number));
+    assert_eq!(fourth.continuation.as_ref().unwrap().job, third.name);
+    w.terminate(id(&fourth));
+    w.delete(&fourth.name).unwrap();
+    retry(&mut w, id(&third)).unwrap();
+    w.run(id(&third), 1);
     w.delete(&third.name).unwrap();
-    retry(&mut w, "train").unwrap();
+    let refusal = retry(&mut w, "train").unwrap_err();
+    assert!(refusal.message.contains("was then deleted"), "{refusal:?}");
+    assert!(w.state.taken_over(&first.name, "output").is_some());
 }
 
 #[test]
@@ -161,8 +168,11 @@ fn a_dependency_is_one_record_until_a_retry_follows_its_files() {
     create(&mut w, ("ann", "test"), IfExists::Unspecified, &["train"]);
     create(&mut w, ("ann", "report"), IfExists::Unspecified, &["test"]);
     w.terminate("train");
-    let dependents = w.state.failed_dependents(std::slice::from_ref(&first.name));
-    assert_eq!(dependents, (2, vec![&*job("test"), &job("report")]));
+    let dependents = w
+        .state
+        .failed_dependents("ann", std::slice::from_ref(&first.name));
+    assert_eq!(dependents, [job("test"), job("report")]);
+    assert_eq!(w.explain("report").first_failure, first.name);
     let second = create(&mut w, train, IfExists::Continue, &[]);
     let unrelated = create(&mut w, train, IfExists::New, &[]);
     assert_eq!(w.job("test").inputs[0].uid, first.uid);
@@ -241,5 +251,205 @@ fn an_order_hides_the_output_that_an_earlier_attempt_left_on_the_node() {
             .remove(0);
         assert_eq!(order.inputs[0].uid == w.job("prepare").uid, is_there);
         w.run(id, 0);
+    }
+}
+
+/// Submits a sweep with these values of `X`, and returns its jobs.
+fn sweep(
+    w: &mut World,
+    name: (&str, &str),
+    reuse: IfExists,
+    values: &[&str],
+) -> Result<CreateJobArrayResponse, Refusal> {
+    let mut single = command(w, name, reuse, &[]);
+    let earlier = match w.state.predecessor(name.0, &job(name.1)) {
+        Some(Predecessor::Sweep(_, jobs)) if reuse == IfExists::Continue => jobs[0].array.clone(),
+        _ => None,
+    };
+    single.job.as_mut().unwrap().continuation = earlier.map(|array| {
+        Box::new(JobContinuation {
+            uid: array.uid,
+            ..JobContinuation::default()
+        })
+    });
+    let parameter = SweepParameter {
+        name: "X".into(),
+        values: values.iter().map(ToString::to_string).collect(),
+        ..SweepParameter::default()
+    };
+    let array = Kind::CreateJobArray(store::CreateJobArray {
+        job: single.job,
+        request_id: single.request_id,
+        sweep: Some(ParameterSweep {
+            parameters: vec![parameter],
+            max_running_jobs: 1,
+            ..ParameterSweep::default()
+        }),
+        ..Default::default()
+    });
+    let reply = w.apply(array.clone()).reply?;
+    assert_eq!(
+        w.apply(array).reply.as_ref(),
+        Ok(&reply),
+        "a repeated request"
+    );
+    w.check();
+    match reply {
+        Reply::JobArray(array) => Ok(array),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn find(w: &World, user: &str, id: &str) -> Option<String> {
+    w.state
+        .find_job((user, false), (E, id), |_| true)
+        .ok()?
+        .pop()
+}
+
+fn last(name: &str) -> &str {
+    name.rsplit('/').next().unwrap()
+}
+
+#[test]
+fn a_member_belongs_to_the_newest_sweep() {
+    let mut w = world();
+    sweep(&mut w, ("ann", "sft"), IfExists::New, &["a", "b", "c"]).unwrap();
+    let second = sweep(&mut w, ("ann", "sft"), IfExists::New, &["a", "b"]).unwrap();
+    for user in ["ann", "bob"] {
+        assert_eq!(find(&w, user, "sft-1").as_ref(), second.jobs.get(1));
+        assert_eq!(find(&w, user, "sft-2"), None);
+        assert_eq!(find(&w, user, "sft-10000-2"), Some(job("sft-2")));
+    }
+    let outdated = command(&w, ("ann", "eval"), IfExists::New, &["sft-2"]);
+    let refusal = apply(&mut w, outdated).unwrap_err();
+    assert!(
+        format!("{refusal:?}").contains("write sft-2-10002"),
+        "{refusal:?}"
+    );
+    let deletion = w.state.find_job(("bob", true), (E, "sft"), |_| true);
+    assert!(deletion.unwrap_err().message.contains("full name"));
+}
+
+#[test]
+fn a_continued_sweep_keeps_its_successes_and_its_limit() {
+    let mut w = World::new(3, 0);
+    w.rise();
+    let (sft, values) = (("ann", "sft"), ["a", "b", "c"]);
+    sweep(&mut w, sft, IfExists::New, &values).unwrap();
+    create(&mut w, ("ann", "merge"), IfExists::New, &["sft"]);
+    let early = sweep(&mut w, sft, IfExists::Continue, &values).unwrap_err();
+    assert!(early.message.contains("two jobs"), "{early:?}");
+    for (id, code) in [("sft-0", 1), ("sft-1", 0), ("sft-2", 1)] {
+        w.run(id, code);
+    }
+    for other in [&["a", "b"][..], &["a", "x", "c"]] {
+        let refusal = sweep(&mut w, sft, IfExists::Continue, other).unwrap_err();
+        assert!(
+            refusal.message.contains("repeat the parameters"),
+            "{refusal:?}"
+        );
+    }
+    let repaired = sweep(&mut w, sft, IfExists::Continue, &values).unwrap();
+    assert_eq!((repaired.kept, &repaired.jobs[1]), (1, &job("sft-1")));
+    assert_eq!(w.job("sft-0").continued_by, repaired.jobs[0]);
+    assert_eq!(find(&w, "ann", "sft-2").as_ref(), repaired.jobs.get(2));
+    assert_eq!(
+        w.state.failed_dependents("ann", &repaired.jobs),
+        [job("merge")]
+    );
+    retry(&mut w, "merge").unwrap();
+    for index in [0, 2] {
+        w.plan();
+        assert_eq!(w.execution("merge"), ExecutionState::Queued);
+        assert_eq!(w.job(last(&repaired.jobs[2])).attempts.len(), index / 2);
+        w.run(last(&repaired.jobs[index]), 0);
+    }
+    w.run("merge", 0);
+    assert_eq!(
+        sweep(&mut w, sft, IfExists::Continue, &values)
+            .unwrap()
+            .kept,
+        3
+    );
+}
+
+#[test]
+fn files_have_one_writer_or_many_readers() {
+    let mut w = world();
+    let prepare = ("ann", "prepare");
+    create(&mut w, prepare, IfExists::New, &[]);
+    w.run("prepare", 0);
+    create(&mut w, ("bob", "running"), IfExists::New, &["prepare"]);
+    create(&mut w, ("bob", "queued"), IfExists::New, &["prepare"]);
+    w.plan();
+    let wanted = command(&w, prepare, IfExists::Continue, &[]);
+    let refusal = apply(&mut w, wanted).unwrap_err();
+    assert!(
+        refusal.message.contains("running of bob is reading"),
+        "{refusal:?}"
+    );
+
+    // It may wait for the reader, and the other dependent then waits for it.
+    let second = create(&mut w, prepare, IfExists::Continue, &["running"]);
+    assert_eq!(w.job("queued").waiting_for, [&*second.name]);
+    let late = create(&mut w, ("bob", "late"), IfExists::New, &[&job("prepare")]);
+    assert_eq!(late.waiting_for, [&*second.name]);
+    w.run("running", 0);
+    w.run(id(&second), 1);
+    assert_eq!(w.error_code("queued"), "DependencyFailed");
+}
+
+#[test]
+fn a_continuation_that_waits_for_a_dependent_is_not_followed_by_it() {
+    let mut w = world();
+    let train = ("ann", "train");
+    create(&mut w, train, IfExists::New, &[]);
+    w.run("train", 0);
+    create(&mut w, ("ann", "eval"), IfExists::New, &["train"]);
+    create(&mut w, ("ann", "select"), IfExists::New, &["eval"]);
+    let second = create(&mut w, train, IfExists::Continue, &["select"]);
+    for id in ["eval", "select", id(&second)] {
+        w.run(id, 0);
+    }
+}
+
+#[test]
+fn every_shown_name_leads_to_its_job() {
+    for seed in 0..20 {
+        let (mut w, mut random) = (world(), fastrand::Rng::with_seed(seed));
+        for _ in 0..25 {
+            let user = random.choice(["ann", "bob"]).unwrap();
+            let name = random.choice(["a", "a-0", "a-1", "a-10001", "b"]).unwrap();
+            let reuse = random.choice([IfExists::New, IfExists::Continue]).unwrap();
+            let stored = w.state.jobs(E, "", usize::MAX);
+            let any = random.choice(&stored).map(|job| id(job).to_owned());
+            match (random.u32(..6), any) {
+                (0, _) => drop(sweep(&mut w, (user, name), reuse, &["x", "y"])),
+                (1, Some(any)) => drop(w.delete(&job(&any))),
+                (2, Some(any)) => drop(retry(&mut w, &any)),
+                (3, _) => stored.iter().for_each(|job| w.terminate(id(job))),
+                (_, any) => {
+                    let on = Vec::from_iter(any.as_deref().filter(|_| random.bool()));
+                    let command = command(&w, (user, name), reuse, &on);
+                    drop(apply(&mut w, command));
+                }
+            }
+            for mut job in w.state.jobs(E, "", usize::MAX) {
+                w.state.show_job(&mut job);
+                let shown = trainyard_shared::job::accessors::short_name(&job);
+                for user in ["ann", "bob", "carl"]
+                    .into_iter()
+                    .filter(|_| !shown.contains('/'))
+                {
+                    let found = find(&w, user, shown);
+                    assert_eq!(
+                        found.as_ref(),
+                        Some(&job.name),
+                        "seed {seed}: {shown} for {user}"
+                    );
+                }
+            }
+        }
     }
 }

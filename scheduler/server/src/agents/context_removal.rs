@@ -125,7 +125,8 @@ impl Contexts {
     async fn run(mut self, context: &Arc<Context>, progress: watch::Sender<ContextRemoval>) {
         while !self.0.is_empty() {
             let gone = deleted_jobs::take_gone(context, &mut self.0).await;
-            let keepers = deleted_jobs::keepers(context, &gone, &BTreeSet::new()).await;
+            let keepers =
+                deleted_jobs::keepers(context, &gone, &BTreeSet::new(), |it| &it.member).await;
             let mut running = JoinSet::new();
             for (copy, keeper) in gone.into_iter().zip(keepers) {
                 if running.len() >= AT_ONCE {
@@ -135,15 +136,9 @@ impl Contexts {
                 running.spawn(async move {
                     let result = match keeper {
                         // The context is that of the job that stays.
-                        Some(Keeper::Shared(others))
-                            if others.iter().any(|it| it.ends_with(&copy.files.member)) =>
-                        {
-                            None
-                        }
+                        Some(Keeper::Shared(_)) => None,
                         Some(Keeper::Reader(reader)) => Some(Err(format!("{reader} uses it"))),
-                        Some(Keeper::Shared(_)) | None => {
-                            Some(copy.files.remove(&context, &copy.user).await)
-                        }
+                        None => Some(copy.files.remove(&context, &copy.user).await),
                     };
                     progress.send_modify(|progress| note(progress, &copy, result));
                 });

@@ -1,7 +1,7 @@
 //! What the removals of deleted jobs' files have in common: where a job's directory is, when the
 //! job is gone, and which other job still needs its files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,8 +36,8 @@ pub(super) struct Doomed<T> {
 
 /// Why the output directories of a deleted job stay.
 pub(super) enum Keeper {
-    /// These jobs have the same directories, because one continues another.
-    Shared(Vec<String>),
+    /// This job stays and has the same directories, because one continues the other.
+    Shared(String),
     /// An unfinished job reads them. The text names it.
     Reader(String),
 }
@@ -136,32 +136,34 @@ pub(super) async fn take_gone<T>(context: &Context, jobs: &mut Vec<Doomed<T>>) -
     gone
 }
 
-/// For each job, why its output directories must stay. The jobs that are `leaving` do not count as
-/// readers.
+/// For each job, why its output directories must stay. The jobs that are `leaving` do not count,
+/// nor do those whose names lack the `suffix` of the job.
 pub(super) async fn keepers<T>(
     context: &Arc<Context>,
     jobs: &[Doomed<T>],
     leaving: &BTreeSet<String>,
+    suffix: impl Fn(&T) -> &str,
 ) -> Vec<Option<Keeper>> {
     if jobs.is_empty() {
         return Vec::new();
     }
     let uid_of = |doomed: &Doomed<T>| last_segment(&doomed.segment).to_owned();
     let uids: BTreeSet<String> = jobs.iter().map(uid_of).collect();
-    let (state, owned, leaving) = (
+    let (state, owned, ignored) = (
         context.state().capture(),
         Arc::clone(context),
         leaving.clone(),
     );
     let readers = tokio::task::spawn_blocking(move || {
         let open = |sealed: &[u8]| Some(owned.secrets.open(sealed).ok()?.encode_to_vec());
-        state.users_of_directories(&uids, &leaving, open)
+        state.users_of_directories(&uids, &ignored, open)
     });
     let Ok(readers) = readers.await else {
         let unknown = |_| Some(Keeper::Reader("another job".to_owned()));
         return jobs.iter().map(unknown).collect();
     };
     let workspace = |job: &str| job.split('/').nth(1).map(str::to_owned);
+    let mut staying = BTreeMap::new();
     let keeper = |doomed: &Doomed<T>| match readers.get(&uid_of(doomed)) {
         Some(reader) if workspace(reader) == workspace(&doomed.job) => {
             Some(Keeper::Reader(ids(reader)))
@@ -169,10 +171,12 @@ pub(super) async fn keepers<T>(
         // The caller may have no role in that job's workspace.
         Some(_) => Some(Keeper::Reader("a job of another workspace".to_owned())),
         None => {
-            let others = context
-                .state()
-                .others_with_files(&doomed.segment, &doomed.uid);
-            (!others.is_empty()).then_some(Keeper::Shared(others))
+            let suffix = suffix(&doomed.files);
+            let stays = |name: &str| name.ends_with(suffix) && !leaving.contains(name);
+            let known = staying.entry((doomed.segment.clone(), suffix.to_owned()));
+            let other =
+                known.or_insert_with(|| context.state().last_with_files(&doomed.segment, stays));
+            other.clone().map(Keeper::Shared)
         }
     };
     jobs.iter().map(keeper).collect()

@@ -197,10 +197,18 @@ impl Files {
             } else {
                 deleted_jobs::take_gone(context, &mut self.jobs).await
             };
-            let keepers = deleted_jobs::keepers(context, &due, &self.leaving).await;
-            let planned = due.into_iter().zip(keepers);
-            let planned = planned.map(|(doomed, keeper)| {
-                let keeps = keeper.and_then(|keeper| self.keeps(&doomed, keeper));
+            let keepers = deleted_jobs::keepers(context, &due, &self.leaving, |_| "").await;
+            let stopping = BTreeSet::from_iter(self.jobs.iter().map(|it| &it.segment));
+            let mut seen = BTreeSet::new();
+            let planned = due.into_iter().zip(keepers).map(|(mut doomed, keeper)| {
+                let keeps = keeper.map(|keeper| Some(why_kept(&doomed, keeper)));
+                // Of jobs that are deleted together, the last one to stop removes the outputs.
+                let keeps = keeps.or(stopping.contains(&doomed.segment).then_some(None));
+                if keeps.is_none() {
+                    let mut is_new = |at: &Located| seen.insert(self.identity(at));
+                    doomed.files.own.retain(&mut is_new);
+                    doomed.files.inherited.retain(is_new);
+                }
                 (doomed, keeps)
             });
             let planned: Vec<_> = planned.collect();
@@ -233,24 +241,19 @@ impl Files {
         }
     }
 
-    /// `Some` if the job's outputs are not removed with it, with the reason if they stay. Of jobs
-    /// that are deleted together, the last one removes them.
-    fn keeps(&self, doomed: &Doomed<Directories>, keeper: Keeper) -> Option<Option<String>> {
-        let others = match keeper {
-            Keeper::Reader(reader) => {
-                let place = format!("{}/outputs", doomed.segment);
-                return Some(Some(format!("{reader} uses them; they are in {place}")));
-            }
-            Keeper::Shared(others) => others,
-        };
-        match others.iter().rfind(|other| !self.leaving.contains(*other)) {
-            Some(other) => Some(Some(format!(
-                "{} has the same output and working directories, which are removed with that job",
-                ids(other)
-            ))),
-            None if self.measures && others.iter().all(|other| *other < doomed.job) => None,
-            None => Some(None),
-        }
+    /// What tells a directory from others. Each node may have its own at the same path, but usually
+    /// they see the same files, which must be counted once.
+    fn identity(&self, at: &Located) -> (String, Vec<String>) {
+        let top = at
+            .places
+            .first()
+            .map(|place| format!("{:?}", place.directory));
+        let nodes = at
+            .places
+            .iter()
+            .filter(|_| !self.measures)
+            .map(|it| it.node.clone());
+        (at.path.clone(), top.into_iter().chain(nodes).collect())
     }
 
     /// Returns the problems by node.
@@ -260,7 +263,7 @@ impl Files {
         jobs: Vec<&Doomed<Directories>>,
         progress: &watch::Sender<FileRemoval>,
     ) -> BTreeMap<String, String> {
-        let mut by_node: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+        let mut by_node: BTreeMap<&String, BTreeSet<String>> = BTreeMap::new();
         for doomed in jobs {
             for node in &doomed.files.nodes {
                 by_node
@@ -273,7 +276,10 @@ impl Files {
         for (node, uids) in by_node {
             let (context, node, measure) = (Arc::clone(context), node.clone(), self.measures);
             running.spawn(async move {
-                let request = RemoveJobFilesHereRequest { uids, measure };
+                let request = RemoveJobFilesHereRequest {
+                    uids: Vec::from_iter(uids),
+                    measure,
+                };
                 let answer = ask_node(&context, &node, request).await;
                 (node, answer)
             });
@@ -294,6 +300,18 @@ impl Files {
             }
         }
         problems
+    }
+}
+
+fn why_kept(doomed: &Doomed<Directories>, keeper: Keeper) -> String {
+    match keeper {
+        Keeper::Reader(reader) => {
+            format!("{reader} uses them; they are in {}/outputs", doomed.segment)
+        }
+        Keeper::Shared(other) => format!(
+            "{} has the same output and working directories, which are removed with that job",
+            ids(&other)
+        ),
     }
 }
 

@@ -163,7 +163,7 @@ impl Reader {
     pub fn view_of(&self, context: &Context, mut job: Job) -> Job {
         let state = context.state();
         self.rights(context, &state).limit_job(&mut job);
-        state.show_directories(&mut job);
+        state.show_job(&mut job);
         job
     }
 

@@ -1,24 +1,47 @@
 //! Completes a job with `ifExists: continue`, so that its directories are those of the earlier job.
 
 use tonic::Status;
-use trainyard_proto::v1::{IfExists, Job, JobContinuation, JobSpec, UnpackPlace};
+use trainyard_core::Predecessor;
+use trainyard_proto::v1::{ExecutionState, IfExists, Job, JobContinuation, JobSpec, UnpackPlace};
+use trainyard_shared::job::continuation::output_segment;
 use trainyard_shared::job::set;
 use trainyard_shared::job::storage::{self, OUTPUT};
-use trainyard_shared::job::sweep::PREFIX;
+use trainyard_shared::job::sweep::{self, PREFIX};
 use trainyard_shared::names::{JobName, ids};
 
 use crate::context::Context;
 use crate::rpc::status;
+
+/// What to tell a user who has asked to continue `name`, and has no job with that name.
+pub(super) fn nothing_found(name: &JobName) -> String {
+    format!(
+        "you have no earlier job {} in {}, so this one starts with empty directories",
+        name.id(),
+        ids(name.experiment().as_str())
+    )
+}
+
+/// Refuses `with_dependents` for a request that continues nothing.
+pub(super) fn check_with_dependents(is_set: bool, continues: bool) -> Result<(), Status> {
+    if is_set && !continues {
+        let text =
+            "applies only to a job that continues another; add --continue (ifExists: continue)";
+        return Err(status::invalid_field("with_dependents", text));
+    }
+    Ok(())
+}
 
 /// The job whose files a new job takes over.
 pub(super) struct Earlier {
     job: Job,
     /// Whether the name is that of a sweep's job, whose parameters the user has never typed.
     is_of_sweep: bool,
+    /// Whether the job stands for its whole sweep.
+    is_sweep: bool,
 }
 
 impl Earlier {
-    /// `None` if the new job continues none.
+    /// `None` if the new job or sweep continues none.
     pub(super) fn find(
         context: &Context,
         (name, user): (&JobName, &str),
@@ -29,28 +52,49 @@ impl Earlier {
             return Ok(None);
         }
         let state = context.state();
-        let job = state.job_to_continue(user, name.as_str());
-        if let Some(set) = job.as_deref().and_then(set::name) {
-            let text = format!(
+        let found = state.predecessor(user, name.as_str());
+        let set = match &found {
+            Some(Predecessor::Job(job)) => set::name(job),
+            Some(Predecessor::Set(jobs)) => jobs.first().and_then(set::name),
+            Some(Predecessor::Sweep(..)) | None => None,
+        };
+        let text = match (&found, set) {
+            (None, _) => return Ok(None),
+            (_, Some(set)) => format!(
                 "{} is a set, which is continued only as a whole; create it again with --continue, or pass --new",
                 ids(set)
-            );
-            return Err(status::invalid_field("ifExists", text));
-        }
-        let is_of_array = |job: &Job| job.array.is_some() && job.name != name.as_str();
-        if is_array || job.as_deref().is_some_and(is_of_array) {
-            let text = format!(
-                "a sweep cannot be continued as a whole; pass --new, or continue one of its jobs by its name, such as {}-0",
+            ),
+            (Some(Predecessor::Job(job)), _) if !is_array => {
+                let first = output_segment(job).rsplit_once('/').unwrap_or_default().0;
+                let is_of_sweep = job.array.is_some()
+                    || state.job(first).is_some_and(|first| first.array.is_some());
+                let job = Job::clone(job);
+                return Ok(Some(Self {
+                    job,
+                    is_of_sweep,
+                    is_sweep: false,
+                }));
+            }
+            (Some(Predecessor::Sweep(_, jobs)), _) if is_array => {
+                let has_failed = |job: &&Job| job.execution_state() == ExecutionState::Failed;
+                let job = jobs.iter().find(has_failed).or(jobs.first()).cloned();
+                return Ok(job.map(|job| Self {
+                    job,
+                    is_of_sweep: false,
+                    is_sweep: true,
+                }));
+            }
+            (Some(Predecessor::Sweep(array, _)), _) => format!(
+                "{} is a sweep; repeat its parameters to continue it, name one of its jobs, such as {}-0, or pass --new",
+                ids(array),
                 name.id()
-            );
-            return Err(status::invalid_field("ifExists", text));
-        }
-        let is_of_sweep = (state.job(name.as_str())).is_some_and(|first| first.array.is_some());
-        let job = job.and_then(|job| state.job(&job.name));
-        Ok(job.map(|job| Self {
-            job: job.into_owned(),
-            is_of_sweep,
-        }))
+            ),
+            (Some(_), _) => format!(
+                "{} is not a sweep, so a sweep cannot continue it; pass --new",
+                name.id()
+            ),
+        };
+        Err(status::invalid_field("ifExists", text))
     }
 
     /// The job of the same entry in the set that a new set continues.
@@ -58,6 +102,7 @@ impl Earlier {
         Self {
             job,
             is_of_sweep: false,
+            is_sweep: false,
         }
     }
 
@@ -119,7 +164,21 @@ impl Earlier {
             }
         };
         let before = self.job.spec.as_ref().map(place).unwrap_or_default();
-        if !before.is_empty() && before != place(spec) {
+        let array = self.job.array.as_ref().filter(|_| self.is_sweep);
+        let mut own = spec.clone();
+        if array.is_some() {
+            let variables = self
+                .job
+                .spec
+                .iter()
+                .flat_map(|spec| &spec.environment_variables);
+            let values = variables
+                .filter_map(|it| Some((it.name.strip_prefix(PREFIX)?.into(), it.value.clone())));
+            own = sweep::Template::new(spec)
+                .fill(&values.collect())
+                .unwrap_or(own);
+        }
+        if !before.is_empty() && before != place(&own) {
             let text = format!(
                 "{} has its output {before}, where this job would not find it; use the same place, or pass --new",
                 ids(&self.job.name)
@@ -127,7 +186,7 @@ impl Earlier {
             return Err(status::invalid_field("ifExists", text));
         }
         Ok(Box::new(JobContinuation {
-            uid: self.job.uid.clone(),
+            uid: array.map_or(&self.job.uid, |array| &array.uid).clone(),
             ..JobContinuation::default()
         }))
     }

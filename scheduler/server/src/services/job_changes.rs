@@ -22,7 +22,7 @@ use super::fields::{check, jobs_parent, name, required};
 use super::new_job::{check_cluster, check_priority, check_retry};
 use super::reply::unexpected;
 use super::resource::{self, SCAN_BUDGET};
-use super::retries;
+use super::{dependents, retries};
 use crate::agents::context_removal::Contexts;
 use crate::agents::file_removal::Files;
 use crate::auth::{self, Reader};
@@ -32,7 +32,7 @@ use crate::rpc::status;
 /// Jobs of one log entry: some tens of kilobytes, and milliseconds to apply.
 const BATCH: usize = 1_000;
 /// Most names in a request.
-const MAX_NAMES: usize = 10_000;
+pub(super) const MAX_NAMES: usize = 10_000;
 /// Most bytes of names in a response: below the 4 MiB that gRPC clients accept by default.
 const MAX_NAME_BYTES: usize = 3 << 20;
 /// Reasons that a response lists separately.
@@ -41,6 +41,7 @@ const MAX_REASONS: usize = 20;
 /// Answers the call.
 pub(super) async fn run(
     context: &Arc<Context>,
+    user: &str,
     request: ChangeJobsRequest,
 ) -> Result<ChangeJobsResponse, Status> {
     if let Some(first) = request.names.first() {
@@ -54,22 +55,8 @@ pub(super) async fn run(
         let unknown = context.state().unknown_node(&validate::requested(request));
         check(&"change", unknown.as_slice())?;
     }
-    let revision = match (request.revision, context.state().index()) {
-        (0, current) => current,
-        (given, current) => given.min(current),
-    };
-    let mut call = Call {
-        context,
-        change,
-        revision,
-        jobs: BTreeSet::new(),
-        skipped: Skipped::default(),
-        is_single: request.names.len() == 1,
-        removes_files: request.remove_files,
-        given_secrets: request.secrets.as_ref(),
-        secrets: BTreeMap::new(),
-        last_secrets: None,
-    };
+    let mut call = Call::new(context, change, &request);
+    let revision = call.revision;
     call.select(&request).await?;
     let action = call.change.action();
     let selected: Vec<String> = call.jobs.iter().map(|job| job.name.clone()).collect();
@@ -77,13 +64,16 @@ pub(super) async fn run(
     let removes = request.remove_contexts && !request.remove_files && action == JobAction::Delete;
     let contexts = Contexts::of(context, only_if(removes)).await;
     let files = Files::of(context, only_if(request.remove_files)).await;
-    let changed = if request.measure_files {
+    let mut changed = if request.measure_files {
         selected
     } else {
         call.propose().await?
     };
     let Call {
-        skipped, is_single, ..
+        skipped,
+        is_single,
+        change,
+        ..
     } = call;
     // As an error, a call without any rights is also recorded in the audit trail.
     let is_error = |status: &Status| is_single || status.code() == Code::PermissionDenied;
@@ -93,13 +83,26 @@ pub(super) async fn run(
     {
         return Err(status);
     }
+    let mut skipped = Vec::from_iter(skipped.groups.into_values());
     let mut warnings = Vec::new();
     if action != JobAction::Delete {
         warnings = never_starts(context, &changed);
     }
     if action == JobAction::Retry {
         warnings.extend(retries::earlier_code(context, &changed));
-        warnings.extend(retries::failed_dependents(context, &changed));
+        if request.with_dependents {
+            let change = JobChange {
+                action: change.action,
+                hold: change.hold,
+                ..JobChange::default()
+            };
+            let how = (change, request.secrets.clone());
+            let more = dependents::retry(context, user, &changed, how).await;
+            changed.extend(more.jobs);
+            skipped.extend(more.skipped);
+        } else {
+            warnings.extend(dependents::hint(context, user, &changed));
+        }
     }
     let contexts = contexts.remove(context, &changed).await;
     let files = match (request.remove_files, request.measure_files) {
@@ -115,12 +118,30 @@ pub(super) async fn run(
     Ok(ChangeJobsResponse {
         changed: changed.len() as u64,
         jobs: changed.into_iter().take_while(fits).collect(),
-        skipped: skipped.groups.into_values().collect(),
+        skipped,
         warnings,
         contexts,
         files,
         revision: if request.measure_files { revision } else { 0 },
     })
+}
+
+/// Retries the named jobs. Returns those that were queued, and why the others were not.
+pub(super) async fn retry_some(
+    context: &Context,
+    request: &ChangeJobsRequest,
+) -> Result<(Vec<String>, Vec<SkippedJobs>), Status> {
+    let mut call = Call::new(
+        context,
+        required("change", request.change.clone())?,
+        request,
+    );
+    for name in &request.names {
+        let job = context.state().select_job(name);
+        job.into_iter().for_each(|job| call.add(job));
+    }
+    let changed = call.propose().await?;
+    Ok((changed, call.skipped.groups.into_values().collect()))
 }
 
 fn check_options(request: &ChangeJobsRequest, action: JobAction) -> Result<(), Status> {
@@ -130,6 +151,8 @@ fn check_options(request: &ChangeJobsRequest, action: JobAction) -> Result<(), S
         ("measure_files", "remove_files")
     } else if request.secrets.is_some() && action != JobAction::Retry {
         ("secrets", "the action retry")
+    } else if request.with_dependents && action != JobAction::Retry {
+        ("with_dependents", "the action retry")
     } else {
         return Ok(());
     };
@@ -166,7 +189,26 @@ struct Call<'a> {
     last_secrets: Option<Arc<SecretValues>>,
 }
 
-impl Call<'_> {
+impl<'a> Call<'a> {
+    fn new(context: &'a Context, change: JobChange, request: &'a ChangeJobsRequest) -> Self {
+        let revision = match (request.revision, context.state().index()) {
+            (0, current) => current,
+            (given, current) => given.min(current),
+        };
+        Self {
+            context,
+            change,
+            revision,
+            jobs: BTreeSet::new(),
+            skipped: Skipped::default(),
+            is_single: request.names.len() == 1,
+            removes_files: request.remove_files,
+            given_secrets: request.secrets.as_ref(),
+            secrets: BTreeMap::new(),
+            last_secrets: None,
+        }
+    }
+
     async fn select(&mut self, request: &ChangeJobsRequest) -> Result<(), Status> {
         if request.names.is_empty() {
             jobs_parent(&request.parent)?;
@@ -220,15 +262,14 @@ impl Call<'_> {
         if let Err(denied) = auth::require(self.context, Need::Role(Role::Reader), name) {
             return self.skipped.refuse(name, denied);
         }
+        let job = self.context.state().select_job(name);
+        // Only the set can still cancel such a job.
+        let is_waiting = job.as_ref().is_some_and(|job| job.is_provisional)
+            && self.change.action() == JobAction::Terminate;
         let set = self.context.state().set_of(name);
-        let set = set.filter(|_| is_for_whole_set(&self.change));
+        let set = set.filter(|_| is_waiting || is_for_whole_set(&self.change));
         let name = set.as_deref().unwrap_or(name);
-        let job = self
-            .context
-            .state()
-            .select_job(name)
-            .filter(|_| set.is_none());
-        if let Some(job) = job {
+        if let Some(job) = job.filter(|_| set.is_none()) {
             self.add(job);
         } else if self.add_all(Selection::Array(name)).await {
             self.is_single = false;
@@ -252,6 +293,11 @@ impl Call<'_> {
                 }
             }
             any |= !jobs.is_empty();
+            // A continuation has taken the place of such a job, unless it belongs to a whole set
+            // that the caller has named.
+            let is_deletion = self.change.action() == JobAction::Delete;
+            let is_of_set = matches!(selection, Selection::Array(name) if !self.context.state().select_set(name).is_empty());
+            jobs.retain(|job| is_deletion || is_of_set || !job.is_continued);
             for job in jobs {
                 if applies_to(&self.change, job.state) {
                     self.add(job);

@@ -94,9 +94,14 @@ pub(super) async fn find(
     let calling = request.calling_job.parse::<JobName>().ok();
     let parents = calling.map(|job| job.experiment().to_string());
     let state = context.state();
+    let caller = (&*user, request.only_own);
     let mut found = (parents.iter().chain([&request.parent]))
-        .map(|parent| state.find_job(&user, (parent, &request.job_id), is_readable));
-    let names = found.find(|names| !names.is_empty()).unwrap_or_default();
+        .map(|parent| state.find_job(caller, (parent, &request.job_id), is_readable));
+    let names = found.find(|names| !names.as_ref().is_ok_and(Vec::is_empty));
+    let names = names
+        .transpose()
+        .map_err(|refusal| status::refusal(&refusal))?;
+    let names = names.unwrap_or_default();
     Ok(FindJobResponse { names })
 }
 

@@ -27,7 +27,9 @@ use trainyard_store::v1::{self as store, command::Kind};
 use super::fields::{check, check_etag, jobs_parent, name, required};
 use super::new_job::{check_cluster, check_priority, check_retry};
 use super::reply::FromReply;
-use super::{job_changes, job_search, new_job, new_set, resource, retries, update_mask};
+use super::{
+    dependents, job_changes, job_search, new_job, new_set, resource, retries, update_mask,
+};
 use crate::agents::logs;
 use crate::auth;
 use crate::context::Context;
@@ -72,6 +74,31 @@ impl Jobs {
         Response::new(self.visible(job))
     }
 
+    /// `with_dependents`: present if the array or set continues another.
+    async fn after_group(
+        &self,
+        user: &str,
+        mut group: CreateJobArrayResponse,
+        with_dependents: Option<bool>,
+    ) -> Response<CreateJobArrayResponse> {
+        if let Some(with_dependents) = with_dependents {
+            let done = dependents::after_continuation(&self.0, user, &group.jobs, with_dependents);
+            let (retried, warnings) = done.await;
+            group.retried_dependents = retried;
+            group.warnings.extend(warnings);
+        }
+        Response::new(group)
+    }
+
+    /// Refuses to give a later job's files as those of the job `name`.
+    fn check_own_files(&self, name: &str, directory_id: &str) -> Result<(), Status> {
+        let is_log = directory_id.is_empty() || directory_id.eq_ignore_ascii_case(logs::STDOUTERR);
+        let why = (!is_log).then(|| self.0.state().taken_over(name, directory_id));
+        (why.flatten()).map_or(Ok(()), |why| {
+            Err(status::precondition("CONTINUED", name, why))
+        })
+    }
+
     fn visible(&self, job: Job) -> Job {
         auth::Reader::current().view_of(&self.0, job)
     }
@@ -90,7 +117,9 @@ impl JobService for Jobs {
         let user = client_name(&request);
         let submission = Submission::begin(&self.0.traces, request.metadata());
         let request = request.into_inner();
+        let with_dependents = request.with_dependents;
         let single = CreateJobArrayRequest {
+            with_dependents,
             parent: request.parent,
             job_id: request.job_id,
             job: request.job,
@@ -101,7 +130,7 @@ impl JobService for Jobs {
             append_number: request.append_number,
             hold: request.hold,
         };
-        let new = new_job::prepare(&self.0, user, single).await?;
+        let new = new_job::prepare(&self.0, user.clone(), single).await?;
         let mut slurm = new.job.spec.iter().flat_map(|spec| &spec.slurm_settings);
         if new.sweep.is_some() || slurm.any(|settings| !settings.array_indexes.is_empty()) {
             let field = new.sweep.map_or("slurmSettings.arrayIndexes", |_| SWEEP);
@@ -120,11 +149,13 @@ impl JobService for Jobs {
             create_and_start::create_job(&self.0, command, request.validate_only).await?,
         )?;
         submission.created_job(&job, request.validate_only);
-        let continued =
-            Vec::from_iter(job.continuation.as_ref().map(|earlier| earlier.job.clone()));
-        let dependents = retries::failed_dependents(&self.0, &continued);
+        let continuing = job.continuation.as_ref().filter(|_| !request.validate_only);
+        let continuing = Vec::from_iter(continuing.map(|_| job.name.clone()));
+        let (retried, more) =
+            dependents::after_continuation(&self.0, &user, &continuing, with_dependents).await;
         let mut response = self.with_warnings(job);
-        (response.get_mut().warnings).extend(new.warnings.into_iter().chain(dependents));
+        response.get_mut().retried_dependents = retried;
+        (response.get_mut().warnings).extend(new.warnings.into_iter().chain(more));
         Ok(response)
     }
 
@@ -136,7 +167,9 @@ impl JobService for Jobs {
         let submission = Submission::begin(&self.0.traces, request.metadata());
         let request = request.into_inner();
         let (request_id, validate_only) = (request.request_id.clone(), request.validate_only);
-        let new = new_job::prepare(&self.0, user, request).await?;
+        let with_dependents = request.with_dependents;
+        let new = new_job::prepare(&self.0, user.clone(), request).await?;
+        let continues = new.job.continuation.is_some() && !validate_only;
         let is_slurm = new
             .job
             .spec
@@ -153,7 +186,10 @@ impl JobService for Jobs {
         });
         let array = FromReply::from_reply(self.0.create(command, validate_only).await?)?;
         submission.created_array(&array, validate_only);
-        Ok(Response::new(CreateJobArrayResponse { warnings, ..array }))
+        let array = CreateJobArrayResponse { warnings, ..array };
+        Ok(self
+            .after_group(&user, array, continues.then_some(with_dependents))
+            .await)
     }
 
     async fn create_job_set(
@@ -163,11 +199,17 @@ impl JobService for Jobs {
         let user = client_name(&request);
         let submission = Submission::begin(&self.0.traces, request.metadata());
         let validate_only = request.get_ref().validate_only;
-        let (command, warnings) = new_set::prepare(&self.0, user, request.into_inner()).await?;
+        let with_dependents = request.get_ref().with_dependents;
+        let prepared = new_set::prepare(&self.0, user.clone(), request.into_inner());
+        let (command, warnings) = prepared.await?;
+        let continues = command.job.iter().any(|job| job.continuation.is_some()) && !validate_only;
         let created = self.0.create(Kind::CreateJobSet(command), validate_only);
         let set = FromReply::from_reply(created.await?)?;
         submission.created_array(&set, validate_only);
-        Ok(Response::new(CreateJobArrayResponse { warnings, ..set }))
+        let set = CreateJobArrayResponse { warnings, ..set };
+        Ok(self
+            .after_group(&user, set, continues.then_some(with_dependents))
+            .await)
     }
 
     async fn read_job_file(
@@ -302,12 +344,18 @@ impl JobService for Jobs {
     ) -> Result<Response<Job>, Status> {
         let request = request.into_inner();
         let _: JobName = name("name", &request.name)?;
-        let command = store::TerminateJob {
-            name: request.name,
-            cause: store::TerminateCause::Requested.into(),
-            uid: String::new(),
+        let cancel = |name| {
+            Kind::TerminateJob(store::TerminateJob {
+                name,
+                cause: store::TerminateCause::Requested.into(),
+                uid: String::new(),
+            })
         };
-        self.change(Kind::TerminateJob(command)).await
+        let peer = self.0.state().peer_to_cancel(&request.name);
+        if let Some(peer) = peer {
+            self.0.propose(cancel(peer)).await?;
+        }
+        self.change(cancel(request.name)).await
     }
 
     async fn update_job(
@@ -402,7 +450,7 @@ impl JobService for Jobs {
         &self,
         request: Request<ChangeJobsRequest>,
     ) -> Result<Response<ChangeJobsResponse>, Status> {
-        job_changes::run(&self.0, request.into_inner())
+        job_changes::run(&self.0, &client_name(&request), request.into_inner())
             .await
             .map(Response::new)
     }
@@ -454,6 +502,7 @@ impl JobService for Jobs {
         self.0.catch_up(request.metadata()).await?;
         let request = request.into_inner();
         let _: JobName = name("name", &request.name)?;
+        self.check_own_files(&request.name, &request.output_directory_id)?;
         logs::list(&self.0, &request).await.map(Response::new)
     }
 
@@ -464,6 +513,7 @@ impl JobService for Jobs {
         self.0.catch_up(request.metadata()).await?;
         let request = request.into_inner();
         let _: JobName = name("name", &request.name)?;
+        self.check_own_files(&request.name, &request.output_directory_id)?;
         logs::read_tree(&self.0, request).await.map(Response::new)
     }
 
@@ -474,6 +524,7 @@ impl JobService for Jobs {
         self.0.catch_up(request.metadata()).await?;
         let request = request.into_inner();
         let _: JobName = name("name", &request.name)?;
+        self.check_own_files(&request.name, &request.output_directory_id)?;
         logs::stream(Arc::clone(&self.0), &request).map(Response::new)
     }
 }

@@ -11,6 +11,7 @@ mod certificates;
 mod clusters;
 mod continuation;
 pub mod create_and_start;
+mod dependents;
 mod experiments;
 mod fields;
 mod file_servers;

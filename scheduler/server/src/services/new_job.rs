@@ -5,8 +5,8 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use trainyard_core::access::Need;
 use trainyard_proto::v1::{
-    CreateJobArrayRequest, Experiment, Job, JobContinuation, JobFile, JobSpec, ParameterSweep,
-    Role, SchedulingPriority,
+    CreateJobArrayRequest, Experiment, IfExists, Job, JobContinuation, JobFile, JobSpec,
+    ParameterSweep, Role, SchedulingPriority,
 };
 use trainyard_shared::file::{self, Format};
 use trainyard_shared::job::accessors::clusters;
@@ -18,7 +18,7 @@ use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceNam
 use trainyard_shared::validate;
 use trainyard_store::v1::{CreateExperiment, command::Kind};
 
-use super::continuation::Earlier;
+use super::continuation::{self, Earlier};
 use super::fields::{check, check_request_id, child, name, required};
 use super::job_secrets;
 use crate::agents::storage::write_problem;
@@ -77,6 +77,9 @@ pub(super) async fn prepare(
     let (mut sweep, mut warnings) = (request.sweep.or(file.sweep), file.warnings);
     spec.set_member = None;
     let earlier = Earlier::find(context, (&name, &user), &spec, sweep.is_some())?;
+    let continues = spec.if_exists() == IfExists::Continue;
+    continuation::check_with_dependents(request.with_dependents, continues)?;
+    warnings.extend((continues && earlier.is_none()).then(|| continuation::nothing_found(&name)));
     let target = (&name, &*user, request.validate_only);
     let (continuation, more) =
         complete_job(context, target, &mut spec, (sweep.as_mut(), earlier)).await?;
@@ -209,7 +212,7 @@ fn dependencies_of_others(
     let warning = |id: &String| {
         let owner = context
             .state()
-            .other_owner(user, &format!("{experiment}/jobs/{id}"))?;
+            .other_user_meant(user, &format!("{experiment}/jobs/{id}"))?;
         Some(format!(
             "the dependency {id} is a job of {owner}, because you have none with that name"
         ))

@@ -11,7 +11,7 @@ use trainyard_shared::names::JobName;
 use trainyard_shared::validate;
 use trainyard_store::v1::{CreateJobSet, NewSetJob};
 
-use super::continuation::Earlier;
+use super::continuation::{self, Earlier};
 use super::fields::{check, check_request_id, child};
 use super::job_secrets;
 use super::new_job::{self, read_file};
@@ -33,15 +33,19 @@ pub(super) async fn prepare(
     check_request_id(&request.request_id)?;
     let (mut entries, mut warnings) = entries(request.jobs, request.job_file).await?;
     check(&name, &validate::job_set(&entries))?;
+    check(&name, &validate::sibling_dependencies(name.id(), &entries))?;
     share_settings(&mut entries);
 
     let mut specs = entries.iter().flat_map(|entry| &entry.spec);
-    let earlier = if specs.any(|spec| spec.if_exists() == IfExists::Continue) {
+    let continues = specs.any(|spec| spec.if_exists() == IfExists::Continue);
+    continuation::check_with_dependents(request.with_dependents, continues)?;
+    let earlier = if continues {
         let found = context.state().set_to_continue(&user, name.as_str());
         found.map_err(|refusal| status::refusal(&refusal))?
     } else {
         Vec::new()
     };
+    warnings.extend((continues && earlier.is_empty()).then(|| continuation::nothing_found(&name)));
 
     let (mut jobs, mut members) = (Vec::new(), Vec::new());
     for (index, entry) in entries.into_iter().enumerate() {
@@ -50,6 +54,7 @@ pub(super) async fn prepare(
             entry: entry.name.clone(),
             service: entry.service,
             restart_alone: entry.restart_alone,
+            ready_within: entry.ready_within,
             ..JobSetMember::default()
         };
         spec.set_member = Some(Box::new(member));

@@ -134,7 +134,15 @@ pub(super) async fn list_by_name<T: Paged>(
 
 /// Reads `filter` of a list.
 pub(super) fn filter(kind: FilterKind, text: &str) -> Result<Filter, Status> {
-    Filter::parse(kind, text).map_err(|error| at_position("filter", &error))
+    let filter = Filter::parse(kind, text).map_err(|error| at_position("filter", &error))?;
+    if filter
+        .arrays()
+        .any(|array| uuid::Uuid::try_parse(array).is_err())
+    {
+        let text = "`array` takes a UUID; `trainyard job show NAME` prints the filter for an array";
+        return Err(status::invalid_field("filter", text));
+    }
+    Ok(filter)
 }
 
 /// Reads `order_by` of a list.

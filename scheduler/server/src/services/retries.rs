@@ -6,8 +6,6 @@ use trainyard_proto::v1::{EnvironmentVariable, ExecutionState, JobSpec, RetrySec
 use trainyard_shared::job::encrypted_variables::is_encrypted;
 use trainyard_shared::job::inherited::is_inherited;
 use trainyard_shared::job::variables::MAX_VARIABLE_BYTES;
-use trainyard_shared::names::ids;
-use trainyard_shared::text::plural;
 use trainyard_shared::validate;
 use trainyard_store::v1::SecretValues;
 
@@ -16,9 +14,6 @@ use crate::auth;
 use crate::context::Context;
 use crate::rpc::status;
 use crate::secrets;
-
-/// Most jobs and arrays that a hint names.
-const MAX_NAMES: usize = 20;
 
 /// Refuses a retry without new values, if the job's encrypted variables were deleted.
 pub(super) fn check_kept(context: &Context, name: &str) -> Result<(), Status> {
@@ -151,26 +146,5 @@ pub(super) fn earlier_code(context: &Context, retried: &[String]) -> Option<Stri
     }
     spec.context.map(|_| {
         "the retry runs the earlier code, as --context sent it; to run changed code with the same files, repeat your `trainyard run` with --continue".to_owned()
-    })
-}
-
-/// Names the jobs that failed because these did, with the command that retries them.
-pub(super) fn failed_dependents(context: &Context, jobs: &[String]) -> Option<String> {
-    jobs.first()?;
-    let state = context.state();
-    let (count, names) = state.failed_dependents(jobs);
-    let first = if names.len() > MAX_NAMES {
-        "the first of "
-    } else {
-        ""
-    };
-    let names: Vec<_> = names.into_iter().take(MAX_NAMES).map(ids).collect();
-    let jobs = plural::count(count as u64, "dependent job");
-    let them = if count == 1 { "it" } else { "them" };
-    (count > 0).then(|| {
-        format!(
-            "{jobs} could not run, and will not start automatically; retry {first}{them} with: trainyard job retry {}",
-            names.join(" ")
-        )
     })
 }

@@ -19,9 +19,14 @@ use crate::error::Error;
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct JobArgs {
     /// Continue your last job with this name: the new job gets its output and working directories,
-    /// and --context replaces its code. That job must have finished
+    /// and --context replaces its code. That job must have finished. A sweep keeps its succeeded
+    /// jobs, and continues the others
     #[arg(long = "continue", conflicts_with = "new")]
     pub(crate) continues: bool,
+    /// With --continue: also retry your jobs that failed only because they depend on the earlier
+    /// job, through all stages
+    #[arg(long)]
+    pub(crate) with_dependents: bool,
     /// Start with empty directories even if the name is taken. As with --continue, the job's record
     /// then gets a number, and the plain name refers to your newest job
     #[arg(long)]
@@ -41,6 +46,9 @@ pub(crate) struct JobArgs {
     pub(crate) setup: Vec<String>,
     #[command(flatten)]
     environment: EnvironmentArgs,
+    /// Do not use the virtual or conda environment that is active in your shell
+    #[arg(long, conflicts_with = "venv")]
+    pub(crate) no_venv: bool,
     #[command(flatten)]
     secrets: SecretArgs,
     /// Mount a storage of the workspace at this path in the job, such as datasets:/data. Can be
@@ -60,6 +68,26 @@ impl JobArgs {
             .secret_files()
             .chain(self.secrets.files())
             .collect()
+    }
+
+    /// The virtual or conda environment that is active in the user's shell, unless the command line
+    /// chooses the job's programs itself.
+    pub(crate) fn active_venv(&self, spec: &JobSpec) -> Option<PathBuf> {
+        const VARIABLES: [&str; 2] = ["VIRTUAL_ENV", "CONDA_PREFIX"];
+        let mut names = spec.environment_variables.iter().map(|it| it.name.as_str());
+        let is_chosen = names.any(|name| name == "PATH" || VARIABLES.contains(&name));
+        if self.no_venv
+            || is_chosen
+            || spec.inherit_environment
+            || spec.container_settings.is_some()
+        {
+            return None;
+        }
+        let mut active = VARIABLES
+            .iter()
+            .filter_map(std::env::var_os)
+            .map(PathBuf::from);
+        active.find(|path| path.is_absolute() && path.join("bin").is_dir())
     }
 
     /// Applies every flag. The job must already have its toolkit and working directory.

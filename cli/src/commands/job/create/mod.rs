@@ -21,19 +21,21 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use trainyard_proto::v1::{
-    CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, Job, JobSpec, ParameterSweep,
+    CreateExperimentRequest, CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, Job,
+    JobSpec, ParameterSweep,
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::file::SWEEP;
-use trainyard_shared::job::accessors::{array_name, set_clusters};
+use trainyard_shared::job::accessors::{set_clusters, sweep_name};
 use trainyard_shared::job::sweep;
 use trainyard_shared::names::{ExperimentName, JobName};
 use trainyard_shared::text::json;
 use trainyard_shared::validate::{self, FieldViolation};
 
-use super::follow::{Follow, Options};
+use super::follow::{self, Follow, Options};
 use super::wait::wait_for;
 use crate::api::Api;
+use crate::api::errors::is_not_found;
 use crate::args::Format;
 use crate::args::defaults::{self, Key};
 use crate::args::job_name::{NameArg, flags, name_dependencies, with_workspace};
@@ -44,7 +46,7 @@ use crate::error::Error;
 use crate::input::job_file::{ParsedFile, Source};
 use crate::input::placeholders;
 use crate::output::console::{Console, note, warn};
-use crate::output::text::{count, last_segment};
+use crate::output::text::{count, ids, last_segment};
 use crate::output::{write, write_lines};
 use crate::wait::interruptible;
 pub(crate) use applied::{Applied, FieldFlags};
@@ -55,7 +57,8 @@ pub(crate) use parameters::SweepArgs;
 pub(crate) use resources::Priority;
 pub(super) use secrets::SecretArgs;
 pub(super) use set::refuse_sweep;
-pub(crate) use venv::use_active_venv;
+use trainyard_shared::job::accessors::split_number;
+pub(crate) use venv::{remark as venv_remark, use_active_venv};
 
 /// Jobs of a new set that are named.
 const SHOWN_JOBS: usize = 8;
@@ -78,7 +81,7 @@ pub(crate) struct CreateArgs {
     /// list `jobs` creates a set, and flags then apply to each of its jobs
     #[arg(short = 'f', long = "config-file", value_name = "FILE")]
     file: PathBuf,
-    /// Stream the job's output until it finishes. For an array or a set, report each job's result
+    /// Stream the job's output until it finishes. For an array or a set, each line starts with its job
     #[arg(long)]
     follow: bool,
     /// Have the schedulers validate the job, but create nothing
@@ -104,10 +107,21 @@ pub(crate) struct CreateArgs {
     sweep: SweepArgs,
 }
 
+impl CreateArgs {
+    fn then(&self) -> Then {
+        if self.follow {
+            Then::Follow
+        } else {
+            Then::Return
+        }
+    }
+}
+
 /// The job or array to create.
 pub(crate) struct Submission {
     pub(crate) spec: JobSpec,
     pub(crate) sweep: Option<ParameterSweep>,
+    pub(crate) with_dependents: bool,
 }
 
 pub(crate) enum Created {
@@ -120,7 +134,7 @@ impl Created {
     pub(crate) fn name(&self, wanted: JobName) -> JobName {
         let name = match self {
             Self::Job(job) => Some(job.name.as_str()),
-            Self::Array(array) => array.jobs.first().and_then(|job| array_name(job)),
+            Self::Array(array) => array.jobs.first().and_then(|job| sweep_name(job)),
         };
         name.and_then(|name| name.parse().ok()).unwrap_or(wanted)
     }
@@ -155,9 +169,11 @@ impl Submission {
                 job,
                 request_id: new_request_id(),
                 validate_only,
+                with_dependents: self.with_dependents,
                 ..Default::default()
             };
             let job = api.create_job(request).await?;
+            say_retried(&job.retried_dependents);
             warn(&job.warnings);
             return Ok(Created::Job(Box::new(job)));
         }
@@ -168,6 +184,7 @@ impl Submission {
             sweep: self.sweep.clone(),
             request_id: new_request_id(),
             validate_only,
+            with_dependents: self.with_dependents,
             ..Default::default()
         };
         let array = api.create_job_array(request).await?;
@@ -189,10 +206,31 @@ pub(super) async fn run(context: &Context, mut args: CreateArgs) -> Result<u8, E
     }
     let mut wanted = complete(&mut parsed, &name, &args)?;
     let api = context.api()?;
+    ensure_experiment(&api, &name, &args).await;
     if let Some(remark) = send_context(context, &api, (&name, &mut wanted.spec), &args).await? {
         note(&remark);
     }
     submit(context, api, name, wanted, &parsed, &args).await
+}
+
+/// Creates a missing experiment, as `trainyard run` does. The submission reports what has failed.
+async fn ensure_experiment(api: &Api, name: &JobName, args: &CreateArgs) {
+    let experiment = name.parent();
+    if !args.dry_run
+        && api
+            .get_experiment(experiment.as_str())
+            .await
+            .is_err_and(|it| is_not_found(&it))
+    {
+        let _ = api
+            .create_experiment(CreateExperimentRequest {
+                parent: experiment.parent().to_string(),
+                experiment_id: experiment.id().to_owned(),
+                experiment: Some(Default::default()),
+                request_id: new_request_id(),
+            })
+            .await;
+    }
 }
 
 /// Uploads the job's context, and looks up its dependencies. Returns what to tell the user.
@@ -227,7 +265,7 @@ async fn submit(
     let job = match created {
         Created::Job(job) => *job,
         Created::Array(array) => {
-            return report_array(context, &api, &name, &array, args.follow, args.dry_run).await;
+            return report_array(context, &api, &name, &array, args.then(), args.dry_run).await;
         }
     };
     if args.follow {
@@ -244,6 +282,26 @@ async fn submit(
         announce(context, &name, &job)?;
     }
     Ok(0)
+}
+
+fn say_retried(names: &[String]) {
+    if !names.is_empty() {
+        let names = Vec::from_iter(names.iter().map(|name| ids(name)));
+        note(&format!(
+            "trainyard: queued the dependents again: {}",
+            names.join(", ")
+        ));
+    }
+}
+
+/// What a command does after it has created an array or a set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Then {
+    Return,
+    /// Reports each job's result.
+    Wait,
+    /// Also prints the output of the jobs.
+    Follow,
 }
 
 /// The error if the job names no cluster, and the schedulers could not choose one.
@@ -266,14 +324,14 @@ pub(crate) fn announce(context: &Context, name: &JobName, job: &Job) -> Result<(
     Ok(())
 }
 
-/// Prints what was created. With `follow`, also waits for the array's jobs, and returns the status
-/// of the first that did not succeed.
+/// Prints what was created. After a wait, returns the status of the first job that did not
+/// succeed.
 pub(crate) async fn report_array(
     context: &Context,
     api: &Api,
     name: &JobName,
     array: &CreateJobArrayResponse,
-    follow: bool,
+    then: Then,
     dry_run: bool,
 ) -> Result<u8, Error> {
     match context.output().format() {
@@ -284,9 +342,16 @@ pub(crate) async fn report_array(
     if dry_run {
         return Ok(0);
     }
-    if follow {
-        let mut console = Console::standard();
-        return interruptible(wait_for(api, &array.jobs, true, &mut console)).await;
+    say_retried(&array.retried_dependents);
+    if then != Then::Return {
+        let wait = async {
+            if then == Then::Follow {
+                let options = Options::whole_job().quiet().without_result();
+                follow::group::run(api, &array.jobs, options, None).await?;
+            }
+            wait_for(api, &array.jobs, true, &mut Console::standard()).await
+        };
+        return interruptible(wait).await;
     }
     if context.output().format() == Format::Table {
         let experiment = name.experiment();
@@ -309,7 +374,19 @@ fn array_text(array: &CreateJobArrayResponse, name: &JobName, dry_run: bool) -> 
         (Some(only), _) => only.clone(),
         (None, _) => format!("{name}-0 and so on"),
     };
-    if dry_run {
+    let is_continued = array.kept > 0 || array.jobs.iter().any(|job| split_number(job).is_some());
+    if is_continued && array.set.is_empty() {
+        let verb = if dry_run {
+            "would continue"
+        } else {
+            "continued"
+        };
+        let new = count((array.size - array.kept).into(), "job");
+        format!(
+            "{verb} {new} of {name}; {} had succeeded (array {})\n",
+            array.kept, array.uid
+        )
+    } else if dry_run {
         format!("{jobs} can be created, {ends} (dry run: nothing was created)\n")
     } else if !array.set.is_empty() {
         let ids: Vec<&str> = array.jobs.iter().map(|job| last_segment(job)).collect();
@@ -333,7 +410,12 @@ fn complete(
         parsed.given_by_flag(field, flag);
     }
     let sweep = parsed.sweep_with(&args.sweep)?;
-    let wanted = Submission { spec, sweep };
+    let with_dependents = args.job.with_dependents;
+    let wanted = Submission {
+        spec,
+        sweep,
+        with_dependents,
+    };
     let violations = wanted.violations();
     if !violations.is_empty() {
         return Err(parsed.refusal(violations));
@@ -353,6 +435,10 @@ fn apply_flags(
     let applied = args.job.add_to(spec, account)?;
     given.extend(applied.given.into_iter().chain(args.directory.add_to(spec)));
     warn(&applied.warnings);
+    if let Some(venv) = args.job.active_venv(spec) {
+        use_active_venv(spec, &venv);
+        note(&format!("trainyard: {}", venv::remark(&venv)));
+    }
     let scripts = args.directory.context.as_deref().unwrap_or(Path::new("."));
     warn(slurm_directives(spec, scripts).as_slice());
     warn(command_checks::elastic_without_restarts(spec).as_slice());
@@ -581,6 +667,8 @@ mod tests {
     fn an_array_reports_its_first_and_last_job() {
         let name: JobName = "workspaces/w/experiments/e/jobs/j".parse().unwrap();
         let array = CreateJobArrayResponse {
+            kept: 0,
+            retried_dependents: Vec::new(),
             set: String::new(),
             uid: "u-1".into(),
             size: 2,

@@ -44,6 +44,7 @@ pub(super) async fn run(
         return Err(parsed.refusal(violations));
     }
     let api = context.api()?;
+    super::ensure_experiment(&api, &name, args).await;
     let mut reported = BTreeSet::new();
     for spec in jobs.iter_mut().flat_map(|entry| &mut entry.spec) {
         let remark = send_context(context, &api, (&name, spec), args).await?;
@@ -57,6 +58,7 @@ pub(super) async fn run(
         jobs,
         request_id: new_request_id(),
         validate_only: args.dry_run,
+        with_dependents: args.job.with_dependents,
         ..CreateJobSetRequest::default()
     };
     let set = api
@@ -65,5 +67,5 @@ pub(super) async fn run(
         .map_err(|status| parsed.explain(status))?;
     warn(&set.warnings);
     let name = set.set.parse().unwrap_or(name);
-    report_array(context, &api, &name, &set, args.follow, args.dry_run).await
+    report_array(context, &api, &name, &set, args.then(), args.dry_run).await
 }

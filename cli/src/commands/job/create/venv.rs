@@ -130,6 +130,14 @@ fn test(directory: &Path) -> String {
     }
 }
 
+/// Tells the user that the job gets the environment that is active in their shell.
+pub(crate) fn remark(venv: &Path) -> String {
+    format!(
+        "using the active environment {}, which --no-venv turns off",
+        venv.display()
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

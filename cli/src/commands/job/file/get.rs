@@ -17,6 +17,7 @@ use crate::storage::download::download;
 use crate::storage::pattern;
 use crate::storage::selection::Selection;
 use crate::storage::source::{JobDirectory, argument, join};
+use trainyard_shared::job::accessors::split_number;
 
 #[derive(Debug, Args)]
 pub(crate) struct GetArgs {
@@ -57,11 +58,14 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
     let mut failed = 0;
     for member in &members {
         job.top.name.clone_from(member);
+        // A continuation has the directory of the job whose place it took.
+        let id = last_segment(member);
+        let place = split_number(id).map_or(id, |(first, _)| first);
         match get(
             &job,
             &asked,
             may_search,
-            &args.to.join(last_segment(member)),
+            &args.to.join(place),
             args.ignore_times,
         )
         .await

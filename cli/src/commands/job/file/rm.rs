@@ -49,6 +49,12 @@ pub(super) async fn run(context: &Context, args: RmArgs) -> Result<(), Error> {
         .directory_id
         .clone()
         .map_or_else(|| result_directories(&job), |id| vec![id]);
+    if !job.continued_by.is_empty() && ids != ["stdouterr"] {
+        return Err(Error::failure(format!(
+            "{name} was continued by {0}, so the files are no longer its own; delete them from {0}",
+            crate::output::text::ids(&job.continued_by)
+        )));
+    }
     let mut places = Vec::new();
     for id in &ids {
         places.extend(

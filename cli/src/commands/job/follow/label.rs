@@ -78,6 +78,15 @@ impl Label {
         }
     }
 
+    /// As [`Self::prefix`], after the name of the job if several jobs are printed together.
+    pub(crate) fn prefix_with(&self, job: Option<&str>, several: bool) -> String {
+        match (job, self.prefix(several).strip_prefix('[')) {
+            (None, _) => self.prefix(several),
+            (Some(job), Some(own)) => format!("[{job} {own}"),
+            (Some(job), None) => format!("[{job}] "),
+        }
+    }
+
     /// Writes bytes of the file to the stream they belong to. The preparation's go to stderr, so
     /// that stdout carries the job alone.
     pub(crate) fn write(&self, console: &mut Console, data: &[u8]) -> Result<(), Error> {

@@ -7,6 +7,7 @@
 //! and stream, and [`lines`] keeps lines whole.
 
 mod cursor;
+pub(crate) mod group;
 mod interrupt;
 mod label;
 mod lines;
@@ -79,6 +80,8 @@ pub(crate) struct Options {
     asks: bool,
     /// Whether the steps that every job has leave no line.
     is_quiet: bool,
+    /// Whether the job's result is printed at the end.
+    has_result: bool,
 }
 
 impl Options {
@@ -90,6 +93,7 @@ impl Options {
             start: Start::Whole,
             asks: false,
             is_quiet: false,
+            has_result: true,
         }
     }
 
@@ -120,6 +124,14 @@ impl Options {
         }
     }
 
+    /// For a command that reports the results itself.
+    pub(crate) fn without_result(self) -> Self {
+        Self {
+            has_result: false,
+            ..self
+        }
+    }
+
     /// Makes Ctrl-C ask whether to detach, cancel the job, or continue.
     pub(crate) fn asking(self) -> Self {
         Self { asks: true, ..self }
@@ -133,6 +145,8 @@ pub(crate) struct Follow {
     options: Options,
     /// Only lines that contain this text are printed.
     only: Option<String>,
+    /// The job's name in each line, if other jobs are followed too.
+    tag: Option<String>,
     story: Narrator,
     /// The waiting reason that was last printed.
     explained: String,
@@ -159,6 +173,7 @@ impl Follow {
             console,
             options,
             only: None,
+            tag: None,
             story: Narrator::default(),
             explained: String::new(),
             job: None,
@@ -195,7 +210,7 @@ impl Follow {
         while !*self.ended.borrow() || self.is_open() {
             let ended = *self.ended.borrow();
             tokio::select! {
-                _ = &mut interrupt => {
+                _ = &mut interrupt, if self.tag.is_none() => {
                     self.interrupted().await?;
                     interrupt.set(tokio::signal::ctrl_c());
                 }
@@ -235,6 +250,7 @@ impl Follow {
     fn take(&mut self, job: Job) -> Result<(), Error> {
         for line in self.story.tell(&job) {
             match line {
+                Line::Routine(_) | Line::Lasts(_) | Line::Queued if self.tag.is_some() => {}
                 Line::Routine(_) if self.options.is_quiet => self.console.done_waiting(),
                 Line::Lasts(text) if self.options.is_quiet => {
                     self.console.waiting_on_terminal(&said(&text))
@@ -340,10 +356,11 @@ impl Follow {
                 .iter_mut()
                 .filter(|((attempt, _), _)| *attempt == key.0);
             for (label, lines) in others.filter_map(|(_, slot)| slot.as_mut()) {
-                lines.set_prefix(label.prefix(true));
+                lines.set_prefix(label.prefix_with(self.tag.as_deref(), true));
             }
         }
-        let lines = Lines::new(label.prefix(several)).only(self.only.as_deref());
+        let prefix = label.prefix_with(self.tag.as_deref(), several);
+        let lines = Lines::new(prefix).only(self.only.as_deref());
         let cursor = self.cursors.entry(key.clone()).or_default();
         let start = match cursor.offset {
             0 => self.options.start,
@@ -504,7 +521,8 @@ impl Follow {
 
     /// Prints a permanent line.
     fn say(&mut self, text: &str) {
-        self.console.line(&said(text));
+        let tag = self.tag.as_ref().map(|tag| format!("{tag}: "));
+        self.console.line(&said(&(tag.unwrap_or_default() + text)));
     }
 
     /// Handles Ctrl-C. Returns an error if the command should exit.
@@ -543,8 +561,8 @@ impl Follow {
                 self.name
             )));
         };
-        for line in result(&job) {
-            self.say(&line);
+        for line in result(&job).iter().filter(|_| self.options.has_result) {
+            self.console.line(&said(line));
         }
         Ok(if self.options.own_exit_status {
             exit_status(&job)

@@ -16,6 +16,7 @@ use crate::commands::job::parameters::parameters;
 use crate::commands::job::show::{cluster, exit_code, nodes};
 use crate::output::table::Table;
 use crate::output::text::{age, last_segment, length, seconds_between, short_name, starts_in};
+use trainyard_shared::job::accessors;
 
 /// Maximum number of node names in a row.
 const MAX_NODES: usize = 3;
@@ -89,7 +90,13 @@ pub(super) fn viewed<'a>(
     let mut table = Table::new(&columns);
     for row in rows {
         let [job, ..] = row[..] else { continue };
-        let name = short_name(&job.name, is_any(parent));
+        let name = match (row.len() > 1, accessors::array_of(job)) {
+            // A full name is never ambiguous.
+            (true, Some(array)) if is_any(parent) => short_name(array, true),
+            _ if is_any(parent) => short_name(&job.name, true),
+            (true, Some(_)) => short_name(&shown_array(&row).unwrap_or_default(), false),
+            _ => accessors::short_name(job).to_owned(),
+        };
         let starts_in = |job: &Job| starts_in(starts.get(&job.name), now);
         let cells = if row.len() > 1 {
             of_array(&name, &row, now)
@@ -130,6 +137,20 @@ fn attempts(row: &[&Job]) -> String {
     }
 }
 
+/// Resource name of the array of these jobs, with its number if its name was used again.
+fn shown_array(jobs: &[&Job]) -> Option<String> {
+    let job = jobs
+        .iter()
+        .find(|job| job.continuation.is_none())
+        .or(jobs.first())?;
+    let (name, array) = (accessors::array_of(job)?, job.array.as_ref()?);
+    Some(if job.short_name.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{name}-{}", accessors::array_number(job.number, array))
+    })
+}
+
 /// The jobs of each row.
 fn rows<'a>(jobs: &[&'a Job], is_folded: bool) -> Vec<Vec<&'a Job>> {
     let mut arrays: BTreeMap<&str, usize> = BTreeMap::new();
@@ -144,6 +165,8 @@ fn rows<'a>(jobs: &[&'a Job], is_folded: bool) -> Vec<Vec<&'a Job>> {
         let array = job.array.as_ref().map_or("", |array| array.uid.as_str());
         if !is_folded || arrays.get(array).is_none_or(|count| *count < FOLDED) {
             rows.push(vec![job]);
+        } else if !job.continued_by.is_empty() {
+            // Its continuation has its place in the row.
         } else if let Some(row) = places.get(array).and_then(|place| rows.get_mut(*place)) {
             row.push(job);
         } else {
@@ -175,11 +198,10 @@ fn of_job(name: String, job: &Job, now: &Timestamp) -> [String; 11] {
 }
 
 /// The summary row of an array: `lr-0..11`, `3 running, 8 queued`.
-fn of_array(name: &str, jobs: &[&Job], now: &Timestamp) -> [String; 11] {
+fn of_array(stem: &str, jobs: &[&Job], now: &Timestamp) -> [String; 11] {
     let [first, ..] = jobs else {
         return Default::default();
     };
-    let stem = name.rsplit_once('-').map_or(name, |(stem, _)| stem);
     let indexes = jobs
         .iter()
         .filter_map(|job| Some(job.array.as_ref()?.index));

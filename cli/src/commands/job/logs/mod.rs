@@ -22,7 +22,8 @@ use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use super::file;
 use super::follow::{
-    Attempts, Follow, Label, Lines, Options, has_reported_all_files, prefixes, reported_files,
+    Attempts, Follow, Label, Lines, Options, group, has_reported_all_files, prefixes,
+    reported_files,
 };
 use super::outcome::reasons;
 use super::selection::as_array;
@@ -33,7 +34,8 @@ use crate::args::job_name::{NameArg, flags};
 use crate::context::Context;
 use crate::error::{Error, INTERRUPTED};
 use crate::output::console::{Console, note};
-use crate::output::text::{copy_notice, last_segment};
+use crate::output::text::copy_notice;
+use crate::wait::interruptible;
 use start::Start;
 
 #[derive(Debug, Args)]
@@ -81,12 +83,21 @@ pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error>
     if members.is_empty() {
         return print(api, name, args).await;
     }
+    if args.follow && args.file.is_none() && !members.iter().all(has_ended) {
+        let attempts = args.attempt.map_or(Attempts::Latest, Attempts::Only);
+        let options = Options::of_logs(attempts, args.start());
+        let names = Vec::from_iter(members.into_iter().map(|job| job.name));
+        return interruptible(group::run(&api, &names, options, args.grep.as_deref())).await;
+    }
     let mut status = 0;
     for member in members {
         let Ok(name) = member.name.parse() else {
             continue;
         };
-        note(&format!("==> {} <==", last_segment(&member.name)));
+        note(&format!(
+            "==> {} <==",
+            trainyard_shared::job::accessors::short_name(&member)
+        ));
         if member.attempts.is_empty() && (!args.follow || has_ended(&member)) {
             note(&format!("no logs; the job is {}", shown_state(&member)));
             continue;
@@ -488,7 +499,7 @@ mod tests {
         let text = pick(&Job::default(), None, &name())
             .unwrap_err()
             .to_string();
-        assert!(text.contains("job explain -w w -e e -n j"), "{text}");
+        assert!(text.contains("job explain -n w/e/j"), "{text}");
     }
 
     #[test]

@@ -116,7 +116,7 @@ pub(crate) async fn config(context: &Context, args: &ConfigArgs) -> Result<u8, E
 
 /// `trainyard ssh-proxy`.
 pub(crate) async fn proxy(context: &Context, args: &ProxyArgs) -> Result<u8, Error> {
-    let job = args.name.find(context).await?;
+    let job = args.name.find_single(context).await?;
     let api = context.api()?;
     if args.part.wait {
         running::wait(&api, &job, &mut Console::standard()).await?;

@@ -36,7 +36,19 @@ pub(crate) async fn until_ended(
     known: bool,
     tell: impl FnMut(&str, &JobEnd, usize),
 ) -> Result<BTreeMap<String, JobEnd>, Error> {
+    until_each(api, names, known, has_ended, tell).await
+}
+
+/// As [`until_ended`], until `is_done` holds for each job.
+pub(crate) async fn until_each(
+    api: &Api,
+    names: &[String],
+    known: bool,
+    is_done: fn(&Job) -> bool,
+    tell: impl FnMut(&str, &JobEnd, usize),
+) -> Result<BTreeMap<String, JobEnd>, Error> {
     let mut waiting = UnfinishedJobs {
+        is_done,
         left: names.iter().cloned().collect(),
         ends: BTreeMap::new(),
         are_known: known,
@@ -50,6 +62,7 @@ struct UnfinishedJobs<T> {
     left: BTreeSet<String>,
     ends: BTreeMap<String, JobEnd>,
     are_known: bool,
+    is_done: fn(&Job) -> bool,
     tell: T,
 }
 
@@ -61,7 +74,7 @@ impl<T: FnMut(&str, &JobEnd, usize)> WaitCondition for UnfinishedJobs<T> {
     async fn fetch(&mut self, api: &Api) -> Result<(), Error> {
         for (name, job) in fetch(api, &self.left).await? {
             match job {
-                Some(job) if has_ended(&job) => self.end(name, JobEnd::Job(Box::new(job))),
+                Some(job) if (self.is_done)(&job) => self.end(name, JobEnd::Job(Box::new(job))),
                 Some(_) => {}
                 None if self.are_known => self.end(name, JobEnd::Deleted),
                 None => return Err(missing(&name)),
@@ -74,7 +87,7 @@ impl<T: FnMut(&str, &JobEnd, usize)> WaitCondition for UnfinishedJobs<T> {
     fn take(&mut self, event: WatchEvent) {
         let is_deleted = event.r#type() == WatchEventType::Deleted;
         match event.resource {
-            Some(watch_event::Resource::Job(job)) if has_ended(&job) => {
+            Some(watch_event::Resource::Job(job)) if (self.is_done)(&job) => {
                 self.end(event.name, JobEnd::Job(Box::new(job)));
             }
             None if is_deleted => self.end(event.name, JobEnd::Deleted),

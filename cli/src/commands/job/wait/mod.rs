@@ -18,7 +18,7 @@ use crate::error::{Error, FAILURE};
 use crate::output::console::Console;
 use crate::output::text::{count, last_segment};
 use crate::wait::interruptible;
-use many::{JobEnd, until_ended};
+use many::{JobEnd, fetch, until_ended};
 
 use trainyard_shared::job::accessors::is_late_replica;
 use trainyard_shared::job::error_code::ErrorCode;
@@ -75,7 +75,7 @@ pub(super) async fn wait_for(
     let waiting = |left: usize| format!("trainyard: waiting for {}", count(left as u64, "job"));
     console.waiting(&waiting(names.len()));
     let (mut limits, mut cancelled) = (BTreeSet::new(), 0_u64);
-    let ends = until_ended(api, names, known, |name, end, left| {
+    let mut tell = |name: &str, end: &JobEnd, left: usize| {
         match end {
             JobEnd::Job(job) => {
                 // A line for each job that a limit has cancelled would bury the failures.
@@ -95,8 +95,9 @@ pub(super) async fn wait_for(
         if left > 0 {
             console.waiting_on_terminal(&waiting(left));
         }
-    })
-    .await;
+    };
+    let mut names = names.to_vec();
+    let ends = until_settled(api, &mut names, known, &mut tell).await;
     console.done_waiting();
     let ends = ends?;
     if cancelled > 1 {
@@ -109,7 +110,43 @@ pub(super) async fn wait_for(
         "trainyard: {succeeded} of {} succeeded",
         count(names.len() as u64, "job")
     ));
-    Ok(overall(names, &ends))
+    Ok(overall(&names, &ends))
+}
+
+/// A job that has ended may be retried or continued while the others still run. This then waits
+/// for the new result, and puts the continuation into `names`.
+async fn until_settled(
+    api: &Api,
+    names: &mut [String],
+    known: bool,
+    tell: &mut impl FnMut(&str, &JobEnd, usize),
+) -> Result<BTreeMap<String, JobEnd>, Error> {
+    let mut ends = until_ended(api, names, known, &mut *tell).await?;
+    loop {
+        let mut again = BTreeMap::new();
+        for (name, now) in fetch(api, &ends.keys().cloned().collect()).await? {
+            let (Some(JobEnd::Job(before)), Some(now)) = (ends.get(&name), now) else {
+                continue;
+            };
+            if now.continued_by != before.continued_by && !now.continued_by.is_empty() {
+                again.insert(name, now.continued_by);
+            } else if now.uid == before.uid
+                && now.execution_state_transition_time != before.execution_state_transition_time
+            {
+                again.insert(name.clone(), name);
+            }
+        }
+        if again.is_empty() {
+            return Ok(ends);
+        }
+        for name in names.iter_mut() {
+            if let Some(next) = again.get(name) {
+                ends.remove(&std::mem::replace(name, next.clone()));
+            }
+        }
+        let next = Vec::from_iter(again.into_values());
+        ends.extend(until_ended(api, &next, true, &mut *tell).await?);
+    }
 }
 
 fn status_of(end: &JobEnd) -> u8 {

@@ -7,15 +7,15 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use trainyard_proto::v1::{DependencyCondition, ExecutionState, Job};
-use trainyard_shared::job::accessors::{array_name, is_final};
+use trainyard_shared::job::accessors::{array_name, is_final, sweep_name};
 use trainyard_shared::names::JobName;
 
 use crate::apply::context::{Context, fail_unstarted};
 use crate::apply::jobs::dependencies::{Waits, needs_result, unmet};
+use crate::model::levels::Feature;
 use crate::state::State;
 use crate::state::index::set_member;
 use crate::state::jobs::{Scan, Slot};
@@ -97,12 +97,12 @@ impl State {
         })
     }
 
-    /// Whether a member has failed, and no job has continued it to a success.
+    /// Whether a member has failed, and no job has continued it to a success. Below level 22, such a
+    /// job did not become a member.
     fn has_lasting_failure(&self, array: &str) -> bool {
         let named = self.named_like_members(array, false);
         let failed = named.filter(|(_, slot)| slot.state() == ExecutionState::Failed);
-        let jobs = failed.filter_map(|(name, slot)| slot.job(name));
-        jobs.filter(|job| job.array.is_some()).any(|job| {
+        failed.filter_map(|(name, slot)| slot.job(name)).any(|job| {
             let later = self.continued_by(&job);
             let later = later.and_then(|name| self.jobs.lean(&name));
             later.is_none_or(|later| later.execution_state() != ExecutionState::Succeeded)
@@ -117,8 +117,9 @@ impl State {
         array: &str,
         condition: DependencyCondition,
     ) -> Result<(), String> {
-        if array_name(job.as_str()) == Some(array) && self.indexes.sets.jobs(array).next().is_none()
-        {
+        let is_member = array_name(job.as_str()) == Some(array)
+            || self.level.has(Feature::SUCCESSORS) && sweep_name(job.as_str()) == Some(array);
+        if is_member && self.indexes.sets.jobs(array).next().is_none() {
             return Err(format!(
                 "the job is named like a member of the array {array}; choose another name"
             ));
@@ -194,9 +195,7 @@ impl State {
             .any(|(_, slot)| match slot {
                 Slot::Open(job, _) => {
                     let job = job.model();
-                    job.array.is_some()
-                        && job.attempts.is_empty()
-                        && !is_final(job.execution_state())
+                    job.attempts.is_empty() && !is_final(job.execution_state())
                 }
                 Slot::Sealed(..) => false,
             })
@@ -250,36 +249,36 @@ impl State {
         })
     }
 
-    /// The jobs of the set with this name, and those that are named like jobs of such an array.
+    /// The jobs of the set or array with this name. A continuation stands in the place of the job
+    /// that it continues.
     pub(crate) fn named_like_members<'a>(
         &'a self,
         array: &'a str,
         only_open: bool,
     ) -> impl Iterator<Item = (&'a Arc<str>, Slot<'a>)> {
-        let (from, to) = (format!("{array}-0"), format!("{array}-:"));
         let scan = Scan {
             only_open,
             ..Scan::default()
         };
-        let jobs = self
-            .jobs
-            .by_name(Bound::Included(&from), Bound::Excluded(&to), scan);
+        let jobs = self.records_of_sweep(array, scan);
         let of_set = self
             .indexes
             .sets
             .jobs(array)
             .filter_map(|name| self.jobs.slot(name));
         let of_set = of_set.filter(move |(_, slot)| !only_open || matches!(slot, Slot::Open(..)));
-        let is_named = move |name: &str| {
-            array_name(name) == Some(array) && self.indexes.sets.of(name).is_none()
-        };
-        of_set.chain(jobs.filter(move |(name, _)| is_named(name)))
+        of_set.chain(jobs.filter(|(_, slot)| !slot.is_continued()))
     }
 }
 
 /// The entries of `waiting_for` by which jobs can wait for this array.
 pub(super) fn entries(array: &str) -> [String; 3] {
     [result_entry(array), end_entry(array), start_entry(array)]
+}
+
+/// The array for which this entry of `waiting_for` waits.
+pub(super) fn awaited_array(entry: &str) -> Option<&str> {
+    entry.split_once("-*").map(|(array, _)| array)
 }
 
 fn result_entry(array: &str) -> String {

@@ -23,6 +23,7 @@ use trainyard_shared::validate::{self, FieldViolation, MAX_RESOURCE_BYTES, viola
 use trainyard_store::v1::CreateJobArray;
 
 use crate::apply::context::{Applied, Context, Prepared, parse, required};
+use crate::apply::jobs::sweep_continuation;
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::rules::job_admission::Request;
@@ -216,6 +217,9 @@ impl State {
         context: &mut Context,
         command: &CreateJobArray,
     ) -> Applied {
+        if sweep_continuation::applies(command) {
+            return self.continue_sweep(context, command);
+        }
         let NewArray { name, answer, jobs } = match self.prepare_job_array(context, command)? {
             Prepared::Made(reply) => return Ok(*reply),
             Prepared::New(array) => *array,
@@ -372,7 +376,7 @@ pub(in crate::apply) fn member_name(
     })
 }
 
-fn in_sweep(mut violations: Vec<FieldViolation>) -> Vec<FieldViolation> {
+pub(super) fn in_sweep(mut violations: Vec<FieldViolation>) -> Vec<FieldViolation> {
     for violation in &mut violations {
         violation.field = format!("parameterSweep.{}", violation.field);
     }

@@ -20,7 +20,9 @@ use crate::apply::context::{
 use crate::apply::jobs::dependencies::{CONDITION, Waits};
 use crate::apply::jobs::running::check_update;
 use crate::model::job::{COMMENT, DISPLAY_NAME};
-use crate::model::job::{has_secrets, is_batch_job, is_early, is_over, limit_s, order_key};
+use crate::model::job::{
+    has_secrets, is_batch_job, is_early, is_over, keys_of, limit_s, order_key,
+};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Refusal, Reply};
 use crate::model::sets::is_service;
@@ -267,6 +269,9 @@ impl State {
                 "{name} was continued by {later}, which has its files now; retry that job, or continue it"
             ));
         }
+        if let Some(why) = self.lost_files(&job) {
+            return refuse(format!("{why}; pass --continue to run it again"));
+        }
         self.check_may_start(&job)?;
         if self.is_orphan(&job) {
             return refuse(format!(
@@ -339,6 +344,7 @@ impl State {
                 ));
             }
         };
+        self.check_no_reader(keys_of(&job), &job, &waiting_for)?;
         let counted = Amount::stored(job.size, self.jobs.model(name).is_none());
         let request = Request::change(&job, &spec, None)
             .adding(Amount::submitted(1, job.size).minus(counted))
@@ -346,6 +352,10 @@ impl State {
         self.admit_job(&context.user, &job, request)?;
         waiting_for.extend(self.singleton_wait(&job, true));
         let has_number = job.number > 0;
+        if self.level.has(Feature::SUCCESSORS) {
+            context.rewrites.add(&job, false);
+            context.rewrites.writers.push(name.to_owned());
+        }
         drop(job);
         let number = (!has_number).then(|| self.take_numbers(1));
         self.reopen_job(name);

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use trainyard_proto::v1::{
-    BatchAiError, DependencyCondition, ExecutionState, JobDependency, JobSpec, ResourceId,
+    BatchAiError, DependencyCondition, ExecutionState, Job, JobDependency, JobSpec, ResourceId,
 };
-use trainyard_shared::job::accessors::{detail, has_ended};
+use trainyard_shared::job::accessors::{detail, has_ended, is_provisional};
 use trainyard_shared::names::JobName;
 use trainyard_shared::validate::{FieldViolation, violation};
 
@@ -50,7 +50,12 @@ impl State {
                     let meant = known.entry(name.clone());
                     meant.or_insert_with(|| self.name_meant(user, &name)).clone()
                 });
-                let name = meant.flatten().unwrap_or(name);
+                let name = match meant {
+                    Some(Some(meant)) => meant,
+                    Some(None) => self.outdated_name(&name).map_or(Ok(name), Err)?,
+                    None => name,
+                };
+                let name = self.current_dependency(name)?;
                 let is_array = self.level.has(Feature::DEPENDENCY_KINDS)
                     && (dependency.array || !self.jobs.contains(&name))
                     && self.array_summary(context, &name).exists();
@@ -80,6 +85,27 @@ impl State {
         violations
     }
 
+    /// A dependency on a job that was continued is one on the job that has its files now.
+    fn current_dependency(&self, name: String) -> Result<String, String> {
+        if !self.level.has(Feature::SUCCESSORS) {
+            return Ok(name);
+        }
+        let name = self.current_name(&name).unwrap_or(name);
+        let set = self.indexes.sets.jobs(&name).next();
+        let job = self.jobs.lean(set.map_or(&*name, |first| first));
+        match job.and_then(|job| self.lost_files(&job)) {
+            Some(why) => Err(format!(
+                "{why}; continue it again, or depend on another job"
+            )),
+            None => Ok(name),
+        }
+    }
+
+    /// Whether the job has finished, and nothing can undo its result but a user.
+    pub(in crate::apply) fn has_result(&self, job: &Job) -> bool {
+        has_ended(job) && !(self.level.has(Feature::FINAL_RESULTS) && is_provisional(job))
+    }
+
     /// What is left to wait for of dependencies with full names.
     pub(in crate::apply) fn wait_for(
         &self,
@@ -105,7 +131,7 @@ impl State {
             if dependency.condition() == DependencyCondition::Start && !job.attempts.is_empty() {
                 continue;
             }
-            if !has_ended(&job) {
+            if !self.has_result(&job) {
                 waiting.push(name.to_owned());
             } else if fails(dependency, job.execution_state()) {
                 return Waits::InVain(unmet(name, job.execution_state()));
@@ -132,7 +158,8 @@ impl State {
                 let is_known = if dependency.array {
                     self.array_summary(context, name).has_known_result()
                 } else {
-                    self.jobs.contains(name)
+                    let job = self.jobs.slot(name);
+                    job.is_some_and(|(_, slot)| !slot.is_continued())
                 };
                 (!is_known).then_some(name)
             })

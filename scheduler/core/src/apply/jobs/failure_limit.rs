@@ -5,7 +5,7 @@
 //! cancelled only with `cancelRunningJobs`.
 
 use trainyard_proto::v1::{AttemptOutcome, BatchAiError, ExecutionState, FailureCause, Job};
-use trainyard_shared::job::accessors::{array_name, has_ended};
+use trainyard_shared::job::accessors::{has_ended, sweep_name};
 use trainyard_shared::job::error_code::ErrorCode;
 
 use crate::model::job::is_queued;
@@ -25,7 +25,7 @@ impl State {
             .jobs
             .lean(name)
             .filter(|job| self.is_own_failure(job))?;
-        let (array, stem) = (job.array.as_ref()?, array_name(name)?);
+        let (array, stem) = (job.array.as_ref()?, sweep_name(name)?);
         let is_member = |other: &Job| other.array.iter().any(|member| member.uid == array.uid);
         let open = self.named_like_members(stem, true).map(|(name, _)| name);
         let mut rest = open

@@ -4,17 +4,16 @@
 use std::collections::BTreeMap;
 
 use trainyard_proto::v1::{Job, JobDependency, JobInput, ResourceId};
+use trainyard_shared::job::accessors::array_of;
 use trainyard_shared::job::continuation::output_segment;
+use trainyard_shared::job::set;
 use trainyard_shared::job::storage::{NONE, OUTPUT, directory, expanded};
 use trainyard_shared::names::{ids, last_segment};
 
+use crate::model::job::dependency_id as id_of;
 use crate::model::levels::Feature;
 use crate::rules::job_names::without_number;
 use crate::state::State;
-
-fn id_of(dependency: &JobDependency) -> &str {
-    dependency.job.as_ref().map_or("", |job| &job.id)
-}
 
 impl State {
     /// The inputs of a new job, from its dependencies as they were written and with full names.
@@ -81,6 +80,18 @@ impl State {
         Some(input)
     }
 
+    /// Whether the job or set `name` is that of `job`, or has not started and depends on `job`.
+    fn comes_after(&self, name: &str, job: &Job) -> bool {
+        let is_own = |name: &str| name == job.name || set::name(job) == Some(name);
+        let Some(later) = self.job_or_member(name) else {
+            return false;
+        };
+        let mut dependencies = later.spec.iter().flat_map(|spec| &spec.depends_on);
+        set::name(&later).is_some_and(is_own)
+            || later.attempts.is_empty()
+                && dependencies.any(|it| is_own(id_of(it)) || array_of(job) == Some(id_of(it)))
+    }
+
     /// For a retry: a dependency that was continued is replaced by the job that has its files now.
     /// Returns the inputs. A job that has not started also takes those of a dependency that was
     /// deleted and created again.
@@ -89,20 +100,27 @@ impl State {
         job: &Job,
         dependencies: &mut [JobDependency],
     ) -> Vec<JobInput> {
+        let has_successors = self.level.has(Feature::SUCCESSORS);
         let mut inputs = job.inputs.clone();
         for dependency in dependencies {
             let input = inputs.iter_mut().find(|it| it.job == id_of(dependency));
             let later = match self.jobs.lean(id_of(dependency)) {
                 Some(on) => self.continued_by(&on),
                 None => (input.iter())
-                    .find_map(|input| self.jobs_with_files(&input.path_segment).pop())
-                    .filter(|last| last.sequence > job.sequence)
-                    .map(|last| last.name.clone()),
+                    .find_map(|input| self.newest_with_files(&input.path_segment))
+                    .filter(|last| last.sequence > job.sequence || has_successors)
+                    .map(|last| last.name.clone())
+                    .or_else(|| {
+                        self.current_name(id_of(dependency))
+                            .filter(|_| has_successors)
+                    }),
             };
             let of_set = |later: &String| self.indexes.sets.of(later).filter(|_| dependency.array);
             let later = later.map(|later| of_set(&later).map_or(later, str::to_owned));
             // A job may depend on the job that it continues.
-            let later = later.filter(|later| *later != job.name);
+            let later = later.filter(|later| {
+                *later != job.name && !(has_successors && self.comes_after(later, job))
+            });
             let is_rebound = later.is_some() || job.attempts.is_empty();
             if let Some(id) = later {
                 dependency.job = Some(ResourceId { id });

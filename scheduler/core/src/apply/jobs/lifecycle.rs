@@ -42,9 +42,10 @@ use trainyard_store::v1::{
 use crate::apply::context::{
     Applied, Context, Prepared, alive, check_etag, fail_unstarted, parse, required, set_state,
 };
+use crate::apply::jobs::continuation::continuation_of;
 use crate::apply::jobs::dependencies::Waits;
 use crate::apply::jobs::failure_limit;
-use crate::model::job::{cluster_of, is_early, is_over, is_queued, open_attempt};
+use crate::model::job::{cluster_of, is_early, is_over, is_queued, keys_of, open_attempt};
 use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::model::replay::wording;
@@ -60,13 +61,19 @@ use crate::state::jobs::variables::Variables;
 pub(super) const REUSE_HINT: &str = ". To use the name again, pass --continue, which keeps the files of your \
     last job with that name, or --new, which starts with empty directories (ifExists in a job file)";
 
+/// A job that can be created, and the one that it continues.
+pub(in crate::apply) struct NewJob {
+    pub(in crate::apply) job: Job,
+    earlier: Option<Job>,
+}
+
 impl State {
     /// The checking half of [`State::create_job`]; changes nothing.
     pub(in crate::apply) fn prepare_job(
         &self,
         context: &Context,
         command: &CreateJob,
-    ) -> Result<Prepared<Job>, Refusal> {
+    ) -> Result<Prepared<NewJob>, Refusal> {
         let wanted = required(&command.job, "job")?;
         let parsed = parse::<JobName>(&wanted.name)?;
         let spec = wanted.spec.clone().unwrap_or_default();
@@ -81,18 +88,24 @@ impl State {
             return reply.map(|made| Prepared::Made(Box::new(made)));
         }
         self.parent_experiment(&parsed.experiment())?;
-        let continuation = self.continuation_for(wanted)?;
+        let earlier = self.earlier_job(wanted)?;
         let size = self.job_size(&spec, &command.secrets, &[]);
-        let appends = command.append_number || may_append && self.is_name_taken(parsed.as_str());
-        let (parsed, number) = self.numbered(parsed, 1, appends)?;
+        let stem = self.name_after(earlier.as_ref())?;
+        let appends = command.append_number
+            || stem.is_some()
+            || may_append && self.is_name_taken(parsed.as_str());
+        let (parsed, number) = self.numbered(stem.unwrap_or(parsed), 1, appends)?;
         let job = self.new_job(context, &parsed, wanted.uid.clone(), spec, wanted)?;
         self.admit_job(&context.user, &job, Request::create(1, size))?;
-        Ok(Prepared::New(Box::new(Job {
+        self.check_no_reader(earlier.iter().flat_map(keys_of), &job, &job.waiting_for)?;
+        let job = Job {
             number,
             size,
-            continuation,
+            continuation: earlier.as_ref().map(continuation_of),
+            array: earlier.as_ref().and_then(|job| self.place_after(job)),
             ..job
-        })))
+        };
+        Ok(Prepared::New(Box::new(NewJob { job, earlier })))
     }
 
     pub(in crate::apply) fn create_job(
@@ -100,16 +113,19 @@ impl State {
         context: &mut Context,
         command: &CreateJob,
     ) -> Applied {
-        let job = match self.prepare_job(context, command)? {
+        let NewJob { job, earlier } = match self.prepare_job(context, command)? {
             Prepared::Made(reply) => return Ok(*reply),
-            Prepared::New(job) => job,
+            Prepared::New(new) => *new,
         };
         self.requests
             .remember(&command.request_id, &job.name, &job.uid);
         self.use_numbers(job.number, 1);
         self.keep_secrets(&job.name, &command.secrets.as_slice().into());
-        self.insert_job(context, Job::clone(&job).into(), Variables::default());
-        Ok(Reply::Job(job))
+        let mut stored = job.clone();
+        let variables = Variables::take(&mut stored);
+        self.insert_job(context, stored.into(), variables);
+        self.hand_over(context, earlier.as_slice(), std::slice::from_ref(&job.name));
+        Ok(Reply::Job(Box::new(job)))
     }
 
     /// The experiment that is to hold a new job.
@@ -381,7 +397,13 @@ impl State {
                     changed.extend(self.release_array_dependents(context, array, state));
                     changed.extend(self.release_at_array_start(context, array));
                 }
-                changed.extend(self.release_dependents(context, &name, state));
+                if self
+                    .jobs
+                    .model(&name)
+                    .is_none_or(|job| self.has_result(job))
+                {
+                    changed.extend(self.release_dependents(context, &name, state));
+                }
                 changed.extend(self.release_singletons(&name, sequence));
             } else if !was_queued {
                 self.check_requeued(context, &name);

@@ -16,6 +16,7 @@ use crate::apply::jobs::arrays::MAX_BYTES;
 use crate::apply::jobs::continuation::continuation_of;
 use crate::apply::jobs::lifecycle::REUSE_HINT;
 use crate::model::capacity::count;
+use crate::model::job::keys_of;
 use crate::model::outcome::{Refusal, Reply};
 use crate::rules::job_admission::Request;
 use crate::rules::job_names::reuses_name;
@@ -23,8 +24,8 @@ use crate::state::State;
 use crate::state::index::user_totals::Amount;
 use crate::state::jobs::variables::Variables;
 
-/// The jobs in order, each with the index of its entry.
-pub(in crate::apply) struct NewSet(Vec<(usize, Job)>);
+/// The jobs in order, each with the index of its entry; and the jobs of the set that they continue.
+pub(in crate::apply) struct NewSet(Vec<(usize, Job)>, Vec<Job>);
 
 impl NewSet {
     pub(in crate::apply) fn reply(&self) -> Reply {
@@ -85,11 +86,9 @@ impl State {
 
         let is_taken = self.is_name_taken(parsed.as_str())
             || (members.iter()).any(|(.., id)| self.jobs.contains(&format!("{parsed}-{id}")));
-        let (size, appends) = (
-            count(members.len()),
-            command.append_number || may_append && is_taken,
-        );
-        let (name, number) = self.numbered(parsed, size, appends)?;
+        let (size, stem) = (count(members.len()), self.name_after(earlier.first())?);
+        let appends = command.append_number || stem.is_some() || may_append && is_taken;
+        let (name, number) = self.numbered(stem.unwrap_or(parsed), size, appends)?;
         if self.job_or_member(name.as_str()).is_some() {
             let mut refusal = Refusal::already_exists(name.as_str());
             refusal.message.push_str(REUSE_HINT);
@@ -153,7 +152,12 @@ impl State {
             ));
         }
         self.admit_job(&context.user, template, Request::default().adding(added))?;
-        Ok(Prepared::New(Box::new(NewSet(jobs))))
+        // The jobs start together, so each waits for what any of them does.
+        let waits_for = Vec::from_iter(jobs.iter().flat_map(|(_, job)| job.waiting_for.clone()));
+        if let Some((_, first)) = jobs.first() {
+            self.check_no_reader(earlier.iter().flat_map(keys_of), first, &waits_for)?;
+        }
+        Ok(Prepared::New(Box::new(NewSet(jobs, earlier))))
     }
 
     pub(in crate::apply) fn create_job_set(
@@ -161,7 +165,7 @@ impl State {
         context: &mut Context,
         command: &CreateJobSet,
     ) -> Applied {
-        let NewSet(jobs) = match self.prepare_job_set(context, command)? {
+        let NewSet(jobs, earlier) = match self.prepare_job_set(context, command)? {
             Prepared::Made(reply) => return Ok(*reply),
             Prepared::New(set) => *set,
         };
@@ -178,6 +182,7 @@ impl State {
             let variables = Variables::take(&mut job);
             self.insert_job(context, job.into(), variables);
         }
+        self.hand_over(context, &earlier, &response.jobs);
         context.sets.insert(response.set.clone());
         Ok(Reply::JobArray(response))
     }

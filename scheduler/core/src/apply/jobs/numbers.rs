@@ -3,13 +3,12 @@
 
 use std::ops::Bound;
 
-use trainyard_shared::job::accessors::array_name;
+use trainyard_shared::job::accessors::{FIRST_NUMBER as FIRST, array_name};
 use trainyard_shared::names::JobName;
 
 use crate::apply::context::parse;
 use crate::model::levels::Feature;
 use crate::model::outcome::Refusal;
-use crate::rules::job_names::FIRST_NUMBER as FIRST;
 use crate::state::State;
 
 /// Numbers are below this, as in Slurm.
@@ -94,7 +93,16 @@ impl State {
         append_number: bool,
     ) -> String {
         let made = self.requests.get(request_id).map(|(made, _)| made);
-        let numbered = made.filter(|made| append_number && array_name(made) == Some(name.as_str()));
+        let is_continuation = |made: &str| {
+            let job = self
+                .job_or_member(made)
+                .filter(|_| self.level.has(Feature::SUCCESSORS));
+            job.is_some_and(|job| job.continuation.is_some())
+        };
+        // A continuation is named after the earlier job, however the user has named that job.
+        let numbered = made.filter(|made| {
+            append_number && (array_name(made) == Some(name.as_str()) || is_continuation(made))
+        });
         numbered.unwrap_or(name.as_str()).to_owned()
     }
 

@@ -47,7 +47,7 @@ impl State {
 
         let stays_queued =
             old.is_none_or(is_queued) && self.jobs.model(name).is_some_and(is_queued);
-        if stays_queued || old.is_some_and(has_ended) {
+        if stays_queued || old.is_some_and(|old| self.has_result(old)) {
             return;
         }
         let Some(new) = self.jobs.lean(name) else {
@@ -64,7 +64,7 @@ impl State {
             }
             return;
         };
-        if has_ended(&new) {
+        if self.has_result(&new) {
             let new = new.into_owned();
             return self.report_end(context, &new, arrays);
         }

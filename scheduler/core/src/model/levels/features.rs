@@ -155,4 +155,11 @@ impl Feature {
     pub const LATE_REPLICAS: Self = Self(22);
     /// The credentials among a job's variables are stored encrypted, and kept for a retry.
     pub const ENCRYPTED_VARIABLES: Self = Self(22);
+    /// A short name means the newest job or one of its members, and a continuation takes the place
+    /// of the job that it continues.
+    pub const SUCCESSORS: Self = Self(22);
+    /// The success of a set's job counts only when the set has finished.
+    pub const FINAL_RESULTS: Self = Self(22);
+    /// A set can wait until its services accept connections.
+    pub const READY_SERVICES: Self = Self(22);
 }

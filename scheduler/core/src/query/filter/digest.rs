@@ -15,7 +15,7 @@ impl Filter {
             Slot::Sealed(..) | Slot::Open(..) => None,
         };
         let matches = || self.matches_digest(name, &digest?.map(|text| &**text));
-        self.admits(slot.state()) && self.admits_name(name) && matches() != Some(false)
+        self.admits(slot.reported_state()) && self.admits_name(name) && matches() != Some(false)
     }
 
     /// Whether a job with this resource name could match.
@@ -69,6 +69,7 @@ impl Filter {
                 Field::Failed => is(DisplayedState::Failed),
                 Field::Cancelled => is(DisplayedState::Cancelled),
                 Field::Held => is(DisplayedState::Held),
+                Field::Continued => Actual::Enumeration(facts.is_continued.into()),
                 Field::Idle => is(DisplayedState::Idle),
                 Field::Cluster if !facts.has_several_clusters => Actual::Text(digest.cluster),
                 Field::ToolType => Actual::Text(digest.tool_type),

@@ -27,7 +27,7 @@ use trainyard_proto::v1::{
     AllocationState, Cluster, ExecutionState, Job, Node, NodeState, PowerState, ProvisioningState,
     SchedulingPriority,
 };
-use trainyard_shared::job::accessors::is_final;
+use trainyard_shared::job::accessors::{is_final, reported_state};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::names::{ids, last_segment};
 use trainyard_shared::text::short_names::{self, spelled_out};
@@ -100,6 +100,8 @@ enum Field {
     Stalled,
     /// `state`, when it is compared with `held`.
     Held,
+    /// `state`, when it is compared with `continued`.
+    Continued,
     /// `state`, when it is compared with `idle`.
     Idle,
     /// `workspace/experiment/job`.
@@ -357,6 +359,14 @@ impl Filter {
         self.terms.is_empty()
     }
 
+    /// The texts that `array` must be equal to.
+    pub fn arrays(&self) -> impl Iterator<Item = &str> {
+        (self.terms.iter()).filter_map(|term| match (term.field, term.operator, &term.value) {
+            (Field::Array, Operator::Equal, Value::Text(text)) => Some(text.as_str()),
+            _ => None,
+        })
+    }
+
     /// Whether a job in this state could match.
     pub(crate) fn admits(&self, state: ExecutionState) -> bool {
         self.terms.iter().all(|term| match term.field {
@@ -389,9 +399,10 @@ impl Filter {
                 Field::Name => Actual::Text(&job.name),
                 Field::DisplayName => Actual::Text(display_name),
                 Field::Text => return term.matches_any(&job.name, display_name, job.number),
-                Field::State => Actual::Enumeration(job.execution_state),
+                Field::State => Actual::Enumeration(reported_state(job).into()),
                 Field::Stalled => is(DisplayedState::Stalled),
                 Field::Held => is(DisplayedState::Held),
+                Field::Continued => Actual::Enumeration((!job.continued_by.is_empty()).into()),
                 Field::Idle => is(DisplayedState::Idle),
                 Field::Succeeded => is(DisplayedState::Succeeded),
                 Field::Failed => is(DisplayedState::Failed),

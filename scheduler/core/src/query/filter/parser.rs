@@ -77,6 +77,7 @@ impl<'a> Reader<'a> {
             DisplayedState::Stalled if is_job_state => Field::Stalled,
             DisplayedState::Held if is_job_state => Field::Held,
             DisplayedState::Idle if is_job_state => Field::Idle,
+            _ if is_job_state && lower == "continued" => Field::Continued,
             _ if is_job_state && lower == "canceled" => Field::Cancelled,
             _ if (kind, field) == (Kind::Node, Field::State) && lower == "drained" => {
                 Field::Drained
@@ -84,9 +85,12 @@ impl<'a> Reader<'a> {
             _ => field,
         };
         let value = match field {
-            Field::Cancelled | Field::Drained | Field::Stalled | Field::Held | Field::Idle => {
-                Value::Enumeration(true.into())
-            }
+            Field::Cancelled
+            | Field::Continued
+            | Field::Drained
+            | Field::Stalled
+            | Field::Held
+            | Field::Idle => Value::Enumeration(true.into()),
             Field::Name | Field::Cluster | Field::BlamedNode => {
                 Value::Name(kind.name_of(field, &text, operator).map_err(error)?)
             }

@@ -22,6 +22,8 @@ use crate::query::lists::{JobScope, name_bounds, successor};
 use crate::state::State;
 use crate::state::jobs::{Scan, Slot};
 pub use order::SearchOrder;
+use trainyard_shared::job::accessors::array_of;
+
 use order::{Column, Entry, Key};
 use row::{Counts, Totals};
 
@@ -61,8 +63,8 @@ pub struct Search {
     jobs: u64,
     rows: u64,
     entries: Vec<Entry>,
-    /// By the sequence that the jobs of an array share.
-    arrays: BTreeMap<u64, Array>,
+    /// By UUID.
+    arrays: BTreeMap<String, Array>,
     texts: Texts,
 }
 
@@ -158,9 +160,18 @@ impl Search {
         };
         let facts = &digest.facts;
         let is_folded = self.query.folds_arrays && !digest.array.is_empty();
+        let is_ranked = matches!(self.query.order.column, Column::Metric(_));
+        // Its continuation has its place.
+        if facts.is_continued && (is_folded || is_ranked) {
+            return;
+        }
         if is_folded {
-            let array = self.arrays.entry(facts.order.0).or_default();
-            array.counts.add(facts.status);
+            if !self.arrays.contains_key(digest.array) {
+                self.arrays
+                    .insert(digest.array.to_owned(), Array::default());
+            }
+            (self.arrays.get_mut(digest.array).into_iter())
+                .for_each(|it| it.counts.add(facts.status));
         }
         let matches = |filter: &Filter| {
             let whole = || slot.job(name).is_some_and(|job| filter.matches_job(&job));
@@ -178,7 +189,7 @@ impl Search {
             Some(jobs) => *jobs += 1,
             None => drop(self.user_jobs.insert(digest.user.to_owned(), 1)),
         }
-        if is_folded && let Some(array) = self.arrays.get_mut(&facts.order.0) {
+        if is_folded && let Some(array) = self.arrays.get_mut(digest.array) {
             array.totals.add(facts, &self.now);
             if array.first.is_some() {
                 return;
@@ -191,7 +202,7 @@ impl Search {
             name: Arc::clone(name),
             is_of_array: !digest.array.is_empty(),
         };
-        match self.arrays.get_mut(&facts.order.0).filter(|_| is_folded) {
+        match self.arrays.get_mut(digest.array).filter(|_| is_folded) {
             Some(array) => array.first = Some(entry),
             None => self.entries.push(entry),
         }
@@ -260,12 +271,19 @@ impl Search {
                 let job = state.jobs.get(&entry.name)?;
                 // A job of the same name may have been created meanwhile.
                 let job = Some(job).filter(|job| job.sequence == entry.order.0)?;
-                Some(match self.arrays.get(&entry.order.0) {
-                    Some(array) if array.totals.jobs > 1 => JobRow {
+                let array = job.array.as_ref().and_then(|it| self.arrays.get(&it.uid));
+                Some(match array.zip(array_of(&job)) {
+                    Some((array, name)) if array.totals.jobs > 1 => JobRow {
                         array_counts: array.counts.by_word(),
+                        short_name: state.distinct_name(name, &job).unwrap_or_default(),
                         ..row::common(&job, &array.totals)
                     },
-                    _ => row::of_job(&job, &self.samples, &self.now),
+                    _ => JobRow {
+                        short_name: state.distinct_name(&job.name, &job).unwrap_or_default(),
+                        continued_by: (state.continued_by(&job))
+                            .unwrap_or_else(|| job.continued_by.clone()),
+                        ..row::of_job(&job, &self.samples, &self.now)
+                    },
                 })
             });
         SearchJobsResponse {

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use trainyard_shared::job::accessors::array_name;
+use trainyard_shared::job::accessors::sweep_name;
 use trainyard_shared::job::log_metrics::Score;
 use trainyard_shared::job::sweep::PREFIX;
 use trainyard_shared::names::last_segment;
@@ -81,7 +81,7 @@ impl Entry {
     /// The jobs of an array sort by index: `a-2` comes before `a-10`.
     fn name_key(&self) -> (&str, u32) {
         let id = last_segment(&self.name);
-        let stem = array_name(id).filter(|_| self.is_of_array);
+        let stem = sweep_name(id).filter(|_| self.is_of_array);
         (stem.unwrap_or(id), self.order.1)
     }
 }

@@ -198,7 +198,7 @@ impl SummaryPage {
         let request = &self.request;
         let key = |time: Timestamp| (time.seconds, time.nanos);
         let (end_seconds, end_nanos, ..) = end_key(job);
-        self.allows_state(job.execution_state())
+        self.allows_state(trainyard_shared::job::accessors::reported_state(job))
             && (!has_ended(job)
                 || request
                     .finished_since

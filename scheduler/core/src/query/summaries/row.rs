@@ -52,7 +52,7 @@ pub(super) fn summary(state: &State, job: &Job, request: &ListJobSummariesReques
         display_name: spec.display_name.clone(),
         user: job.user.clone(),
         clusters: clusters(job).map(str::to_owned).collect(),
-        state: job.execution_state,
+        state: accessors::reported_state(job).into(),
         creation_time: job.creation_time,
         node_count: spec.node_count,
         resources_per_node: spec.resources_per_node,

@@ -6,18 +6,11 @@ use std::sync::Arc;
 use trainyard_proto::v1::Job;
 use trainyard_shared::job::error_code::ErrorCode;
 
-use crate::model::job::{OrderKey, order_key};
+use crate::model::job::{OrderKey, dependency_key, order_key};
 use crate::model::maps::{edit_nested, remove_nested};
 
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Dependent {
-    pub(crate) name: Arc<str>,
-    /// Whether the job belongs to an array or a set.
-    pub(crate) is_member: bool,
-}
-
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct FailedDependents(BTreeMap<String, BTreeMap<OrderKey, Dependent>>);
+pub(crate) struct FailedDependents(BTreeMap<String, BTreeMap<OrderKey, Arc<str>>>);
 
 impl FailedDependents {
     /// To be called for every job that is over.
@@ -27,12 +20,8 @@ impl FailedDependents {
             return;
         }
         for dependency in dependencies(job) {
-            let dependent = Dependent {
-                name: Arc::clone(name),
-                is_member: job.array.is_some(),
-            };
             edit_nested(&mut self.0, dependency, |jobs| {
-                jobs.insert(order_key(job), dependent)
+                jobs.insert(order_key(job), Arc::clone(name))
             });
         }
     }
@@ -43,16 +32,16 @@ impl FailedDependents {
         }
     }
 
-    /// The jobs that name this job, array or set as a dependency.
+    /// The jobs that have a dependency with this [key](dependency_key).
     pub(crate) fn of<'a>(
         &'a self,
         dependency: &str,
-    ) -> impl Iterator<Item = (&'a OrderKey, &'a Dependent)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a OrderKey, &'a Arc<str>)> + use<'a> {
         self.0.get(dependency).into_iter().flatten()
     }
 }
 
 fn dependencies(job: &Job) -> impl Iterator<Item = &str> {
     let dependencies = job.spec.iter().flat_map(|spec| &spec.depends_on);
-    dependencies.flat_map(|it| &it.job).map(|it| &*it.id)
+    dependencies.map(|dependency| dependency_key(job, dependency))
 }

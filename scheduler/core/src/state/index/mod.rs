@@ -8,6 +8,8 @@ pub(crate) mod failed_checks;
 pub(crate) mod failed_dependents;
 pub(crate) mod fleet;
 pub(crate) mod queue;
+pub(crate) mod readers;
+pub(crate) mod reused_names;
 pub(crate) mod running;
 pub(crate) mod scripts;
 pub(crate) mod sets;
@@ -19,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::model::capacity::Holding;
-use crate::model::job::{EndKey, QueueKey, is_selective};
+use crate::model::job::{EndKey, OrderKey, QueueKey, is_selective};
 use crate::model::maps::{edit_nested, remove_nested};
 use crate::state::index::failed_checks::FailedChecks;
 use crate::state::index::failed_dependents::FailedDependents;
@@ -63,8 +65,11 @@ pub(crate) struct Indexes {
     pub(crate) divided: BTreeSet<String>,
     /// Nodes whose agents are of the last release. As up to date as `fleets`.
     pub(crate) older_agents: BTreeSet<String>,
-    /// The jobs that have the files of an earlier job or of a set, by the UUID in their path.
-    pub(crate) continuing: BTreeMap<String, BTreeSet<Arc<str>>>,
+    /// The jobs that have the files of an earlier job or of a set, by the UUID in their path, in
+    /// order of creation.
+    pub(crate) continuing: BTreeMap<String, BTreeMap<OrderKey, Arc<str>>>,
+    pub(crate) reused_names: reused_names::ReusedNames,
+    pub(crate) readers: readers::Readers,
     /// As up to date as `fleets`.
     pub(crate) architectures: architectures::Architectures,
     /// Nodes that no cluster holds.
@@ -180,29 +185,5 @@ pub(crate) fn set_member(
         if set.is_empty() {
             map.remove(key);
         }
-    }
-}
-
-/// As [`set_member`], for names that are shared with the table of jobs.
-pub(crate) fn set_name(
-    map: &mut BTreeMap<String, BTreeSet<Arc<str>>>,
-    key: &str,
-    name: &Arc<str>,
-    present: bool,
-) {
-    match map.get_mut(key) {
-        Some(names) if present => {
-            names.insert(Arc::clone(name));
-        }
-        Some(names) => {
-            names.remove(name);
-            if names.is_empty() {
-                map.remove(key);
-            }
-        }
-        None if present => {
-            map.insert(key.to_owned(), BTreeSet::from([Arc::clone(name)]));
-        }
-        None => {}
     }
 }

@@ -96,12 +96,6 @@ impl Sets {
         (self.rejoining.iter()).map(|(name, sequence)| (&**name, *sequence))
     }
 
-    /// The sets that were stored as `NAME-{number}`, and others whose names start like that.
-    pub(crate) fn numbered(&self, name: &str) -> impl Iterator<Item = &str> {
-        let sets = self.jobs.range(format!("{name}-0")..format!("{name}-:"));
-        sets.map(|(set, _)| &**set)
-    }
-
     /// Whether the job starts with a set that waits in several clusters.
     pub(crate) fn is_spanning(&self, job: &Job) -> bool {
         self.spanning.contains(&job.sequence)

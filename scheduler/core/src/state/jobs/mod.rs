@@ -34,6 +34,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use prost::Message;
 use trainyard_proto::v1::{Attempt, ExecutionState, Job, JobSpec};
+use trainyard_shared::job::accessors::reported_state;
 
 use crate::model::iterators::{interleave, is_empty, merge};
 use crate::model::job::{OrderKey, is_derived, is_over, order_key};
@@ -371,6 +372,27 @@ impl<'a> Slot<'a> {
             Self::Open(job, _) => job.model().execution_state(),
             Self::Sealed(job, _) => job.state(),
         }
+    }
+
+    /// See [`reported_state`]. Costs nothing.
+    pub(crate) fn reported_state(self) -> ExecutionState {
+        match self {
+            Self::Open(job, _) => reported_state(job.model()),
+            Self::Sealed(job, _) => job.state(),
+        }
+    }
+
+    /// Whether the job belongs to an array or a set. Costs nothing.
+    pub(crate) fn is_of_array(self) -> bool {
+        match self {
+            Self::Open(job, _) => job.model().array.is_some(),
+            Self::Sealed(job, _) => job.is_of_array,
+        }
+    }
+
+    /// Whether a continuation has taken the job's place. Costs nothing.
+    pub(crate) fn is_continued(self) -> bool {
+        matches!(self, Self::Sealed(job, _) if job.is_continued())
     }
 
     /// Without the variables that are kept apart.

@@ -26,6 +26,7 @@ const UID: u32 = 3;
 pub(crate) const SEGMENT: u32 = 9;
 const USER: u32 = 14;
 const ARRAY: u32 = 17;
+const CONTINUED_BY: u32 = 570;
 /// Field of `JobArrayMember`.
 const ARRAY_UID: u32 = 1;
 
@@ -38,7 +39,8 @@ pub(crate) struct Sealed {
     state: ExecutionState,
     /// The output directory's segment is made of name and UUID, and is not in the bytes.
     is_derived: bool,
-    is_of_array: bool,
+    pub(super) is_of_array: bool,
+    is_continued: bool,
     /// Computed by the first search that reads the job.
     digest: OnceLock<Arc<Digest<Arc<str>>>>,
 }
@@ -75,6 +77,7 @@ impl Sealed {
             state,
             is_derived,
             is_of_array: field(bytes, ARRAY).is_some(),
+            is_continued: field(bytes, CONTINUED_BY).is_some(),
             digest: OnceLock::new(),
         }
     }
@@ -92,6 +95,11 @@ impl Sealed {
     /// How it ended. Costs nothing.
     pub(crate) fn state(&self) -> ExecutionState {
         self.state
+    }
+
+    /// Whether `Job.continued_by` is stored. Costs nothing.
+    pub(crate) fn is_continued(&self) -> bool {
+        self.is_continued
     }
 
     /// The digest, if a search has computed it.
@@ -158,6 +166,9 @@ pub(crate) struct Finished {
     pub(crate) end: EndKey,
     /// Its user and its bytes, if any count against that user.
     pub(crate) stored: Option<(String, Amount)>,
+    /// Whether it has `ifExists`.
+    pub(crate) reuses_name: bool,
+    pub(crate) array: Option<JobArrayMember>,
     pub(crate) job: Sealed,
 }
 
@@ -182,13 +193,15 @@ impl Finished {
         }
         let end = job.execution_info.and_then(|info| info.end_time);
         let end = end.unwrap_or_default();
-        let index = job.array.map_or(0, |array| array.index);
+        let index = job.array.as_ref().map_or(0, |array| array.index);
         let stored = Amount::stored(job.size, true);
         Some(Self {
             name: job.name.into(),
             number: job.number,
             end: (end.seconds, end.nanos, job.sequence, index),
             stored: (stored.bytes > 0).then(|| (text(encoded, USER).to_owned(), stored)),
+            reuses_name: job.spec.is_some_and(|spec| spec.if_exists != 0),
+            array: job.array,
             job: Sealed::of_bytes(&without(encoded, &[NAME, SEGMENT]), state, true, beside),
         })
     }
@@ -199,6 +212,8 @@ impl Finished {
 struct Outline {
     #[prost(string, tag = "1")]
     name: String,
+    #[prost(message, optional, tag = "2")]
+    spec: Option<SpecOutline>,
     #[prost(string, tag = "3")]
     uid: String,
     #[prost(enumeration = "ExecutionState", tag = "6")]
@@ -221,6 +236,13 @@ struct Outline {
     size: Option<JobSize>,
     #[prost(message, optional, tag = "550")]
     continuation: Option<()>,
+}
+
+/// Of `JobSpec`.
+#[derive(Message)]
+struct SpecOutline {
+    #[prost(int32, tag = "550")]
+    if_exists: i32,
 }
 
 /// Of `ExecutionInfo`.

@@ -292,7 +292,11 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         inputs,
         // The jobs of a set never lead.
         set_phase: _,
+        // Only of finished jobs.
+        continued_by: _,
         // Never stored.
+        short_name: _,
+        retried_dependents: _,
         warnings: _,
     } = one;
     let same_array = match (array, &other.array) {

@@ -107,13 +107,10 @@ fn the_failed_dependents_of_a_set_are_found_until_they_are_deleted() {
     w.clean("rl");
     w.check();
     let retried = [job("rl-trainer")];
-    assert_eq!(
-        w.state.failed_dependents(&retried),
-        (1, vec![&*job("eval")])
-    );
+    assert_eq!(w.state.failed_dependents("", &retried), [job("eval")]);
     w.delete(&job("eval")).unwrap();
     w.check();
-    assert_eq!(w.state.failed_dependents(&retried), (0, vec![]));
+    assert!(w.state.failed_dependents("", &retried).is_empty());
 }
 
 #[test]
@@ -272,7 +269,7 @@ fn one_job_cancels_holds_and_retries_its_whole_set() {
     assert_eq!(w.error_code("rl-trainer"), "JobTerminated");
     change(&mut w, &["rl-server"], JobAction::Retry);
     w.plan();
-    assert!(w.explain("rl-server").summary.contains("job retry rl"));
+    assert!(w.explain("rl-server").summary.contains("job retry w/e/rl"));
     change(&mut w, &["rl-trainer"], JobAction::Retry);
     change(&mut w, &["rl-trainer"], JobAction::Hold);
     w.plan();
@@ -340,7 +337,10 @@ fn a_set_is_continued_only_as_a_whole_and_after_all_its_jobs() {
         later[0].continuation.as_ref().unwrap().job,
         job("rl-trainer")
     );
-    assert_eq!(w.state.find_job("", (E, "rl"), |_| true), [made.set]);
+    assert_eq!(
+        w.state.find_job(("", false), (E, "rl"), |_| true).unwrap(),
+        [made.set]
+    );
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod heterogeneous;
 mod life;
 mod queues;
+mod results;
 
 use trainyard_core::{Refusal, Reply};
 use trainyard_proto::v1::*;

@@ -180,6 +180,23 @@ impl World {
         }
     }
 
+    /// The node's agent registers again, as one of this release.
+    pub fn upgrade_agent(&mut self, id: &str) {
+        let node = self.state.node(&format!("nodes/{id}")).unwrap();
+        let mut inventory = node.inventory.unwrap();
+        inventory.feature_level = trainyard_shared::rpc::FEATURE_LEVEL;
+        let hello = Some(Hello {
+            node: id.into(),
+            inventory: Some(inventory),
+            agent_address: node.agent_address,
+            boot_id: node.boot_id,
+            node_class: node.node_class,
+            observed: Some(Observed::default()),
+            ..Default::default()
+        });
+        self.ok(Kind::RegisterNode(store::RegisterNode { hello }));
+    }
+
     pub fn try_job(&mut self, id: &str, spec: JobSpec, request_id: &str) -> Result<Reply, Refusal> {
         let uid = format!("uid-{id}-{}", self.log.len());
         self.apply(Kind::CreateJob(store::CreateJob {

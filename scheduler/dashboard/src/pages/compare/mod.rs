@@ -111,7 +111,7 @@ fn verdict(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Argument>]
                         (ranking.order().word()) "."
                     },
                     Some((score, job)) => p.verdict {
-                        "Best: " a href=(href(&job.name)) { (last(&job.name)) } " with " (ranking.metric) " " (short(score.best))
+                        "Best: " a href=(href(&job.name)) { (trainyard_shared::job::accessors::short_name(job)) } " with " (ranking.metric) " " (short(score.best))
                         @if job.execution_state() != ExecutionState::Succeeded { " " (badge(job)) }
                         @for argument in arguments.iter().take(1).flatten().take(6) { " " span.tag { (cut(&argument.to_string(), 80)) } }
                     },

@@ -27,7 +27,7 @@ pub(super) fn label<'a>(job: &Job, mut all: impl Iterator<Item = &'a Job>) -> St
     if all.any(|other| other.name != job.name && last(&other.name) == last(&job.name)) {
         ids(&job.name)
     } else {
-        last(&job.name).to_owned()
+        trainyard_shared::job::accessors::short_name(job).to_owned()
     }
 }
 

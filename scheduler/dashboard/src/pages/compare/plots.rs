@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::pages::job::curves::{self, CurveCache, Curves};
 use crate::pages::job::resource_usage::{self, GPU_PERCENT};
 use crate::view::chart::{Axis, Chart, LINES, Series, Unit};
-use crate::view::text::{href, last};
+use crate::view::text::href;
 
 /// Metrics that get a small chart below the large one.
 pub(super) const SMALL: usize = 3;
@@ -75,7 +75,7 @@ pub(crate) async fn curves(
     let drawn = html! {
         @if let Some(chart) = metric(&runs, &wanted.metric, true) { (chart) }
         @else { p.quiet { "The logs have no curve of this metric." } }
-        @for run in &runs { @if let Err(status) = &run.curves { p.remark { (last(&run.job.name)) ": " (status.message()) } } }
+        @for run in &runs { @if let Err(status) = &run.curves { p.remark { (trainyard_shared::job::accessors::short_name(&run.job)) ": " (status.message()) } } }
         div.small-charts {
             @for (_, name) in others { @if let Some(chart) = metric(&runs, name, false) { div { h2 { (name) } (chart) } } }
             @if let Some(chart) = utilisation(&runs) { div { h2 { "GPU utilisation" } (chart) } }

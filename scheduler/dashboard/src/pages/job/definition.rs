@@ -8,8 +8,7 @@ use trainyard_shared::job::shell::quote;
 use trainyard_shared::job::storage::expanded;
 use trainyard_shared::text::json::to_json;
 
-use super::lookup::{is_live, place};
-use crate::view::text::last;
+use super::lookup::is_live;
 
 /// Text with a button that copies it. The line break keeps a leading one of the text, which HTML
 /// would drop.
@@ -45,13 +44,7 @@ pub(super) fn tab(job: &Job) -> Html {
 
 /// The Connect tab.
 pub(super) fn connect(job: &Job) -> Html {
-    let (workspace, experiment) = place(job);
-    let flags = format!(
-        "-w {} -e {} -n {}",
-        quote(workspace),
-        quote(experiment),
-        quote(last(&job.name))
-    );
+    let flags = format!("-n {}", quote(&trainyard_shared::names::ids(&job.name)));
     let run = |verb: &str, rest: &str| format!("trainyard job {verb} {flags}{rest}");
     let serve = |program: &str, port: u16| {
         format!(

@@ -4,6 +4,7 @@ use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job, SchedulingPriority};
 use trainyard_shared::job::accessors::array_of;
+use trainyard_shared::job::accessors::short_name;
 use trainyard_shared::job::file_pattern;
 use trainyard_shared::limits::UNLIMITED_TIME_S;
 
@@ -36,7 +37,7 @@ pub(super) fn title(visitor: &Visitor, job: &Job, now: &Timestamp) -> Html {
             a href=(href(&format!("workspaces/{workspace}/experiments/{experiment}"))) { (experiment) }
         }
         div.title #head data-part {
-            h1 { (last(&job.name)) }
+            h1 { (short_name(job)) }
             (badge(job))
             @if state == ExecutionState::Terminating { span.quiet { "since " (ago(job.execution_state_transition_time.as_ref(), now)) } }
             span.space {}
@@ -108,6 +109,8 @@ pub(super) fn facts(job: &Job, now: &Timestamp) -> Html {
                     }
                 }))
             }
+            @if let Some(earlier) = &job.continuation { (fact("Continues", html! { a href=(href(&earlier.job)) { (ids(&earlier.job)) } })) }
+            @if !job.continued_by.is_empty() { (fact("Continued by", html! { a href=(href(&job.continued_by)) { (last(&job.continued_by)) } span.quiet { ", which has its files" } })) }
             @if !spec.comment.is_empty() { (fact("Comment", html! { (cut(&spec.comment, 200)) })) }
             @if let Some(path) = file_pattern::script_output(job) { (fact("Output file", html! { code { (cut(&path, 200)) } })) }
             @for (name, value) in parameters::of(job).take(NAMED) { (fact(name, html! { code { (cut(value, 80)) } })) }

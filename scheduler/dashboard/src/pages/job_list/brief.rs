@@ -13,7 +13,7 @@ use crate::assets;
 use crate::data::search;
 use crate::data::waiting::ReasonCache;
 use crate::view::job_state::job_badge;
-use crate::view::text::{above, link_below};
+use crate::view::text::above;
 
 /// Rows of a card.
 const LATEST: u32 = 6;
@@ -58,7 +58,7 @@ pub(crate) fn brief(rows: &Rows, otherwise: &str, now: &Timestamp) -> Html {
                         " " a href=[list.compare()] { "Compare" }
                         (progress(&row.array_counts))
                     } @else {
-                        (link_below(&row.name))
+                        a href=(crate::view::text::href(&row.name)) { (super::table::shown_name(row, &row.name)) } " " span.place { (above(&row.name)) }
                         @if !row.display_name.is_empty() { " " (crate::view::text::cut(&row.display_name, 60)) }
                         (attempts(row))
                         div.details { (details_of_job(row, &rows.reasons, now)) }

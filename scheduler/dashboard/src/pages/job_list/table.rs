@@ -65,7 +65,16 @@ pub(super) fn pattern(row: &JobRow) -> String {
         .array
         .as_ref()
         .and_then(|array| array_of_member(&row.name, array));
-    format!("{}-*", last(array.unwrap_or_default()))
+    format!("{}-*", shown_name(row, array.unwrap_or_default()))
+}
+
+/// The name that leads to the row's job or array, whose resource name is `name`.
+pub(super) fn shown_name<'a>(row: &'a JobRow, name: &'a str) -> &'a str {
+    if row.short_name.is_empty() {
+        last(name)
+    } else {
+        &row.short_name
+    }
 }
 
 /// `WORKSPACE/EXPERIMENT/UUID`, by which a form names the array of a job.
@@ -147,7 +156,7 @@ impl Table<'_> {
         } else {
             (
                 format!("job:{}", ids(&row.name)),
-                last(&row.name).to_owned(),
+                shown_name(row, &row.name).to_owned(),
             )
         };
         let details = self.details(row);

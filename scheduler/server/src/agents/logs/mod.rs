@@ -19,5 +19,6 @@ pub(crate) use copies::shared;
 pub use list::list;
 pub use relay::{LogStream, stream};
 pub use request::RequestedFile;
+pub(crate) use request::STDOUTERR;
 pub use tail::{newest, tail};
 pub use trees::{Batches, read_tree};

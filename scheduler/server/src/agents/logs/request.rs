@@ -8,7 +8,7 @@ use trainyard_shared::text::file_name;
 use crate::rpc::status;
 
 /// The directory that is meant when a request names none.
-pub(super) const STDOUTERR: &str = "stdouterr";
+pub(crate) const STDOUTERR: &str = "stdouterr";
 /// Longest name of a file.
 const MAX_FILE: usize = 255;
 /// Longest path of a directory.
@@ -99,10 +99,8 @@ pub(super) fn list_command(name: &str, attempt: u32, wanted: &RequestedFile) -> 
         return "trainyard job file list".to_owned();
     };
     let mut command = format!(
-        "trainyard job file list -w {} -e {} -n {} --attempt {attempt}",
-        job.workspace().id(),
-        job.experiment().id(),
-        job.id()
+        "trainyard job file list -n {} --attempt {attempt}",
+        names::ids(job.as_str())
     );
     if wanted.output_directory_id != STDOUTERR {
         command.push_str(" -d ");
@@ -128,7 +126,7 @@ mod tests {
             let wanted = RequestedFile::check(id, "", "a").unwrap();
             assert_eq!(
                 list_command(name, 2, &wanted),
-                format!("trainyard job file list -w w -e e -n j {end}")
+                format!("trainyard job file list -n w/e/j {end}")
             );
         }
     }

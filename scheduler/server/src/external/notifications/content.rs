@@ -193,11 +193,11 @@ impl Content {
             it.resource.split('/').collect::<Vec<_>>()[..]
         {
             lines.push(format!(
-                "Details: trainyard job show -w {workspace} -e {experiment} -n {job}"
+                "Details: trainyard job show -n {workspace}/{experiment}/{job}"
             ));
             if it.stall.is_some() {
                 lines.push(format!(
-                    "Stacks: trainyard job stacks -w {workspace} -e {experiment} -n {job}"
+                    "Stacks: trainyard job stacks -n {workspace}/{experiment}/{job}"
                 ));
             }
         }

@@ -99,7 +99,7 @@ async fn retire(context: &Arc<Context>, now: Timestamp, mut retired: Vec<Job>) -
         .collect();
     let dir = context.config.export_dir.clone();
     for job in &mut retired {
-        context.state().show_directories(job);
+        context.state().show_job(job);
     }
     if !write(move || export::jobs(&dir, &now, &retired)).await {
         return Step::Later(REPAIR);

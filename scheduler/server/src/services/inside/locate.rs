@@ -115,10 +115,8 @@ fn reachable(state: &State, name: &str) -> Result<String, Status> {
 fn running<'a>(job: &'a Job, name: &JobName) -> Result<&'a Attempt, Status> {
     let command = |verb: &str| {
         format!(
-            "trainyard job {verb} -w {} -e {} -n {}",
-            name.workspace().id(),
-            name.experiment().id(),
-            name.id()
+            "trainyard job {verb} -n {}",
+            trainyard_shared::names::ids(name.as_str())
         )
     };
     let refuse = |reason: &str, text: String| status::precondition(reason, &job.name, text);
@@ -233,7 +231,7 @@ mod tests {
         assert!(super::running(&running, &running.name.parse().unwrap()).is_ok());
         let queued = refused(&job(ExecutionState::Queued, None));
         assert!(
-            queued.contains("`trainyard job explain -w w -e e -n j`"),
+            queued.contains("`trainyard job explain -n w/e/j`"),
             "{queued}"
         );
         let ended = job(ExecutionState::Succeeded, Some(AttemptPhase::Ended));

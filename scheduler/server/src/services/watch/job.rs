@@ -62,8 +62,9 @@ async fn watch(
         match job {
             Some(job) => {
                 shown.clone_from(&job.etag);
+                let job = reader.view_of(context, job);
                 let ended = has_ended(&job);
-                permit.send(Ok(reader.view_of(context, job)));
+                permit.send(Ok(job));
                 if ended {
                     return None;
                 }

@@ -226,7 +226,7 @@ fn message(context: &Context, event: Event, next_revision: u64) -> WatchEvent {
         _ => context.state().resource(&event.name),
     };
     if let Some(Resource::Job(job)) = &mut resource {
-        context.state().show_directories(job);
+        context.state().show_job(job);
     }
     WatchEvent {
         revision: event.revision,

@@ -1,8 +1,8 @@
-"""Two users reuse, continue, retry and delete jobs, sweeps and sets at random. No name, ranking, download or input gives another job's files.
+"""Two users reuse, continue, retry and delete jobs, sweeps and sets at random. No name or input gives another job's files.
 
 names.py [STEPS [SEED...]]
 
-Each job writes its number into its output, and prints it as a metric. The model knows only what the submissions returned.
+Each job writes its name into its output, and prints a metric. The model knows only what the submissions returned.
 """
 
 import json
@@ -17,7 +17,7 @@ import dev_site
 
 USERS = ("ann", "bob")
 TOKENS = {}
-# A job that has the file `flags/fail` at its start fails, after it has written.
+# If the file $FAIL exists, the job fails after it has written.
 BODY = 'echo $TRAINYARD_JOB >$TRAINYARD_OUTPUT/who; echo score=$(date +%s%N | cut -c8-16); test ! -e $FAIL$PARAM_I'
 ENTRY = "  - {{name: {0}, resourcesPerNode: {{gpus: 0}}, customToolkitSettings: {{commandLine: '{1}'}}}}\n"
 SET = "jobs:\n" + ENTRY.format("main", BODY) + ENTRY.format("idle", "true")
@@ -39,8 +39,9 @@ class Trial:
         site.run(f"trainyard experiment create -w demo -n {self.experiment}")
 
     def call(self, user, *words):
-        variables = self.site.variables | {"TRAINYARD_TOKEN": TOKENS[user], "TRAINYARD_WORKSPACE": "demo", "TRAINYARD_EXPERIMENT": self.experiment}
-        return subprocess.run(["trainyard", *words], cwd=self.site.directory, env=variables, input="", capture_output=True, text=True, timeout=120, check=False)
+        own = {"TRAINYARD_TOKEN": TOKENS[user], "TRAINYARD_WORKSPACE": "demo", "TRAINYARD_EXPERIMENT": self.experiment}
+        place = {"cwd": self.site.directory, "env": self.site.variables | own}
+        return subprocess.run(["trainyard", *words], **place, input="", capture_output=True, text=True, timeout=120, check=False)
 
     def json(self, user, *words):
         done = self.call(user, "-o", "json", *words)

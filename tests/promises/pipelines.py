@@ -55,6 +55,8 @@ def conflict(site):
     site.run("echo mine >project/config; echo edited >project/train.sh")
     expect(site, f"{command} -- cat config", "another version of config", "--overwrite config", status=1)
     expect(site, "trainyard job file get edit -d workdir --to kept && cat kept/{config,train.sh}", "job\ntrue\n")
+    expect(site, "trainyard job explain edit", "--overwrite config")
+    expect(site, f"{RUN} -n edit --continue -- cat config train.sh", "job\ntrue\n")
     expect(site, f"{command} --overwrite config -- cat config model train.sh", "mine\njob\nedited\n")
 
 

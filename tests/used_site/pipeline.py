@@ -72,7 +72,10 @@ for adapter in sys.argv[1:]:
     model = AutoPeftModelForCausalLM.from_pretrained(adapter)
     print(f"merged rank {model.peft_config['default'].r} into {model.merge_and_unload().config.label}")
 """
-SWEEP = "-n lora -g 1 --param RANK=2,4 --depends-on train -- python lora.py '$TRAINYARD_INPUTS/train/model' '$PARAM_RANK' '$TRAINYARD_OUTPUT'"
+SWEEP = (
+    "-n lora -g 1 --param RANK=2,4 --depends-on train -- "
+    "python lora.py '$TRAINYARD_INPUTS/train/model' '$PARAM_RANK' '$TRAINYARD_OUTPUT'"
+)
 
 
 def expect(output: str, *texts: str) -> None:
@@ -104,7 +107,8 @@ def repaired_sweep(site: Site, user: str, label: str) -> None:
         site.run(user, f"cat >pipeline/{name}", text)
     site.run(user, f"{RUN} -d --new {SWEEP}")
     site.run(user, f"{RUN} -d --new -n merge -g 0 --depends-on lora -- 'python merge.py $TRAINYARD_INPUTS/lora-*'")
-    expect(site.attempt(user, "trainyard job wait lora merge 2>&1; trainyard job explain merge").stdout, "1 of 3 jobs", "a bug for this rank")
+    expect(site.attempt(user, "trainyard job wait lora merge 2>&1").stdout, "1 of 3 jobs")
+    expect(site.run(user, "trainyard job explain merge"), "never started, because lora-", "a bug for this rank")
 
     site.run(user, "echo BROKEN_RANKS = [] >pipeline/settings.py")
     expect(site.run(user, f"{RUN} --continue --with-dependents {SWEEP} 2>&1"), "continued 1 job", "2 of 2 jobs succeeded")

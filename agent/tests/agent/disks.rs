@@ -209,7 +209,7 @@ async fn results_stay_on_a_full_disk_until_their_job_is_deleted() {
     node.agent.finish(&job).await;
     node.agent.desire(&[]).await;
     shell(&node.place.data(), FILLERS[0]);
-    let named = "job j keeps 1.0 MB of results there, which you can remove with `trainyard job delete -w w -e e -n j`";
+    let named = "job j keeps 1.0 MB of results there, which you can remove with `trainyard job delete -n w/e/j`";
     node.until_condition(|said| said.contains(named)).await;
     let results = node.agent.host.dirs.scratch_dir(&job.uid, 1);
     assert!(results.exists());

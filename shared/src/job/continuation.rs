@@ -6,6 +6,16 @@ use trainyard_proto::v1::{Attempt, Job, JobContinuation, JobSpec};
 use super::accessors::{all_parts, has_run};
 use crate::names::last_segment;
 
+/// The detail `step` of an error, if the job failed because its context could not be unpacked.
+pub const UNPACK: &str = "unpack";
+
+/// Whether the job's context never became the code in its working directory.
+#[must_use]
+pub fn has_refused_context(job: &Job) -> bool {
+    let errors = job.execution_info.iter().flat_map(|info| &info.errors);
+    (errors.flat_map(|error| &error.details)).any(|it| it.name == "step" && it.value == UNPACK)
+}
+
 /// The path segment of the job's output directories.
 #[must_use]
 pub fn output_segment(job: &Job) -> &str {

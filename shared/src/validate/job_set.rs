@@ -65,7 +65,7 @@ pub fn sibling_dependencies(set: &str, entries: &[JobSetEntry]) -> Vec<FieldViol
             let in_set = id.strip_prefix(set).and_then(|rest| rest.strip_prefix('-'));
             if (entries.iter()).any(|it| names(it, id) || in_set.is_some_and(|id| names(it, id))) {
                 let text = format!(
-                    "{id} is in the same set, whose jobs start together; submit it as a job of its own, or write the full name of an earlier job"
+                    "{id} is in the same set, whose jobs start together; submit it as a job of its own, or write the resource name of an earlier job"
                 );
                 found.push(violation(format!("jobs[{index}].dependsOn[{place}]"), text));
             }

@@ -46,7 +46,8 @@ def chain(site: Site, submit: str, name: str, length: int) -> Report:
     before = max(processes(site)[pid].resident_mib for pid in scheduler)
     deletion = timed(site, f"trainyard job delete -y --files --filter 'name >= {name} AND name < {name}.'").seconds
     growth = max(processes(site)[pid].resident_mib for pid in scheduler) - before
-    return {"links": length, "seconds": last, "reference_seconds": first, "ratio": ratio(last, first), "deletion_seconds": deletion, "deletion_mib": round(growth, 1)}
+    deleted = {"deletion_seconds": deletion, "deletion_mib": round(growth, 1)}
+    return {"links": length, "seconds": last, "reference_seconds": first, "ratio": ratio(last, first), **deleted}
 
 
 def chains(site: Site, links: int) -> Report:

@@ -18,6 +18,7 @@ use super::{Runner, task_user};
 use crate::attempt::exception;
 use crate::attempt::lost_peer::LONG_TAIL;
 use crate::attempt::problem::Problem;
+use crate::files::context;
 use crate::files::job::{Access, ReadMode, Root};
 use crate::isolation::paths::UserPath;
 use crate::layout::Layout;
@@ -25,6 +26,9 @@ use crate::layout::environment::on_one_line;
 use crate::node::health;
 use crate::node::inventory::kernel_log::{Culprit, Report};
 use crate::os::file::tail;
+use trainyard_shared::job::accessors::detail;
+use trainyard_shared::job::continuation::UNPACK;
+use trainyard_shared::job::error_code::ErrorCode;
 
 /// Exit statuses of a shell that cannot run a program.
 const NOT_RUN: [i32; 2] = [126, 127];
@@ -149,6 +153,15 @@ impl Runner {
                 .output(&text, text.len() as u64 >= EXCEPTION_TAIL)
         };
         let mut output = read(stderr);
+        // The unpacking is the first command of the preparation.
+        if problem.error.code == ErrorCode::JobPreparationFailed
+            && let Some(why) = output.strip_prefix(context::FAILURE)
+        {
+            let why = escape::line(why.lines().next().unwrap_or_default());
+            problem.error.message += &format!(" It could not {UNPACK} the context: {why}.");
+            problem.error.details.push(detail("step", UNPACK));
+            return;
+        }
         if output.trim().is_empty() {
             // The command may have redirected stderr with `2>&1`.
             let name = stderr.replacen("stderr", "stdout", 1);

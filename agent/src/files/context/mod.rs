@@ -28,6 +28,8 @@ use crate::os::removal::remove_tree;
 
 /// Twice what the clients send.
 const MAX_BYTES: u64 = 2 << 30;
+/// Starts the only line that a failed unpacking prints.
+pub(crate) const FAILURE: &str = "cannot unpack the context: ";
 const WRONG_FORMAT: &str = "send a tar archive without compression and without sparse files";
 const POLL: Duration = Duration::from_millis(200);
 
@@ -63,7 +65,7 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
         error.source()
     });
     let causes: Vec<String> = causes.map(ToString::to_string).collect();
-    eprintln!("cannot unpack the context: {}", causes.join(": "));
+    eprintln!("{FAILURE}{}", causes.join(": "));
     ExitCode::FAILURE
 }
 

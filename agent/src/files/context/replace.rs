@@ -26,7 +26,7 @@ use crate::isolation::paths::beneath;
 use crate::os::removal::{names, open_below};
 
 /// Conflicts that the error names.
-const SHOWN: usize = 3;
+const SHOWN: usize = 5;
 
 /// The entries of an archive that are not unpacked.
 #[derive(Default)]
@@ -79,20 +79,20 @@ pub(super) fn plan(
             conflicts.extend((!conflicts.last().is_some_and(is_below)).then_some(record.path));
         }
     }
-    let Some(first) = conflicts.first().map(|path| path.display()) else {
+    if conflicts.is_empty() {
         return Ok(Some(change));
-    };
-    let shown = conflicts
-        .iter()
-        .take(SHOWN)
-        .map(|path| path.display().to_string());
-    let mut shown = Vec::from_iter(shown).join(", ");
-    if conflicts.len() > SHOWN {
-        shown += &format!(" and {} more", conflicts.len() - SHOWN);
     }
+    let shown = conflicts.iter().take(SHOWN);
+    let shown = Vec::from_iter(shown.map(|path| path.display().to_string()));
+    let more = match conflicts.len() - shown.len() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
     Err(io::Error::other(format!(
-        "it has another version of {shown} than the earlier job wrote, so nothing was changed; continue again with \
-         --overwrite {first} to use yours, or list the file in .trainyardignore to keep the job's"
+        "it has another version of {}{more} than the earlier job wrote, so nothing was changed; continue again with \
+         --overwrite {} to use yours, or add to .trainyardignore what the job must keep",
+        shown.join(", "),
+        shown.join(" --overwrite ")
     )))
 }
 

@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(
             said(space(1, 5_000)),
             "the disk of /data is full: jobs need 134 MB of free space; job large keeps 210 MB of results there, \
-             which you can remove with `trainyard job delete -w w -e e -n large`"
+             which you can remove with `trainyard job delete -n w/e/large`"
         );
         let inodes = said(space(500, 0));
         assert!(

@@ -51,7 +51,10 @@ pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> 
                 let mut lines = reasons(&job);
                 // The job's own error names only the stage before it.
                 let is_consequence = !explanation.first_failure.is_empty();
-                lines.extend(is_consequence.then(|| format!("  {}", output::table::one_line(&explanation.summary))));
+                lines.extend(
+                    is_consequence
+                        .then(|| format!("  {}", output::table::one_line(&explanation.summary))),
+                );
                 write_lines(lines)?;
             }
             Format::Table => output::write(&text(&explanation, &now()))?,
@@ -94,8 +97,10 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
             host_list::compress(preparing.iter().map(|node| last_segment(node)))
         ));
     }
-    if !explanation.growth_obstacle.is_empty() {
-        text.push_str(&format!("- {}\n", one_line(&explanation.growth_obstacle)));
+    for reason in [&explanation.growth_obstacle, &explanation.set_wait] {
+        if !reason.is_empty() {
+            text.push_str(&format!("- {}\n", one_line(reason)));
+        }
     }
     if !explanation.suspension.is_empty() {
         text.push_str(&format!(

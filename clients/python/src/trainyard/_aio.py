@@ -123,7 +123,9 @@ class AsyncJob(JobStatus):
         with_dependents: bool = False,
     ) -> AsyncJob:
         """See `Job.retry`."""
-        return await self._change("retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents)
+        return await self._change(
+            "retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents
+        )
 
     async def requeue(self) -> AsyncJob:
         """See `Job.requeue`."""
@@ -175,7 +177,10 @@ class AsyncJobArray(SweepStatus[AsyncJob]):
         with_dependents: bool = False,
     ) -> Self:
         """See `JobArray.retry`."""
-        await self._schedulers.resolve(self._retry(time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents))
+        steps = self._retry(
+            time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents
+        )
+        await self._schedulers.resolve(steps)
         return self
 
     def logs(self, *, follow: bool = True, stderr: bool | None = None, all_ranks: bool = False) -> AsyncIterator[str]:

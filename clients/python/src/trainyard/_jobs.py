@@ -146,7 +146,9 @@ class Job(JobStatus):
 
         `with_dependents` also requeues your jobs that failed only because they depend on this one, through all stages.
         """
-        return self._change("retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents)
+        return self._change(
+            "retry", time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents
+        )
 
     def requeue(self) -> Job:
         """Stops the job, allowing its grace period, and requeues it. Does not count as a retry."""
@@ -198,7 +200,10 @@ class JobArray(SweepStatus[Job]):
         with_dependents: bool = False,
     ) -> Self:
         """Requeues the failed jobs. For the arguments, see `Job.retry`."""
-        self._schedulers.resolve(self._retry(time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents))
+        steps = self._retry(
+            time_limit=time_limit, secrets=secrets, registry_password_file=registry_password_file, with_dependents=with_dependents
+        )
+        self._schedulers.resolve(steps)
         return self
 
     def logs(self, *, follow: bool = True, stderr: bool | None = None, all_ranks: bool = False) -> Iterator[str]:

@@ -150,8 +150,13 @@ def newest_of_each_place(jobs: Iterable[job_pb2.Job]) -> list[job_pb2.Job]:
 def current_members(name: str, uid: str) -> Steps[list[job_pb2.Job]]:
     """Fetches the jobs of an array or a set."""
     found: list[job_pb2.Job] = []
-    yield from each_job(services_pb2.ListJobsRequest(parent=name.rpartition("/jobs/")[0], filter=array_filter(name, uid)), found.append)
-    return newest_of_each_place(found)
+    request = services_pb2.ListJobsRequest(parent=name.rpartition("/jobs/")[0], filter=array_filter(name, uid))
+    while True:
+        page = yield request
+        found += page.jobs
+        if not page.next_page_token:
+            return newest_of_each_place(found)
+        request.page_token = page.next_page_token
 
 
 class ArrayStatus(Sequence[J], Generic[J]):

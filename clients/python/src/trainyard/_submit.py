@@ -85,7 +85,8 @@ def create_set(
         except InvalidArgumentError as error:
             error.args = (f"jobs[{index}]: {error}",)
             raise
-    answer = yield job_set_pb2.CreateJobSetRequest(parent=experiment, job_id=name, jobs=jobs, with_dependents=options.get("with_dependents"))
+    with_dependents = options.get("with_dependents")
+    answer = yield job_set_pb2.CreateJobSetRequest(parent=experiment, job_id=name, jobs=jobs, with_dependents=with_dependents)
     created = yield from members(answer.set, answer.uid)
     report(created, answer.warnings, [entry.spec for entry in jobs])
     return created
@@ -141,7 +142,7 @@ def complete(config: Config, draft: Plan, options: Mapping[str, Any], *, dry_run
 def submit(plan: Plan, options: Mapping[str, Any]) -> Steps[Created]:
     """Creates the job or the array."""
     job, name = job_pb2.Job(spec=plan.spec), f"{plan.experiment}/jobs/{plan.name}"
-    common = {"parent": plan.experiment, "job_id": plan.name, "job": job, "with_dependents": options.get("with_dependents")}
+    common: dict[str, Any] = {"parent": plan.experiment, "job_id": plan.name, "job": job, "with_dependents": options.get("with_dependents")}
     if plan.sweep is None:
         answer = yield services_pb2.CreateJobRequest(**common)
         created = Created(answer.name, "", [answer])

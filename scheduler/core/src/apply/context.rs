@@ -11,8 +11,8 @@ use trainyard_shared::names::WorkspaceName;
 use trainyard_store::v1::Command;
 
 use crate::apply::jobs::array_dependencies;
-use crate::apply::jobs::readers::Rewrites;
 use crate::model::job::is_early;
+use crate::model::job::keys_of;
 use crate::model::outcome::{Change, Refusal, RefusalKind, Reply};
 use crate::state::State;
 
@@ -37,6 +37,21 @@ pub(super) struct Context {
     pub(super) arrays: array_dependencies::Summaries,
     /// What the short names of dependencies have referred to so far. All jobs of an array ask.
     pub(super) names: RefCell<BTreeMap<String, Option<String>>>,
+}
+
+/// The jobs whose files are written again because of the current command.
+#[derive(Debug, Default)]
+pub(super) struct Rewrites {
+    /// Their [keys](keys_of), each with whether the job was continued and not retried.
+    pub(super) keys: BTreeSet<(String, bool)>,
+    /// The jobs that write.
+    pub(super) writers: Vec<String>,
+}
+
+impl Rewrites {
+    pub(super) fn add(&mut self, job: &Job, is_continued: bool) {
+        (self.keys).extend(keys_of(job).map(|key| (key.to_owned(), is_continued)));
+    }
 }
 
 impl Context {

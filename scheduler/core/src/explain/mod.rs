@@ -21,8 +21,6 @@ mod wait_reasons;
 
 use std::collections::BTreeSet;
 
-use crate::model::attempt::is_prepared;
-use crate::model::sets::is_awaited;
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     AttemptOutcome, BatchAiError, BehindOthers, Blocker, Cluster, ClusterDeleting,
@@ -31,7 +29,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health::outage;
 use trainyard_shared::job::accessors::{
-    SINGLETON_SUFFIX, is_cancelled, is_late_replica, is_provisional, reported_state,
+    SINGLETON_SUFFIX, is_cancelled, is_late_replica, reported_state,
 };
 use trainyard_shared::job::stall;
 use trainyard_shared::names::{host_list, last_segment};
@@ -80,19 +78,8 @@ impl State {
                 Some(cause) => format!("the job was stopped, because {cause}"),
                 None => state_summary(job, &explanation),
             };
-            let is_held_back = job
-                .attempts
-                .last()
-                .is_some_and(|it| it.awaits_set && is_prepared(it));
-            let mut services = self
-                .open_jobs_of_set(job)
-                .filter(|it| is_held_back && is_awaited(it));
-            if let Some(service) =
-                services.find(|it| it.attempts.last().is_some_and(|it| !it.awaits_set))
-            {
-                let service = last_segment(&service.name);
-                explanation.summary =
-                    format!("the job's program starts when {service} accepts connections");
+            if let Some(wait) = sets::wait(self, job) {
+                (explanation.summary, explanation.set_wait) = (wait.clone(), wait);
             }
             explanation.growth_obstacle = growth::obstacle(self, job, unresponsive, now);
             if !explanation.growth_obstacle.is_empty() {
@@ -529,9 +516,6 @@ fn state_summary(job: &Job, explanation: &JobExplanation) -> String {
         }
         ExecutionState::Running => "the job is running".to_owned(),
         ExecutionState::Terminating => "the job is stopping".to_owned(),
-        ExecutionState::Succeeded if is_provisional(job) => {
-            "the job's program has exited with 0, and runs again if its set restarts".to_owned()
-        }
         ExecutionState::Succeeded if is_late_replica(job) => {
             "the job was cancelled, because its set finished before it could restart".to_owned()
         }

@@ -41,7 +41,7 @@ impl State {
         let (mut found, others): (Vec<String>, Vec<String>) =
             meant.partition(|name| self.other_owner(user, name).is_none());
         if found.is_empty() {
-            let outdated = |name: &String| Some((name.clone(), self.outdated_name(name)?));
+            let outdated = |name: &String| Some((name.clone(), self.outdated_name(user, name)?));
             if let Some((name, why)) = names
                 .iter()
                 .find_map(outdated)
@@ -159,11 +159,12 @@ impl State {
             ids(&first.name)
         };
         let error = error_of(&first)?;
-        let mut text = format!(
-            "{shown} failed with {}: {}",
-            error.code,
-            error.message.trim_end_matches('.')
-        );
+        let mut text = if is_cancelled(&first) {
+            format!("{shown} was cancelled")
+        } else {
+            let message = error.message.trim_end_matches('.');
+            format!("{shown} failed with {}: {message}", error.code)
+        };
         if let Some(later) = self.continued_by(&first) {
             let later = set::name(&first)
                 .and(self.indexes.sets.of(&later))

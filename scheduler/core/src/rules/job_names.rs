@@ -198,7 +198,7 @@ impl State {
         let has_group = |name: &str| reused.groups(name).next().is_some();
         let is_reused = |name: &str| has_group(name) || reused.jobs(name).next().is_some();
         let group = array_of(job).filter(|group| *group != name);
-        let is_identity = group.is_some() && without_number(name, job) != name;
+        let is_identity = without_number(name, job) != name;
         let is_ambiguous = is_reused(name)
             || !is_identity
                 && (group.is_some_and(is_reused)
@@ -217,14 +217,27 @@ impl State {
         })
     }
 
-    /// Why a short name means nothing although a job is stored under it.
-    pub(crate) fn outdated_name(&self, name: &str) -> Option<String> {
-        let job = self.jobs.lean(name)?;
-        let shown = self.distinct_name(name, &job).unwrap_or_else(|| ids(name));
+    /// Why a short name means nothing although an earlier array or set has such a job.
+    pub fn outdated_name(&self, user: &str, name: &str) -> Option<String> {
+        if self.name_meant(user, name).is_some() {
+            return None;
+        }
+        let earlier = splits(name).flat_map(|(group, rest)| {
+            let groups = self.indexes.reused_names.groups(group);
+            (groups.chain([group.to_owned()])).filter_map(move |stored| {
+                let found = self.job_named(format!("{stored}{rest}"))?;
+                (array_of(&found.job) == Some(&stored)).then_some((group, found))
+            })
+        });
+        let (group, found) =
+            earlier.max_by_key(|(_, it)| (it.job.user == user, it.job.sequence))?;
+        let shown = self.distinct_name(&found.name, &found.job);
         Some(format!(
-            "the newest {} has no job {}; for the job of the earlier one, write {shown}",
-            last_segment(array_of(&job)?),
-            last_segment(name)
+            "the newest {} has no job {}; for that of an earlier one by {}, write {}",
+            last_segment(group),
+            last_segment(name),
+            found.job.user,
+            shown.as_deref().unwrap_or(last_segment(&found.name))
         ))
     }
 }

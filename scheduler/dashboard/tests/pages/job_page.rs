@@ -41,7 +41,7 @@ async fn every_tab_of_a_failed_job_starts_with_the_end_of_its_stderr() {
         ("definition", "nodeCount: 1\n"),
         (
             "connect",
-            "trainyard job logs -w vision -e resnet -n train-00909",
+            "trainyard job logs -n vision/resnet/train-00909",
         ),
     ] {
         let page = get(&pages, &format!("{JOB}?tab={tab}")).await;

@@ -1,9 +1,9 @@
 //! Completes a job with `ifExists: continue`, so that its directories are those of the earlier job.
 
 use tonic::Status;
-use trainyard_core::Predecessor;
+use trainyard_core::{Predecessor, State};
 use trainyard_proto::v1::{ExecutionState, IfExists, Job, JobContinuation, JobSpec, UnpackPlace};
-use trainyard_shared::job::continuation::output_segment;
+use trainyard_shared::job::continuation::{has_refused_context, output_segment};
 use trainyard_shared::job::set;
 use trainyard_shared::job::storage::{self, OUTPUT};
 use trainyard_shared::job::sweep::{self, PREFIX};
@@ -36,11 +36,31 @@ pub(super) struct Earlier {
     job: Job,
     /// Whether the name is that of a sweep's job, whose parameters the user has never typed.
     is_of_sweep: bool,
+    /// The newest job, from that one back, whose context was not refused.
+    code: Job,
     /// Whether the job stands for its whole sweep.
     is_sweep: bool,
 }
 
 impl Earlier {
+    fn new(state: &State, job: Job) -> Self {
+        let mut code = job.clone();
+        while let Some(earlier) = code
+            .continuation
+            .as_ref()
+            .filter(|_| has_refused_context(&code))
+            && let Some(stored) = state.job(&earlier.job).filter(|it| it.uid == earlier.uid)
+        {
+            code = stored.into_owned();
+        }
+        Self {
+            job,
+            code,
+            is_of_sweep: false,
+            is_sweep: false,
+        }
+    }
+
     /// `None` if the new job or sweep continues none.
     pub(super) fn find(
         context: &Context,
@@ -59,7 +79,10 @@ impl Earlier {
             Some(Predecessor::Sweep(..)) | None => None,
         };
         let text = match (&found, set) {
-            (None, _) => return Ok(None),
+            (None, _) => match state.outdated_name(user, name.as_str()) {
+                Some(why) => why,
+                None => return Ok(None),
+            },
             (_, Some(set)) => format!(
                 "{} is a set, which is continued only as a whole; create it again with --continue, or pass --new",
                 ids(set)
@@ -68,20 +91,17 @@ impl Earlier {
                 let first = output_segment(job).rsplit_once('/').unwrap_or_default().0;
                 let is_of_sweep = job.array.is_some()
                     || state.job(first).is_some_and(|first| first.array.is_some());
-                let job = Job::clone(job);
                 return Ok(Some(Self {
-                    job,
                     is_of_sweep,
-                    is_sweep: false,
+                    ..Self::new(&state, Job::clone(job))
                 }));
             }
             (Some(Predecessor::Sweep(_, jobs)), _) if is_array => {
                 let has_failed = |job: &&Job| job.execution_state() == ExecutionState::Failed;
                 let job = jobs.iter().find(has_failed).or(jobs.first()).cloned();
                 return Ok(job.map(|job| Self {
-                    job,
-                    is_of_sweep: false,
                     is_sweep: true,
+                    ..Self::new(&state, job)
                 }));
             }
             (Some(Predecessor::Sweep(array, _)), _) => format!(
@@ -98,12 +118,8 @@ impl Earlier {
     }
 
     /// The job of the same entry in the set that a new set continues.
-    pub(super) fn of_set(job: Job) -> Self {
-        Self {
-            job,
-            is_of_sweep: false,
-            is_sweep: false,
-        }
+    pub(super) fn of_set(context: &Context, job: Job) -> Self {
+        Self::new(&context.state(), job)
     }
 
     /// Fills in what the new job leaves open, before the defaults do. Returns a warning.
@@ -119,7 +135,7 @@ impl Earlier {
                 spec.environment_variables.push(variable.clone());
             }
         }
-        let warning = self.complete_context(earlier, spec);
+        let warning = self.complete_context(self.code.spec.as_ref()?, spec);
         let is_own =
             |spec: &JobSpec| spec.working_directory.is_empty() && spec.slurm_settings.is_none();
         let is_elsewhere = !is_own(spec) || earlier.context.is_some() != spec.context.is_some();
@@ -146,7 +162,7 @@ impl Earlier {
                 spec.context = Some(before.clone());
                 Some(format!(
                     "the job runs the earlier code of {}; pass --context to send changed code",
-                    ids(&self.job.name)
+                    ids(&self.code.name)
                 ))
             }
             Some(_) | None => None,

@@ -101,10 +101,14 @@ pub(super) async fn after_continuation(
         ..JobChange::default()
     };
     let done = retry(context, user, jobs, (change, None)).await;
+    (context.state().groups_of(&done.jobs), refusals(&done))
+}
+
+/// Warnings about the dependents that stay failed, usually because they need another job too.
+pub(super) fn refusals(done: &ChangeJobsResponse) -> Vec<String> {
     let warning = |it: &SkippedJobs| {
         let jobs = plural::count(it.count, "dependent job");
         format!("{jobs} could not be queued again: {}", it.reason)
     };
-    let names = context.state().groups_of(&done.jobs);
-    (names, done.skipped.iter().map(warning).collect())
+    done.skipped.iter().map(warning).collect()
 }

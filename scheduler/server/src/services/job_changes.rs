@@ -83,7 +83,6 @@ pub(super) async fn run(
     {
         return Err(status);
     }
-    let mut skipped = Vec::from_iter(skipped.groups.into_values());
     let mut warnings = Vec::new();
     if action != JobAction::Delete {
         warnings = never_starts(context, &changed);
@@ -98,8 +97,8 @@ pub(super) async fn run(
             };
             let how = (change, request.secrets.clone());
             let more = dependents::retry(context, user, &changed, how).await;
+            warnings.extend(dependents::refusals(&more));
             changed.extend(more.jobs);
-            skipped.extend(more.skipped);
         } else {
             warnings.extend(dependents::hint(context, user, &changed));
         }
@@ -118,7 +117,7 @@ pub(super) async fn run(
     Ok(ChangeJobsResponse {
         changed: changed.len() as u64,
         jobs: changed.into_iter().take_while(fits).collect(),
-        skipped,
+        skipped: skipped.groups.into_values().collect(),
         warnings,
         contexts,
         files,

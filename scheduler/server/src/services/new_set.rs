@@ -61,7 +61,7 @@ pub(super) async fn prepare(
         let namesake = earlier
             .iter()
             .find(|job| set::member(job).is_some_and(|it| it.entry == entry.name));
-        let namesake = namesake.cloned().map(Earlier::of_set);
+        let namesake = namesake.cloned().map(|job| Earlier::of_set(context, job));
         let target = (&name, &*user, request.validate_only);
         let completed = new_job::complete_job(context, target, &mut spec, (None, namesake)).await;
         let (_, own) =

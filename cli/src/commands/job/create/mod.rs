@@ -81,7 +81,8 @@ pub(crate) struct CreateArgs {
     /// list `jobs` creates a set, and flags then apply to each of its jobs
     #[arg(short = 'f', long = "config-file", value_name = "FILE")]
     file: PathBuf,
-    /// Stream the job's output until it finishes. For an array or a set, each line starts with its job
+    /// Stream the job's output until it finishes. Lines of an array or a set start with their
+    /// job
     #[arg(long)]
     follow: bool,
     /// Have the schedulers validate the job, but create nothing

@@ -242,7 +242,12 @@ fn of_array(stem: &str, jobs: &[&Job], now: &Timestamp) -> [String; 11] {
 }
 
 fn state_of(job: &Job) -> String {
-    DisplayedState::of(job).label().to_owned()
+    let label = DisplayedState::of(job).label();
+    if job.continued_by.is_empty() {
+        label.to_owned()
+    } else {
+        format!("{label},continued")
+    }
 }
 
 /// How long the latest run has taken.

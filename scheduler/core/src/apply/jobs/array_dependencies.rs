@@ -97,8 +97,8 @@ impl State {
         })
     }
 
-    /// Whether a member has failed, and no job has continued it to a success. Below level 22, such a
-    /// job did not become a member.
+    /// Whether a member has failed, and no job has continued it to a success. Below level 22, such
+    /// a job did not become a member.
     fn has_lasting_failure(&self, array: &str) -> bool {
         let named = self.named_like_members(array, false);
         let failed = named.filter(|(_, slot)| slot.state() == ExecutionState::Failed);

@@ -52,7 +52,7 @@ impl State {
                 });
                 let name = match meant {
                     Some(Some(meant)) => meant,
-                    Some(None) => self.outdated_name(&name).map_or(Ok(name), Err)?,
+                    Some(None) => self.outdated_name(user, &name).map_or(Ok(name), Err)?,
                     None => name,
                 };
                 let name = self.current_dependency(name)?;

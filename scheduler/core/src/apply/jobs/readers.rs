@@ -11,33 +11,18 @@ use std::sync::Arc;
 use trainyard_proto::v1::{DependencyCondition, Job};
 use trainyard_shared::job::accessors::SINGLETON_SUFFIX;
 
-use crate::apply::context::{Context, fail_unstarted};
+use crate::apply::context::{Context, Rewrites, fail_unstarted};
 use crate::apply::jobs::array_dependencies::{awaited_array, entries};
 use crate::apply::jobs::dependencies::Waits;
-use crate::model::job::{dependency_id, dependency_key, input_of, keys_of};
+use crate::model::job::{dependency_id, dependency_key, input_of};
 use crate::model::levels::Feature;
 use crate::model::outcome::Refusal;
 use crate::state::State;
 use crate::state::index::set_member;
 
-/// The jobs whose files are written again because of the current command.
-#[derive(Debug, Default)]
-pub(in crate::apply) struct Rewrites {
-    /// Their [keys](keys_of), each with whether the job was continued and not retried.
-    keys: BTreeSet<(String, bool)>,
-    /// The jobs that write.
-    pub(super) writers: Vec<String>,
-}
-
-impl Rewrites {
-    pub(super) fn add(&mut self, job: &Job, is_continued: bool) {
-        (self.keys).extend(keys_of(job).map(|key| (key.to_owned(), is_continued)));
-    }
-}
-
 impl State {
-    /// Refuses a writer that would change the files with these [keys](keys_of) under a reader.
-    /// `waits_for`: the writer's own `waiting_for`.
+    /// Refuses a writer that would change the files with these [keys](crate::model::job::keys_of)
+    /// under a reader. `waits_for`: the writer's own `waiting_for`.
     pub(super) fn check_no_reader<'k>(
         &self,
         keys: impl Iterator<Item = &'k str>,

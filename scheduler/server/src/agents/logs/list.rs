@@ -357,7 +357,7 @@ mod tests {
         let name = "workspaces/w/experiments/e/jobs/j";
         let error = merge(name, &attempt, &wanted, none).unwrap_err();
         assert_eq!(error.code(), Code::NotFound);
-        let way_out = "trainyard job file list -w w -e e -n j --attempt 1 -d MODEL` lists";
+        let way_out = "trainyard job file list -n w/e/j --attempt 1 -d MODEL` lists";
         assert!(error.message().contains(way_out), "{error}");
     }
 }

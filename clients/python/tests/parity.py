@@ -79,6 +79,8 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--notify failed,started --notify-to a@b.example,c true", "true", {"notify": "failed,started", "notify_to": ["a@b.example", "c"]}),
     ("--singleton 'a b' --depends-on a:start true", "true", {"singleton": "a b", "depends_on": "a:start"}),
     ("-n a --continue true", "true", {"if_exists": "continue"}),
+    ("-n a --continue --with-dependents true", "true", {"if_exists": "continue", "with_dependents": True}),
+    ("--context . --overwrite a --overwrite b/c true", "true", {"context": ".", "overwrite": ["a", Path("b/c")]}),
     ("--new true", "true", {"if_exists": "new"}),
     (
         r"--torchrun -- python -X '$PARAM_X' '$TRAINYARD_INPUTS/$a/t.py' '${TRAINYARD_OUTPUT}' '\$PARAM_X'",

@@ -24,7 +24,7 @@ from trainyard import (
 )
 from trainyard._schedulers import Schedulers
 from trainyard._submit import Created
-from trainyard.v1 import job_pb2
+from trainyard.v1 import job_pb2, services_pb2
 
 OFFLINE = Config(servers=("127.0.0.1:1",), authority=b"", workspace="w")
 NAME = "workspaces/w/experiments/runs/jobs/rl"
@@ -41,10 +41,13 @@ def member(name: str, state: str, *errors: dict[str, Any], phase: str = "UNSPECI
     return job_pb2.Job(name=f"{NAME}-{name}", array={"set": NAME}, execution_info={"errors": errors}, **states)
 
 
-def set_of(*jobs: job_pb2.Job, answers: list[job_pb2.Job]) -> JobSet:
-    """A set whose scheduler gives these answers."""
+def set_of(*jobs: job_pb2.Job, later: tuple[job_pb2.Job, ...] = ()) -> JobSet:
+    """A set whose scheduler lists these jobs, and then gives the `later` states of its only job."""
+    for index, job in enumerate(jobs):
+        job.array.index = index
     schedulers = Schedulers(OFFLINE, 0)
-    schedulers.call = mock.Mock(side_effect=answers)
+    listing = services_pb2.ListJobsResponse
+    schedulers.call = mock.Mock(side_effect=[listing(jobs=jobs), *later, listing(jobs=later[-1:])])
     return JobSet(schedulers, Created(NAME, "uid", list(jobs)))
 
 
@@ -67,23 +70,23 @@ class Offline(unittest.TestCase):
 
     def test_a_late_replica_has_not_succeeded_but_its_set_has(self) -> None:
         jobs = [member("r-0", "SUCCEEDED", {"code": "SetFinished"}), member("r-1", "SUCCEEDED")]
-        found = set_of(*jobs, answers=jobs)
+        found = set_of(*jobs)
         found.wait()
         self.assertEqual([job.state for job in found], ["failed", "succeeded"])
 
     def test_a_job_that_has_succeeded_is_awaited_until_it_cannot_restart(self) -> None:
-        early = member("a", "SUCCEEDED", phase="STARTED")
-        jobs = set_of(early, answers=[early, member("a", "QUEUED", phase="READY"), member("a", "FAILED")])
+        early = member("a", "RUNNING", phase="STARTED")
+        jobs = set_of(early, later=(early, member("a", "QUEUED", phase="READY"), member("a", "FAILED")))
         self.assertRaises(JobFailedError, jobs.wait, 60)
-        with self.assertRaisesRegex(TimeoutError, "jobs/rl has not finished"):
-            set_of(early, answers=[early]).wait(0)
+        with self.assertRaisesRegex(TimeoutError, "jobs/rl-a is running after 0 s"):
+            set_of(early, later=(early,)).wait(0)
 
     def test_the_error_is_of_the_job_that_stopped_the_others(self) -> None:
         details = [{"name": "job", "value": f"{NAME}-b"}]
         for consequence, cause in ("SetFailed", "JobFailed"), ("JobTerminated", "JobTerminated"):
             jobs = [member("a", "FAILED", {"code": consequence, "details": details}), member("b", "FAILED", {"code": cause})]
             with self.subTest(cause), self.assertRaisesRegex(JobFailedError, "rl-b failed"):
-                set_of(*jobs, answers=jobs).wait()
+                set_of(*jobs).wait()
 
 
 @unittest.skipUnless(os.environ.get("TRAINYARD_CONFIG"), "needs a site")
@@ -142,6 +145,19 @@ class Site(unittest.TestCase):
             jobs = self.create("twice", count, if_exists=if_exists).wait(60)
             self.assertEqual((jobs.id, "".join(jobs["a"].logs())), (f"twice-{jobs[0].number}", runs))
             self.assertEqual(self.client.jobs.get("twice").name, jobs.name)
+
+    def test_a_sweep_is_repaired_with_its_dependent(self) -> None:
+        write = "echo loss=$PARAM_X | tee -a $TRAINYARD_OUTPUT/losses"
+        sweep = self.client.sweep(f"{write}; [ $PARAM_X = 2 ]", {"X": [1, 2]}, name="fixed", gpus=0)
+        merge, crashed = self.client.run("true", gpus=0, depends_on=sweep), sweep[0]
+        self.assertRaises(JobFailedError, sweep.wait, 60)
+        self.client.sweep(write, {"X": [1, 2]}, name="fixed", gpus=0, if_exists="continue", with_dependents=True)
+        self.assertEqual(sweep.wait(60).best("loss").name, crashed.refresh().continued_by)
+        self.assertEqual(merge.refresh().wait(60).state, "succeeded")
+        found = self.client.jobs.get("fixed")
+        self.assertEqual("".join(found.logs()), f"==> {sweep[0].id} <==\nloss=1\n\n==> fixed-1 <==\nloss=2\n")
+        copies = {path.parent.name: path.read_text() for path in found.download(to=self.directory)}
+        self.assertEqual(copies, {"fixed-0": "loss=1\n" * 2, "fixed-1": "loss=2\n"})
 
     def test_a_download_from_a_set_without_storage_leaves_out_no_job(self) -> None:
         both = entry("a", "touch $TRAINYARD_OUTPUT/a"), entry("b", "touch $TRAINYARD_OUTPUT/b")

@@ -89,6 +89,7 @@ const TABLE: &[(&str, Try)] = &[
     ("JobSetMember.entry JobSetMember.path_segment", Not("the schedulers replace them with checked names")),
     ("JobContext.sha256", Not("it has only hexadecimal digits")),
     ("JobContext.git_commit", Not("it has only hexadecimal digits")),
+    ("JobContext.overwrite", Not("the job's user only compares it with the paths in the archive")),
     ("JobContext.directory", Not("on a node it is only the value of an environment variable")),
     ("JobSpec.caller_environment", Not("on a node it is only the value of an environment variable")),
     ("EnvironmentVariable.value", Refused(r#"{"stdOutErrPathPrefix": "$P", "environmentVariables": [{"name": "P", "value": "@"}]}"#)),

@@ -16,6 +16,7 @@ mod preview;
 pub mod problems;
 pub(crate) mod queues;
 mod schedule;
+mod set_wait;
 mod sets;
 mod wait_reasons;
 
@@ -78,7 +79,7 @@ impl State {
                 Some(cause) => format!("the job was stopped, because {cause}"),
                 None => state_summary(job, &explanation),
             };
-            if let Some(wait) = sets::wait(self, job) {
+            if let Some(wait) = set_wait::of(self, job) {
                 (explanation.summary, explanation.set_wait) = (wait.clone(), wait);
             }
             explanation.growth_obstacle = growth::obstacle(self, job, unresponsive, now);

@@ -13,7 +13,6 @@ use trainyard_shared::validate::{FieldViolation, violation};
 use super::{blocker, limits, summary};
 use crate::model::capacity::{Part, count};
 use crate::model::job::{cluster_of, is_queued, is_unblocked};
-use crate::model::sets::is_awaited;
 use crate::model::sets::{awaits_retry, starts_with_set};
 use crate::placement::nodes::packing::{could_start, first_choice};
 use crate::placement::queue::cluster_choice::likeliest_cluster;
@@ -21,8 +20,6 @@ use crate::placement::queue::position::queue_position;
 use crate::rules::admission::Request;
 use crate::rules::admission::sets::most_gpus;
 use crate::state::State;
-use trainyard_proto::v1::ExecutionState;
-use trainyard_shared::job::accessors::is_provisional;
 
 /// Other entries of a set whose place in their queue is looked up.
 const ENTRIES: usize = 8;
@@ -185,18 +182,4 @@ impl State {
         );
         Some(violation("jobs", text))
     }
-}
-
-/// Why the program of a set's job that is reported as running does not run.
-pub(super) fn wait(state: &State, job: &Job) -> Option<String> {
-    if is_provisional(job) {
-        let text = "the job's program has exited with 0, and runs again if its set restarts";
-        return Some(text.to_owned());
-    }
-    let is_held_back = |job: &Job| job.attempts.last().is_none_or(|last| last.awaits_set);
-    let mut services = state.open_jobs_of_set(job).filter(|_| is_held_back(job));
-    let service = services.find(|other| is_awaited(other) && !is_held_back(other))?;
-    let service = last_segment(&service.name);
-    (job.execution_state() == ExecutionState::Running)
-        .then(|| format!("the job's program starts when {service} accepts connections"))
 }

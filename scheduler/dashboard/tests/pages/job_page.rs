@@ -39,10 +39,7 @@ async fn every_tab_of_a_failed_job_starts_with_the_end_of_its_stderr() {
             "directory=a%2Fb&amp;tab=files\">↑ Up",
         ),
         ("definition", "nodeCount: 1\n"),
-        (
-            "connect",
-            "trainyard job logs -n vision/resnet/train-00909",
-        ),
+        ("connect", "trainyard job logs -n vision/resnet/train-00909"),
     ] {
         let page = get(&pages, &format!("{JOB}?tab={tab}")).await;
         let (summary, panel) = page.split_once("id=\"panel\"").unwrap();

@@ -440,6 +440,30 @@ fn nightly_a_node_sees_the_new_version_of_a_file_that_it_has_created() {
 
 #[test]
 #[ignore = "needs micromamba"]
+fn nightly_a_stored_input_path_leads_to_the_input_on_another_node() {
+    let site = Site::start("s3", 2);
+    let run = |flags: &str, line: &str| {
+        let flags = flags
+            .split(' ')
+            .chain(["-c", CLUSTER, "--output-storage", "data", "--", line]);
+        site.cluster
+            .command(in_experiment(&["run"], &Vec::from_iter(flags)))
+            .unwrap()
+    };
+    run("-n base", "echo weights >$TRAINYARD_OUTPUT/model");
+    run(
+        "-n lora --depends-on base --exclude node-2",
+        "echo $TRAINYARD_INPUTS/base >$TRAINYARD_OUTPUT/base",
+    );
+    let merged = run(
+        "--depends-on lora --exclude node-1",
+        "cat $(cat $TRAINYARD_INPUTS/lora/base)/model",
+    );
+    assert_eq!(merged, "weights\n");
+}
+
+#[test]
+#[ignore = "needs micromamba"]
 fn nightly_a_job_runs_again_if_its_lease_expires_before_its_upload() {
     let timing = Timing {
         lease_ms: 15_000,

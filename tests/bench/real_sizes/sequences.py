@@ -8,10 +8,11 @@ from used_site import files
 from used_site.site import Site
 
 from .copies import scratch
-from .measure import USER, Report, processes, ratio, timed
+from .measure import USER, Report, ratio, timed
 
 RUN = "trainyard run -c debug -g 0"
 FILES_PER_INPUT = 100
+OWN_SITE = "TRAINYARD_CONFIG=$HOME/chains/clients/admin/config.toml"
 
 
 def compare(site: Site, command: str, reference: str, repeats: int) -> Report:
@@ -33,27 +34,32 @@ def jobs(site: Site, count: int, repeats: int) -> Report:
 
 
 def chain(site: Site, submit: str, name: str, length: int) -> Report:
-    """A failed dependency ends each link at once, so that only the schedulers' work counts."""
-    site.attempt(USER, f"{RUN} -n broken --new -- false")
-    link = f"{submit} -n {name} --depends-on broken --continue"
-    link += "" if " -f " in submit else " -- true"
-    site.run(USER, f"{link} 2>/dev/null")
-    scheduler = [pid for pid, process in processes(site).items() if process.program == "trainyard-scheduler"]
+    """A failed dependency ends each link at once, so that only the scheduler's work counts."""
+    link = f"{OWN_SITE} trainyard {submit.format(f'-n {name} --depends-on broken --continue')}"
+    site.run(USER, link)
     samples = max(3, length // 20)
     first = median(timed(site, link).seconds for _ in range(samples))
-    site.run(USER, f"for _ in $(seq {length - 2 * samples}); do {link} >/dev/null; done")
+    site.run(USER, f"for _ in $(seq {length - 2 * samples}); do {link} >/dev/null 2>&1 || exit; done")
     last = median(timed(site, link).seconds for _ in range(samples))
-    before = max(processes(site)[pid].resident_mib for pid in scheduler)
-    deletion = timed(site, f"trainyard job delete -y --files --filter 'name >= {name} AND name < {name}.'").seconds
-    growth = max(processes(site)[pid].resident_mib for pid in scheduler) - before
-    deleted = {"deletion_seconds": deletion, "deletion_mib": round(growth, 1)}
+    peak = "awk '/VmHWM/ {print $2}' /proc/$(cat chains/pids/scheduler-1.pid)/status"
+    before = int(site.run(USER, peak))
+    deletion = timed(site, f"{OWN_SITE} trainyard job delete -y --files --filter 'name >= {name} AND name < {name}.'").seconds
+    deleted = {"deletion_seconds": deletion, "deletion_mib": round((int(site.run(USER, peak)) - before) / 1024, 1)}
     return {"links": length, "seconds": last, "reference_seconds": first, "ratio": ratio(last, first), **deleted}
 
 
 def chains(site: Site, links: int) -> Report:
-    entry = "{name: worker, replicas: 200, resourcesPerNode: {gpus: 0}, customToolkitSettings: {commandLine: 'true'}}"
+    """A set of 200 jobs needs more GPUs than the site has, so this starts a `trainyard dev` in it."""
+    entry = "{name: worker, replicas: 200, resourcesPerNode: {gpus: 1}, customToolkitSettings: {commandLine: 'true'}}"
     site.run(USER, "cat >set.yaml", f"jobs: [{entry}]")
-    return {
-        "job": chain(site, f"{RUN} -d", f"chain{links}", links),
-        "set": chain(site, "trainyard job create -f set.yaml", f"sets{links}", max(6, links // 100)),
-    }
+    dev = "trainyard dev --schedulers 1 --nodes 4 --gpus 50 --no-http --port 7600 --data chains"
+    site.run(USER, f"setsid {dev} >chains.log 2>&1 & echo $! >chains.pid")
+    site.run(USER, "timeout 60 sh -c 'until grep -q ^ready chains.log; do sleep 0.2; done'")
+    try:
+        site.attempt(USER, f"{OWN_SITE} trainyard run -g 1 -n broken -- false")
+        return {
+            "job": chain(site, "run -d -g 1 {} -- true", "chain", links),
+            "set": chain(site, "job create -f set.yaml {}", "sets", max(6, links // 100)),
+        }
+    finally:
+        site.run(USER, "kill $(cat chains.pid); tail --pid=$(cat chains.pid) -f /dev/null; rm -rf chains chains.log")

@@ -79,7 +79,9 @@ impl Directories {
             }
         };
         let logs = ("stdouterr", job.job_output_directory_path_segment.as_str());
-        add(&mut own, &spec.std_out_err_path_prefix, logs);
+        if !job.attempts.is_empty() {
+            add(&mut own, &spec.std_out_err_path_prefix, logs);
+        }
         let is_of_set = set::name(job).is_some();
         let list = if job.continuation.is_some() || is_of_set {
             &mut inherited

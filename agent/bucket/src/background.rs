@@ -1,5 +1,5 @@
-//! The threads that serve no program: one uploads logs, and one confirms to the agent that
-//! everything is stored.
+//! The threads that serve no program: one aborts the uploads that earlier mounts have left, one
+//! uploads logs, and one confirms to the agent that everything is stored.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -12,6 +12,8 @@ use crate::record::CONFIRMATION;
 const TICK: Duration = Duration::from_millis(500);
 
 pub(crate) fn start(bucket: &Arc<Bucket>) -> io::Result<()> {
+    let cleaner = Arc::clone(bucket);
+    Builder::new().spawn(move || cleaner.abort_abandoned_uploads())?;
     let sender = Arc::clone(bucket);
     Builder::new().spawn(move || {
         loop {

@@ -1,17 +1,17 @@
 //! The state of a mount, and how its threads send requests.
 //!
-//! Locks are taken in this order: a file's `sending`, one path claim, its `frozen`, the tree, the
-//! cache. The last three are never locked during a request.
+//! Locks are taken in this order: a file's `filling` or `sending`, one path claim, the claim of a
+//! block, the file's `frozen`, the tree. The last two are never locked during a request.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
+use std::{fmt, io};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::cache::Cache;
+use crate::cache::{Cache, Name};
 use crate::locks::{Claim, Guard, Locks};
 use crate::record::Record;
 use crate::store::{self, Error, Retries, Store};
@@ -39,16 +39,16 @@ pub struct Settings {
     /// Whether it serves `trainyard file` and the like. A new modification time is then stored at
     /// once, which uploads the file again, and no `close` leaves its upload to the background.
     pub is_for_requests: bool,
-    /// The disk space for data that the store has.
+    /// The directory of the node's [`Cache`], on the same file system as `directory`.
+    pub cache: PathBuf,
+    /// Mounts share blocks only if this is the same.
+    pub cache_scope: String,
+    /// The size that this mount wants the cache to have.
     pub cache_bytes: u64,
-    /// How long directories, and files that are older than the mount, count as unchanged.
-    pub refresh_old: Duration,
-    /// As `refresh_old`, for the files of a data set.
-    pub refresh_data_set: Duration,
-    /// The name of the directory whose files never count as old, because the job rewrites them.
-    pub own_directory: Option<String>,
-    /// As `refresh_old`, for all other files, for missing names, and for a program's listings.
-    pub refresh_recent: Duration,
+    /// How long a file that is older than the mount counts as unchanged.
+    pub refresh: Duration,
+    /// The names of the directories whose files never count as old, because the job rewrites them.
+    pub own_directories: Vec<String>,
 }
 
 pub(crate) struct Bucket {
@@ -56,14 +56,33 @@ pub(crate) struct Bucket {
     pub(crate) record: Record,
     pub(crate) tree: Mutex<Tree>,
     pub(crate) locks: Locks,
-    pub(crate) cache: Mutex<Cache>,
-    /// Signals the end of a download.
-    pub(crate) arrived: Condvar,
+    pub(crate) cache: Cache,
+    /// The blocks that were requested ahead of any read, and whether that request has ended.
+    pub(crate) unread: Mutex<BTreeMap<Name, bool>>,
+    pub(crate) began: Instant,
+    /// How long programs have waited to learn that old files are unchanged. `None`: the job has
+    /// been told.
+    pub(crate) vain_wait: Mutex<Option<Duration>>,
     /// How much one request downloads.
     pub(crate) block_bytes: u64,
     store: Box<dyn Store>,
-    has_failed: AtomicBool,
+    has_failed: Mutex<bool>,
 }
+
+/// A request that the store has kept failing.
+#[derive(Debug)]
+struct GivenUp {
+    key: String,
+    why: Error,
+}
+
+impl fmt::Display for GivenUp {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.why.fmt(formatter)
+    }
+}
+
+impl std::error::Error for GivenUp {}
 
 /// A small cache gets small blocks, so that several readers fit into it.
 fn block_bytes(cache_bytes: u64) -> u64 {
@@ -77,21 +96,35 @@ impl Bucket {
     pub(crate) fn new(settings: Settings, store: Box<dyn Store>) -> io::Result<Self> {
         let record = Record(settings.directory.clone());
         record.create()?;
+        let cache = Cache::new(settings.cache.clone());
+        cache.join(Name::of(&settings.cache_scope), settings.cache_bytes)?;
         Ok(Self {
             tree: Mutex::new(Tree::new(
                 SystemTime::now(),
                 Instant::now(),
-                settings.own_directory.clone(),
+                settings.own_directories.clone(),
             )),
             block_bytes: block_bytes(settings.cache_bytes),
             settings,
             record,
-            cache: Mutex::default(),
-            arrived: Condvar::new(),
+            cache,
+            unread: Mutex::default(),
+            began: Instant::now(),
+            vain_wait: Mutex::new(Some(Duration::ZERO)),
             locks: Locks::default(),
             store,
-            has_failed: AtomicBool::new(false),
+            has_failed: Mutex::new(false),
         })
+    }
+
+    /// The disk space with which reading and appending are still fast.
+    pub(crate) fn working_bytes(&self) -> u64 {
+        self.settings.cache_bytes.min(16 * self.block_bytes)
+    }
+
+    pub(crate) fn abort_abandoned_uploads(&self) {
+        // The next mount tries again.
+        let _ = self.store.abort_abandoned();
     }
 
     pub(crate) fn node(&self, inode: Inode) -> io::Result<Node> {
@@ -110,13 +143,15 @@ impl Bucket {
         }
     }
 
-    /// Sends a request until the store accepts or refuses it. `None`: there is no such object.
-    /// `ESTALE`: it is another version than the request names.
+    /// Sends a request about `key` until the store accepts or refuses it. `None`: there is no such
+    /// object. `ESTALE`: it is another version than the request names.
     pub(crate) fn request<T>(
         &self,
+        key: &str,
         send: impl Fn(&dyn Store) -> store::Result<T>,
     ) -> io::Result<Option<T>> {
         let (mut retries, mut pause) = (Retries::default(), Duration::ZERO);
+        let mut was_accepting = false;
         loop {
             let error = match send(&*self.store) {
                 Ok(response) => return Ok(Some(response)),
@@ -125,30 +160,66 @@ impl Bucket {
                 Err(Error::Local(error)) => return Err(error),
                 Err(error) => error,
             };
-            let is_down = matches!(self.store.probe(), Err(Error::Temporary(_)));
+            let probed = self.store.probe();
+            let is_down = matches!(probed, Err(Error::Temporary(_)));
             if retries.is_refusal(&error, !is_down, Instant::now()) {
-                let message = error.to_string();
-                self.record.set_refusal(&message);
-                return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+                match error {
+                    // It is about this object, because others were accepted before and after it.
+                    Error::Denied(message) if probed.is_ok() && was_accepting => {
+                        self.record.set_refusal(&message);
+                        return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+                    }
+                    Error::Denied(_) if probed.is_ok() => {}
+                    why => {
+                        let key = key.to_owned();
+                        return Err(io::Error::other(GivenUp { key, why }));
+                    }
+                }
             }
+            was_accepting = probed.is_ok();
             std::thread::sleep(std::mem::replace(&mut pause, RETRY_PAUSE));
+        }
+    }
+
+    /// The error number that a program gets. Programs take many errors for a missing file, and
+    /// would replace it or succeed without it, so a request that was given up fails the mount. The
+    /// errors of the mount's own requests do not come here.
+    pub(crate) fn code(&self, error: &io::Error) -> i32 {
+        let given_up = error.get_ref().and_then(|it| it.downcast_ref::<GivenUp>());
+        if let Some(GivenUp { key, why }) = given_up {
+            let name = if key.is_empty() {
+                "the top directory"
+            } else {
+                key
+            };
+            let message = format!("the store failed a request for {name} ({why})");
+            self.stop_changes(|| self.record.set_store_error(&message));
+        }
+        match error.raw_os_error() {
+            Some(code) => code,
+            None if error.kind() == io::ErrorKind::PermissionDenied => libc::EACCES,
+            None => libc::EIO,
         }
     }
 
     /// Refuses all further changes. Many programs ignore an error of `close`, and would go on to
     /// delete their previous checkpoint.
     pub(crate) fn fail(&self, message: &str) -> io::Error {
-        if !self.has_failed.swap(true, Ordering::SeqCst)
-            && self.record.set_failure(message).is_err()
-        {
-            // The agent would otherwise wait for this upload.
-            std::process::exit(1);
-        }
+        self.stop_changes(|| self.record.set_failure(message));
         errno(libc::EIO)
     }
 
+    /// Returns only when the agent can read the first cause.
+    fn stop_changes(&self, record: impl FnOnce() -> io::Result<()>) {
+        let mut has_failed = self.has_failed.lock();
+        if !std::mem::replace(&mut *has_failed, true) && record().is_err() {
+            // The agent would otherwise wait for an upload, or let the job succeed.
+            std::process::exit(1);
+        }
+    }
+
     pub(crate) fn check_writable(&self) -> io::Result<()> {
-        if self.has_failed.load(Ordering::SeqCst) {
+        if *self.has_failed.lock() {
             return Err(errno(libc::EIO));
         }
         Ok(())

@@ -13,13 +13,15 @@ const INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Each upload sends the whole file, so a larger log waits longer.
 const BACKGROUND_BYTES_PER_SECOND: u64 = 250_000;
 
-pub(crate) fn interval(size: u64) -> Duration {
+fn interval(size: u64) -> Duration {
     INTERVAL_MIN.max(Duration::from_secs(size / BACKGROUND_BYTES_PER_SECOND))
 }
 
 /// Lets the store get a file as it was at one moment, while programs go on appending.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
+    /// Held while the copy is downloaded.
+    pub(crate) filling: Mutex<()>,
     /// Held during an upload.
     pub(crate) sending: Mutex<()>,
     /// How many bytes that upload sends, which must not change. Held during a change.
@@ -38,10 +40,8 @@ pub(crate) struct Draft {
     pub(crate) is_rewritten: bool,
     /// Whether it was opened with `O_APPEND`.
     pub(crate) is_appended: bool,
-    /// Whether a `close` has left its upload to the background.
-    pub(crate) is_deferred: bool,
-    /// The end and the ID of the last upload.
-    pub(crate) uploaded: Option<(Instant, String)>,
+    /// The ID of the last upload.
+    pub(crate) uploaded: Option<String>,
     /// Ends the key while this mount's version is stored beside another one.
     pub(crate) suffix: String,
 }
@@ -71,19 +71,6 @@ impl Draft {
         taken
     }
 
-    pub(crate) fn was_just_uploaded(&self, size: u64, now: Instant) -> bool {
-        let uploaded = self.uploaded.as_ref();
-        uploaded.is_some_and(|(time, _)| now < *time + interval(size))
-    }
-
-    /// Leaves the upload to the background if this is a rapid append, and returns whether it has.
-    pub(crate) fn defer(&mut self, size: u64, now: Instant) -> bool {
-        self.is_deferred = self.is_appended
-            && !self.is_rewritten
-            && (self.is_deferred || self.was_just_uploaded(size, now));
-        self.is_deferred
-    }
-
     pub(crate) fn is_due(&self, size: u64, now: Instant) -> bool {
         self.changed
             .is_some_and(|since| now >= since + interval(size))
@@ -102,7 +89,7 @@ impl Draft {
         if is_upload(id) {
             Step::Done(version)
         } else if base.is_some_and(is_base)
-            || self.uploaded.as_ref().is_some_and(|(_, id)| is_upload(id))
+            || self.uploaded.as_ref().is_some_and(|id| is_upload(id))
             || version.size == 0
         {
             Step::Send(version.condition())

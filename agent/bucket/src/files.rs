@@ -9,10 +9,9 @@ use std::time::{Instant, SystemTime};
 use parking_lot::MutexGuard;
 
 use crate::bucket::Bucket;
-use crate::cache::State;
 use crate::closer::Closing;
+use crate::copies::set_size;
 use crate::draft::Gate;
-use crate::reading::set_size;
 use crate::store::seconds;
 use crate::tree::{Inode, Kind, Node, Tree, errno, is_stale};
 
@@ -50,20 +49,33 @@ impl Change<'_> {
 impl Bucket {
     /// Opens a file for reading, if that needs no waiting.
     pub(crate) fn try_open(&self, inode: Inode) -> bool {
-        let mut tree = self.tree.lock();
-        let is_current = tree
-            .get(inode)
-            .is_some_and(|node| !self.is_overdue(&tree, node));
-        let is_cached = || self.cache.lock().state(inode, 0) == State::Present;
-        is_current && is_cached() && add_open(&mut tree, inode, Access::Read).is_ok()
+        let is_ready = |node: Node| {
+            node.fetched_for.is_empty()
+                && !self.is_overdue(&self.tree.lock(), &node)
+                && self.has_start(&node)
+        };
+        !self.settings.is_for_requests
+            && self.node(inode).is_ok_and(is_ready)
+            && add_open(&mut self.tree.lock(), inode, Access::Read).is_ok()
     }
 
-    /// After `ESTALE`, the kernel looks the name up again and opens the new version.
-    pub(crate) fn open(self: &Arc<Self>, inode: Inode, access: Access) -> io::Result<()> {
+    /// After `ESTALE`, the kernel looks the name up again and opens the new version. `caller`: the
+    /// thread that opens it.
+    pub(crate) fn open(
+        self: &Arc<Self>,
+        inode: Inode,
+        access: Access,
+        caller: u32,
+    ) -> io::Result<()> {
+        self.tree
+            .lock()
+            .node(inode)?
+            .fetched_for
+            .retain(|thread| *thread != caller);
         let node = self.node(inode)?;
         let is_overdue = self.is_overdue(&self.tree.lock(), &node);
-        if access != Access::Read && !node.is_recent {
-            // A change to an outdated version would be a conflict.
+        // A change to an outdated version would be a conflict, and a download declares nothing.
+        if node.is_name_cached && (access != Access::Read || self.settings.is_for_requests) {
             self.check(inode)?;
         } else if is_overdue {
             self.revalidate(&node)?;
@@ -83,7 +95,7 @@ impl Bucket {
             opened
         });
         if opened.as_ref().is_err_and(is_stale) {
-            self.download_successor(inode)?;
+            self.download_successor(inode, caller)?;
         }
         opened
     }
@@ -102,10 +114,10 @@ impl Bucket {
     /// Uploads what `close` has not, such as the pages of a mapping.
     pub(crate) fn release(&self, inode: Inode) -> io::Result<()> {
         self.sweep();
-        if self.node(inode).is_ok_and(|node| node.writers == 0) && !self.defer(inode) {
+        if self.node(inode).is_ok_and(|node| node.writers == 0) && !self.defers(inode) {
             self.upload(inode)?;
         }
-        self.cache_if_stored(inode);
+        self.keep_if_stored(inode);
         Ok(())
     }
 
@@ -114,15 +126,16 @@ impl Bucket {
         self: &Arc<Self>,
         inode: Inode,
         access: Access,
+        caller: u32,
         work: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        self.open(inode, access)?;
+        self.open(inode, access, caller)?;
         let result = work();
         self.remove_open(inode, access != Access::Read);
         self.release(inode).and(result)
     }
 
-    fn gate(&self, inode: Inode) -> io::Result<Arc<Gate>> {
+    pub(crate) fn gate(&self, inode: Inode) -> io::Result<Arc<Gate>> {
         Ok(Arc::clone(&self.tree.lock().node(inode)?.draft().gate))
     }
 
@@ -134,7 +147,7 @@ impl Bucket {
         data: &[u8],
     ) -> Option<io::Result<()>> {
         let gate = self.gate(inode).ok()?;
-        let is_local = self.cache.lock().is_local(inode);
+        let is_local = self.tree.lock().get(inode)?.is_local;
         let frozen = gate.frozen.try_lock();
         let frozen = frozen.filter(|frozen| is_local && offset >= **frozen)?;
         Some(self.apply(inode, Change::Write(offset, data), &frozen))
@@ -154,15 +167,24 @@ impl Bucket {
         self.check_writable()?;
         self.make_local(inode, size)?;
         self.change(inode, Change::Resize(size)).inspect_err(|_| {
-            let tree = self.tree.lock();
+            let mut tree = self.tree.lock();
             // The copy is already cut short, and the store has the whole file.
-            if !tree.unsent.contains(&inode) && tree.is_linked(inode) {
-                self.cache.lock().reset(inode, false);
+            if !tree.unsent.contains(&inode)
+                && tree.is_linked(inode)
+                && let Ok(node) = tree.node(inode)
+            {
+                node.is_local = false;
+                let _ = std::fs::remove_file(self.record.copy(inode));
             }
         })
     }
 
-    pub(crate) fn set_time(self: &Arc<Self>, inode: Inode, time: SystemTime) -> io::Result<()> {
+    pub(crate) fn set_time(
+        self: &Arc<Self>,
+        inode: Inode,
+        time: SystemTime,
+        caller: u32,
+    ) -> io::Result<()> {
         let node = self.node(inode)?;
         let set = || {
             self.tree
@@ -176,7 +198,7 @@ impl Bucket {
         {
             return set();
         }
-        self.while_open(inode, Access::Write, || {
+        self.while_open(inode, Access::Write, caller, || {
             self.write(inode, 0, &[]).and_then(|()| set())
         })
     }
@@ -196,7 +218,7 @@ impl Bucket {
             let mut tree = self.tree.lock();
             if !tree.unsent.contains(&inode) && tree.is_linked(inode) {
                 self.record.add_unsent(inode, &tree.node(inode)?.path)?;
-                tree.add_unsent(inode);
+                tree.unsent.insert(inode);
             }
             Ok(())
         })?;
@@ -208,28 +230,29 @@ impl Bucket {
         draft.changed.get_or_insert_with(Instant::now);
         draft.is_written = !matches!(change, Change::Resize(0));
         if !draft.is_written {
-            (draft.is_rewritten, draft.is_deferred) = (true, false);
+            draft.is_rewritten = true;
             draft.suffix.clear();
         }
         result
     }
 
-    /// Leaves a rapid append to the background, and returns whether it has.
-    fn defer(&self, inode: Inode) -> bool {
-        let mut tree = self.tree.lock();
-        let may_wait = tree.unsent.contains(&inode) && !self.settings.is_for_requests;
-        may_wait
-            && tree.node(inode).is_ok_and(|node| {
-                let size = node.size;
-                node.draft().defer(size, Instant::now())
-            })
+    /// Whether a `close` leaves the upload to the background: only for an append to an event file.
+    fn defers(&self, inode: Inode) -> bool {
+        let is_deferred = |node: &Node| {
+            let mut draft = node.draft.iter();
+            node.is_event_file()
+                && node.stored.is_some()
+                && draft.any(|draft| draft.is_appended && !draft.is_rewritten)
+        };
+        !self.settings.is_for_requests && self.tree.lock().get(inode).is_some_and(is_deferred)
     }
 
     /// Whether a `close` has nothing to wait for.
     pub(crate) fn try_flush(&self, inode: Inode, access: Access) -> bool {
         let is_unsent = self.tree.lock().unsent.contains(&inode);
         // After a failure, `close` reports it.
-        !is_unsent || access == Access::Append && self.check_writable().is_ok() && self.defer(inode)
+        !is_unsent
+            || access == Access::Append && self.check_writable().is_ok() && self.defers(inode)
     }
 
     /// For each `close` of a descriptor that is open for writing.
@@ -242,8 +265,6 @@ impl Bucket {
         match closing(&node) {
             Closing::Inherited | Closing::Duplicate => return Ok(()),
             Closing::Killed if !self.is_log(&node) => self.keep_apart(inode)?,
-            // An empty file is a sign for other nodes, such as `done`.
-            Closing::Last if node.size == 0 => self.upload_all(Node::is_deferred)?,
             Closing::Killed | Closing::Last => {}
         }
         self.upload(inode)
@@ -259,7 +280,6 @@ pub(crate) fn add_open(tree: &mut Tree, inode: Inode, access: Access) -> io::Res
     }
     node.opens += 1;
     if !writes {
-        tree.count_read(inode);
         return Ok(());
     }
     node.writers += 1;

@@ -21,10 +21,12 @@ use tokio::runtime::{Builder, Handle};
 
 use crate::bucket::{Bucket, Settings};
 use crate::files::Access;
-use crate::lookup::KERNEL_CACHE;
 use crate::store::Client;
 use crate::tree::{Inode, Kind, Node, errno};
 use crate::{background, closer};
+
+/// How long the kernel reuses attributes at least. Each lookup renews them.
+const KERNEL_CACHE: Duration = Duration::from_secs(1);
 
 type Entries = Arc<Vec<(String, Inode, Kind)>>;
 
@@ -72,12 +74,8 @@ pub fn serve(settings: Settings, store: Client) -> io::Result<()> {
     result
 }
 
-fn code(error: &io::Error) -> Errno {
-    match error.raw_os_error() {
-        Some(code) => Errno::from_i32(code),
-        None if error.kind() == io::ErrorKind::PermissionDenied => Errno::EACCES,
-        None => Errno::EIO,
-    }
+fn code(bucket: &Bucket, error: &io::Error) -> Errno {
+    Errno::from_i32(bucket.code(error))
 }
 
 fn access(flags: i32) -> Access {
@@ -141,6 +139,12 @@ fn attributes(bucket: &Bucket, node: &Node) -> FileAttr {
 const OPENED: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE;
 const OPENED_FOR_READING: FopenFlags = OPENED.union(FopenFlags::FOPEN_NOFLUSH);
 
+fn reply_node(bucket: &Bucket, node: &Node, reply: ReplyEntry) {
+    let valid = bucket.time_left(&bucket.tree.lock(), node);
+    let attributes = attributes(bucket, node);
+    reply.entry_with_ttls(&valid.max(KERNEL_CACHE), &valid, &attributes, Generation(0));
+}
+
 impl Mount {
     fn spawn(&self, work: impl FnOnce(&Arc<Bucket>) + Send + 'static) {
         let bucket = Arc::clone(&self.bucket);
@@ -156,7 +160,7 @@ impl Mount {
         self.spawn(
             move |bucket| match bucket.record.during_call(number, || work(bucket)) {
                 Ok(()) => reply.ok(),
-                Err(error) => reply.error(code(&error)),
+                Err(error) => reply.error(code(bucket, &error)),
             },
         );
     }
@@ -168,7 +172,7 @@ impl Mount {
     ) {
         self.spawn(|bucket| match work(bucket) {
             Ok(data) => reply.data(&data),
-            Err(error) => reply.error(code(&error)),
+            Err(error) => reply.error(code(bucket, &error)),
         });
     }
 
@@ -178,16 +182,8 @@ impl Mount {
         work: impl FnOnce(&Arc<Bucket>) -> io::Result<Node> + Send + 'static,
     ) {
         self.spawn(|bucket| match work(bucket) {
-            Ok(node) => {
-                let valid = bucket.kernel_cache_time(&bucket.tree.lock(), &node);
-                reply.entry_with_ttls(
-                    &valid.max(KERNEL_CACHE),
-                    &valid,
-                    &attributes(bucket, &node),
-                    Generation(0),
-                );
-            }
-            Err(error) => reply.error(code(&error)),
+            Ok(node) => reply_node(bucket, &node, reply),
+            Err(error) => reply.error(code(bucket, &error)),
         });
     }
 }
@@ -203,9 +199,15 @@ impl Filesystem for Mount {
         Ok(())
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let name = text(name);
-        self.reply_entry(reply, move |bucket| bucket.lookup(parent.0, &name?));
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let (name, caller) = (text(name), request.pid());
+        if let Some(node) = name
+            .iter()
+            .find_map(|name| self.bucket.try_lookup(parent.0, name))
+        {
+            return reply_node(&self.bucket, &node, reply);
+        }
+        self.reply_entry(reply, move |bucket| bucket.lookup(parent.0, &name?, caller));
     }
 
     fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
@@ -215,45 +217,45 @@ impl Filesystem for Mount {
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.bucket.node(inode.0) {
             Ok(node) => {
-                let valid = self
-                    .bucket
-                    .kernel_cache_time(&self.bucket.tree.lock(), &node);
+                let valid = self.bucket.time_left(&self.bucket.tree.lock(), &node);
                 reply.attr(&valid.max(KERNEL_CACHE), &attributes(&self.bucket, &node));
             }
-            Err(error) => reply.error(code(&error)),
+            Err(error) => reply.error(code(&self.bucket, &error)),
         }
     }
 
     /// Objects have no owners or permissions.
     fn setattr(
         &self,
-        _: &Request,
+        request: &Request,
         INodeNo(inode): INodeNo,
         changes: SetAttr,
         _: Option<FileHandle>,
         _: bool,
         reply: ReplyAttr,
     ) {
+        let caller = request.pid();
         let set = move |bucket: &Arc<Bucket>| {
             if let Some(size) = changes.size {
-                bucket.while_open(inode, Access::Write, || bucket.resize(inode, size))?;
+                bucket.while_open(inode, Access::Write, caller, || bucket.resize(inode, size))?;
             }
             match changes.mtime {
-                Some(TimeOrNow::SpecificTime(time)) => bucket.set_time(inode, time)?,
-                Some(TimeOrNow::Now) => bucket.set_time(inode, SystemTime::now())?,
+                Some(TimeOrNow::SpecificTime(time)) => bucket.set_time(inode, time, caller)?,
+                Some(TimeOrNow::Now) => bucket.set_time(inode, SystemTime::now(), caller)?,
                 None => {}
             }
             Ok(attributes(bucket, &bucket.node(inode)?))
         };
         self.spawn(move |bucket| match set(bucket) {
             Ok(attributes) => reply.attr(&KERNEL_CACHE, &attributes),
-            Err(error) => reply.error(code(&error)),
+            Err(error) => reply.error(code(bucket, &error)),
         });
     }
 
-    fn readlink(&self, _: &Request, INodeNo(inode): INodeNo, reply: ReplyData) {
+    fn readlink(&self, request: &Request, INodeNo(inode): INodeNo, reply: ReplyData) {
+        let caller = request.pid();
         self.reply_data(reply, move |bucket| {
-            bucket.while_open(inode, Access::Read, || bucket.read(inode, 0, 4095))
+            bucket.while_open(inode, Access::Read, caller, || bucket.read(inode, 0, 4095))
         });
     }
 
@@ -350,7 +352,7 @@ impl Filesystem for Mount {
                     OPENED,
                 );
             }
-            Err(error) => reply.error(code(&error)),
+            Err(error) => reply.error(code(&self.bucket, &error)),
         }
     }
 
@@ -370,9 +372,10 @@ impl Filesystem for Mount {
         if access == Access::Read && self.bucket.try_open(inode.0) {
             return reply.opened(handle, options);
         }
-        self.spawn(move |bucket| match bucket.open(inode.0, access) {
+        let caller = request.pid();
+        self.spawn(move |bucket| match bucket.open(inode.0, access, caller) {
             Ok(()) => reply.opened(handle, options),
-            Err(error) => reply.error(code(&error)),
+            Err(error) => reply.error(code(bucket, &error)),
         });
     }
 
@@ -414,7 +417,7 @@ impl Filesystem for Mount {
                         .unwrap_or_default();
                     bucket.fail(&format!("the node could not keep what was written to the mapping of {path} ({error})"));
                 }
-                reply.error(code(&error));
+                reply.error(code(bucket, &error));
             }
         };
         if let Some(result) = self.bucket.try_write(inode.0, offset, data) {
@@ -487,7 +490,7 @@ impl Filesystem for Mount {
                 .cloned();
             let entries = match begun.map_or_else(|| bucket.list(inode.0).map(Arc::new), Ok) {
                 Ok(entries) => entries,
-                Err(error) => return reply.error(code(&error)),
+                Err(error) => return reply.error(code(bucket, &error)),
             };
             listings.lock().insert(handle.0, Arc::clone(&entries));
             let dots = [".", ".."].map(|name| (name.to_owned(), inode.0, Kind::Directory));

@@ -1,20 +1,27 @@
 //! Looks up names, lists directories, and decides how long the answers hold.
+//!
+//! Each lookup of a file asks the store, unless the user has declared that old files do not change.
+//! The kernel looks a name up for every `open`, so that gets the stored version.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
-use crate::bucket::{Bucket, in_parallel};
+use crate::bucket::Bucket;
 use crate::locks::Claim;
 use crate::store::{Listing, Version};
 use crate::tree::{
     INCOMPLETE, Inode, Kind, LINK_SUFFIX, Node, Tree, check_new, errno, is_name, join, split,
 };
 
-/// The longest time for which the kernel reuses a response, except in a data set.
-pub(crate) const KERNEL_CACHE: Duration = Duration::from_secs(1);
+/// How long a directory is taken to exist. Every path leads through several.
+const DIRECTORY_LIFETIME: Duration = Duration::from_secs(10);
+/// How soon the kernel repeats an `open` that has met an outdated version.
+const REPEATED_OPEN: Duration = Duration::from_secs(1);
+/// How many names that begin like the wanted one are read before it is asked for in another way.
+const SIMILAR: usize = if cfg!(test) { 10 } else { 100 };
+/// A job is told about `refreshSeconds` when it has waited this long, and for a tenth of its time.
+const VAIN_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A directory with more names is not listed to find one of them.
 const LARGE: usize = if cfg!(test) { 50 } else { 5_000 };
 
@@ -55,101 +62,136 @@ fn entries(listing: Listing) -> BTreeMap<String, Option<(Kind, Version)>> {
 }
 
 impl Bucket {
-    /// Until when a node counts as unchanged.
-    fn expiry(&self, tree: &Tree, node: &Node) -> Instant {
-        if node.is_recent {
-            return node.checked + self.settings.refresh_recent;
+    /// How long an answer about the node holds.
+    pub(crate) fn lifetime(&self, node: &Node) -> Duration {
+        let settings = &self.settings;
+        let declared = if node.is_recent {
+            Duration::ZERO
+        } else {
+            settings.refresh
+        };
+        match node.kind {
+            Kind::Directory if settings.is_for_requests => settings.refresh,
+            Kind::Directory => declared.max(DIRECTORY_LIFETIME),
+            Kind::File | Kind::Link => declared,
         }
-        let directory = tree.parent(&node.path);
-        // A long listing would otherwise expire before it has ended.
-        let listed = directory.and_then(|directory| directory.listed);
-        let checked = node.checked.max(listed.unwrap_or(node.checked));
-        let has_changed =
-            node.kind != Kind::Directory && directory.is_some_and(|it| it.has_changed);
-        if tree.is_in_data_set(node) && !has_changed {
-            return checked + self.settings.refresh_data_set;
-        }
-        checked + self.settings.refresh_old
     }
 
-    /// How long the kernel may reuse the node's name.
-    pub(crate) fn kernel_cache_time(&self, tree: &Tree, node: &Node) -> Duration {
-        let left = self
-            .expiry(tree, node)
-            .saturating_duration_since(Instant::now());
-        if tree.is_in_data_set(node) {
-            return left;
-        }
-        left.min(KERNEL_CACHE)
+    /// How much longer the node counts as unchanged.
+    pub(crate) fn time_left(&self, tree: &Tree, node: &Node) -> Duration {
+        // A long listing would otherwise expire before it has ended.
+        let listed = tree
+            .parent(&node.path)
+            .and_then(|directory| directory.listed);
+        let checked = node.checked.max(listed.unwrap_or(node.checked));
+        self.lifetime(node).saturating_sub(checked.elapsed())
+    }
+
+    fn is_current(&self, node: &Node) -> bool {
+        !self.time_left(&self.tree.lock(), node).is_zero()
     }
 
     /// Whether the kernel opens it after an answer that no longer holds, for example because the
     /// job has changed the file since.
     pub(crate) fn is_overdue(&self, tree: &Tree, node: &Node) -> bool {
-        node.is_name_cached && self.expiry(tree, node) <= Instant::now()
+        node.is_name_cached && self.time_left(tree, node).is_zero()
     }
 
-    fn is_listed(&self, directory: &str, within: Duration) -> bool {
-        let listed = self.tree.lock().directory(directory).listed;
-        listed.is_some_and(|listed| listed.elapsed() < within)
+    fn is_listed(&self, directory: &str) -> bool {
+        self.tree.lock().directory(directory).listed.is_some()
     }
 
     fn is_large(&self, directory: &str) -> bool {
         self.tree.lock().directory(directory).is_large
     }
 
-    /// Finds a name, and counts a reference of the kernel.
-    pub(crate) fn lookup(&self, parent: Inode, name: &str) -> io::Result<Node> {
+    /// Finds a file, if that needs no request.
+    pub(crate) fn try_lookup(&self, parent: Inode, name: &str) -> Option<Node> {
+        let path = self.path(parent, name).ok()?;
+        let mut tree = self.tree.lock();
+        let node = tree.find(&path).filter(|node| node.kind == Kind::File)?;
+        let is_current = !self.time_left(&tree, node).is_zero();
+        is_current.then(|| self.refer(&mut tree, &path).ok())?
+    }
+
+    /// Finds a name, and counts a reference of the kernel. `caller`: the thread that asks.
+    pub(crate) fn lookup(&self, parent: Inode, name: &str, caller: u32) -> io::Result<Node> {
         let path = self.path(parent, name)?;
         let directory = split(&path).0;
-        let lists = self.known(&path).is_none()
-            && !self.is_large(directory)
-            && !self.is_listed(directory, self.settings.refresh_old);
-        let is_listed = lists && self.refresh(directory, Need::Start)?;
+        // One listing then serves for all its old files.
+        let is_listed = !self.settings.refresh.is_zero()
+            && self.known(&path).is_none()
+            && self.list_start(directory);
         match self.known(&path) {
-            Some(node) if node.skips_lookup && node.checked.elapsed() < KERNEL_CACHE => {}
-            Some(node) => {
-                let expiry = self.expiry(&self.tree.lock(), &node);
-                if expiry <= Instant::now() {
-                    self.revalidate(&node)?;
-                }
+            Some(node)
+                if node.fetched_for.contains(&caller) && node.checked.elapsed() < REPEATED_OPEN => {
             }
-            None if is_listed || self.is_listed(directory, self.settings.refresh_recent) => {}
+            Some(node) if self.is_current(&node) => {}
+            Some(node) => self.revalidate(&node)?,
+            None if is_listed => {}
             None => self.search(&path)?,
         }
         // Programs sort their checkpoints by the times of directories, which take a listing.
-        if self
-            .known(&path)
-            .is_some_and(|node| node.kind == Kind::Directory)
-            && !self.settings.is_for_requests
-            && !self.is_listed(&path, Duration::MAX)
-            && !self.is_large(&path)
-        {
-            // The keys may allow only the names below it.
-            let _ = self.refresh(&path, Need::Start);
+        let is_directory = |node: Node| node.kind == Kind::Directory;
+        if self.known(&path).is_some_and(is_directory) && !self.settings.is_for_requests {
+            self.list_start(&path);
         }
-        let mut tree = self.tree.lock();
-        let node = tree.find(&path).ok_or(errno(libc::ENOENT))?;
-        let (inode, valid) = (node.inode, self.kernel_cache_time(&tree, node));
+        self.refer(&mut self.tree.lock(), &path)
+    }
+
+    fn refer(&self, tree: &mut Tree, path: &str) -> io::Result<Node> {
+        let node = tree.find(path).ok_or(errno(libc::ENOENT))?;
+        let (inode, valid) = (node.inode, self.time_left(tree, node));
         let node = tree.node(inode)?;
-        node.is_name_cached = !valid.is_zero();
-        (node.lookups, node.skips_lookup) = (node.lookups + 1, false);
+        (node.lookups, node.is_name_cached) = (node.lookups + 1, !valid.is_zero());
         Ok(node.clone())
+    }
+
+    /// Lists a directory that no program has asked for, unless it is large or has been listed.
+    /// Returns whether the tree has all names that existed when this call began.
+    fn list_start(&self, directory: &str) -> bool {
+        if self.is_large(directory) || self.is_listed(directory) {
+            return false;
+        }
+        // The keys may allow only the names below it.
+        self.refresh(directory, Need::Start).unwrap_or_else(|_| {
+            self.tree.lock().directory(directory).is_large = true;
+            false
+        })
     }
 
     /// Compares a node with the store. One listing does that for all old files of a directory.
     pub(crate) fn revalidate(&self, node: &Node) -> io::Result<()> {
         let directory = split(&node.path).0;
-        let is_in_data_set = self.tree.lock().is_in_data_set(node);
+        let is_all_listed = self.is_listed(directory);
         let is_worth_listing =
-            !self.is_large(directory) || is_in_data_set && self.is_listed(directory, Duration::MAX);
-        if !node.is_recent && is_worth_listing {
-            self.refresh(directory, Need::Recent).map(drop)
-        } else if node.kind == Kind::Directory {
-            self.search(&node.path)
-        } else {
-            self.check(node.inode)
+            !self.is_large(directory) || node.kind != Kind::Directory && is_all_listed;
+        if is_worth_listing && !self.lifetime(node).is_zero() {
+            let need = if is_all_listed {
+                Need::Recent
+            } else {
+                Need::Start
+            };
+            let is_settled = || self.known(&node.path).is_none_or(|it| self.is_current(&it));
+            // If it fails, the name is asked for.
+            if self.refresh(directory, need).is_ok() && is_settled() {
+                return Ok(());
+            }
         }
+        if let Some(known) = self
+            .known(&node.path)
+            .filter(|it| it.kind != Kind::Directory)
+        {
+            self.check(known.inode)?;
+        }
+        // Something of another kind may have taken the name, or the whole bucket may be missing.
+        if self
+            .known(&node.path)
+            .is_none_or(|it| it.kind == Kind::Directory)
+        {
+            self.search(&node.path)?;
+        }
+        Ok(())
     }
 
     /// Compares a file with the store, unless its inode is gone.
@@ -161,55 +203,82 @@ impl Bucket {
     /// The caller has claimed the path.
     pub(crate) fn compare(&self, node: &Node) -> io::Result<()> {
         let asked = Instant::now();
-        if !self.tree.lock().is_written(node, asked) {
-            let found = self.request(|store| store.stat(&node.kind.key(&node.path)))?;
-            if found.is_none() {
-                // S3 gives the same answer if the whole bucket is missing.
-                self.request(|store| store.probe())?;
-            }
-            let found = found.map(|object| (node.kind, object.version));
-            self.tree.lock().observe(&node.path, found, asked);
+        if self.tree.lock().is_written(node) {
+            return Ok(());
+        }
+        let key = node.kind.key(&node.path);
+        let found = self.request(&key, |store| store.stat(&key))?;
+        let found = found.map(|object| (node.kind, object.version));
+        let mut tree = self.tree.lock();
+        tree.observe(&node.path, found, asked);
+        if !node.is_recent && self.settings.refresh.is_zero() && tree.is_linked(node.inode) {
+            self.count_vain_wait(asked.elapsed());
         }
         Ok(())
     }
 
-    /// Asks for one name. A listing would take long in a large directory.
+    pub(crate) fn count_vain_wait(&self, time: Duration) {
+        let mut wait = self.vain_wait.lock();
+        *wait = wait.map(|earlier| earlier + time);
+        let is_long =
+            |wait: &mut Duration| *wait >= VAIN_WAIT_MAX && *wait >= self.began.elapsed() / 10;
+        if let Some(wait) = wait.take_if(is_long) {
+            self.record.add_note(&format!(
+                "the job has waited {} s to learn that files are unchanged; if they never change while it runs, declare that, as in --mount STORAGE:/PATH:refreshSeconds=3600",
+                wait.as_secs()
+            ));
+        }
+    }
+
+    /// Asks for one name.
     fn search(&self, path: &str) -> io::Result<()> {
         if check_new(path, Kind::File).is_err() {
             return Ok(());
         }
         let _guard = self.locks.take(Claim::Use(path.to_owned()));
-        let (asked, entry) = (Instant::now(), Mutex::new(None));
-        let ask = |kind: &Kind| {
-            let found = if *kind == Kind::Directory {
-                let exists = self.request(|store| store.list(path, 1))?.is_some();
-                let marker = format!("{path}{INCOMPLETE}");
-                let is_shown = exists && self.request(|store| store.stat(&marker))?.is_none();
-                is_shown.then(Version::default)
-            } else {
-                let found = self.request(|store| store.stat(&kind.key(path)))?;
-                found.map(|object| object.version)
-            };
-            let mut entry = entry.lock();
-            if let Some(version) = found.filter(|_| *kind == Kind::Directory || entry.is_none()) {
-                *entry = Some((*kind, version));
-            }
-            Ok(())
+        let asked = Instant::now();
+        let found = self.ask_for(path)?;
+        self.tree.lock().observe(path, found, asked);
+        Ok(())
+    }
+
+    /// What the store has at a path. The caller has claimed it.
+    pub(crate) fn ask_for(&self, path: &str) -> io::Result<Option<(Kind, Version)>> {
+        let (directory, name) = split(path);
+        let stat = |kind: Kind| -> io::Result<_> {
+            let found = self.request(path, |store| store.stat(&kind.key(path)))?;
+            Ok(found.map(|object| (kind, object.version)))
         };
-        let mut kinds = &[Kind::File, Kind::Link, Kind::Directory][..];
-        // There it is most likely a file of a data set.
-        if self.is_large(split(path).0) && split(path).1.contains('.') && self.known(path).is_none()
-        {
-            ask(&Kind::File)?;
-            kinds = if entry.lock().is_some() {
-                &[]
-            } else {
-                &kinds[1..]
+        // There it is most likely a file of a data set, and a listing costs more.
+        let is_likely = self.is_large(directory) && self.known(path).is_none();
+        if is_likely && let Some(file) = stat(Kind::File)? {
+            return Ok(Some(file));
+        }
+        // One listing shows a file, a link, a directory, and the marker that hides a directory.
+        let similar = self.request(path, |store| store.list(directory, name, SIMILAR));
+        let similar = match similar {
+            // The keys may allow only the names below the directory's.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
+            similar => Some(similar?.unwrap_or_default()),
+        };
+        if let Some(similar) = similar.filter(|it| !it.is_partial) {
+            return match entries(similar).remove(name).flatten() {
+                // The listing lacks the time that was stored with the file.
+                Some((kind @ (Kind::File | Kind::Link), version)) if version.modified.is_none() => {
+                    stat(kind)
+                }
+                found => Ok(found),
             };
         }
-        in_parallel(kinds, ask)?;
-        self.tree.lock().observe(path, entry.into_inner(), asked);
-        Ok(())
+        let marker = format!("{path}{INCOMPLETE}");
+        if self
+            .request(path, |store| store.list(path, "", 1))?
+            .is_some()
+            && self.request(path, |store| store.stat(&marker))?.is_none()
+        {
+            return Ok(Some((Kind::Directory, Version::default())));
+        }
+        stat(Kind::File)?.map_or_else(|| stat(Kind::Link), |file| Ok(Some(file)))
     }
 
     /// Lists a directory, unless another thread has meanwhile. Returns whether the tree has all
@@ -232,7 +301,7 @@ impl Bucket {
         } else {
             usize::MAX
         };
-        let listing = self.request(|store| store.list(directory, limit))?;
+        let listing = self.request(directory, |store| store.list(directory, "", limit))?;
         let listing = listing.unwrap_or_default();
         let (is_large, is_partial) = (listing.entries.len() >= LARGE, listing.is_partial);
         let mut found = entries(listing);
@@ -263,9 +332,7 @@ impl Bucket {
 
     pub(crate) fn list(&self, inode: Inode) -> io::Result<Vec<(String, Inode, Kind)>> {
         let path = self.node(inode)?.path;
-        if !self.is_listed(&path, self.settings.refresh_recent) {
-            self.refresh(&path, Need::Current)?;
-        }
+        self.refresh(&path, Need::Current)?;
         let mut tree = self.tree.lock();
         let entries = tree.directory(&path).entries.clone().into_iter();
         entries

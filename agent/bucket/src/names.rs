@@ -66,8 +66,10 @@ impl Bucket {
         let path = self.path(parent, name)?;
         check_new(&path, Kind::Directory).and(self.check_writable())?;
         let _guard = self.locks.take(Claim::Change(vec![path.clone()]));
-        self.request(|store| store.create_directory(&path))?;
-        self.request(|store| store.delete(&format!("{path}{INCOMPLETE}"), &Condition::Any))?;
+        self.request(&path, |store| store.create_directory(&path))?;
+        self.request(&path, |store| {
+            store.delete(&format!("{path}{INCOMPLETE}"), &Condition::Any)
+        })?;
         let mut tree = self.tree.lock();
         if tree.find(&path).is_some() {
             return Err(errno(libc::EEXIST));
@@ -79,7 +81,7 @@ impl Bucket {
             Some(Version::default()),
             Instant::now(),
         );
-        (node.lookups, node.modified) = (1, SystemTime::now());
+        (node.lookups, node.modified, node.is_recent) = (1, SystemTime::now(), true);
         Ok(node.clone())
     }
 
@@ -96,7 +98,7 @@ impl Bucket {
         self.upload_all(|node| {
             let is_moved = moved.is_some_and(|top| is_within(&node.path, top));
             let is_lost = lost.is_some_and(|lost| lost.inode == node.inode);
-            !is_lost && (node.writers == 0 || node.is_deferred() || is_moved || loses_data)
+            !is_lost && (node.writers == 0 || node.is_event_file() || is_moved || loses_data)
         })?;
         match lost {
             Some(node) if node.kind == Kind::Directory => {
@@ -128,7 +130,7 @@ impl Bucket {
         self.prepare_change(None, Some(&node))?;
         let _guard = self.locks.take(Claim::Change(vec![node.path.clone()]));
         self.check_unmoved(parent, name, &node.path)?;
-        self.request(|store| match node.kind {
+        self.request(&node.path, |store| match node.kind {
             Kind::Directory => store.delete_directory(&node.path),
             kind => store.delete(&kind.key(&node.path), &Condition::Any),
         })?;

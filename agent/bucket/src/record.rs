@@ -4,10 +4,12 @@
 //! files/N    the local copy of a file
 //! unsent/N   a symbolic link to that file's key, while the store lacks some of its data
 //! calls/N    exists while a program waits for a change to be stored
-//! refusal    the last request that the store has refused
+//! refusal    the last request that the store has denied
 //! failure    the first data that was lost
-//! reserve    disk space for `failure`
+//! error      instead of that, the first other request that the store has kept failing
+//! reserve    disk space for either
 //! conflicts  a line for each file that could not simply replace its object
+//! notes      lines for the job's log
 //! confirm    a socket that answers when the store has all closed files and all logs
 //! ```
 
@@ -131,19 +133,52 @@ impl Record {
         fs::write(self.0.join("failure"), message)
     }
 
+    pub(crate) fn set_store_error(&self, message: &str) -> io::Result<()> {
+        let _ = fs::remove_file(self.0.join("reserve"));
+        fs::write(self.0.join("error"), message)
+    }
+
+    /// Why a program has got an error instead of a file or a listing. The mount then accepts no
+    /// further change.
+    #[must_use]
+    pub fn store_error(&self) -> Option<String> {
+        self.read("error")
+    }
+
+    /// Whether the mount accepts no further change.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.failure().is_some() || self.store_error().is_some()
+    }
+
+    pub(crate) fn add_note(&self, message: &str) {
+        let _ = self.add_line("notes", message);
+    }
+
+    /// What the job's user should know.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        self.lines("notes")
+    }
+
     pub(crate) fn add_conflict(&self, message: &str) -> io::Result<()> {
+        self.add_line("conflicts", message)
+    }
+
+    fn add_line(&self, name: &str, message: &str) -> io::Result<()> {
         let mut options = fs::File::options();
-        let mut file = options
-            .append(true)
-            .create(true)
-            .open(self.0.join("conflicts"))?;
+        let mut file = options.append(true).create(true).open(self.0.join(name))?;
         file.write_all(format!("{message}\n").as_bytes())
     }
 
     /// A message for each file that could not simply replace its object.
     #[must_use]
     pub fn conflicts(&self) -> Vec<String> {
-        let text = self.read("conflicts").unwrap_or_default();
+        self.lines("conflicts")
+    }
+
+    fn lines(&self, name: &str) -> Vec<String> {
+        let text = self.read(name).unwrap_or_default();
         text.lines().map(str::to_owned).collect()
     }
 

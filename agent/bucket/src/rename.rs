@@ -57,12 +57,18 @@ impl Bucket {
         let mut keys = Keys::default();
         let copies = if kind == Kind::Directory {
             self.collect(&from, &mut keys)?;
+            // Another node may have renamed it.
+            if keys.objects.is_empty() && self.ask_for(&from)?.is_none() {
+                return Err(errno(libc::ENOENT));
+            }
             self.copy_directory(&keys, &from, &to)?
         } else {
             let node = self.known(&from).ok_or(errno(libc::ENOENT))?;
             let copy = self.copy(&node.key(), &kind.key(&to), node.stored)?;
             if let Some(other) = replaced.filter(|node| node.kind != kind) {
-                self.request(|store| store.delete(&other.kind.key(&to), &Condition::Any))?;
+                self.request(&to, |store| {
+                    store.delete(&other.kind.key(&to), &Condition::Any)
+                })?;
             }
             vec![copy]
         };
@@ -94,15 +100,23 @@ impl Bucket {
         Ok(())
     }
 
+    fn stat(&self, key: &str) -> io::Result<Option<Version>> {
+        let found = self.request(key, |store| store.stat(key))?;
+        Ok(found.map(|object| object.version))
+    }
+
     /// Copies until the source is the same before and after. `source`: what it was last seen to be.
     fn copy(&self, from: &str, to: &str, mut source: Option<Version>) -> io::Result<Copied> {
         for _ in 0..COPIES_MAX {
             let size = source.as_ref().map(|version| version.size);
-            let tag = match self.request(|store| store.copy(from, to, size)) {
+            let copied = self.request(from, |store| store.copy(from, to, size));
+            let after = self.stat(from)?;
+            let tag = match copied {
                 Err(error) if is_stale(&error) => continue,
+                // Not every store answers 404 for a missing source.
+                Err(_) if after.is_none() => return Err(errno(libc::ENOENT)),
                 copied => copied?.ok_or(errno(libc::ENOENT))?,
             };
-            let after = self.request(|store| store.stat(from))?.map(|it| it.version);
             let is_same = |after: &Version| source.as_ref().is_some_and(|it| it.matches(after));
             let is_done = after.as_ref().is_none_or(is_same);
             source = after;
@@ -128,9 +142,14 @@ impl Bucket {
             };
             // The store's conditions are faulty if it refuses one that holds.
             let sent = Some(&condition).filter(|it| refused.as_ref() != Some(*it));
-            match self.request(|store| store.delete(&copy.from, sent.unwrap_or(&Condition::Any))) {
+            let sent = sent.unwrap_or(&Condition::Any);
+            match self.request(&copy.from, |store| store.delete(&copy.from, sent)) {
                 Err(error) if is_stale(&error) => refused = Some(condition),
                 deleted => return deleted.map(|_| copy),
+            }
+            // A delete whose response was lost is refused when it is repeated.
+            if self.stat(&copy.from)?.is_none() {
+                return Ok(copy);
             }
             copy = match self.copy(&copy.from, &copy.to, copy.source.clone()) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(copy),
@@ -142,39 +161,39 @@ impl Bucket {
 
     fn delete_directories(&self, keys: &Keys) -> io::Result<()> {
         for directory in keys.directories.iter().rev() {
-            self.request(|store| store.delete_directory(directory))?;
+            self.request(directory, |store| store.delete_directory(directory))?;
         }
         Ok(())
     }
 
     /// Lists the store again, because other nodes have written their shards there.
     fn collect(&self, directory: &str, keys: &mut Keys) -> io::Result<()> {
-        let listing = self.request(|store| store.list(directory, usize::MAX))?;
+        let listing = self.request(directory, |store| store.list(directory, "", usize::MAX))?;
         keys.directories.push(directory.to_owned());
-        for (name, version) in listing.ok_or(errno(libc::ENOENT))?.entries {
+        let mut below = BTreeSet::new();
+        for (name, version) in listing.unwrap_or_default().entries {
             match version {
                 _ if !is_name(&name) => {}
                 Some(version) => keys.objects.push((join(directory, &name), version)),
-                None => self.collect(&join(directory, &name), keys)?,
+                // Azure can list a directory twice: as a blob, and as a prefix.
+                None => drop(below.insert(join(directory, &name))),
             }
         }
-        Ok(())
+        below.iter().try_for_each(|path| self.collect(path, keys))
     }
 
     fn copy_directory(&self, keys: &Keys, from: &str, to: &str) -> io::Result<Vec<Copied>> {
         let renamed = |key: &str| format!("{to}{}", &key[from.len()..]);
         let delete = |key: &str| {
-            self.request(|store| store.delete(key, &Condition::Any))
+            self.request(key, |store| store.delete(key, &Condition::Any))
                 .map(drop)
         };
         let marker = format!("{to}{INCOMPLETE}");
         // A newer marker may be that of another node, which is doing the same rename.
-        let earlier = self.request(|store| store.stat(&marker))?;
-        let earlier = earlier.and_then(|object| object.version.modified);
+        let earlier = self.stat(&marker)?.and_then(|version| version.modified);
         let mut left = Keys::default();
-        if earlier.is_some_and(|time| seconds(time) < seconds(self.tree.lock().began))
-            && self.collect(to, &mut left).is_ok()
-        {
+        if earlier.is_some_and(|time| seconds(time) < seconds(self.tree.lock().began)) {
+            self.collect(to, &mut left)?;
             let wanted: BTreeSet<String> = keys.objects.iter().map(|it| renamed(&it.0)).collect();
             left.objects.retain(|(key, _)| !wanted.contains(key));
             // Some stores delete a directory with its files.
@@ -189,9 +208,9 @@ impl Bucket {
             modified: SystemTime::now(),
             id: "marker",
         };
-        self.request(|store| store.put(&marker, empty, &Condition::Any))?;
+        self.request(to, |store| store.put(&marker, empty, &Condition::Any))?;
         in_parallel(&keys.directories, |directory| {
-            self.request(|store| store.create_directory(&renamed(directory)))
+            self.request(to, |store| store.create_directory(&renamed(directory)))
                 .map(drop)
         })?;
         let copies = Mutex::new(Vec::new());

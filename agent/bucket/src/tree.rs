@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
+use crate::copies::Kept;
 use crate::draft::Draft;
 use crate::store::{Version, seconds};
 
@@ -20,10 +21,6 @@ pub(crate) const INCOMPLETE: &str = ".trainyard-incomplete";
 /// S3 and Azure allow 1,024 bytes with the prefix and our suffixes. A longer key would fail only at
 /// its upload, and with it the job.
 const PATH_MAX: usize = 900;
-/// A job that has read this many similar files is reading a data set.
-const DATA_SET_FILES: u32 = 32;
-/// Checking a larger file costs little beside reading it.
-const DATA_SET_FILE_BYTES: u64 = 8 << 20;
 /// How long the absence of a name is remembered at least. No response takes longer.
 const MISSING_KEPT: Duration = Duration::from_secs(600);
 
@@ -55,14 +52,14 @@ pub(crate) struct Node {
     pub(crate) stored: Option<Version>,
     /// When the store was last known to agree.
     pub(crate) checked: Instant,
-    /// Whether the file is newer than the mount or is the job's own, and so may well change.
+    /// Whether it is newer than the mount or is the job's own, and so may well change.
     pub(crate) is_recent: bool,
-    /// Whether it was fetched for an `open` that the kernel is about to repeat.
-    pub(crate) skips_lookup: bool,
+    /// The threads for whose `open` it was fetched, which the kernel is about to repeat.
+    pub(crate) fetched_for: Vec<u32>,
     /// Whether the kernel may open it without another lookup.
     pub(crate) is_name_cached: bool,
-    /// For a file, whether a program has read it. For a directory, whether it leads to a data set.
-    is_counted: bool,
+    /// Whether the mount has its own complete copy.
+    pub(crate) is_local: bool,
     /// `None`: it was never open for writing.
     pub(crate) draft: Option<Box<Draft>>,
     /// The kernel's references, its open files, and those that are open for writing.
@@ -82,25 +79,17 @@ impl Node {
         self.draft.get_or_insert_default()
     }
 
-    pub(crate) fn is_deferred(&self) -> bool {
-        self.draft.as_ref().is_some_and(|draft| draft.is_deferred)
-    }
-
-    /// What the files of a data set have in common: their depth and their extension.
-    fn pattern(&self) -> Option<(usize, &str)> {
-        let extension = split(&self.path).1.rsplit_once('.').unwrap_or_default().1;
-        let is_sample = !self.is_recent && self.size <= DATA_SET_FILE_BYTES;
-        is_sample.then(|| (self.path.matches('/').count(), extension))
+    /// Whether it is an event file of TensorBoard, which opens and closes it for every record.
+    pub(crate) fn is_event_file(&self) -> bool {
+        split(&self.path).1.contains(".tfevents.")
     }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     pub(crate) listed: Option<Instant>,
-    /// Whether it has too many names to be listed for one of them.
+    /// Whether it is not listed for one of its names, because it has too many or that has failed.
     pub(crate) is_large: bool,
-    /// Whether one of its old files has been changed or deleted, so that others may follow.
-    pub(crate) has_changed: bool,
     pub(crate) entries: BTreeMap<String, Inode>,
     /// When the newest listing was requested, and each later request that found nothing. A slow
     /// response to an earlier request must not bring a deleted name back.
@@ -134,11 +123,10 @@ pub(crate) struct Tree {
     pub(crate) unsent: BTreeSet<Inode>,
     /// The files whose copies can be deleted.
     pub(crate) unreachable: Vec<Inode>,
-    /// How many files with each depth and extension have been read.
-    patterns: BTreeMap<usize, HashMap<String, u32>>,
+    pub(crate) kept: Kept,
     counter: u64,
     pub(crate) began: SystemTime,
-    own_directory: Option<String>,
+    own_directories: Vec<String>,
 }
 
 pub(crate) fn join(directory: &str, name: &str) -> String {
@@ -184,16 +172,16 @@ pub(crate) fn is_stale(error: &io::Error) -> bool {
 }
 
 impl Tree {
-    pub(crate) fn new(began: SystemTime, now: Instant, own_directory: Option<String>) -> Self {
+    pub(crate) fn new(began: SystemTime, now: Instant, own_directories: Vec<String>) -> Self {
         let mut tree = Self {
             nodes: HashMap::new(),
             directories: BTreeMap::new(),
             unsent: BTreeSet::new(),
             unreachable: Vec::new(),
-            patterns: BTreeMap::new(),
+            kept: Kept::default(),
             counter: ROOT - 1,
             began,
-            own_directory,
+            own_directories,
         };
         tree.insert("", Kind::Directory, None, now).lookups = u64::MAX;
         tree.directories.clear();
@@ -238,69 +226,14 @@ impl Tree {
     }
 
     /// Whether this mount's version of the file counts, whatever the store has.
-    pub(crate) fn is_written(&self, node: &Node, now: Instant) -> bool {
-        // After a conflict, rapid appends continue this mount's version. They would otherwise cause
-        // one conflict after the other.
-        let is_apart =
-            |draft: &Draft| !draft.suffix.is_empty() && draft.was_just_uploaded(node.size, now);
-        node.writers > 0
-            || self.unsent.contains(&node.inode)
-            || node.draft.as_deref().is_some_and(is_apart)
+    pub(crate) fn is_written(&self, node: &Node) -> bool {
+        node.writers > 0 || self.unsent.contains(&node.inode)
     }
 
-    pub(crate) fn add_unsent(&mut self, inode: Inode) {
-        self.unsent.insert(inode);
-        self.note_change(inode);
-    }
-
-    fn note_change(&mut self, inode: Inode) {
-        let is_old = |node: &&Node| !node.is_recent && node.kind != Kind::Directory;
-        if let Some(node) = self
-            .nodes
-            .get(&inode)
-            .filter(is_old)
-            .filter(|node| node.stored.is_some())
-            && let Some(directory) = self.directories.get_mut(split(&node.path).0)
-        {
-            directory.has_changed = true;
-        }
-    }
-
-    /// Whether it is one of many old, small and similar files that programs read, or leads to one.
-    pub(crate) fn is_in_data_set(&self, node: &Node) -> bool {
-        if node.kind == Kind::Directory {
-            return node.is_counted;
-        }
-        let pattern = node.pattern();
-        let read = pattern.and_then(|(depth, extension)| self.patterns.get(&depth)?.get(extension));
-        read.is_some_and(|read| *read >= DATA_SET_FILES)
-    }
-
-    pub(crate) fn count_read(&mut self, inode: Inode) {
-        let Some(node) = self.nodes.get_mut(&inode).filter(|node| !node.is_counted) else {
-            return;
-        };
-        node.is_counted = true;
-        let Some((depth, extension)) = node.pattern() else {
-            return;
-        };
-        let read = self
-            .patterns
-            .entry(depth)
-            .or_default()
-            .entry(extension.to_owned())
-            .or_default();
-        *read = read.saturating_add(1);
-        if *read < DATA_SET_FILES {
-            return;
-        }
-        let path = node.path.clone();
-        for (end, _) in path.match_indices('/') {
-            let directory = self.find(&path[..end]).map(|node| node.inode);
-            if let Some(node) = directory.and_then(|inode| self.nodes.get_mut(&inode)) {
-                node.is_counted = true;
-            }
-        }
+    /// Whether the mount has a copy of the file that it does not need.
+    pub(crate) fn is_spare(&self, inode: Inode) -> bool {
+        let is_stored = |node: &Node| node.is_local && !self.is_written(node);
+        self.get(inode).is_some_and(is_stored) && self.is_linked(inode)
     }
 
     /// Gives the directory of a path a new time, and takes it as existing. A directory that another
@@ -337,11 +270,12 @@ impl Tree {
         let directory = self.directory(parent);
         directory.entries.insert(name.to_owned(), inode);
         directory.missing.remove(name);
+        // Whatever the clocks say.
+        let is_new = directory.listed.is_some() || self.find(parent).is_some_and(|it| it.is_recent);
         let modified = stored.as_ref().and_then(|version| version.modified);
         let modified = modified.unwrap_or(self.began);
-        let is_own = parent
-            .split('/')
-            .any(|name| Some(name) == self.own_directory.as_deref());
+        let is_own =
+            (path.split('/')).any(|name| self.own_directories.iter().any(|own| own == name));
         self.nodes.entry(inode).or_insert(Node {
             inode,
             path: path.to_owned(),
@@ -350,11 +284,12 @@ impl Tree {
             modified,
             stored,
             checked: now,
-            is_recent: kind != Kind::Directory
-                && (is_own || seconds(modified) >= seconds(self.began)),
-            skips_lookup: false,
+            is_recent: is_new
+                || is_own
+                || kind != Kind::Directory && seconds(modified) >= seconds(self.began),
+            fetched_for: Vec::new(),
             is_name_cached: false,
-            is_counted: false,
+            is_local: false,
             draft: None,
             lookups: 0,
             opens: 0,
@@ -365,6 +300,7 @@ impl Tree {
     /// Records what a request that was sent at `asked` has found at a path.
     pub(crate) fn observe(&mut self, path: &str, found: Option<(Kind, Version)>, asked: Instant) {
         let known = self.find(path).map(|node| node.inode);
+        let is_written = self.find(path).is_some_and(|node| self.is_written(node));
         if let Some(node) = known.and_then(|inode| self.nodes.get_mut(&inode))
             && let (Some((kind, version)), Some(stored)) = (&found, &mut node.stored)
             && node.kind == *kind
@@ -379,11 +315,15 @@ impl Tree {
                 stored.modified = Some(modified);
             }
             stored.tag = stored.tag.take().or_else(|| version.tag.clone());
+            // The version that was stored beside the object has the same bytes.
+            if let Some(draft) = node.draft.as_mut().filter(|_| !is_written) {
+                draft.suffix.clear();
+            }
             node.checked = node.checked.max(asked);
             return;
         }
         if known.is_some() {
-            let is_newer = |node: &Node| node.checked > asked || self.is_written(node, asked);
+            let is_newer = |node: &Node| node.checked > asked || self.is_written(node);
             if self.subtree(path).iter().any(is_newer) {
                 return;
             }
@@ -397,7 +337,7 @@ impl Tree {
             None => directory.set_missing(name, asked),
             Some((kind, version)) => {
                 let node = self.insert(path, kind, Some(version), asked);
-                node.is_recent |= known.is_some() && kind != Kind::Directory;
+                node.is_recent |= known.is_some();
             }
         }
     }
@@ -406,7 +346,6 @@ impl Tree {
     fn unlink(&mut self, top: &str) -> Vec<Node> {
         let nodes = self.subtree(top);
         for node in &nodes {
-            self.note_change(node.inode);
             let (parent, name) = split(&node.path);
             if let Some(directory) = self.directories.get_mut(parent) {
                 directory.entries.remove(name);
@@ -433,7 +372,7 @@ impl Tree {
                 .insert(name.to_owned(), inode);
             if let Ok(node) = self.node(inode) {
                 (node.path, node.checked) = (path, now);
-                node.is_recent = node.kind != Kind::Directory;
+                node.is_recent = true;
             }
         }
     }
@@ -463,7 +402,7 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let file = || Some((Kind::File, Version::default()));
-        let mut tree = Tree::new(SystemTime::now(), start, None);
+        let mut tree = Tree::new(SystemTime::now(), start, Vec::new());
         tree.observe("a", None, at(2));
         tree.observe("a", file(), at(1));
         assert!(tree.find("a").is_none());

@@ -1,6 +1,6 @@
 //! Uploads files, and keeps both versions when another writer has changed one meanwhile.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
@@ -8,7 +8,7 @@ use std::time::Instant;
 use crate::bucket::{Bucket, in_parallel};
 use crate::draft::{Draft, Step};
 use crate::store::{Condition, Upload, Version};
-use crate::tree::{Inode, Node, errno, is_stale, split};
+use crate::tree::{Inode, Node, errno, is_stale};
 
 /// How much of a file's start shows whether it is text.
 const HEAD_BYTES: usize = 64 << 10;
@@ -57,17 +57,16 @@ impl Bucket {
         let is_stored = sent.version.is_some();
         (node.stored, node.checked) = (sent.version, Instant::now());
         let draft = node.draft();
-        draft.uploaded = is_stored.then(|| (Instant::now(), id));
+        draft.uploaded = is_stored.then_some(id);
         if let Some(suffix) = sent.suffix.filter(|_| !draft.is_rewritten) {
             draft.suffix = suffix;
         }
         if draft.changed.is_none() {
-            draft.is_deferred = false;
             self.record.remove_unsent(inode);
             tree.unsent.remove(&inode);
         }
         drop((tree, frozen));
-        self.cache_if_stored(inode);
+        self.keep_if_stored(inode);
         Ok(())
     }
 
@@ -80,7 +79,7 @@ impl Bucket {
             id,
         };
         let put = |key: &str, condition: &Condition| {
-            let stored = self.request(|store| store.put(key, upload, condition))?;
+            let stored = self.request(key, |store| store.put(key, upload, condition))?;
             match stored {
                 // Amazon's answer to a condition on a deleted object.
                 None if *condition != Condition::Any => Err(errno(libc::ESTALE)),
@@ -97,7 +96,7 @@ impl Bucket {
             let step = if draft.replaces_any() {
                 Step::Send(Condition::Any)
             } else {
-                let found = self.request(|store| store.stat(&key))?;
+                let found = self.request(&key, |store| store.stat(&key))?;
                 draft.step(node.stored.as_ref(), found, id)
             };
             let condition = match step {
@@ -145,26 +144,25 @@ impl Bucket {
         }
     }
 
-    /// Adds a line to the job's errors.
+    /// Makes the job fail at its end.
     fn report(&self, message: &str) -> io::Result<()> {
         self.with_space(|| self.record.add_conflict(message))
     }
 
     /// Whether an object has the same bytes as an upload, as when two nodes unpack one archive.
     fn equals(&self, key: &str, version: &Version, upload: Upload<'_>) -> bool {
-        let number = self.tree.lock().next_number();
-        let compare = |start: u64| -> io::Result<bool> {
-            let (range, other) = (
-                start..upload.size.min(start + self.block_bytes),
-                self.open_copy(number)?,
-            );
-            fs::remove_file(self.record.copy(number))?;
-            self.request(|store| store.get(key, range.clone(), Some(version), &other))?;
-            let bytes = |file: &File| {
+        let compare = |start: u64| {
+            let range = start..upload.size.min(start + self.block_bytes);
+            let bytes = |file: &File, offset| {
                 let mut bytes = vec![0; (range.end - start) as usize];
-                file.read_exact_at(&mut bytes, start).map(|()| bytes)
+                file.read_exact_at(&mut bytes, offset).map(|()| bytes)
             };
-            Ok(bytes(&other)? == bytes(upload.file)?)
+            self.with_scratch(|other, _| {
+                self.request(key, |store| {
+                    store.get(key, range.clone(), Some(version), other)
+                })?;
+                Ok(bytes(other, 0)? == bytes(upload.file, start)?)
+            })
         };
         let mut starts = (0..upload.size).step_by(self.block_bytes as usize);
         version.size == upload.size && starts.all(|start| compare(start).unwrap_or(false))
@@ -182,7 +180,7 @@ impl Bucket {
                 "a program was killed while it replaced {path}, so the earlier version stays and the new part is in {path}{PARTIAL}"
             )
         };
-        self.report(&message)?;
+        self.record.add_note(&message);
         self.upload(inode)?;
         // The name then shows the complete object again.
         self.tree.lock().node(inode)?.draft().uploaded = None;
@@ -201,7 +199,7 @@ impl Bucket {
             !head.contains(&0) && (head.contains(&b'\n') || head.contains(&b'\r'))
         };
         node.draft.as_ref().is_some_and(|draft| draft.is_appended)
-            || split(&node.path).1.contains("tfevents")
+            || node.is_event_file()
             || is_text()
     }
 
@@ -223,6 +221,6 @@ impl Bucket {
 
     /// Whether the file is closed or a log.
     pub(crate) fn is_ready(&self, node: &Node) -> bool {
-        node.writers == 0 || node.is_deferred() || self.is_log(node)
+        node.writers == 0 || self.is_log(node)
     }
 }

@@ -316,6 +316,12 @@ impl Problem {
         Problem::on_node(assignment, ErrorCode::UploadFailed, format!("{message}."))
     }
 
+    /// A program got an error instead of a file or a listing.
+    pub(super) fn object_store(assignment: &Assignment, message: &str) -> Problem {
+        let message = format!("{message}. Check the store, and run the job again.");
+        Problem::on_node(assignment, ErrorCode::ObjectStoreError, message)
+    }
+
     /// The job's container cannot be had on this node.
     pub(super) fn container(assignment: &Assignment, error: &ContainerError) -> Problem {
         let (node, image) = (node_name(assignment), &assignment.image);

@@ -5,6 +5,7 @@
 //! the agent but not a power cut. A power cut also kills the tasks, so nothing is fsynced. The
 //! record never contains secret values.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -67,6 +68,13 @@ pub struct Progress {
     /// The files of which an object store has two versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<String>,
+    /// Why a program got an error from an object store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_error: Option<String>,
+    /// For the mount points of object stores, how many conflicts are those of earlier jobs, and how
+    /// many notes need no further line in the log.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub known_of_buckets: BTreeMap<PathBuf, (usize, usize)>,
     /// The output directories, for serving their files. Those on volumes are reachable while these
     /// are mounted.
     pub directories: Vec<Directory>,

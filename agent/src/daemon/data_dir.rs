@@ -243,7 +243,7 @@ fn known(name: &str) -> Option<EntryKind> {
             parts.is_some_and(|(uid, number)| uid.len() == 12 && is_hex(uid) && is_number(number))
         }),
         "caches" => EntryKind::Entries(is_number),
-        "remote" => EntryKind::Entries(is_hex),
+        "remote" => EntryKind::Entries(|name| is_hex(name) || matches!(name, "cache" | "uploads")),
         "mounts" => EntryKind::Entries(|name| !name.starts_with('.')),
         "file-servers" => EntryKind::Entries(is_uuid),
         "containers" => EntryKind::Entries(|name| {

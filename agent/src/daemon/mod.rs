@@ -84,8 +84,6 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const CLOSE_MAX: Duration = Duration::from_secs(2);
 /// Events between session and supervisor.
 const EVENTS_QUEUED: usize = 16;
-/// With less than 1/N of the disk free, the files of finished jobs make room for other jobs.
-const FREE_PART: u64 = 20;
 
 /// Runs until a stop signal arrives, and returns it. Tasks continue under their shims. `read`
 /// reloads the settings.
@@ -181,7 +179,7 @@ async fn recover(config: &Config, node: &Prepared) -> Result<Recovered, DaemonEr
     let limits = Limits {
         log_bytes: config.spool_keep_bytes,
         left_bytes: config.work_keep_bytes,
-        free_part: FREE_PART,
+        free_part: trainyard_bucket::FREE_PART,
     };
     Ok(Recovered {
         supervisor: Supervisor::new(

@@ -65,7 +65,10 @@ impl Access {
     /// The error of a request that the store has refused.
     fn failure(&self) -> Option<Status> {
         let files = self.daemon.files();
-        let why = files.failure().or_else(|| files.refusal())?;
+        let why = files
+            .failure()
+            .or_else(|| files.store_error())
+            .or_else(|| files.refusal())?;
         Some(Status::failed_precondition(format!(
             "{why}; check the store and the binding's credentials, and try again"
         )))
@@ -119,7 +122,6 @@ impl OnDemand {
             private_dir::create(record.remote_root())?;
             let point = MountPoint {
                 volume: Volume {
-                    is_optional: false,
                     relative_mount_path: volume
                         .binding
                         .rsplit('/')
@@ -127,6 +129,7 @@ impl OnDemand {
                         .unwrap_or_default()
                         .to_owned(),
                     source: Some(volume::Source::Remote(volume.clone())),
+                    ..Volume::default()
                 },
                 target: access.target.clone(),
             };

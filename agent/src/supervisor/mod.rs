@@ -35,6 +35,7 @@ use crate::node::setup::Setup;
 use crate::observed::AttemptFiles;
 use crate::os::clock;
 use crate::storage::removed::Removed;
+use crate::storage::volumes::remote::cache;
 use crate::supervisor::reconcile::{Action, Held, Holding, Node, Reason, reconcile};
 use ended::EndedAttempts;
 pub use retention::Limits;
@@ -168,6 +169,7 @@ impl Supervisor {
             }
         }
         supervisor.drop_surplus(Trigger::End);
+        supervisor.remove_blocks(cache::remove_earlier);
         supervisor
     }
 

@@ -19,6 +19,7 @@ use crate::os::clock;
 use crate::os::removal::remove_tree;
 use crate::storage::kept::KeptChange;
 use crate::storage::removed::Removed;
+use crate::storage::volumes::remote::cache;
 use crate::storage::workdir;
 
 /// The reason for a removal by [`Supervisor::reclaim`].
@@ -62,6 +63,9 @@ impl Supervisor {
                 surplus = self.results_for_full_disk();
             }
             self.remove(&surplus, caches, Some(DISK_FULL));
+            if caches {
+                self.remove_blocks(cache::empty);
+            }
         }
         self.report_kept();
     }

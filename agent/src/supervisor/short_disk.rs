@@ -5,7 +5,8 @@
 //! freed space late.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -15,6 +16,7 @@ use super::retention::{self, Surplus};
 use crate::layout::AttemptKey;
 use crate::node::disk::{self, Amount, Space};
 use crate::os::clock;
+use crate::storage::volumes::remote::cache;
 
 /// Time between two checks of the disk, and between the steps of making room.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -25,6 +27,8 @@ const SHORT: &str = "the node's disk was nearly full";
 /// What is removed next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
+    /// The cache of object stores is being emptied.
+    Blocks,
     /// Also working directories without results.
     Caches,
     Results,
@@ -36,11 +40,17 @@ impl Supervisor {
         // A full disk is left to `reclaim`.
         if self.stage.is_none() && !self.is_idle() && !self.is_disk_full && self.lacks(1).is_some()
         {
-            self.stage = Some(Stage::Caches);
+            let device = |path: PathBuf| path.metadata().ok().map(|found| found.dev());
+            if device(self.host.mounted.remote_root()) == device(self.host.dirs.jobs()) {
+                self.remove_blocks(cache::empty);
+            }
+            self.stage = Some(Stage::Blocks);
         }
         while let Some(stage) = self.stage.filter(|_| !self.is_removing()) {
             self.stage = match (stage, self.lacks(2)) {
                 (_, None) => None,
+                // Nothing else goes unless the disk would be short without any block.
+                (Stage::Blocks, Some(_)) => self.lacks(1).map(|_| Stage::Caches),
                 (Stage::Caches, Some(_)) => {
                     let ended = self.ended.all().into_iter();
                     let unchanged = ended.filter(|it| it.is_unchanged && it.left_bytes.is_some());
@@ -122,6 +132,15 @@ impl Supervisor {
             std::fs::rename(&path, &aside).map_or(path, |()| aside)
         };
         unused.map(set_aside).collect()
+    }
+
+    /// `remove` gets the directory of the mounts' daemons.
+    pub(super) fn remove_blocks(&mut self, remove: fn(&Path)) {
+        let root = self.host.mounted.remote_root();
+        if root.join("cache").exists() {
+            self.removals
+                .push(tokio::task::spawn_blocking(move || remove(&root)));
+        }
     }
 
     pub(super) fn is_removing(&self) -> bool {

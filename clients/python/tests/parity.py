@@ -118,6 +118,7 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--mpi=4 true", "true", {"mpi": 4}),
     ("--torchrun python3 /srv/t.py --name 'a b'", "python3 /srv/t.py --name 'a b'", {"torchrun": True}),
     ("--torchrun /o/python3.12 -u -X dev -m p.t 1", ["/o/python3.12", "-u", "-X", "dev", "-m", "p.t", 1], {"torchrun": True}),
+    ("--mount logs:/data:refreshSeconds=0 true", "true", {"mounts": {"logs": "/data:refreshSeconds=0"}}),
     ("--mount logs:/data/ true", "true", {"mounts": {"logs": "/data/"}}),
     ("--no-output-storage true", "true", {"output_storage": False}),
     ("--output-storage logs true", "true", {"output_storage": "logs"}),

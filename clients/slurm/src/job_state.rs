@@ -115,6 +115,7 @@ impl State {
             | ErrorCode::LaunchError
             | ErrorCode::NodeQuarantined
             | ErrorCode::UploadFailed
+            | ErrorCode::ObjectStoreError
             | ErrorCode::TasksKilled
             | ErrorCode::ExitedAfterWarning
             | ErrorCode::DiskFull

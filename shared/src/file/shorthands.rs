@@ -5,6 +5,7 @@ use prost_reflect::{FieldDescriptor, Kind};
 
 use super::tree::{Entry, Node, Value};
 use super::values::number;
+use crate::job::remote_storage::split_refresh;
 use crate::text::size;
 
 /// The full form of a value.
@@ -33,14 +34,19 @@ pub(super) fn expand(field: &FieldDescriptor, node: &Node) -> Option<Result<Expa
                 "StorageMount" => &["storage", "path"],
                 _ => return None,
             };
-            let entries = keys
-                .iter()
-                .zip(text.splitn(keys.len(), ':'))
-                .map(|(key, part)| Entry {
-                    key: (*key).to_owned(),
-                    key_position: node.position,
-                    node: expanded(Value::Text(part.to_owned()), None).node,
-                });
+            let (text, refresh) = match split_refresh(text) {
+                _ if message.name() != "StorageMount" => (&**text, None),
+                Ok(parts) => parts,
+                Err(error) => return Some(Err(error.to_owned())),
+            };
+            let parts = text.splitn(keys.len(), ':');
+            let values = (keys.iter().copied()).zip(parts.map(|part| Value::Text(part.to_owned())));
+            let refresh = refresh.map(|it| ("refreshSeconds", Value::Number(it.to_string())));
+            let entries = values.chain(refresh).map(|(key, value)| Entry {
+                key: key.to_owned(),
+                key_position: node.position,
+                node: expanded(value, None).node,
+            });
             Some(Ok(expanded(Value::Object(entries.collect()), None)))
         }
         (Kind::Uint32, Value::Text(text) | Value::Number(text))

@@ -126,9 +126,13 @@ error_codes! {
     /// [quarantined](docs/admin/faults.md#quarantine) node.
     NodeQuarantined,
     /// Files of the job [did not reach an object
-    /// store](docs/admin/remote-storage.md#uploads-and-outages). The message says why, and where
+    /// store](docs/admin/remote-storage.md#errors-and-outages). The message says why, and where
     /// they are.
     UploadFailed,
+    /// An object store [kept failing a request](docs/admin/remote-storage.md#errors-and-outages) of
+    /// the job, so a program got an error instead of a file or a listing. The message names the
+    /// file.
+    ObjectStoreError,
     /// Follows the error that stopped the attempt. Tasks were still running when `stopGraceTime`
     /// expired, and were killed.
     TasksKilled,
@@ -144,8 +148,8 @@ error_codes! {
     /// could not be written. This is a warning like `DiskFull`. `trainyard job logs` reads the
     /// node's copy while the node keeps it.
     OutputIncomplete,
-    /// Not a failure. An object store has [two versions of a
-    /// file](docs/admin/remote-storage.md#several-writers), and the message names both.
+    /// [Two nodes changed one file](docs/admin/remote-storage.md#several-writers) of an object
+    /// store. The message names both versions. The job is not retried.
     FileConflict,
     // Clusters and file servers
     /// A node could not be prepared for its cluster.

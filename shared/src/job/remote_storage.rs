@@ -56,7 +56,7 @@ pub struct Options {
     pub region: Option<String>,
     /// The implementation of S3. With any name, the bucket may be part of the host's name.
     pub provider: Option<String>,
-    /// The size of each mount's cache.
+    /// The size that the node's cache has at least.
     pub cache_bytes: Option<u64>,
     /// How long a node takes old files as unchanged.
     pub refresh_seconds: Option<u32>,
@@ -136,9 +136,7 @@ impl Location {
                     Some(bytes.ok_or("cacheSize must be a size of at least 1M, such as 50G")?);
             }
             Some(("refreshSeconds", text)) if is_store => {
-                let seconds = text.parse().ok().filter(|seconds| *seconds > 0);
-                options.refresh_seconds =
-                    Some(seconds.ok_or("refreshSeconds must be a whole number of at least 1")?);
+                options.refresh_seconds = Some(refresh_seconds(text)?);
             }
             _ if is_store => {
                 let of_s3 = if is_s3 {
@@ -185,6 +183,22 @@ impl Location {
             (_, [false, false, key, token]) if key != token => Ok(()),
             _ => Err("Azure needs either accountKey or sasToken"),
         }
+    }
+}
+
+fn refresh_seconds(text: &str) -> Result<u32, &'static str> {
+    text.parse()
+        .map_err(|_| "refreshSeconds must be a whole number, such as 3600")
+}
+
+/// Splits `/PATH:refreshSeconds=N`, the end of a mount's short form.
+///
+/// # Errors
+/// The number is wrong.
+pub fn split_refresh(text: &str) -> Result<(&str, Option<u32>), &'static str> {
+    match text.split_once(":refreshSeconds=") {
+        Some((path, seconds)) => Ok((path, Some(refresh_seconds(seconds)?))),
+        None => Ok((text, None)),
     }
 }
 

@@ -1,7 +1,6 @@
 //! Where a store is, and how OpenDAL is set up for it.
 //!
-//! OpenDAL gets either keys or the order to sign nothing, so it never uses the node's own cloud
-//! identity.
+//! OpenDAL signs nothing, so it never uses the node's own cloud identity.
 
 use std::sync::Arc;
 
@@ -82,7 +81,7 @@ impl Address {
     pub(super) fn connect(&self, route: &Route) -> opendal_core::Result<Servicer> {
         let url = self.url(route);
         match &self.service {
-            Service::S3 { keys, .. } => {
+            Service::S3 { .. } => {
                 // OpenDAL removes `//BUCKET.` from an endpoint, even if the host only starts like
                 // the bucket. It compares with case, and then restores the lower case.
                 let (scheme, rest) = url.split_once("//").unwrap_or_default();
@@ -98,25 +97,12 @@ impl Address {
                 if self.endpoint.is_some() {
                     s3 = s3.disable_list_objects_v2();
                 }
-                s3 = match keys {
-                    Some((id, secret)) => s3.access_key_id(id).secret_access_key(secret),
-                    None => s3.skip_signature(),
-                };
-                Ok(Arc::new(s3.build()?))
+                Ok(Arc::new(s3.skip_signature().build()?))
             }
-            Service::Azure {
-                account,
-                key,
-                sas_token,
-            } => {
+            Service::Azure { account, .. } => {
                 let mut azure = Azblob::default().endpoint(&url).account_name(account);
                 azure = azure.container(&self.bucket).root(&self.directory);
-                azure = match (key, sas_token) {
-                    (_, Some(token)) => azure.sas_token(token),
-                    (Some(key), _) => azure.account_key(key),
-                    _ => azure.skip_signature(),
-                };
-                Ok(Arc::new(azure.build()?))
+                Ok(Arc::new(azure.skip_signature().build()?))
             }
         }
     }

@@ -2,10 +2,8 @@
 //! and the metadata in a listing. Each is moved to a field that OpenDAL keeps.
 
 use http::{HeaderMap, HeaderName, Request};
-use opendal_core::raw::{new_http_uri_invalid_error, new_request_sign_error};
+use opendal_core::raw::new_http_uri_invalid_error;
 use opendal_core::{Buffer, Metadata, Result};
-use reqsign_azure_storage::{RequestSigner, StaticCredentialProvider};
-use reqsign_core::{Context, Signer};
 
 /// The names of an object's metadata.
 pub(super) const MODIFIED: &str = "mtime";
@@ -17,22 +15,11 @@ pub(super) fn is_listing(request: &Request<Buffer>) -> bool {
     query.split('&').any(|pair| pair == "comp=list")
 }
 
-/// Makes a listing include metadata. Unlike a token, an account's key signs the query.
-pub(super) async fn ask_for_metadata(
-    request: Request<Buffer>,
-    account: &str,
-    key: Option<&str>,
-) -> Result<Request<Buffer>> {
-    let (mut head, body) = request.into_parts();
-    let uri = format!("{}&include=metadata", head.uri).parse();
-    head.uri = uri.map_err(new_http_uri_invalid_error)?;
-    if let Some(key) = key {
-        let keys = StaticCredentialProvider::new_shared_key(account, key);
-        let signer = Signer::new(Context::new(), keys, RequestSigner::new());
-        let signed = signer.sign(&mut head, None).await;
-        signed.map_err(|error| new_request_sign_error(error.into()))?;
-    }
-    Ok(Request::from_parts(head, body))
+/// Makes a listing include metadata.
+pub(super) fn ask_for_metadata(request: &mut Request<Buffer>) -> Result<()> {
+    let uri = format!("{}&include=metadata", request.uri()).parse();
+    *request.uri_mut() = uri.map_err(new_http_uri_invalid_error)?;
+    Ok(())
 }
 
 pub(super) fn keep_copy_status(headers: &mut HeaderMap) {
@@ -53,9 +40,8 @@ pub(super) fn keep_metadata(listing: &str) -> String {
         let (directories, blob) = text.rsplit_once("<Blob>")?;
         let (_, metadata) = blob.split_once("<Metadata>")?;
         let (before, rest) = blob.split_once("<Content-Type>")?;
-        let metadata = metadata
-            .replace("<Mtime>", "<mtime>")
-            .replace("<Hdi_", "<hdi_");
+        // Azure ignores the case of names, but lists them as they were written.
+        let metadata = metadata.to_ascii_lowercase();
         let pair = |name| Some(format!("{name}={};", element(&metadata, name)?));
         let pairs: String = [MODIFIED, IS_DIRECTORY]
             .into_iter()

@@ -7,34 +7,39 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
+use http::Request;
 use jiff::Timestamp;
-use opendal_core::options::{CopyOptions, DeleteOptions, ListOptions, ReadOptions, WriteOptions};
-use opendal_core::raw::oio::{self, CopyDyn, DeleteDyn, ListDyn, ReadDyn, WriteDyn};
-use opendal_core::raw::{OpCopy, OpDelete, OpStat, OpWrite, Servicer};
-use opendal_core::{Buffer, HttpTransporter, Metadata, OperationContext};
+use opendal_core::options::{DeleteOptions, ListOptions, ReadOptions, WriteOptions};
+use opendal_core::raw::oio::{self, DeleteDyn, ListDyn, ReadDyn, WriteDyn};
+use opendal_core::raw::{OpDelete, OpStat, OpWrite, Servicer};
+use opendal_core::{Buffer, HttpTransport, HttpTransporter, Metadata, OperationContext};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 
 use super::address::{Address, Route, Service};
-use super::azure::{COPY_STATUS, IS_DIRECTORY, MODIFIED, listed_value};
+use super::azure::{IS_DIRECTORY, MODIFIED, listed_value};
 use super::errors::Rejection;
 use super::keys::Alphabet;
 use super::transport::{Transport, meaning, rejection_of};
-use super::{Condition, Error, Listing, Object, Result, Store, Upload, Version};
+use super::unfinished::Unfinished;
+use super::{Condition, Error, Listing, Object, Result, Store, Upload, Version, copying};
+use crate::tree::join;
 
 const PAGE_NAMES: usize = 1000;
 const PART_BYTES: u64 = 8 << 20;
 /// S3 allows 10,000 parts.
 const PARTS_MAX: u64 = 9_000;
 /// How many parts are on their way at a time. They are in memory, so uploads share this number.
-const PARALLEL_PARTS: usize = 8;
-const COPY_PART_BYTES: usize = 1 << 30;
+pub(super) const PARALLEL_PARTS: usize = 8;
 const THREADS_MAX: usize = 4;
 /// The metadata that has [`Upload::id`].
 const UPLOAD_ID: &str = "trainyard";
+/// An empty prefix. Listing it checks the server, the keys and the bucket at little cost.
+const PROBE: &str = ".trainyard-probe";
 
 /// A connection to an object store.
 pub struct Client {
@@ -44,21 +49,77 @@ pub struct Client {
     /// The listings of S3 then have no times.
     reads_times: bool,
     runtime: Runtime,
-    context: OperationContext,
-    connection: Mutex<(Route, Servicer)>,
+    link: Mutex<Link>,
     has_succeeded: AtomicBool,
     refuses_conditional_put: AtomicBool,
     refuses_conditional_delete: AtomicBool,
+    /// Whether the store compares an ETag together with its quotes, as some versions of Ceph do.
+    needs_bare_tags: AtomicBool,
+    refuses_copy_in_parts: AtomicBool,
     large_uploads: AtomicUsize,
 }
 
+/// One way to the bucket.
+#[derive(Clone)]
+pub(super) struct Link {
+    route: Route,
+    pub(super) service: Servicer,
+    pub(super) context: OperationContext,
+    transport: Transport,
+}
+
+impl Link {
+    fn new(address: &Address, route: Route, transport: &Transport) -> opendal_core::Result<Self> {
+        let transport = transport.in_region(&route.region);
+        Ok(Self {
+            service: address.connect(&route)?,
+            route,
+            context: context(&transport),
+            transport,
+        })
+    }
+
+    /// The same way, with other settings for its requests.
+    pub(super) fn with(&self, change: impl FnOnce(&mut Transport)) -> Self {
+        let mut link = self.clone();
+        change(&mut link.transport);
+        link.context = context(&link.transport);
+        link
+    }
+
+    pub(super) async fn metadata(&self, key: &str) -> Sent<Metadata> {
+        let found = self.service.stat_dyn(&self.context, key, OpStat::new());
+        Ok(found.await?.into_metadata())
+    }
+
+    async fn remove(&self, key: &str, if_match: Option<String>) -> Sent<()> {
+        let options = DeleteOptions {
+            if_match,
+            ..DeleteOptions::default()
+        };
+        let options = OpDelete::from_options(&self.service.capability_dyn(), options)?;
+        let mut deleter = self.service.delete_dyn(&self.context)?;
+        deleter.delete_dyn(key, options).await?;
+        Ok(deleter.close_dyn().await?)
+    }
+
+    fn writer(&self, key: &str, options: WriteOptions) -> Sent<oio::Writer> {
+        let (options, _) = OpWrite::from_options(&self.service.capability_dyn(), options)?;
+        Ok(self.service.write_dyn(&self.context, key, options)?)
+    }
+}
+
+fn context(transport: &Transport) -> OperationContext {
+    OperationContext::new().with_http_transport(HttpTransporter::new(transport.clone()))
+}
+
 /// A failure before it is interpreted.
-enum Failure {
+pub(super) enum Failure {
     Store(opendal_core::Error),
     Known(Error),
 }
 
-type Sent<T> = std::result::Result<T, Failure>;
+pub(super) type Sent<T> = std::result::Result<T, Failure>;
 
 impl From<opendal_core::Error> for Failure {
     fn from(error: opendal_core::Error) -> Self {
@@ -73,7 +134,7 @@ impl From<io::Error> for Failure {
 }
 
 impl Failure {
-    fn rejection(&self) -> Option<&Rejection> {
+    pub(super) fn rejection(&self) -> Option<&Rejection> {
         match self {
             Failure::Store(error) => rejection_of(error),
             Failure::Known(_) => None,
@@ -81,20 +142,25 @@ impl Failure {
     }
 }
 
-fn tag(metadata: &Metadata) -> Option<Box<str>> {
+pub(super) fn tag(metadata: &Metadata) -> Option<Box<str>> {
     let tag = metadata.etag()?.trim_matches('"');
     (!tag.is_empty()).then(|| tag.into())
 }
 
-fn if_match(condition: &Condition) -> Option<String> {
+fn if_match(condition: &Condition, is_bare: bool) -> Option<String> {
     match condition {
+        Condition::Tag(tag) if is_bare => Some(tag.to_string()),
         Condition::Tag(tag) => Some(format!("\"{tag}\"")),
         Condition::Any | Condition::Absent => None,
     }
 }
 
-fn user_value<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str> {
+pub(super) fn user_value<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str> {
     metadata.user_metadata()?.get(name)
+}
+
+fn is_marker(metadata: &Metadata) -> bool {
+    user_value(metadata, IS_DIRECTORY).is_some() && metadata.content_length() == 0
 }
 
 /// S3 objects have seconds with a fraction, and Azure's the form of RFC 3339.
@@ -127,33 +193,34 @@ async fn conditionally<T>(
 
 impl Client {
     /// Sends no request. `reads_times`: files have the time that was stored with them, even if
-    /// that costs a request for each.
+    /// that costs a request for each. `uploads`: the directory in which the node records its
+    /// unfinished uploads to this address.
     ///
     /// # Errors
     /// The address or a proxy variable is malformed.
-    pub fn new(mut address: Address, reads_times: bool) -> io::Result<Self> {
+    pub fn new(mut address: Address, reads_times: bool, uploads: PathBuf) -> io::Result<Self> {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let mut runtime = Builder::new_multi_thread();
         runtime.worker_threads(threads.min(THREADS_MAX));
-        let transport = HttpTransporter::new(Transport::new(&address)?);
+        let transport = Transport::new(&address.service, Unfinished::new(uploads))?;
         let alphabet = match address.service {
             Service::S3 { .. } => Alphabet::S3,
             Service::Azure { .. } => Alphabet::Azure,
         };
         address.directory = alphabet.key(&address.directory);
-        let route = address.first_route();
         let wrong = |error| io::Error::other(meaning(&error).to_string());
-        let service = address.connect(&route).map_err(wrong)?;
+        let link = Link::new(&address, address.first_route(), &transport).map_err(wrong)?;
         Ok(Self {
             alphabet,
             reads_times: reads_times || alphabet == Alphabet::Azure,
             address,
             runtime: runtime.enable_all().build()?,
-            context: OperationContext::new().with_http_transport(transport),
-            connection: Mutex::new((route, service)),
+            link: Mutex::new(link),
             has_succeeded: AtomicBool::new(false),
             refuses_conditional_put: AtomicBool::new(false),
             refuses_conditional_delete: AtomicBool::new(false),
+            needs_bare_tags: AtomicBool::new(false),
+            refuses_copy_in_parts: AtomicBool::new(false),
             large_uploads: AtomicUsize::new(0),
         })
     }
@@ -163,7 +230,19 @@ impl Client {
     /// # Errors
     /// What is wrong with them.
     pub fn check(&self) -> Result<()> {
+        match self.probe() {
+            Err(error @ Error::Denied(_)) => std::thread::sleep(error.patience()),
+            result => return result,
+        }
         self.probe()
+    }
+
+    /// Aborts the uploads that processes of this node have left unfinished.
+    ///
+    /// # Errors
+    /// The store does not respond.
+    pub fn clean_up(&self) -> Result<()> {
+        self.abort_abandoned()
     }
 
     /// The name of the mount in the mount table.
@@ -200,21 +279,21 @@ impl Client {
         })
     }
 
-    fn send<T>(&self, request: impl AsyncFn(&Servicer) -> Sent<T>) -> Result<T> {
-        let send = |service: &Servicer| self.runtime.block_on(request(service));
+    fn send<T>(&self, request: impl AsyncFn(&Link) -> Sent<T>) -> Result<T> {
+        let send = |link: &Link| self.runtime.block_on(request(link));
         let interpret = |failure| match failure {
             Failure::Store(error) => meaning(&error),
             Failure::Known(error) => error,
         };
-        let (route, service) = self.connection.lock().clone();
-        let mut result = send(&service);
+        let link = self.link.lock().clone();
+        let mut result = send(&link);
         let rejection = result.as_ref().err().and_then(Failure::rejection);
-        if let Some(other) = rejection.and_then(|rejection| self.other_route(&route, rejection))
-            && let Ok(service) = self.address.connect(&other)
+        if let Some(route) = rejection.and_then(|it| self.other_route(&link.route, it))
+            && let Ok(other) = Link::new(&self.address, route, &link.transport)
         {
-            let second = send(&service);
-            if second.is_ok() || other.region != route.region {
-                (*self.connection.lock(), result) = ((other, service), second);
+            let second = send(&other);
+            if second.is_ok() || other.route.region != link.route.region {
+                (*self.link.lock(), result) = (other, second);
             }
         }
         self.has_succeeded
@@ -249,17 +328,7 @@ impl Client {
         format!("{}/", self.alphabet.key(directory))
     }
 
-    async fn metadata(&self, service: &Servicer, key: &str) -> Sent<Metadata> {
-        let found = service.stat_dyn(&self.context, key, OpStat::new()).await?;
-        Ok(found.into_metadata())
-    }
-
-    fn writer(&self, service: &Servicer, key: &str, options: WriteOptions) -> Sent<oio::Writer> {
-        let (options, _) = OpWrite::from_options(&service.capability_dyn(), options)?;
-        Ok(service.write_dyn(&self.context, key, options)?)
-    }
-
-    fn write_options(&self, key: &str, upload: Upload<'_>, condition: &Condition) -> WriteOptions {
+    fn write_options(&self, key: &str, upload: Upload<'_>) -> WriteOptions {
         let time = Timestamp::try_from(upload.modified).unwrap_or_default();
         let time = match self.alphabet {
             Alphabet::S3 => format!(
@@ -272,8 +341,6 @@ impl Client {
         let metadata = [(MODIFIED, time), (UPLOAD_ID, upload.id.to_owned())];
         let uploads = self.large_uploads.load(Ordering::Relaxed).max(1);
         WriteOptions {
-            if_match: if_match(condition),
-            if_not_exists: *condition == Condition::Absent,
             content_type: Some(
                 mime_guess::from_path(key)
                     .first_or_octet_stream()
@@ -289,32 +356,81 @@ impl Client {
         }
     }
 
-    async fn remove(&self, service: &Servicer, key: &str, condition: &Condition) -> Sent<()> {
-        let options = DeleteOptions {
-            if_match: if_match(condition),
-            ..DeleteOptions::default()
+    async fn read_listing(
+        &self,
+        link: &Link,
+        directory: &str,
+        start: &str,
+        limit: usize,
+    ) -> Sent<Listing> {
+        // The end of a name can have another form in the key of a longer one.
+        let start = start.trim_end_matches(|last: char| !last.is_alphanumeric());
+        let prefix = self.directory_key(directory);
+        let wanted = match start {
+            "" => prefix.clone(),
+            start => self.alphabet.key(&join(directory, start)),
         };
-        let options = OpDelete::from_options(&service.capability_dyn(), options)?;
-        let mut deleter = service.delete_dyn(&self.context)?;
-        deleter.delete_dyn(key, options).await?;
-        Ok(deleter.close_dyn().await?)
+        let options = ListOptions {
+            limit: Some(limit.min(PAGE_NAMES)),
+            ..ListOptions::default()
+        };
+        let mut lister = link
+            .service
+            .list_dyn(&link.context, &wanted, options.into())?;
+        let mut listing = Listing::default();
+        while !listing.is_partial
+            && let Some(entry) = lister.next_dyn().await?
+        {
+            let path = entry.path();
+            let name = path.strip_prefix(&prefix).unwrap_or(path);
+            let name = self.alphabet.name(name.trim_end_matches('/'));
+            listing.entries.push((name, self.listed_version(&entry)));
+            listing.is_partial = listing.entries.len() >= limit;
+        }
+        Ok(listing)
     }
 
-    /// Azure may go on copying after its response, and the source must stay until it has finished.
-    async fn finish_copy(&self, service: &Servicer, key: &str, copy: Metadata) -> Sent<Metadata> {
-        loop {
-            let found = self.metadata(service, key).await?;
-            match user_value(&found, COPY_STATUS) {
-                Some("pending") => tokio::time::sleep(Duration::from_millis(500)).await,
-                Some("success") => return Ok(found),
-                // An upload has already replaced the copy.
-                None => return Ok(copy),
-                Some(_) => {
-                    let message = "the store has not completed a copy".to_owned();
-                    return Err(Failure::Known(Error::Temporary(message)));
-                }
+    fn upload(
+        &self,
+        key: &str,
+        upload: Upload<'_>,
+        condition: &Condition,
+        is_bare: bool,
+    ) -> Result<Metadata> {
+        let put = async |link: &Link, condition: &Condition| {
+            let options = WriteOptions {
+                if_match: if_match(condition, is_bare),
+                if_not_exists: *condition == Condition::Absent,
+                ..self.write_options(key, upload)
+            };
+            let mut writer = link.writer(key, options)?;
+            let written = write_parts(&mut writer, upload).await;
+            if written.is_err() {
+                let _ = writer.abort_dyn().await;
             }
-        }
+            written
+        };
+        let is_refused = &self.refuses_conditional_put;
+        self.send(async |link| {
+            conditionally(is_refused, condition, async |it| put(link, it).await).await
+        })
+    }
+
+    /// Whether the object has the ETag that a condition names.
+    fn holds(&self, key: &str, condition: &Condition) -> bool {
+        let Condition::Tag(wanted) = condition else {
+            return false;
+        };
+        let found = self.send(async |link| link.metadata(key).await);
+        found.is_ok_and(|found| tag(&found).as_ref() == Some(wanted))
+    }
+}
+
+/// An empty prefix is a success, so only the bucket can be missing.
+fn missing_bucket(error: Error) -> Error {
+    match error {
+        Error::NotFound => Error::NoBucket,
+        error => error,
     }
 }
 
@@ -329,31 +445,10 @@ async fn write_parts(writer: &mut oio::Writer, upload: Upload<'_>) -> Sent<Metad
 }
 
 impl Store for Client {
-    fn list(&self, directory: &str, limit: usize) -> Result<Listing> {
-        let prefix = self.directory_key(directory);
-        let options = ListOptions {
-            limit: Some(limit.min(PAGE_NAMES)),
-            ..ListOptions::default()
-        };
-        let listing = self.send(async |service| {
-            let mut lister = service.list_dyn(&self.context, &prefix, options.clone().into())?;
-            let mut listing = Listing::default();
-            while !listing.is_partial
-                && let Some(entry) = lister.next_dyn().await?
-            {
-                let path = entry.path();
-                let name = path.strip_prefix(&prefix).unwrap_or(path);
-                let name = self.alphabet.name(name.trim_end_matches('/'));
-                listing.entries.push((name, self.listed_version(&entry)));
-                listing.is_partial = listing.entries.len() >= limit;
-            }
-            Ok(listing)
-        });
-        let listing = match listing {
-            // An empty prefix is a success.
-            Err(Error::NotFound) => return Err(Error::NoBucket),
-            listing => listing?,
-        };
+    fn list(&self, directory: &str, start: &str, limit: usize) -> Result<Listing> {
+        let listing =
+            self.send(async |link| self.read_listing(link, directory, start, limit).await);
+        let listing = listing.map_err(missing_bucket)?;
         if listing.entries.is_empty() {
             return Err(Error::NotFound);
         }
@@ -362,8 +457,8 @@ impl Store for Client {
 
     fn stat(&self, key: &str) -> Result<Object> {
         let key = self.alphabet.key(key);
-        let found = self.send(async |service| self.metadata(service, &key).await)?;
-        if user_value(&found, IS_DIRECTORY).is_some() && found.content_length() == 0 {
+        let found = self.send(async |link| link.metadata(&key).await)?;
+        if is_marker(&found) {
             return Err(Error::NotFound);
         }
         Ok(Object {
@@ -381,12 +476,12 @@ impl Store for Client {
     ) -> Result<Version> {
         let key = self.alphabet.key(key);
         let options = ReadOptions {
-            if_match: of.and_then(|version| if_match(&version.condition())),
+            if_match: of.and_then(|version| if_match(&version.condition(), false)),
             ..ReadOptions::default()
         };
-        self.send(async |service| {
+        self.send(async |link| {
             let (_, options, _) = options.clone().into();
-            let reader = service.read_dyn(&self.context, &key, options)?;
+            let reader = link.service.read_dyn(&link.context, &key, options)?;
             let (response, mut body) = reader.open_dyn(range.clone().into()).await?;
             let version = response.metadata().map(|found| self.version(found));
             // The store may have ignored the condition.
@@ -403,7 +498,7 @@ impl Store for Client {
                     let message = "the store has sent another range than was requested";
                     return Err(Failure::Known(Error::Temporary(message.to_owned())));
                 }
-                to.write_all_at(&data, offset)?;
+                to.write_all_at(&data, offset - range.start)?;
                 offset = next;
             }
         })
@@ -411,21 +506,17 @@ impl Store for Client {
 
     fn put(&self, key: &str, upload: Upload<'_>, condition: &Condition) -> Result<Version> {
         let (key, is_large) = (self.alphabet.key(key), upload.size > PART_BYTES);
-        let put = async |service: &Servicer, condition: &Condition| {
-            let options = self.write_options(&key, upload, condition);
-            let mut writer = self.writer(service, &key, options)?;
-            let written = write_parts(&mut writer, upload).await;
-            if written.is_err() {
-                let _ = writer.abort_dyn().await;
-            }
-            written
-        };
-        let is_refused = &self.refuses_conditional_put;
         self.large_uploads
             .fetch_add(is_large.into(), Ordering::Relaxed);
-        let stored = self.send(async |service| {
-            conditionally(is_refused, condition, async |it| put(service, it).await).await
-        });
+        let is_bare = self.needs_bare_tags.load(Ordering::Relaxed);
+        let mut stored = self.upload(&key, upload, condition, is_bare);
+        if matches!(stored, Err(Error::Changed)) && !is_bare && self.holds(&key, condition) {
+            let second = self.upload(&key, upload, condition, true);
+            if second.is_ok() {
+                self.needs_bare_tags.store(true, Ordering::Relaxed);
+                stored = second;
+            }
+        }
         self.large_uploads
             .fetch_sub(is_large.into(), Ordering::Relaxed);
         Ok(Version {
@@ -437,33 +528,21 @@ impl Store for Client {
 
     fn copy(&self, from: &str, to: &str, size: Option<u64>) -> Result<Option<Box<str>>> {
         let (from, to) = (self.alphabet.key(from), self.alphabet.key(to));
-        let is_s3 = self.alphabet == Alphabet::S3;
-        let options = CopyOptions {
-            chunk: is_s3.then_some(COPY_PART_BYTES),
-            concurrent: PARALLEL_PARTS,
-            // Only a copy in parts needs the exact size, for which OpenDAL then asks.
-            source_content_length_hint: size.filter(|size| *size < COPY_PART_BYTES as u64),
-            ..CopyOptions::default()
-        };
-        self.send(async |service| {
-            let options = OpCopy::from_options(&service.capability_dyn(), options.clone())?;
-            let mut copier = service.copy_dyn(&self.context, &from, &to, options)?;
-            let copy = copier.close_dyn().await;
-            if copy.is_err() {
-                let _ = copier.abort_dyn().await;
+        let copy = self.send(async |link| match self.alphabet {
+            Alphabet::S3 => {
+                copying::on_s3(link, &from, &to, size, &self.refuses_copy_in_parts).await
             }
-            if is_s3 {
-                return Ok(tag(&copy?));
-            }
-            Ok(tag(&self.finish_copy(service, &to, copy?).await?))
-        })
+            Alphabet::Azure => copying::on_azure(link, &from, &to).await,
+        });
+        Ok(tag(&copy?))
     }
 
     fn delete(&self, key: &str, condition: &Condition) -> Result<()> {
         let (key, is_refused) = (self.alphabet.key(key), &self.refuses_conditional_delete);
-        self.send(async |service| {
+        self.send(async |link| {
             conditionally(is_refused, condition, async |it| {
-                self.remove(service, &key, it).await
+                let is_bare = self.needs_bare_tags.load(Ordering::Relaxed);
+                link.remove(&key, if_match(it, is_bare)).await
             })
             .await
         })
@@ -475,17 +554,78 @@ impl Store for Client {
             user_metadata: (self.alphabet == Alphabet::Azure).then(mark),
             ..WriteOptions::default()
         };
-        self.send(async |service| {
+        self.send(async |link| {
             let key = self.directory_key(directory);
-            self.writer(service, &key, options.clone())?
-                .close_dyn()
-                .await?;
+            link.writer(&key, options.clone())?.close_dyn().await?;
             Ok(())
         })
     }
 
     fn delete_directory(&self, directory: &str) -> Result<()> {
         let key = self.directory_key(directory);
-        self.send(async |service| self.remove(service, &key, &Condition::Any).await)
+        self.send(async |link| match link.remove(&key, None).await {
+            // Azure's answer with a hierarchical namespace.
+            Err(failure)
+                if failure
+                    .rejection()
+                    .is_some_and(|it| it.code == "InvalidUri") =>
+            {
+                Ok(())
+            }
+            result => result,
+        })
+        .or_else(|error| {
+            if matches!(error, Error::NotFound) {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })?;
+        if self.alphabet == Alphabet::S3 {
+            return Ok(());
+        }
+        // There, and with blobfuse, a directory is a blob without the slash.
+        let key = self.alphabet.key(directory);
+        self.send(async |link| {
+            if is_marker(&link.metadata(&key).await?) {
+                link.remove(&key, None).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn probe(&self) -> Result<()> {
+        let listing = self.send(async |link| {
+            let link = link.with(|transport| transport.repeats = false);
+            self.read_listing(&link, PROBE, "", 1).await
+        });
+        listing.map(drop).map_err(missing_bucket)
+    }
+
+    fn abort_abandoned(&self) -> Result<()> {
+        let unfinished = self.link.lock().transport.unfinished.clone();
+        for (record, url) in unfinished.abandoned() {
+            // It also finds the bucket's region.
+            self.probe()?;
+            let aborted = self.send(async |link| {
+                let request = Request::delete(&url).body(Buffer::new());
+                let link = link.with(|transport| transport.repeats = false);
+                match link
+                    .transport
+                    .fetch(request.map_err(io::Error::other)?)
+                    .await
+                {
+                    Err(error) if rejection_of(&error).is_some_and(|it| it.status == 404) => Ok(()),
+                    result => Ok(result.map(drop)?),
+                }
+            });
+            match aborted {
+                Ok(()) => drop(std::fs::remove_file(record)),
+                Err(error @ Error::Temporary(_)) => return Err(error),
+                // The keys of another binding may be allowed to.
+                Err(_) => {}
+            }
+        }
+        Ok(())
     }
 }

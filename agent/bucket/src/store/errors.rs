@@ -4,8 +4,14 @@
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-/// How long a responding store may fail one request with a temporary error, such as HTTP 503.
-const TEMPORARY_ERROR_MAX: Duration = Duration::from_secs(90);
+/// How long a responding store may go on failing an operation with temporary errors, such as HTTP
+/// 503, after the transport has first given up on one of its requests.
+const TEMPORARY_ERROR_MAX: Duration = Duration::from_secs(60);
+/// The same for a refusal that the transport does not repeat.
+const REFUSAL_MAX: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 3_000 });
+/// How long the transport repeats one request.
+const TEMPORARY_REPEATED: Duration = Duration::from_secs(30);
+const DENIAL_REPEATED: Duration = Duration::from_secs(2);
 const MESSAGE_CHARACTERS: usize = 500;
 
 /// Why a request has failed.
@@ -19,10 +25,27 @@ pub enum Error {
     NoBucket,
     /// Waiting may help.
     Temporary(String),
-    /// With the store's message.
+    /// The keys or the object's state do not permit the request. With the store's message.
+    Denied(String),
+    /// The store cannot carry out the request.
     Refused(String),
     /// An error of the node's own disk.
     Local(io::Error),
+}
+
+impl Error {
+    /// How long the same request is sent again.
+    pub(super) fn patience(&self) -> Duration {
+        match self {
+            Error::Temporary(_) => TEMPORARY_REPEATED,
+            Error::Denied(_) => DENIAL_REPEATED,
+            Error::NotFound
+            | Error::Changed
+            | Error::NoBucket
+            | Error::Refused(_)
+            | Error::Local(_) => Duration::ZERO,
+        }
+    }
 }
 
 impl fmt::Display for Error {
@@ -31,7 +54,9 @@ impl fmt::Display for Error {
             Error::NotFound => formatter.write_str("the object does not exist"),
             Error::Changed => formatter.write_str("the object has changed"),
             Error::NoBucket => formatter.write_str("the bucket or container does not exist"),
-            Error::Temporary(message) | Error::Refused(message) => formatter.write_str(message),
+            Error::Temporary(message) | Error::Denied(message) | Error::Refused(message) => {
+                formatter.write_str(message)
+            }
             Error::Local(error) => error.fmt(formatter),
         }
     }
@@ -66,10 +91,24 @@ impl Rejection {
             ) => Error::Temporary(message()),
             (404, _) => Error::NotFound,
             // An Azure lease is no version.
-            (412, code) if code.contains("Lease") => Error::Refused(message()),
+            (412, code) if code.contains("Lease") => Error::Denied(message()),
             (304 | 412 | 416, _) | (409, "BlobAlreadyExists") => Error::Changed,
             (408 | 429 | 499 | 500 | 502.., _) => Error::Temporary(message()),
+            (401 | 403 | 409, _) => Error::Denied(message()),
+            (_, "InvalidBlobOrBlock") => Error::Refused(format!(
+                "{}; another tool has left blocks of an interrupted upload, so upload a small file with this name first",
+                message()
+            )),
             _ => Error::Refused(message()),
+        }
+    }
+
+    /// How long the same request is sent again.
+    pub(super) fn patience(&self) -> Duration {
+        match self.error() {
+            // Only a new upload can help.
+            _ if matches!(&*self.code, "NoSuchUpload" | "InvalidBlockList") => Duration::ZERO,
+            error => error.patience(),
         }
     }
 
@@ -114,8 +153,12 @@ impl Retries {
     pub(crate) fn is_refusal(&mut self, error: &Error, responds: bool, now: Instant) -> bool {
         let earlier = self.since.filter(|_| responds);
         self.since = responds.then(|| earlier.unwrap_or(now));
-        let is_temporary = matches!(error, Error::Temporary(_));
-        earlier.is_some_and(|since| !is_temporary || now - since >= TEMPORARY_ERROR_MAX)
+        let patience = match error {
+            Error::Temporary(_) => TEMPORARY_ERROR_MAX,
+            Error::Denied(_) => Duration::ZERO,
+            _ => REFUSAL_MAX,
+        };
+        earlier.is_some_and(|since| now - since >= patience)
     }
 }
 
@@ -144,9 +187,9 @@ mod tests {
     #[test]
     fn only_a_responding_store_refuses() {
         assert_eq!(refused_at(403, |_| true), Some(1));
-        assert_eq!(refused_at(503, |_| true), Some(90));
-        assert_eq!(refused_at(503, |at| at >= 500), Some(590));
-        assert_eq!(refused_at(503, |at| at % 60 > 0), None);
+        assert_eq!(refused_at(503, |_| true), Some(60));
+        assert_eq!(refused_at(503, |at| at >= 500), Some(560));
+        assert_eq!(refused_at(503, |at| at % 50 > 0), None);
         assert_eq!(refused_at(403, |_| false), None);
     }
 
@@ -164,9 +207,9 @@ mod tests {
             (404, "", "NotFound"),
             (412, "PreconditionFailed", "Changed"),
             (409, "BlobAlreadyExists", "Changed"),
-            (412, "LeaseIdMissing", "Refused"),
-            (409, "BlobArchived", "Refused"),
-            (403, "RequestTimeTooSkewed", "Refused"),
+            (412, "LeaseIdMissing", "Denied"),
+            (409, "BlobArchived", "Denied"),
+            (403, "RequestTimeTooSkewed", "Denied"),
             (400, "EntityTooLarge", "Refused"),
             (501, "NotImplemented", "Refused"),
         ] {

@@ -3,9 +3,12 @@
 mod address;
 mod azure;
 mod client;
+mod copying;
 mod errors;
 mod keys;
+mod signing;
 mod transport;
+mod unfinished;
 
 use std::fs::File;
 use std::ops::Range;
@@ -17,9 +20,6 @@ pub use errors::Error;
 pub(crate) use errors::Retries;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
-
-/// An empty prefix. Listing it checks the server, the keys and the bucket at little cost.
-const PROBE: &str = ".trainyard-probe";
 
 /// Identifies the contents of an object.
 #[derive(Debug, Clone, Default)]
@@ -90,9 +90,10 @@ pub(crate) struct Upload<'a> {
 
 /// An object store. Keys are relative to the mounted prefix, and every request is safe to repeat.
 pub(crate) trait Store: Send + Sync {
-    fn list(&self, directory: &str, limit: usize) -> Result<Listing>;
+    /// Has at least the names that begin with `start`.
+    fn list(&self, directory: &str, start: &str, limit: usize) -> Result<Listing>;
     fn stat(&self, key: &str) -> Result<Object>;
-    /// Copies a range of one version to the same offsets of `to`, and returns that version.
+    /// Copies a range of one version to the start of `to`, and returns that version.
     fn get(&self, key: &str, range: Range<u64>, of: Option<&Version>, to: &File)
     -> Result<Version>;
     /// Leaves the earlier object in place if it fails.
@@ -102,12 +103,8 @@ pub(crate) trait Store: Send + Sync {
     fn delete(&self, key: &str, condition: &Condition) -> Result<()>;
     fn create_directory(&self, directory: &str) -> Result<()>;
     fn delete_directory(&self, directory: &str) -> Result<()>;
-
-    /// Checks the server, the keys and the bucket.
-    fn probe(&self) -> Result<()> {
-        match self.list(PROBE, 1) {
-            Ok(_) | Err(Error::NotFound) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
+    /// Checks the server, the keys and the bucket, with one request that is not repeated.
+    fn probe(&self) -> Result<()>;
+    /// Aborts the uploads that processes of this node have left unfinished.
+    fn abort_abandoned(&self) -> Result<()>;
 }

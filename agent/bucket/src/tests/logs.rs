@@ -1,6 +1,8 @@
-//! Rapid appends and open logs.
+//! TensorBoard's event files and open logs.
 
 use super::*;
+
+const EVENTS: &str = "events.out.tfevents.1";
 
 fn puts(store: &Memory, work: impl FnOnce()) -> usize {
     let requests = store.requests_of(work);
@@ -8,38 +10,39 @@ fn puts(store: &Memory, work: impl FnOnce()) -> usize {
 }
 
 #[test]
-fn the_traffic_of_rapid_appends_follows_time() {
+fn the_traffic_of_an_event_file_follows_time() {
     let store = Memory::default();
     let mount = Mount::new(&store);
-    mount.log("events", "0");
-    assert_eq!(store.texts()["events"], "0");
+    mount.log(EVENTS, "0");
+    assert_eq!(store.texts()[EVENTS], "0");
     for round in 1..4 {
-        let appends = || (0..50).for_each(|_| mount.log("events", "x"));
+        let appends = || (0..50).for_each(|_| mount.log(EVENTS, "x"));
         assert!(store.requests_of(appends).len() <= 1);
         assert_eq!(
             puts(&store, || mount.bucket.upload_due(Instant::now()).unwrap()),
             0
         );
         assert_eq!(puts(&store, || mount.wait()), 1);
-        assert_eq!(store.texts()["events"].len(), 1 + round * 50);
+        assert_eq!(store.texts()[EVENTS].len(), 1 + round * 50);
     }
     assert!(mount.bucket.record.unsent().unwrap().is_empty());
 }
 
 #[test]
-fn only_an_append_is_left_to_the_background() {
+fn only_an_append_to_an_event_file_is_left_to_the_background() {
     let store = Memory::default();
     let mount = Mount::new(&store);
-    for text in ["one", "two"] {
-        mount.save("state", text);
-        assert_eq!(store.texts()["state"], text);
+    for count in 1..4 {
+        mount.log("rows", "1");
+        assert_eq!(store.texts()["rows"].len(), count);
     }
-    mount.log("state", "!");
-    mount.save("state", "three");
-    assert_eq!(store.texts()["state"], "three");
+    for text in ["one", "two"] {
+        mount.save(EVENTS, text);
+        assert_eq!(store.texts()[EVENTS], text);
+    }
     let requests = Mount::with(&store, |settings| settings.is_for_requests = true);
-    (0..2).for_each(|_| requests.log("state", "!"));
-    assert_eq!(store.texts()["state"], "three!!");
+    (0..2).for_each(|_| requests.log(EVENTS, "!"));
+    assert_eq!(store.texts()[EVENTS], "two!!");
 }
 
 #[test]
@@ -48,9 +51,9 @@ fn no_delete_or_rename_overtakes_an_append() {
         let store = Memory::default();
         let mount = Mount::new(&store);
         mount.save("busy", "");
-        mount.log("log", "1");
-        mount.log("log", "2");
-        mount.open("log", Access::Append);
+        mount.log(EVENTS, "1");
+        mount.log(EVENTS, "2");
+        mount.open(EVENTS, Access::Append);
         let change = || {
             if renames {
                 mount.rename("busy", "done").unwrap()
@@ -60,18 +63,8 @@ fn no_delete_or_rename_overtakes_an_append() {
         };
         for next in after_power_cuts(&store, change) {
             let is_unchanged = next.find("busy").is_ok() && next.find("done").is_err();
-            assert!(is_unchanged || next.load("log").unwrap() == "12");
+            assert!(is_unchanged || next.load(EVENTS).unwrap() == "12");
         }
-    }
-}
-
-#[test]
-fn an_empty_marker_follows_the_appends() {
-    let store = Memory::default();
-    let mount = Mount::new(&store);
-    (0..3).for_each(|_| mount.log("rows", "1"));
-    for next in after_power_cuts(&store, || mount.save("done", "")) {
-        assert!(next.find("done").is_err() || next.load("rows").unwrap() == "111");
     }
 }
 
@@ -100,7 +93,7 @@ fn a_log_that_is_replaced_by_a_checkpoint_is_no_longer_sent_while_open() {
     (0..2).for_each(|_| mount.log("file", "1"));
     mount.append(mount.open("file", Access::Replace), "\0half");
     mount.wait();
-    assert_eq!(store.texts()["file"], "1");
+    assert_eq!(store.texts()["file"], "11");
 }
 
 #[test]
@@ -130,7 +123,7 @@ fn a_killed_program_leaves_the_complete_checkpoint_in_place() {
     mount.close(inode).unwrap();
     assert_eq!(mount.load("last.pt").unwrap(), "complete");
     assert_eq!(store.texts()["last.pt.trainyard-partial"], "\0ha");
-    assert_eq!(mount.bucket.record.conflicts().len(), 1);
+    assert_eq!(mount.bucket.record.notes().len(), 1);
     mount.save("last.pt", "next");
     assert_eq!(store.texts()["last.pt"], "next");
 }

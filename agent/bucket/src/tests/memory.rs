@@ -13,6 +13,7 @@ use crate::store::{Condition, Error, Listing, Object, Result, Store, Upload, Ver
 
 /// The key of a directory ends with `/`.
 pub(super) type Objects = BTreeMap<String, (Vec<u8>, Object)>;
+type Refusal = fn(String) -> Error;
 type Hook = Box<dyn FnOnce() + Send>;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -31,8 +32,12 @@ pub(super) struct State {
     pub(super) requests: Vec<&'static str>,
     /// How many further requests fail.
     pub(super) outage: usize,
-    /// How many further uploads succeed, but seem to fail.
+    /// How many further changes succeed, but seem to fail.
     pub(super) lost_responses: usize,
+    /// Makes one request in eight fail before it has any effect, and another afterwards.
+    pub(super) errors: Option<fastrand::Rng>,
+    /// Requests of this kind fail for good, with this error.
+    pub(super) refused: Option<(&'static str, Refusal)>,
     pub(super) refuses_uploads: bool,
     pub(super) has_no_bucket: bool,
     pub(super) conditions: Conditions,
@@ -77,6 +82,21 @@ impl State {
         }
     }
 
+    fn is_unlucky(&mut self) -> bool {
+        self.errors
+            .as_mut()
+            .is_some_and(|random| random.u8(..8) == 0)
+    }
+
+    /// Returns the result of a change, unless its response is lost.
+    fn respond<T>(&mut self, result: T) -> Result<T> {
+        if self.lost_responses == 0 && !self.is_unlucky() {
+            return Ok(result);
+        }
+        self.lost_responses = self.lost_responses.saturating_sub(1);
+        Err(Error::Temporary("connection reset".into()))
+    }
+
     fn object(&self, key: &str) -> Result<(Vec<u8>, Object)> {
         self.objects.get(key).cloned().ok_or(Error::NotFound)
     }
@@ -118,6 +138,12 @@ impl Memory {
             state.outage -= 1;
             return Err(Error::Temporary("connection refused".into()));
         }
+        if state.is_unlucky() {
+            return Err(Error::Temporary("HTTP 503 SlowDown".into()));
+        }
+        if let Some((_, error)) = state.refused.filter(|it| [kind, "all"].contains(&it.0)) {
+            return Err(error("HTTP 4xx".into()));
+        }
         match (state.has_no_bucket, kind) {
             (false, _) => Ok(state),
             (true, "stat") => Err(Error::NotFound),
@@ -127,12 +153,13 @@ impl Memory {
 }
 
 impl Store for Memory {
-    fn list(&self, directory: &str, limit: usize) -> Result<Listing> {
+    fn list(&self, directory: &str, start: &str, limit: usize) -> Result<Listing> {
         let (state, prefix) = (self.reach("list")?, crate::tree::join(directory, ""));
         let mut names = BTreeMap::new();
         for (key, (_, object)) in &state.objects {
             names.extend(
                 key.strip_prefix(&prefix)
+                    .filter(|rest| rest.starts_with(start))
                     .map(|rest| match rest.split_once('/') {
                         Some((name, _)) => (name.to_owned(), None),
                         None => (rest.to_owned(), Some(object.version.clone())),
@@ -164,7 +191,7 @@ impl Store for Memory {
             return Err(Error::Changed);
         }
         let part = &data[range.start as usize..data.len().min(range.end as usize)];
-        to.write_all_at(part, range.start).unwrap();
+        to.write_all_at(part, 0).unwrap();
         Ok(version)
     }
 
@@ -176,27 +203,26 @@ impl Store for Memory {
         }
         state.check(key, condition)?;
         let version = state.set(key, data, Some(upload.id.to_owned()));
-        if state.lost_responses > 0 {
-            state.lost_responses -= 1;
-            return Err(Error::Temporary("connection reset".into()));
-        }
-        Ok(version)
+        state.respond(version)
     }
 
     fn copy(&self, from: &str, to: &str, _: Option<u64>) -> Result<Option<Box<str>>> {
         let mut state = self.reach("copy")?;
-        let (data, object) = state.object(from)?;
-        Ok(state.set(to, data, object.upload_id).tag)
+        // As SeaweedFS answers.
+        let missing = |_| Error::Refused("HTTP 400 InvalidArgument".into());
+        let (data, object) = state.object(from).map_err(missing)?;
+        let copy = state.set(to, data, object.upload_id);
+        state.respond(copy.tag)
     }
 
     fn delete(&self, key: &str, condition: &Condition) -> Result<()> {
         let mut state = self.reach("delete")?;
-        state.object(key)?;
         state.check(key, condition)?;
+        state.object(key)?;
         let before = state.objects.clone();
         state.history.push(before);
         state.objects.remove(key);
-        Ok(())
+        state.respond(())
     }
 
     fn create_directory(&self, directory: &str) -> Result<()> {
@@ -207,5 +233,13 @@ impl Store for Memory {
 
     fn delete_directory(&self, directory: &str) -> Result<()> {
         self.delete(&format!("{directory}/"), &Condition::Any)
+    }
+
+    fn probe(&self) -> Result<()> {
+        self.reach("probe").map(drop)
+    }
+
+    fn abort_abandoned(&self) -> Result<()> {
+        Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Calls the file system as the kernel would, on a store in memory.
 
 mod caching;
+mod errors;
 mod logs;
 mod memory;
 mod writers;
@@ -16,6 +17,11 @@ use crate::files::Access;
 use crate::tree::{Inode, Kind, ROOT, is_stale, join, split};
 use memory::Memory;
 
+/// The number of this thread.
+fn caller() -> u32 {
+    rustix::thread::gettid().as_raw_nonzero().get() as u32
+}
+
 struct Mount {
     bucket: Arc<Bucket>,
     directory: tempfile::TempDir,
@@ -30,14 +36,19 @@ impl Mount {
         Self::with(store, |settings| settings.cache_bytes = cache_bytes)
     }
 
+    fn declared(store: &Memory) -> Self {
+        Self::with(store, |settings| {
+            settings.refresh = Duration::from_secs(3600)
+        })
+    }
+
     fn with(store: &Memory, change: impl FnOnce(&mut Settings)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut settings = Settings {
             directory: directory.path().to_owned(),
             cache_bytes: 1 << 20,
-            own_directory: Some("own".to_owned()),
-            refresh_old: Duration::from_secs(3600),
-            refresh_data_set: Duration::from_secs(3600),
+            cache: directory.path().join("cache"),
+            own_directories: vec!["own".to_owned()],
             ..Settings::default()
         };
         change(&mut settings);
@@ -48,7 +59,7 @@ impl Mount {
     fn find(&self, path: &str) -> io::Result<Inode> {
         let mut names = path.split_terminator('/');
         names.try_fold(ROOT, |parent, name| {
-            Ok(self.bucket.lookup(parent, name)?.inode)
+            Ok(self.bucket.lookup(parent, name, caller())?.inode)
         })
     }
 
@@ -66,7 +77,7 @@ impl Mount {
                 .unwrap()
                 .inode;
         };
-        if let Err(error) = self.bucket.open(inode, access) {
+        if let Err(error) = self.bucket.open(inode, access, caller()) {
             assert!(is_stale(&error), "{error}");
             return self.open(path, access);
         }
@@ -113,7 +124,9 @@ impl Mount {
 
     fn load(&self, path: &str) -> Option<String> {
         let (bucket, inode) = (&self.bucket, self.find(path).ok()?);
-        let data = bucket.while_open(inode, Access::Read, || bucket.read(inode, 0, 10_000));
+        let data = bucket.while_open(inode, Access::Read, caller(), || {
+            bucket.read(inode, 0, 10_000)
+        });
         String::from_utf8(data.unwrap()).ok()
     }
 
@@ -229,7 +242,7 @@ fn a_rename_drops_what_an_interrupted_one_has_left() {
 fn a_later_attempt_sees_the_order_of_its_checkpoints_and_their_changes() {
     let store = Memory::default();
     store.0.lock().is_in_the_past = true;
-    let [writer, resumed] = [Mount::new(&store), Mount::new(&store)];
+    let [writer, resumed] = [Mount::new(&store), Mount::declared(&store)];
     let steps = ["own", "own/500", "own/1000"];
     for step in steps {
         writer.mkdir(step);
@@ -290,7 +303,7 @@ fn a_reader_never_gets_parts_of_two_versions() {
 fn a_second_epoch_sends_one_request_and_the_cache_keeps_its_size() {
     let store = Memory::default();
     store.0.lock().is_in_the_past = true;
-    let [writer, reader] = [Mount::with_cache(&store, 0), Mount::new(&store)];
+    let [writer, reader] = [Mount::with_cache(&store, 0), Mount::declared(&store)];
     (0..20).for_each(|number| writer.save(&number.to_string(), "image"));
     assert_eq!(
         writer
@@ -315,11 +328,14 @@ fn a_second_epoch_sends_one_request_and_the_cache_keeps_its_size() {
     assert_eq!(writer.load("0").unwrap(), "other!");
 }
 
-/// Each thread changes its own files through two mounts, and lists those of the others.
+/// Each thread changes its own files through two mounts, and lists those of the others. Every
+/// `open` must see the last `close`, although the files seem old and requests of all kinds fail.
 #[test]
 fn two_mounts_behave_like_one_file_system() {
     let store = Memory::default();
-    let mounts = [Mount::new(&store), Mount::with_cache(&store, 8192)];
+    store.0.lock().is_in_the_past = true;
+    store.0.lock().errors = Some(fastrand::Rng::with_seed(1));
+    let mounts = [Mount::new(&store), Mount::with_cache(&store, 64)];
     let run = |seed| {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut model: BTreeMap<String, String> = BTreeMap::new();
@@ -330,7 +346,7 @@ fn two_mounts_behave_like_one_file_system() {
                 .alphabetic()
                 .to_string()
                 .repeat(random.usize(..3) * 25);
-            match (random.u8(..6), model.get_mut(&path)) {
+            match (random.u8(..7), model.get_mut(&path)) {
                 (0, Some(known)) => {
                     let inode = mount.open(&path, Access::Write);
                     known.truncate(random.usize(..=known.len()));
@@ -344,6 +360,10 @@ fn two_mounts_behave_like_one_file_system() {
                     mount.rename(&path, &other).unwrap();
                     let moved = model.remove(&path).unwrap();
                     model.insert(other.clone(), moved);
+                }
+                (4, _) => {
+                    mount.log(&path, &text);
+                    model.entry(path).or_default().push_str(&text);
                 }
                 (3, _) => {
                     let names = mount
@@ -369,4 +389,8 @@ fn two_mounts_behave_like_one_file_system() {
         }
     };
     std::thread::scope(|scope| (0..4).for_each(|seed| drop(scope.spawn(move || run(seed)))));
+    for mount in mounts {
+        assert_eq!(mount.bucket.record.conflicts(), [""; 0]);
+        assert!(!mount.bucket.record.has_failed());
+    }
 }

@@ -53,7 +53,7 @@ fn a_conflict_keeps_both_versions_and_affects_only_its_file() {
         first.log("rows", "b");
         first.wait();
         second.close(inode).unwrap();
-        // Rapid appends make no further copies.
+        // Later appends start from the stored version.
         for _ in 0..3 {
             first.log("rows", "1");
             second.log("rows", "2");
@@ -63,7 +63,7 @@ fn a_conflict_keeps_both_versions_and_affects_only_its_file() {
         let texts = store.texts();
         assert_eq!(
             Vec::from_iter(texts.values()),
-            ["head b111", "head b222", "weights"]
+            ["head b121212", "head b", "weights"]
         );
         let [message] = second.bucket.record.conflicts().try_into().unwrap();
         assert!(message.ends_with(texts.keys().nth(1).unwrap()), "{message}");
@@ -84,9 +84,11 @@ fn a_change_between_the_comparison_and_the_upload_is_a_conflict() {
 #[test]
 fn an_append_to_a_deleted_file_is_stored_and_reported() {
     let (store, [first, second]) = two_mounts(Conditions::Honoured);
-    (0..2).for_each(|_| first.log("part", "row"));
+    first.log("part", "row");
+    let inode = first.open("part", Access::Append);
+    first.append(inode, "row");
     second.delete("part").unwrap();
-    first.wait();
+    first.close(inode).unwrap();
     assert_eq!(store.texts()["part"], "rowrow");
     assert!(first.bucket.record.conflicts()[0].contains("deleted"));
 }

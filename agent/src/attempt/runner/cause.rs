@@ -116,8 +116,8 @@ impl Runner {
             problem.blame_gpu(&fault);
             return;
         }
-        if let Some(upload) = self.failed_upload() {
-            problem.error = upload.error;
+        if let Some(of_bucket) = self.bucket_failure() {
+            problem.error = of_bucket.error;
             return;
         }
         if let Some(layout) = &self.layout {

@@ -79,6 +79,7 @@ impl Runner {
         self.finish_metrics().await;
         self.remove_recorder_pipes().await;
         self.run_epilog().await;
+        self.log_bucket_notes();
         self.log.line("unmounting and cleaning up");
         if self.host.boot_id == self.progress.boot_id
             && let Err(error) = self.log.finish().await
@@ -120,7 +121,7 @@ impl Runner {
         });
         self.credit_subtasks();
         self.warn_of_incomplete_output();
-        self.warn_of_conflicts();
+        self.report_bucket_errors();
         // Before the schedulers can give the CPUs to another job.
         self.reservation = None;
         self.set_phase(AttemptNodePhase::Cleaned);

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use trainyard_proto::v1::volume;
+use trainyard_shared::job::continuation::shared_segment;
 use trainyard_shared::job::inputs;
+use trainyard_shared::names::last_segment;
 
 use super::Runner;
 use crate::attempt::interrupt::{Step, interruptible, took};
@@ -29,7 +31,11 @@ impl Runner {
         if !of_cluster.is_empty() || !of_job.is_empty() {
             self.check_host_directories(layout).await?;
         }
+        let assignment = &self.assignment;
+        let shared = shared_segment(assignment.spec.as_ref(), assignment.continuation.as_deref());
+        let segments = shared.into_iter().chain([&*assignment.path_segment]);
         let user = MountUser {
+            own_directories: segments.map(|it| last_segment(it).to_owned()).collect(),
             lease_file: Some(self.host.lease_file.clone()),
             ..MountUser::new(&layout.user.credentials)
         };
@@ -60,7 +66,6 @@ impl Runner {
             let (host, point) = (Arc::clone(&self.host), mount.clone());
             let user = MountUser {
                 bounds: self.bounds(layout),
-                job_uid: Some(layout.uid.clone()),
                 ..user.clone()
             };
             let task = self.task_of(layout, index, &mount);
@@ -72,7 +77,7 @@ impl Runner {
         layout
             .create_volume_links()
             .map_err(|error| Problem::node(&self.assignment, "a mount point", &error))?;
-        self.progress.status.has_write_cache = !self.buckets().is_empty();
+        self.begin_with_buckets();
         Ok(())
     }
 

@@ -236,6 +236,7 @@ impl Runner {
         let mut time_limit = Box::pin(self.watch_time_limit());
         let mut container_exit = Box::pin(self.watch_containers());
         let mut readiness = Box::pin(self.watch_readiness());
+        let mut bucket_failure = Box::pin(self.watch_buckets());
         self.start_metrics();
         let mut hold = self.holds_allocation().then(Hold::new);
         let is_held = hold.is_some() || self.only_runs_steps();
@@ -271,6 +272,8 @@ impl Runner {
                     () = self.host.driver.until_failure(super::gpus::held(&self.assignment)) => Event::GoalChanged,
                     () = until(dismissal), if !dismissed => Event::FollowersOverdue,
                     () = &mut container_exit => Event::ContainerExited,
+                    // The event ends this loop, so the finished watch is not polled.
+                    () = &mut bucket_failure => Event::GoalChanged,
                     never = &mut time_limit => match never {},
                     is_ready = &mut readiness => Event::Readiness(is_ready),
                     () = self.step_images.changed.notified() => Event::GoalChanged,
@@ -283,7 +286,7 @@ impl Runner {
             match interruptible(&mut self.goal, event).await? {
                 Event::GoalChanged | Event::MemoryCheck => {
                     self.check_running_gpus()?;
-                    self.check_uploads()?;
+                    self.check_buckets()?;
                     if self.note_oom_kills() {
                         self.report();
                     }

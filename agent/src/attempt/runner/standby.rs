@@ -63,7 +63,7 @@ impl Runner {
                     {
                         self.fail_afterwards(*problem);
                     } else if let Some(problem) = self
-                        .failed_upload()
+                        .bucket_failure()
                         .filter(|_| self.is_done_without_error())
                     {
                         self.fail_afterwards(problem);

@@ -1,4 +1,4 @@
-//! Fails an attempt whose files do not reach their object store, and reports conflicts.
+//! Fails an attempt whose object store fails it or does not get its files, and reports conflicts.
 //!
 //! The node reports a write cache from the mount until the last upload, and the schedulers let no
 //! attempt succeed with one. They also say how long to wait during an outage. Files that cannot be
@@ -24,9 +24,12 @@ use crate::storage::workdir;
 
 /// The wait for a store that does not respond, if the schedulers name none.
 const SHORTEST_WAIT: Duration = Duration::from_secs(15);
-/// How many conflicts a message names, and the most bytes for each.
+/// How often the mounts are checked for a failure while the job runs.
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// How many conflicts an error names.
 const CONFLICTS_NAMED: usize = 3;
-const CONFLICT_MAX: usize = 1_000;
+/// The most bytes of one message of a mount.
+const MESSAGE_MAX: usize = 1_500;
 
 impl Runner {
     /// The mount points and daemons of the attempt's object stores. They come from the record,
@@ -44,18 +47,72 @@ impl Runner {
         mounts.filter(|(_, daemon)| daemon.is_bucket()).collect()
     }
 
-    /// Stops a job that has ignored the error of an upload.
-    pub(super) fn check_uploads(&self) -> Step<()> {
-        self.failed_upload()
+    /// A mount that jobs share may have the conflicts and notes of earlier ones.
+    pub(super) fn begin_with_buckets(&mut self) {
+        for (target, daemon) in self.buckets() {
+            let known = (
+                daemon.files().conflicts().len(),
+                daemon.files().notes().len(),
+            );
+            self.progress
+                .known_of_buckets
+                .entry(target)
+                .or_insert(known);
+            self.progress.status.has_write_cache = true;
+        }
+    }
+
+    /// Stops a job that may have ignored an error of its store.
+    pub(super) fn check_buckets(&mut self) -> Step<()> {
+        self.log_bucket_notes();
+        self.bucket_failure()
             .map_or(Ok(()), |problem| Err(problem.into()))
     }
 
-    pub(super) fn failed_upload(&self) -> Option<Problem> {
+    /// Returns when a mount has failed.
+    pub(super) fn watch_buckets(&self) -> impl Future<Output = ()> + use<> {
+        let buckets = self.buckets();
+        async move {
+            if buckets.is_empty() {
+                return std::future::pending().await;
+            }
+            while !buckets
+                .iter()
+                .any(|(_, daemon)| daemon.files().has_failed())
+            {
+                tokio::time::sleep(WATCH_INTERVAL).await;
+            }
+        }
+    }
+
+    pub(super) fn bucket_failure(&self) -> Option<Problem> {
+        if let Some(why) = self.store_error() {
+            return Some(Problem::object_store(&self.assignment, &why));
+        }
         let why = self
             .buckets()
             .iter()
             .find_map(|(_, daemon)| daemon.files().failure())?;
         Some(Problem::upload(&self.assignment, &why))
+    }
+
+    fn store_error(&self) -> Option<String> {
+        self.buckets().iter().find_map(|(_, daemon)| {
+            let why = escape::bounded(&daemon.files().store_error()?, MESSAGE_MAX);
+            Some(format!("in {}, {why}", without_options(&daemon.url()?)))
+        })
+    }
+
+    pub(super) fn log_bucket_notes(&mut self) {
+        for (target, daemon) in self.buckets() {
+            let (notes, url) = (daemon.files().notes(), daemon.url().unwrap_or_default());
+            let (_, logged) = self.progress.known_of_buckets.entry(target).or_default();
+            for note in notes.iter().skip(std::mem::replace(logged, notes.len())) {
+                let note = escape::bounded(note, MESSAGE_MAX);
+                self.log
+                    .line(&format!("in {}, {note}", without_options(&url)));
+            }
+        }
     }
 
     /// Adds the reason for which a store has refused a request, which programs cannot see.
@@ -101,6 +158,7 @@ impl Runner {
                 self.copy_logs_again().await;
             }
         }
+        self.progress.store_error = self.store_error();
         let mut conflicts = Vec::new();
         for (index, (target, daemon)) in buckets.iter().enumerate() {
             let url = daemon.url().unwrap_or_default();
@@ -117,13 +175,18 @@ impl Runner {
                     .line(&format!("waiting for the upload of {files} to {url}"));
             }
             let finished = uploads::finish(daemon, files, patience).await;
-            let found = daemon.files().conflicts().into_iter();
+            let known = self.progress.known_of_buckets.get(target);
+            let found = daemon
+                .files()
+                .conflicts()
+                .into_iter()
+                .skip(known.map_or(0, |it| it.0));
             conflicts.extend(found.map(|conflict| format!("in {url}, {conflict}")));
             let Err(why) = finished else {
                 continue;
             };
             has_failed = true;
-            daemon.kill();
+            daemon.abandon();
             let message = match uploads::describe(daemon) {
                 Some(files) => {
                     let remedy = rescue(&layout, daemon, &format!("not-uploaded-{index}"));
@@ -152,25 +215,35 @@ impl Runner {
         self.report();
     }
 
-    /// Adds the note to the node's status. Call it last, because an error in the status means a
-    /// failure until the node is clean.
-    pub(super) fn warn_of_conflicts(&mut self) {
+    /// Adds the errors for which the schedulers let no attempt succeed. Call it last, because an
+    /// error in the status stops the other nodes until this one is clean.
+    pub(super) fn report_bucket_errors(&mut self) {
+        let errors = &mut self.progress.status.errors;
+        if let Some(why) = self.progress.store_error.take()
+            && errors
+                .iter()
+                .all(|known| known.code != ErrorCode::ObjectStoreError)
+        {
+            errors.push((&Problem::object_store(&self.assignment, &why).error).into());
+        }
         let Some(conflicts) = self.progress.conflicts.take() else {
             return;
         };
         let node = node_name(&self.assignment);
-        let warning = BatchAiError {
+        let error = BatchAiError {
             code: ErrorCode::FileConflict.into(),
-            message: format!("On {node}, {conflicts}. Check these files."),
+            message: format!(
+                "On {node}, {conflicts}. Merge these files, and let each node write its own."
+            ),
             details: vec![detail("node", node)],
         };
-        self.progress.status.errors.push((&warning).into());
+        self.progress.status.errors.push((&error).into());
     }
 }
 
 fn describe_conflicts(conflicts: &[String]) -> String {
     let named = conflicts.iter().take(CONFLICTS_NAMED);
-    let mut parts: Vec<String> = named.map(|it| escape::bounded(it, CONFLICT_MAX)).collect();
+    let mut parts: Vec<String> = named.map(|it| escape::bounded(it, MESSAGE_MAX)).collect();
     if let Some(more @ 1..) = conflicts.len().checked_sub(CONFLICTS_NAMED) {
         parts.push(format!("and {more} more, with names like these"));
     }

@@ -127,6 +127,7 @@ pub(crate) async fn mount_for(
     let mut request = match &point.volume.source {
         Some(volume::Source::Remote(volume)) => {
             let mount = remote::Mount::new(volume, user, record.daemon(target), helper.deadline());
+            let mount = mount.map(|mount| mount.declare(point.volume.refresh_seconds));
             MountRequest {
                 target: target.clone(),
                 source: Source::Remote(mount.map_err(refuse)?),

@@ -86,10 +86,19 @@ def meant(key: object, names: Iterable[str]) -> str | None:
     return by_lower_case[close[0]] if close else None
 
 
+def split_refresh(text: str) -> tuple[str, dict[str, Any]]:
+    """Splits `/PATH:refreshSeconds=N`, the end of a mount's short form."""
+    start, found, seconds = text.partition(":refreshSeconds=")
+    return start, {"refreshSeconds": int(seconds) if seconds.isdecimal() else seconds} if found else {}
+
+
 def fill(message: Any, values: object, path: str = "") -> None:
     """Sets the fields of `message` from a dictionary. Keys may also be the protocol's field names, such as `node_count`."""
     if isinstance(values, (str, os.PathLike)) and (keys := SHORT_FORMS.get(message.DESCRIPTOR.name)):
-        values = dict(zip(keys, word(values, path).split(":", len(keys) - 1)))
+        text, more = word(values, path), dict[str, Any]()
+        if message.DESCRIPTOR.name == "StorageMount":
+            text, more = split_refresh(text)
+        values = {**dict(zip(keys, text.split(":", len(keys) - 1))), **more}
     if not isinstance(values, Mapping):
         raise invalid(path, f"expected an object, found {kind(values)}")
     message.SetInParent()

@@ -17,7 +17,7 @@ from typing import Any, TypedDict, Union
 from . import _environment
 from ._errors import invalid
 from ._hardware import entries, require
-from ._messages import fill, is_list, meant, set_field, warn, word
+from ._messages import fill, is_list, meant, set_field, split_refresh, warn, word
 from ._parameters import set_values
 from ._secrets import looks_secret
 from ._units import Duration, begin_time, duration, gigabytes
@@ -304,10 +304,10 @@ def add_dependencies(spec: job_pb2.JobSpec, value: Any) -> None:
 def add_storage(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
     """Applies `mounts`, `context` and `output_storage`."""
     for name, path in pairs(options.get("mounts"), ":", "mounts"):
-        path = word(path or "", "mounts")
+        path, refresh = split_refresh(word(path or "", "mounts"))
         if not path.startswith("/") or ":" in path or not path.strip("/"):
             raise invalid("mounts", "expected STORAGE:/PATH, such as datasets:/data")
-        spec.mounts.add(storage=name, path=f"/{path.strip('/')}")
+        fill(spec.mounts.add(), {"storage": name, "path": f"/{path.strip('/')}", **refresh}, "mounts")
     if "context" in options:
         if spec.working_directory:
             raise invalid("context", "the job already has a working directory; remove that, or omit context")

@@ -117,7 +117,9 @@ impl State {
         }
         let job_name: JobName = job.name.parse().ok()?;
         let workspace = self.workspaces.get(&job_name.workspace().to_string())?;
-        let mut spec = expand(self.jobs.spec(&job.name)?, Some(workspace));
+        let stored = self.jobs.spec(&job.name)?;
+        let mounts = stored.mounts.clone();
+        let mut spec = expand(stored, Some(workspace));
         if phase_of(mine) <= AttemptNodePhase::Preparing {
             inputs::add_successes(self, job, &mut spec);
         }
@@ -130,6 +132,11 @@ impl State {
             .as_ref()
             .map(|mounts| self.volumes_or_gaps(workspace, mounts, "mountVolumes"))
             .unwrap_or_default();
+        for volume in &mut job_volumes {
+            let mut mounts = mounts.iter();
+            let own = mounts.find(|it| it.path.trim_matches('/') == volume.relative_mount_path);
+            volume.refresh_seconds = own.and_then(|mount| mount.refresh_seconds);
+        }
         let mut inputs = inputs::order(self, job, &mut job_volumes);
         if phase_of(mine) <= AttemptNodePhase::Preparing {
             inputs::hide_outdated(self, &spec, node, &mut inputs);

@@ -18,7 +18,9 @@ pub(super) fn order(state: &State, job: &Job, volumes: &mut Vec<Volume>) -> Vec<
         let Some(wanted) = volume_of(state, job, &input.storage) else {
             continue;
         };
-        let known = volumes.iter().find(|known| known.source == wanted.source);
+        let is_same =
+            |known: &&Volume| known.source == wanted.source && known.refresh_seconds.is_none();
+        let known = volumes.iter().find(is_same);
         let mut path = format!("trainyard-input-{}", volumes.len());
         match known {
             Some(known) => path.clone_from(&known.relative_mount_path),

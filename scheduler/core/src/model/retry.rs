@@ -63,6 +63,9 @@ pub(crate) fn cause_of(attempt: &Attempt) -> Option<RetryCause> {
                 Some(ErrorCode::JobStalled) => RetryCause::Stall,
                 Some(ErrorCode::LossIsNaN) => RetryCause::Nan,
                 Some(ErrorCode::JobPreparationFailed) => RetryCause::Preparation,
+                // Another run would not merge the two versions.
+                Some(ErrorCode::FileConflict) => return None,
+                Some(ErrorCode::ObjectStoreError) => RetryCause::Mount,
                 _ if is_mount_error(code) => RetryCause::Mount,
                 _ => RetryCause::Launch,
             })

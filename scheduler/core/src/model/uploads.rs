@@ -1,7 +1,9 @@
-//! The uploads to object stores that nodes finish while an attempt stops.
+//! The uploads to object stores that nodes finish while an attempt stops, and what they then find.
 
-use trainyard_proto::v1::{Attempt, AttemptNode, AttemptOutcome, BatchAiError};
+use trainyard_proto::v1::{Attempt, AttemptNode, AttemptOutcome, BatchAiError, Job};
 use trainyard_shared::job::error_code::ErrorCode;
+
+use crate::model::attempt::{is_cleaned, stop};
 
 const CONFLICTS_MAX: usize = 8;
 
@@ -12,12 +14,44 @@ pub(crate) fn error_of(node: &AttemptNode) -> Option<&BatchAiError> {
 
 /// The first nodes' notes about files of which two versions were stored.
 pub(crate) fn conflicts(attempt: &Attempt) -> impl Iterator<Item = &BatchAiError> {
-    let statuses = attempt.nodes.iter().flat_map(|node| &node.status);
-    let errors = statuses.flat_map(|status| &status.errors);
-    let conflicts = errors.filter(|error| error.code == ErrorCode::FileConflict);
-    conflicts
+    reported(attempt, ErrorCode::FileConflict)
         .filter(|error| !attempt.errors.contains(error))
         .take(CONFLICTS_MAX)
+}
+
+fn reported(attempt: &Attempt, code: ErrorCode) -> impl Iterator<Item = &BatchAiError> {
+    let statuses = attempt.nodes.iter().flat_map(|node| &node.status);
+    let errors = statuses.flat_map(|status| &status.errors);
+    errors.filter(move |error| error.code == code)
+}
+
+/// Fails a job whose programs have succeeded, if one of them got an error instead of a file, or if
+/// a file lacks some writer's changes. A conflict of an earlier attempt counts too, unless the job
+/// has ended since.
+pub(crate) fn revoke_doubtful_success(job: &mut Job) {
+    let is_success =
+        |last: &&Attempt| is_cleaned(last) && last.outcome() == AttemptOutcome::Succeeded;
+    let Some(last) = job.attempts.last().filter(is_success) else {
+        return;
+    };
+    // A user's `job retry` resets the count.
+    let mut failures = 0;
+    let attempts = job.attempts.iter().rev().take_while(|attempt| {
+        let has_failed = matches!(
+            attempt.outcome(),
+            AttemptOutcome::Failed | AttemptOutcome::Terminated
+        );
+        failures += u32::from(has_failed);
+        failures <= job.retry_count
+    });
+    let conflicts = attempts.flat_map(|attempt| reported(attempt, ErrorCode::FileConflict));
+    let error = reported(last, ErrorCode::ObjectStoreError)
+        .chain(conflicts)
+        .next()
+        .cloned();
+    if let Some((last, error)) = job.attempts.last_mut().zip(error) {
+        stop(last, AttemptOutcome::Failed, None, vec![error]);
+    }
 }
 
 /// How long a node waits for uploads that make no progress. Finished work waits out any outage, and

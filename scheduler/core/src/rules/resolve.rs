@@ -80,7 +80,7 @@ pub(crate) fn volumes(
         Ok(source) => found.push(Volume {
             relative_mount_path: path.to_owned(),
             source: Some(source),
-            is_optional: false,
+            ..Volume::default()
         }),
         Err(message) => violations.push(violation(format!("{prefix}.{field}"), message)),
     };

@@ -62,7 +62,9 @@ impl<'a> Failure<'a> {
             _ if has_cause(error, "JobDefinition") => Kind::Job,
             _ if has_exited => Kind::Program,
             Some(ErrorCode::JobStalled | ErrorCode::LossIsNaN) => Kind::Program,
-            Some(ErrorCode::UploadFailed) => Kind::Job,
+            Some(
+                ErrorCode::UploadFailed | ErrorCode::ObjectStoreError | ErrorCode::FileConflict,
+            ) => Kind::Job,
             Some(ErrorCode::TaskLost) => Kind::Interrupted,
             _ if attempt.launch_time.is_some() || attempt.exit_code.is_some() => Kind::Interrupted,
             Some(ErrorCode::NodeError) => Kind::Node,
@@ -104,9 +106,11 @@ impl<'a> Failure<'a> {
             _ if self.kind == Kind::Gpu => FailureCause::Gpu,
             Some(ErrorCode::NodeError) => FailureCause::Node,
             Some(ErrorCode::LaunchError) if self.is_of_subtask() => FailureCause::Node,
-            Some(ErrorCode::OutputDirectoryError | ErrorCode::UploadFailed) => {
-                FailureCause::Storage
-            }
+            Some(
+                ErrorCode::OutputDirectoryError
+                | ErrorCode::UploadFailed
+                | ErrorCode::ObjectStoreError,
+            ) => FailureCause::Storage,
             Some(ErrorCode::TaskLost) => FailureCause::Platform,
             Some(ErrorCode::JobStalled) => FailureCause::Stall,
             Some(ErrorCode::LossIsNaN) => FailureCause::Nan,

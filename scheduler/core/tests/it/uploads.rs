@@ -5,7 +5,7 @@ use trainyard_proto::v1::*;
 use trainyard_store::v1 as store;
 use trainyard_store::v1::command::Kind;
 
-use crate::world::{W, World, status};
+use crate::world::{W, World, spec, status};
 
 fn workspace(url: &str, sealed: &[u8]) -> Workspace {
     let remote = RemoteStorage {
@@ -101,6 +101,52 @@ fn a_job_succeeds_only_with_its_files_in_the_store() {
     w.report_status("n1", "j", refused);
     assert_eq!(w.execution("j"), ExecutionState::Failed);
     assert_eq!(w.error_code("j"), "UploadFailed");
+}
+
+fn cleaned_with(code: &str) -> AttemptNodeStatus {
+    let mut cleaned = status(Cleaned);
+    cleaned.errors.push(BatchAiError {
+        code: code.into(),
+        ..BatchAiError::default()
+    });
+    cleaned
+}
+
+/// The job `j` has a retry left, and runs.
+fn with_retry() -> World {
+    let mut w = World::new(1, 4);
+    w.rise();
+    let mut spec = spec(1);
+    spec.constraints.get_or_insert_default().max_retry_count = 1;
+    w.try_job("j", spec, "").unwrap();
+    w.plan();
+    w
+}
+
+#[test]
+fn a_conflict_fails_a_job_for_good_and_an_error_of_the_store_uses_a_retry() {
+    for (code, attempts) in [("FileConflict", 1), ("ObjectStoreError", 2)] {
+        let mut w = with_retry();
+        for _ in 0..attempts {
+            assert_ne!(w.execution("j"), ExecutionState::Failed);
+            w.plan();
+            w.report_status("n1", "j", cached(Exited));
+            w.report_status("n1", "j", cleaned_with(code));
+        }
+        assert_eq!(w.execution("j"), ExecutionState::Failed);
+        assert_eq!(w.error_code("j"), code);
+    }
+}
+
+#[test]
+fn a_later_attempt_does_not_hide_a_conflict() {
+    let mut w = with_retry();
+    w.exit("n1", "j", 1);
+    w.report_status("n1", "j", cleaned_with("FileConflict"));
+    w.plan();
+    w.report_status("n1", "j", cached(Exited));
+    w.report("n1", "j", Cleaned);
+    assert_eq!(w.error_code("j"), "FileConflict");
 }
 
 #[test]

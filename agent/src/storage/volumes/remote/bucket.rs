@@ -17,22 +17,21 @@ use serde::{Deserialize, Serialize};
 use trainyard_bucket::{Client, Error, Settings};
 use trainyard_shared::job::remote_storage::Location;
 
-use super::daemon::{Daemon, LEASE_EXPIRED};
-use super::keys;
-use super::user::MountUser;
+use super::daemon::{Daemon, LEASE_EXPIRED, hash};
+use super::{Mount, cache, keys};
 use crate::os::user::Credentials;
 use crate::process::shim::lease::Lease;
 
 /// The first argument of the daemon.
 pub const SUBCOMMAND: &str = "bucket";
 const DEFAULT_CACHE_BYTES: u64 = 10 << 30;
-const DEFAULT_REFRESH_SECONDS: u32 = 10;
-const DEFAULT_DATA_SET_SECONDS: u32 = 3600;
 /// Enough to read ahead of a download.
 const REQUEST_CACHE_BYTES: u64 = 128 << 20;
 /// The second argument of the process that checks a store. The URL follows.
 const PROBE: &str = "probe";
-/// Its exit statuses.
+/// That of the process that aborts abandoned uploads. The URL and [`Arguments::uploads`] follow.
+const ABORT: &str = "abort";
+/// Their exit statuses.
 pub(super) const UNREACHABLE_STATUS: u8 = 2;
 pub(super) const NO_BUCKET_STATUS: u8 = 3;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -42,19 +41,14 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 struct Arguments {
     settings: Settings,
     url: String,
+    /// The directory in which the node records its unfinished uploads.
+    uploads: PathBuf,
     lease_file: Option<PathBuf>,
 }
 
-pub(super) fn command(
-    url: &str,
-    location: &Location,
-    user: &MountUser,
-    daemon: &Daemon,
-    target: &Path,
-) -> io::Result<Command> {
-    let options = &location.options;
-    let seconds = |default| Duration::from_secs(options.refresh_seconds.unwrap_or(default).into());
-    let refresh = seconds(DEFAULT_REFRESH_SECONDS);
+pub(super) fn command(mount: &Mount, location: &Location, target: &Path) -> io::Result<Command> {
+    let (options, user, daemon) = (&location.options, &mount.user, &mount.daemon);
+    let refresh = mount.refresh_seconds.or(options.refresh_seconds);
     let mut settings = Settings {
         target: target.to_owned(),
         directory: daemon.directory.clone(),
@@ -64,30 +58,28 @@ pub(super) fn command(
         file_mode: 0o700,
         read_only: options.read_only,
         is_for_requests: false,
+        cache: cache::directory(daemon.root()),
+        cache_scope: mount.binding.clone(),
         cache_bytes: options.cache_bytes.unwrap_or(DEFAULT_CACHE_BYTES),
-        refresh_old: refresh,
-        refresh_data_set: seconds(DEFAULT_DATA_SET_SECONDS),
-        own_directory: user.job_uid.clone(),
-        refresh_recent: if options.read_only {
-            refresh
-        } else {
-            Duration::ZERO
-        },
+        refresh: Duration::from_secs(refresh.unwrap_or(0).into()),
+        own_directories: user.own_directories.clone(),
     };
     if user.is_for_requests {
         settings = Settings {
             file_mode: 0o600,
             is_for_requests: true,
+            // A download must not evict the jobs' data sets.
+            cache: daemon.directory.join("cache"),
             cache_bytes: settings.cache_bytes.min(REQUEST_CACHE_BYTES),
-            refresh_old: Duration::from_secs(1),
-            refresh_data_set: Duration::from_secs(1),
-            refresh_recent: Duration::ZERO,
+            // One listing serves for the attributes of all its files. An `open` still asks.
+            refresh: Duration::from_secs(1),
             ..settings
         };
     }
     let arguments = Arguments {
         settings,
-        url: url.to_owned(),
+        url: mount.url.clone(),
+        uploads: uploads_directory(daemon, location),
         lease_file: user.lease_file.clone(),
     };
     Ok(own_program(&[&serde_json::to_string(&arguments)?]))
@@ -96,6 +88,31 @@ pub(super) fn command(
 /// Checks the server, the keys and the bucket. It needs the environment of the daemon.
 pub(super) fn probe_command(url: &str) -> Command {
     own_program(&[PROBE, url])
+}
+
+/// Aborts the uploads that this node has abandoned. It needs the environment of the daemon.
+pub(super) fn abort_command(url: &str, uploads: &Path) -> Command {
+    let mut command = own_program(&[ABORT, url]);
+    command.arg(uploads);
+    command
+}
+
+/// Where objects are, whatever the other options say.
+fn place(location: &Location) -> String {
+    let Location {
+        host,
+        name,
+        directory,
+        ..
+    } = location;
+    format!("{:?} {host}/{name}{directory}", location.options.endpoint)
+}
+
+pub(super) fn uploads_directory(daemon: &Daemon, location: &Location) -> PathBuf {
+    daemon
+        .root()
+        .join("uploads")
+        .join(hash(place(location).as_bytes()))
 }
 
 fn own_program(arguments: &[&str]) -> Command {
@@ -109,10 +126,14 @@ fn own_program(arguments: &[&str]) -> Command {
 /// Serves the mount until it is unmounted, or checks a store.
 pub fn main() -> ExitCode {
     let argument = |index| std::env::args().nth(index).unwrap_or_default();
+    let store = || {
+        let location = Location::parse(&argument(3)).map_err(io::Error::other);
+        let store = location.and_then(|it| connect(it, false, argument(4).into()));
+        store.map_err(Error::Local)
+    };
     let result = match argument(2).as_str() {
-        PROBE => connect(&argument(3), false)
-            .map_err(Error::Local)
-            .and_then(|store| store.check()),
+        PROBE => store().and_then(|store| store.check()),
+        ABORT => store().and_then(|store| store.clean_up()),
         arguments => serve(arguments).map_err(Error::Local),
     };
     let Err(error) = result else {
@@ -126,14 +147,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn connect(url: &str, reads_times: bool) -> io::Result<Client> {
-    let location = Location::parse(url).map_err(io::Error::other)?;
+fn connect(location: Location, reads_times: bool, uploads: PathBuf) -> io::Result<Client> {
     let address = keys::address(location, |name| std::env::var(name).ok());
-    Client::new(address, reads_times)
+    Client::new(address, reads_times, uploads)
 }
 
 fn serve(arguments: &str) -> io::Result<()> {
-    let arguments: Arguments = serde_json::from_str(arguments)?;
+    let mut arguments: Arguments = serde_json::from_str(arguments)?;
     let lease = arguments
         .lease_file
         .as_deref()
@@ -141,8 +161,16 @@ fn serve(arguments: &str) -> io::Result<()> {
         .transpose()?;
     prctl::set_name(c"trainyard-mount")?;
     std::env::set_current_dir(&arguments.settings.directory)?;
+    let location = Location::parse(&arguments.url).map_err(io::Error::other)?;
+    // A binding can get another URL, or keys that may read less.
+    let keys = keys::NAMES.map(std::env::var_os);
+    arguments.settings.cache_scope += &format!(" {} {keys:?}", place(&location));
     // On S3 a file's own time costs one request, so jobs see the time of its upload.
-    let store = connect(&arguments.url, arguments.settings.is_for_requests)?;
+    let store = connect(
+        location,
+        arguments.settings.is_for_requests,
+        arguments.uploads,
+    )?;
     let serve = move || trainyard_bucket::serve(arguments.settings, store);
     let mount = std::thread::Builder::new().spawn(serve)?;
     while !mount.is_finished() {

@@ -1,5 +1,5 @@
 //! The FUSE daemon of a remote volume, and its private directory below `DATA/remote`: its record,
-//! its log and its cache.
+//! its log and the files that it is writing.
 //!
 //! The daemon is no child of the agent and survives its restarts. Credentials exist only in the
 //! daemon's environment, which other users cannot read. Only the recorded process is ever
@@ -44,12 +44,21 @@ struct Record {
     start: u64,
 }
 
+/// A name for a directory.
+pub(super) fn hash(bytes: &[u8]) -> String {
+    hex::encode(&digest(&SHA256, bytes).as_ref()[..12])
+}
+
 impl Daemon {
     pub(crate) fn new(root: &Path, target: &Path) -> Self {
-        let hash = digest(&SHA256, target.as_os_str().as_encoded_bytes());
         Self {
-            directory: root.join(hex::encode(&hash.as_ref()[..12])),
+            directory: root.join(hash(target.as_os_str().as_encoded_bytes())),
         }
+    }
+
+    /// The directory of all daemons.
+    pub(super) fn root(&self) -> &Path {
+        self.directory.parent().unwrap_or(&self.directory)
     }
 
     fn record(&self) -> Option<Record> {
@@ -92,7 +101,16 @@ impl Daemon {
     /// Kills it because the processes of a stopped job are still waiting for it.
     pub(crate) fn give_up(&self) {
         let _ = fs::write(self.directory.join(GIVEN_UP), "");
+        self.abandon();
+    }
+
+    /// Kills it, and aborts its unfinished uploads when the store responds again.
+    pub(crate) fn abandon(&self) {
+        let aborter = super::uploads::aborter(self);
         self.kill();
+        if let Some((aborter, runtime)) = aborter.zip(tokio::runtime::Handle::try_current().ok()) {
+            runtime.spawn(aborter);
+        }
     }
 
     pub(super) fn was_given_up(&self) -> bool {
@@ -130,7 +148,7 @@ impl Daemon {
         Ok(child)
     }
 
-    /// Kills it and deletes its cache.
+    /// Kills it and deletes its directory.
     pub(crate) fn remove(&self) -> io::Result<()> {
         self.kill();
         remove_tree(&self.directory).map(drop)

@@ -7,7 +7,7 @@ use trainyard_shared::job::remote_storage::{self, Location, Service};
 use crate::layout::environment::Environment;
 
 /// For each field of the credentials.
-const NAMES: [&str; 4] = [
+pub(super) const NAMES: [&str; 4] = [
     "STORE_ACCESS_KEY_ID",
     "STORE_SECRET_ACCESS_KEY",
     "STORE_ACCOUNT_KEY",

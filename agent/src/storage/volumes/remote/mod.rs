@@ -6,6 +6,7 @@
 //! never honour set-user-ID files or devices.
 
 pub mod bucket;
+pub(crate) mod cache;
 mod daemon;
 mod keys;
 pub(crate) mod uploads;
@@ -67,6 +68,10 @@ impl From<io::Error> for Fault {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mount {
     url: String,
+    /// See `RemoteVolume`.
+    binding: String,
+    /// The job's own, instead of the URL's.
+    refresh_seconds: Option<u32>,
     environment: Environment,
     user: MountUser,
     daemon: Daemon,
@@ -112,6 +117,8 @@ impl Mount {
         }
         Ok(Self {
             url: volume.url.clone(),
+            binding: volume.binding.clone(),
+            refresh_seconds: None,
             environment,
             user: user.clone(),
             daemon,
@@ -121,6 +128,13 @@ impl Mount {
                 deadline / 3
             },
         })
+    }
+
+    pub(super) fn declare(self, refresh_seconds: Option<u32>) -> Self {
+        Self {
+            refresh_seconds,
+            ..self
+        }
     }
 
     /// Mounts the volume, unless its mount still works. `clear` leaves an empty mount point.
@@ -163,9 +177,7 @@ impl Mount {
         let mut command = match location.service {
             Service::Lustre => return mount_lustre(location, target),
             Service::Gluster => gluster(location, target),
-            Service::S3 | Service::Azure => {
-                bucket::command(&self.url, location, &self.user, &self.daemon, target)?
-            }
+            Service::S3 | Service::Azure => bucket::command(self, location, target)?,
         };
         self.user.confine(command.envs(&self.environment))?;
         let mut child = self.daemon.start(&self.url, command)?;
@@ -197,7 +209,7 @@ impl Mount {
                 "the node still has the storage of an earlier binding mounted; resize the cluster to 0 nodes and back".to_owned(),
             )),
             Err(outage) => Err(outage),
-            Ok(()) => Ok(self.daemon.files().failure().is_none()),
+            Ok(()) => Ok(!self.daemon.files().has_failed()),
         }
     }
 
@@ -385,6 +397,8 @@ mod tests {
         ] {
             let mount = Mount {
                 url: url.to_owned(),
+                binding: String::new(),
+                refresh_seconds: None,
                 environment: [("PATH".to_owned(), empty.path().display().to_string())].into(),
                 user: MountUser::new(&Credentials::own()),
                 daemon: Daemon::new(empty.path(), empty.path()),

@@ -14,11 +14,15 @@ use trainyard_shared::job::remote_storage;
 use trainyard_shared::text::{escape, plural};
 
 use super::daemon::Daemon;
-use super::{Fault, check};
+use super::{Fault, bucket, check, run};
 use crate::os::user::Credentials;
 
 const POLL: Duration = Duration::from_millis(50);
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long the node tries to abort the uploads of a daemon that it has given up.
+const ABORT_MAX: Duration = Duration::from_secs(24 * 3600);
+const ABORT_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Which files of a mount must be stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +58,13 @@ async fn until_stored(daemon: &Daemon, files: Files) -> Result<(), String> {
             .map_err(|error| format!("cannot read the cache: {error}"))?;
         if let Some(failure) = daemon.files().failure() {
             return Err(failure);
+        }
+        if let Some(error) = daemon.files().store_error() {
+            return if unsent.is_empty() {
+                Ok(())
+            } else {
+                Err(error)
+            };
         }
         // It has outlived every task that can have succeeded, so its record is complete.
         if daemon.has_lost_lease() && unsent.is_empty() {
@@ -111,6 +122,27 @@ pub(crate) async fn responds(daemon: &Daemon) -> bool {
     let daemon = daemon.clone();
     let checked = tokio::task::spawn_blocking(move || check(&daemon)).await;
     !matches!(checked, Ok(Err(Fault::Outage(_))))
+}
+
+/// Returns what aborts the daemon's unfinished uploads after its death, as soon as the store
+/// responds. Only the running daemon has the keys, so otherwise the next mount does that.
+pub(super) fn aborter(daemon: &Daemon) -> Option<impl Future<Output = ()> + use<>> {
+    let (url, environment) = daemon.url().zip(daemon.environment())?;
+    let records = bucket::uploads_directory(daemon, &remote_storage::bucket(&url)?);
+    Some(async move {
+        let started = Instant::now();
+        let has_records = || fs::read_dir(&records).is_ok_and(|mut it| it.next().is_some());
+        while has_records() && started.elapsed() < ABORT_MAX {
+            sleep((started.elapsed() / 4).clamp(PROBE_INTERVAL, ABORT_PAUSE_MAX)).await;
+            let mut command = bucket::abort_command(&url, &records);
+            command.envs(&environment);
+            let ran = tokio::task::spawn_blocking(move || run(&mut command, ABORT_PAUSE_MAX)).await;
+            if matches!(ran, Ok(Ok((Some(status), _))) if status != i32::from(bucket::UNREACHABLE_STATUS))
+            {
+                return;
+            }
+        }
+    })
 }
 
 /// Names the unsent files, if there are any.

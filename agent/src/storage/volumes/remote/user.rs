@@ -16,8 +16,8 @@ pub(crate) struct MountUser {
     pub(crate) credentials: Credentials,
     /// Whether the mount serves `trainyard file` and the like, which do not wait out an outage.
     pub(crate) is_for_requests: bool,
-    /// The UUID of the job, which names its directory on a storage.
-    pub(crate) job_uid: Option<String>,
+    /// The UUIDs that name the directories of the job's logs and output on a storage.
+    pub(crate) own_directories: Vec<String>,
     /// The cgroups of the job.
     pub(crate) bounds: Vec<LimitGroup>,
     pub(crate) lease_file: Option<PathBuf>,
@@ -28,7 +28,7 @@ impl MountUser {
         Self {
             credentials: credentials.clone(),
             is_for_requests: false,
-            job_uid: None,
+            own_directories: Vec::new(),
             bounds: Vec::new(),
             lease_file: None,
         }

@@ -1,15 +1,17 @@
-//! Parses `--mount STORAGE:/PATH`.
+//! Parses `--mount STORAGE:/PATH[:refreshSeconds=N]`.
 
 use trainyard_proto::v1::StorageMount;
+use trainyard_shared::job::remote_storage::split_refresh;
 
 pub(super) fn parse(text: &str) -> Result<StorageMount, String> {
+    let (text, refresh_seconds) = split_refresh(text)?;
     match text.split_once(':') {
         _ if text.starts_with(['/', '.']) => Err(
             "expected the name of a storage before the colon; bind a directory as a storage with `trainyard workspace update --bind-storage`"
                 .to_owned(),
         ),
         Some((_, path)) if path.contains(':') => {
-            Err("mount options such as :ro are not supported; write STORAGE:/PATH".to_owned())
+            Err("the only mount option is refreshSeconds; write STORAGE:/PATH or STORAGE:/PATH:refreshSeconds=N".to_owned())
         }
         Some((storage, path)) if !storage.is_empty() && path.starts_with('/') => {
             match path.trim_matches('/') {
@@ -17,6 +19,7 @@ pub(super) fn parse(text: &str) -> Result<StorageMount, String> {
                 path => Ok(StorageMount {
                     storage: storage.to_owned(),
                     path: format!("/{path}"),
+                    refresh_seconds,
                 }),
             }
         }
@@ -30,7 +33,13 @@ mod tests {
     fn a_mount_is_a_storage_and_an_absolute_path() {
         let mount = super::parse("sets:/data/").unwrap();
         assert_eq!((&*mount.storage, &*mount.path), ("sets", "/data"));
+        let declared = super::parse("sets:/data:refreshSeconds=60").unwrap();
+        assert_eq!(
+            (&*declared.path, declared.refresh_seconds),
+            ("/data", Some(60))
+        );
         for wrong in [
+            "sets:/data:refreshSeconds=1h",
             "sets",
             ":/data",
             "sets:data",

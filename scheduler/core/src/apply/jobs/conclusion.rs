@@ -24,6 +24,9 @@ impl State {
             return;
         };
         retry::time_out_warned_exit(job);
+        if self.level.has(Feature::STRICT_BUCKETS) {
+            uploads::revoke_doubtful_success(job);
+        }
         let Some(last) = job.attempts.last_mut() else {
             return;
         };

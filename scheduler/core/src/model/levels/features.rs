@@ -162,4 +162,7 @@ impl Feature {
     pub const FINAL_RESULTS: Self = Self(22);
     /// A set can wait until its services accept connections.
     pub const READY_SERVICES: Self = Self(22);
+    /// A mount declares how old its files may be, and a conflict or an error of an object store
+    /// fails a job whose programs have succeeded.
+    pub const STRICT_BUCKETS: Self = Self(22);
 }

@@ -17,11 +17,10 @@ const RULES: &[Rule] = &[
         _ => false,
     }),
     (Feature::SUCCESSORS, |kind| match kind {
-        Kind::CreateJob(create) => create.job.iter().flat_map(|job| &job.spec).any(overwrites),
-        Kind::CreateJobArray(array) => (array.job.iter())
-            .any(|job| job.continuation.is_some() || job.spec.iter().any(overwrites)),
-        Kind::CreateJobSet(set) => set.jobs.iter().flat_map(|job| &job.spec).any(overwrites),
-        _ => false,
+        Kind::CreateJobArray(array) if array.job.iter().any(|job| job.continuation.is_some()) => {
+            true
+        }
+        _ => specs(kind).any(overwrites),
     }),
     (Feature::READY_SERVICES, |kind| match kind {
         Kind::CreateJobSet(set) => {
@@ -30,7 +29,24 @@ const RULES: &[Rule] = &[
         }
         _ => false,
     }),
+    (Feature::STRICT_BUCKETS, |kind| {
+        specs(kind)
+            .flat_map(|spec| &spec.mounts)
+            .any(|mount| mount.refresh_seconds.is_some())
+    }),
 ];
+
+/// The jobs that a command creates.
+fn specs(kind: &Kind) -> impl Iterator<Item = &JobSpec> {
+    let (job, set) = match kind {
+        Kind::CreateJob(create) => (create.job.as_ref(), &[][..]),
+        Kind::CreateJobArray(array) => (array.job.as_ref(), &[][..]),
+        Kind::CreateJobSet(set) => (None, &*set.jobs),
+        _ => (None, &[][..]),
+    };
+    let of_set = set.iter().flat_map(|job| &job.spec);
+    job.into_iter().flat_map(|job| &job.spec).chain(of_set)
+}
 
 fn overwrites(spec: &JobSpec) -> bool {
     spec.context

@@ -40,6 +40,14 @@ impl Chaos {
                         }),
                         gpus_idle_seconds: order.idle_warning_seconds * u32::from(s.d > 50),
                         has_write_cache: s.c.is_multiple_of(7),
+                        errors: (phase == AttemptNodePhase::Cleaned && s.c.is_multiple_of(11))
+                            .then(|| BatchAiError {
+                                code: ["FileConflict", "ObjectStoreError"][usize::from(s.d % 2)]
+                                    .into(),
+                                ..BatchAiError::default()
+                            })
+                            .into_iter()
+                            .collect(),
                         time_limit_seconds: (s.d > 30).then_some(60),
                         usage: (s.d > 40).then(|| usage(s.b, s.c)),
                         ..AttemptNodeStatus::default()

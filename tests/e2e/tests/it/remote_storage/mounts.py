@@ -18,6 +18,7 @@ import tempfile
 import time
 import unittest
 import urllib.parse
+import urllib.request
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -40,6 +41,13 @@ def rclone(*arguments):
     return subprocess.check_output(["rclone", "-q", "--config", "/dev/null", *options, *map(str, arguments)])
 
 
+def sas_token():
+    fields = {"sp": "racwdl", "se": "2099-01-01T00:00:00Z", "sv": "2020-12-06", "sr": "c"}
+    text = "\n".join([fields["sp"], "", fields["se"], "/blob/account/data", "", "", "", fields["sv"], "c", *[""] * 7])
+    signature = hmac.digest(base64.b64decode(os.environ["STORE_ACCOUNT_KEY"]), text.encode(), hashlib.sha256)
+    return urllib.parse.urlencode({**fields, "sig": base64.b64encode(signature)})
+
+
 def until(holds, seconds=60):
     end = time.monotonic() + seconds
     while not holds():
@@ -57,6 +65,7 @@ class Case(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.work)
         self.prefix = uuid.uuid4().hex
         self.remote = f":{'s3' if IS_S3 else 'azureblob'}:data/{self.prefix}"
+        self.daemons = []
         self.relay = Relay(urllib.parse.urlsplit(ENDPOINT).netloc)
         self.addCleanup(self.relay.close)
 
@@ -67,7 +76,6 @@ class Case(unittest.TestCase):
     def mount(self, environment=None, endpoint=None, **settings):
         target = Path(tempfile.mkdtemp(dir=self.work))
         record = target.with_suffix(".record")
-        record.mkdir()
         settings = {
             "target": str(target),
             "directory": str(record),
@@ -76,13 +84,17 @@ class Case(unittest.TestCase):
             "file_mode": 0o700,
             "read_only": False,
             "is_for_requests": False,
+            "cache": str(target.with_suffix(".cache")),
+            "cache_scope": "",
             "cache_bytes": 1 << 30,
-            "refresh_old": seconds(10),
-            "refresh_data_set": seconds(3600),
-            "refresh_recent": seconds(0),
+            "refresh": seconds(0),
+            "own_directories": [],
             **settings,
         }
-        daemon = subprocess.Popen([AGENT, "bucket", json.dumps({"settings": settings, "url": self.url(endpoint)})], env=environment)
+        os.mkdir(settings["directory"])
+        arguments = {"settings": settings, "url": self.url(endpoint), "uploads": str(self.work / "uploads")}
+        daemon = subprocess.Popen([AGENT, "bucket", json.dumps(arguments)], env=environment)
+        self.daemons.append(daemon)
         self.addCleanup(daemon.wait)
         self.addCleanup(daemon.kill)
         until(lambda: os.path.ismount(target))
@@ -95,6 +107,12 @@ class Case(unittest.TestCase):
 
     def stored(self, name):
         return rclone("cat", f"{self.remote}/{name}")
+
+    def put_marker(self, directory):
+        """Creates a directory on Azure as blobfuse does."""
+        headers = {"x-ms-blob-type": "BlockBlob", "x-ms-meta-hdi_isfolder": "true"}
+        url = f"{ENDPOINT}/data/{self.prefix}/{directory}?{sas_token()}"
+        urllib.request.urlopen(urllib.request.Request(url, b"", headers, method="PUT")).close()
 
     def probe(self, url, **variables):
         ran = subprocess.run([AGENT, "bucket", "probe", url], env={**os.environ, **variables}, capture_output=True, text=True)
@@ -128,20 +146,10 @@ class Objects(Case):
         shutil.rmtree(mount / "theirs")
         self.assertEqual(os.listdir(self.mount()), ["ours"])
 
-    def test_a_directory_with_several_pages_is_listed_whole(self):
-        (self.work / "many").mkdir()
-        for number in range(1100):
-            (self.work / f"many/{number}").touch()
-        rclone("copy", "--transfers=16", "--no-check-dest", self.work / "many", self.remote)
-        self.assertEqual(len(os.listdir(self.mount())), 1100)
-
     @unittest.skipIf(IS_S3, "only Azure has such tokens")
     def test_a_shared_access_signature_is_enough_to_rename(self):
-        fields = {"sp": "racwdl", "se": "2099-01-01T00:00:00Z", "sv": "2020-12-06", "sr": "c"}
-        text = "\n".join([fields["sp"], "", fields["se"], "/blob/account/data", "", "", "", fields["sv"], "c", *[""] * 7])
-        signature = hmac.digest(base64.b64decode(os.environ["STORE_ACCOUNT_KEY"]), text.encode(), hashlib.sha256)
         # Azurite fetches the source of a copy, and cannot reach the relay.
-        mount = self.mount({"STORE_SAS_TOKEN": urllib.parse.urlencode({**fields, "sig": base64.b64encode(signature)})}, ENDPOINT)
+        mount = self.mount({"STORE_SAS_TOKEN": sas_token()}, ENDPOINT)
         (mount / "a").write_text("data")
         (mount / "a").rename(mount / "b")
         self.assertEqual(self.stored("b"), b"data")
@@ -203,15 +211,38 @@ class Versions(Case):
         (mount / "log").rename(mount / "old")
         self.assertEqual((os.listdir(mount), self.stored("old")), (["old"], b"line"))
 
-    def test_a_missing_bucket_is_an_error(self):
-        self.assertEqual(self.probe(self.url().replace("data/", "other/"))[0], 3)
-        mount = self.mount()
-        (mount / "log").write_text("lines")
-        self.relay.reject("", 404, "NoSuchBucket" if IS_S3 else "ContainerNotFound", times=1000)
-        self.assertRaises(PermissionError, os.listdir, mount)
-        self.assertRaises(PermissionError, open, mount / "log", "a")
-        self.relay.reject("", 404, "", times=1000)
-        self.assertRaises(PermissionError, os.listdir, mount)
+    def test_each_open_sees_the_last_close_of_the_other_mount_although_requests_fail(self):
+        chance, names = random.Random(1), ["a", "b", "d/a"]
+        (self.mount() / "d").mkdir()
+        model = dict.fromkeys(names, "old")
+        for name in names:
+            (self.mount() / name).write_text("old")
+        time.sleep(1.1)
+        mounts = [self.mount(cache=str(self.work / "cache")) for _ in range(2)]
+        for step in range(150):
+            request = chance.choice(["^HEAD ", "^GET .*prefix=", "(?i)^GET .*range:", "^PUT ", "(?i)^PUT .*copy-source", "^DELETE "])
+            if fault := chance.choice([None, (503, "SlowDown"), (500, "InternalError"), (403, "RequestTimeTooSkewed")]):
+                self.relay.reject(request, *fault, times=1)
+            else:
+                self.relay.lose_response(request)
+            (writer, reader), name, action = chance.sample(mounts, 2), chance.choice(names), chance.randrange(4)
+            # All versions have one size, unless something is appended.
+            text = f"{step:03}"
+            if action == 0:
+                (writer / name).write_text(text)
+            elif action == 1:
+                (writer / "tmp").write_text(text)
+                (writer / "tmp").replace(writer / name)
+            elif action == 2:
+                with open(writer / name, "a") as file:
+                    file.write(text)
+                text = model[name] + text
+            else:
+                (writer / name).unlink(missing_ok=True)
+                text = ""
+            model[name] = text
+            self.assertEqual((reader / name).read_text() if (reader / name).exists() else "", text, step)
+        self.assertEqual("".join(map(self.conflicts, mounts)), "")
 
     def test_random_calls_on_two_mounts_mix_no_versions_and_lose_nothing_unnoticed(self):
         mounts = [self.mount(cache_bytes=2 * MIB), self.mount()]
@@ -329,11 +360,13 @@ class Closing(Case):
             ([sys.executable, "-c", handed_over], "late\n"),
             ([sys.executable, "-c", replaced], "exec"),
         ]:
-            self.relay.counts.clear()
+            self.relay.heads.clear()
             subprocess.check_call(command, cwd=mount)
             self.assertEqual(os.listdir(mount.with_suffix(".record") / "unsent"), [], command)
             self.assertEqual(self.stored("f").decode(), expected)
-            self.assertEqual(self.relay.counts["PUT"], 2 if handed_over in command else 1, command)
+            # The strict relay refuses the first ETag in quotes.
+            uploads = [head for head in self.relay.heads if head.startswith("PUT") and not (IS_S3 and 'if-match: "' in head)]
+            self.assertEqual(len(uploads), 2 if handed_over in command else 1, command)
 
     def test_a_killed_program_does_not_replace_a_checkpoint_with_a_part(self):
         mount = self.mount()
@@ -342,15 +375,15 @@ class Closing(Case):
         self.assertEqual(subprocess.call([sys.executable, "-c", save], cwd=mount), -signal.SIGKILL)
         self.assertEqual((self.stored("last.pt"), self.stored("last.pt.trainyard-partial")), (b"\0complete", b"\0ha"))
 
-    def test_open_logs_and_rapid_appends_arrive_by_themselves(self):
+    def test_open_logs_and_event_files_arrive_by_themselves(self):
         mount = self.mount()
         with open(mount / "loss.csv", "w", buffering=1) as log:
             for step in range(200):
                 log.write(f"{step}\n")
-                with open(mount / "events", "ab") as events:
+                with open(mount / "events.out.tfevents.1", "ab") as events:
                     events.write(b"\0")
             until(lambda: not os.listdir(mount.with_suffix(".record") / "unsent"))
-            self.assertEqual((self.stored("loss.csv").count(b"\n"), len(self.stored("events"))), (200, 200))
+            self.assertEqual((self.stored("loss.csv").count(b"\n"), len(self.stored("events.out.tfevents.1"))), (200, 200))
             self.assertLess(self.relay.counts["PUT"], 8)
 
     def test_mapped_files_stay_within_the_cache(self):
@@ -361,7 +394,7 @@ class Closing(Case):
         with open(mount / "shard", "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapped:
             # Unlike a copy, this lets the relay's threads run.
             self.assertEqual(hashlib.sha256(mapped).digest(), hashlib.sha256(data).digest())
-            self.assertLessEqual(sum(path.stat().st_blocks * 512 for path in (mount.with_suffix(".record") / "files").iterdir()), 5 * MIB)
+            self.assertLessEqual(sum(path.stat().st_blocks * 512 for path in mount.with_suffix(".cache").glob("blocks/*/*")), 5 * MIB)
         self.assertLessEqual(self.relay.counts["GET"], 24 * 4 + 8)
 
 
@@ -396,5 +429,9 @@ class Connections(Case):
         self.assertRegex(self.relay.heads[-1], r"^GET http://data\.store\.test/")
 
 
-if __name__ == "__main__":
+def main():
     unittest.main(argv=[sys.argv[0], *sys.argv[3:]])
+
+
+if __name__ == "__main__":
+    main()

@@ -15,8 +15,8 @@ class Relay(socketserver.ThreadingTCPServer):
     daemon_threads = True
     request_queue_size = 128
 
-    def __init__(self, store, certificate=None):
-        super().__init__(("127.0.0.1", 0), None)
+    def __init__(self, store, certificate=None, address=("127.0.0.1", 0)):
+        super().__init__(address, None)
         host, port = store.split(":")
         self.store, self.port, self.certificate = ((host, int(port)), self.server_address[1], certificate)
         self.counts, self.heads, self.rules, self.lock = (collections.Counter(), [], [], threading.Lock())
@@ -37,6 +37,14 @@ class Relay(socketserver.ThreadingTCPServer):
         body = f"<Error><Code>{code}</Code></Error>"
         head = f"HTTP/1.1 {status} -\r\n{headers}Connection: close\r\nContent-Length: {len(body)}\r\n\r\n"
         self.rules[:0] = [(pattern, "reject", (head, body))] * times
+
+    def answer(self, pattern, body, times):
+        head = f"HTTP/1.1 {200 if body else 204} -\r\nConnection: close\r\nContent-Length: {len(body)}\r\n\r\n"
+        self.rules[:0] = [(pattern, "reject", (head, body))] * times
+
+    def cut_response(self, pattern, work):
+        """Calls `work` when the start of the next such response has been sent, and sends no more."""
+        self.rules.append((pattern, "cut", work))
 
     def take_rule(self, head):
         with self.lock:
@@ -73,6 +81,11 @@ class Relay(socketserver.ThreadingTCPServer):
             value()
         with socket.create_connection(self.store) as store:
             store.sendall(f"{head}Connection: close\r\n\r\n".encode("latin1") + body)
+            sent = 0
             while data := store.recv(1 << 20):
                 if action != "lose":
                     client.sendall(data)
+                sent += len(data)
+                if action == "cut" and sent > 1 << 20:
+                    value()
+                    return

@@ -5,25 +5,24 @@ use trainyard_e2e::output;
 
 use super::{AZURE_KEY, DATA, Site, job, path, until};
 
-/// Runs `mounts.py`, which calls the file system without jobs.
+/// Runs the tests that call the file system without jobs.
 fn two_mounts_agree(kind: &'static str) {
     let mut site = Site::start(kind, 1);
-    let program = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/it/remote_storage/mounts.py"
-    );
-    let mut command = site.cluster.node("node-1").host.command("/usr/bin/python3");
-    command
-        .args(["-B", program])
-        .arg(binary(Binary::Agent).unwrap())
-        .arg(&site.url);
-    command.env_clear().envs([
-        ("PATH", path().as_str()),
-        ("STORE_ACCESS_KEY_ID", "writer"),
-        ("STORE_SECRET_ACCESS_KEY", "secret-of-the-writer"),
-        ("STORE_ACCOUNT_KEY", AZURE_KEY),
-    ]);
-    output(&mut command).unwrap();
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/remote_storage");
+    for program in ["mounts.py", "stores.py"] {
+        let mut command = site.cluster.node("node-1").host.command("/usr/bin/python3");
+        command
+            .args(["-B", &format!("{directory}/{program}")])
+            .arg(binary(Binary::Agent).unwrap())
+            .arg(&site.url);
+        command.env_clear().envs([
+            ("PATH", path().as_str()),
+            ("STORE_ACCESS_KEY_ID", "writer"),
+            ("STORE_SECRET_ACCESS_KEY", "secret-of-the-writer"),
+            ("STORE_ACCOUNT_KEY", AZURE_KEY),
+        ]);
+        output(&mut command).unwrap();
+    }
 }
 
 #[test]
@@ -40,7 +39,7 @@ fn nightly_two_mounts_agree_on_azure() {
 
 #[test]
 #[ignore = "needs micromamba"]
-fn nightly_the_errors_of_a_job_name_both_versions_and_later_checkpoints_are_stored() {
+fn nightly_a_conflict_fails_a_job_at_its_end_and_both_versions_stay() {
     let site = Site::start("s3", 2);
     let write = format!(
         "cd {DATA} && exec 3>>rows && touch opened-$(hostname) && until test -e opened-node-1 -a -e opened-node-2; do sleep 0.2; done; \
@@ -49,7 +48,7 @@ fn nightly_the_errors_of_a_job_name_both_versions_and_later_checkpoints_are_stor
     site.cluster
         .submit("both", &job("true").nodes(2).preparation(&write))
         .unwrap();
-    site.succeeds("both");
+    site.fails("both", "FileConflict");
     let errors = &site.cluster.show("both").unwrap()["executionInfo"]["errors"];
     assert_eq!(errors[0]["code"], "FileConflict", "{errors}");
     let mut words = errors[0]["message"].as_str().unwrap().split(' ');

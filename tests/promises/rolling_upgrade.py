@@ -17,7 +17,8 @@ RELEASED = Path(sys.argv[1]).resolve()
 SCHEDULERS, AGENTS = ["members/1", "members/2", "members/3"], ["nodes/node-1", "nodes/node-2"]
 HELD = {HOLD: str(RELEASED_LEVEL)}
 STORAGE_TOOLS = ROOT / "target/frameworks/storage/bin"
-ENDPOINT = "http://127.0.0.9:8333"
+# Behind the strict relay, which would refuse the uploads of 0.2.0.
+ENDPOINT = "http://127.0.0.9:8335"
 KEYS = {"AWS_ACCESS_KEY_ID": "writer", "AWS_SECRET_ACCESS_KEY": "secret-of-the-writer"}
 # Counts to 100,000 with a pause in the middle, so that a gap or a repetition in a stream shows.
 COUNT = 'seq 50000; echo "$1" >>{work}/begun; until [ -e {work}/go ]; do sleep 0.2; done; seq 50001 100000'

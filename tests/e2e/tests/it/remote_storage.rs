@@ -2,6 +2,7 @@
 //! host of the test's network.
 
 mod checkpoints;
+mod reading;
 mod views;
 mod writers;
 

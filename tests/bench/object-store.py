@@ -1,8 +1,10 @@
 """The parts of tests/bench/object-store that need Python.
 
-object-store.py relay               passes port 8334 on to the store with 20 ms of latency; GET /-/ returns the number of requests,
-                                    and GET /-/cold also empties the page cache
-object-store.py epochs DIRECTORY    reads DIRECTORY/*/* in shuffled orders, and prints the later epochs' seconds and requests
+object-store.py relay               passes port 8334 on to the store with 20 ms of latency; GET /-/ returns the numbers of requests
+                                    and of downloads, and GET /-/cold also empties the page cache
+object-store.py fill DIRECTORY      reads DIRECTORY/*/* with many threads
+object-store.py epoch DIRECTORY     reads them in a shuffled order, and prints the seconds and requests of the listing and of the reading
+object-store.py save DIRECTORY      prints the requests for saving a small file through a temporary name
 object-store.py scalars DIRECTORY   prints the mean milliseconds of TensorBoard's add_scalar, with 5 MB already in the event file
 """
 
@@ -20,7 +22,8 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-STORE_PORT, RELAY_PORT, LATENCY = 8333, 8334, 0.02
+# The store itself, behind the strict relay of the tests.
+STORE_PORT, RELAY_PORT, LATENCY = 8335, 8334, 0.02
 SCALAR_SECONDS = 45
 WORKERS = 4
 
@@ -33,16 +36,16 @@ async def copy(source: asyncio.StreamReader, target: asyncio.StreamWriter, lengt
 
 
 async def relay() -> None:
-    count = 0
+    counts = [0, 0]
 
     async def serve(reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
-        nonlocal count
         responses, store = await asyncio.open_connection("127.0.0.1", STORE_PORT, limit=1 << 20)
         back = asyncio.create_task(copy(responses, client))
         back.add_done_callback(lambda _: client.close())
         with contextlib.suppress(OSError, EOFError):
             while not (head := await reader.readuntil(b"\r\n\r\n")).startswith(b"GET /-/"):
-                count += 1
+                counts[0] += 1
+                counts[1] += head.startswith(b"GET /data/set/")
                 await asyncio.sleep(LATENCY)
                 store.write(head)
                 length = re.search(rb"(?im)^content-length: (\d+)", head)
@@ -50,14 +53,14 @@ async def relay() -> None:
             if head.startswith(b"GET /-/cold "):
                 os.sync()
                 Path("/proc/sys/vm/drop_caches").write_text("1")
-            client.write(b"HTTP/1.0 200 OK\r\n\r\n%d" % count)
+            client.write(b"HTTP/1.0 200 OK\r\n\r\n" + json.dumps(counts).encode())
         store.close()
 
     await (await asyncio.start_server(serve, "127.0.0.1", RELAY_PORT, limit=1 << 20)).serve_forever()
 
 
-def requests(action: str = "") -> int:
-    return int(urllib.request.urlopen(f"http://127.0.0.1:{RELAY_PORT}/-/{action}").read())
+def requests(action: str = "") -> list[int]:
+    return list(json.load(urllib.request.urlopen(f"http://127.0.0.1:{RELAY_PORT}/-/{action}")))
 
 
 def read(path: str) -> int:
@@ -65,19 +68,32 @@ def read(path: str) -> int:
         return len(file.read())
 
 
-def epochs(directory: str) -> None:
-    paths = glob.glob(f"{directory}/*/*")
-    random.Random(1).shuffle(paths)
+def fill(directory: str) -> None:
+    start = time.monotonic()
     with ThreadPoolExecutor(64) as pool:
-        size = sum(pool.map(read, paths))
-    results: dict[str, dict[str, float]] = {}
+        paths = [path for found in pool.map(glob.glob, [f"{name}/*" for name in glob.glob(f"{directory}/*")]) for path in found]
+        print(f"read {sum(pool.map(read, paths))} bytes in {time.monotonic() - start:.0f} s")
+
+
+def epoch(directory: str) -> None:
     with multiprocessing.Pool(WORKERS) as workers:
-        for seed, state in enumerate(["warm", "cold"], 2):
-            random.Random(seed).shuffle(paths)
-            before, start = requests(state), time.monotonic()
-            assert sum(workers.map(read, paths)) == size > 0
-            results[state] = {"seconds": round(time.monotonic() - start, 3), "requests": requests() - before}
-    print(json.dumps(results))
+        first, start = requests("cold"), time.monotonic()
+        paths = glob.glob(f"{directory}/*/*")
+        random.Random(1).shuffle(paths)
+        before, listed = requests(), time.monotonic()
+        assert all(workers.map(read, paths))
+        after, end = requests(), time.monotonic()
+    listing = {"seconds": round(listed - start, 1), "requests": before[0] - first[0]}
+    reading = {"seconds": round(end - listed, 1), "requests": after[0] - before[0], "downloads": after[1] - before[1]}
+    print(json.dumps({"files": len(paths), "listing": listing, "reading": reading}))
+
+
+def save(directory: str) -> None:
+    os.listdir(directory)
+    before = requests()[0]
+    Path(directory, "state.tmp").write_text("small")
+    os.replace(f"{directory}/state.tmp", f"{directory}/state")
+    print(requests()[0] - before)
 
 
 def scalars(directory: str) -> None:
@@ -103,4 +119,4 @@ if __name__ == "__main__":
     if sys.argv[1] == "relay":
         asyncio.run(relay())
     else:
-        {"epochs": epochs, "scalars": scalars}[sys.argv[1]](sys.argv[2])
+        {"fill": fill, "epoch": epoch, "save": save, "scalars": scalars}[sys.argv[1]](sys.argv[2])

@@ -21,6 +21,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use rustix::fs::statvfs;
+use trainyard_runtime::private_dir;
 
 /// The least space that a file takes on a disk.
 const PAGE_BYTES: u64 = if cfg!(test) { 1 } else { 4096 };
@@ -76,7 +77,7 @@ impl Cache {
     /// Records the size that a binding asks for. The largest counts.
     pub(crate) fn join(&self, scope: Name, limit: u64) -> io::Result<()> {
         let limits = self.directory.join("limits");
-        fs::create_dir_all(&limits)?;
+        private_dir::create(&limits)?;
         let file = open_shared(&limits.join(format!("{:032x}", scope.0)))?;
         file.write_all_at(&limit.to_le_bytes(), 0)?;
         // A full disk could not create them later.
@@ -136,7 +137,7 @@ impl Cache {
     /// Moves a complete block into the cache. The caller has claimed it.
     pub(crate) fn insert(&self, name: Name, from: &Path, length: u64) -> io::Result<()> {
         let path = self.path(name);
-        fs::create_dir_all(path.parent().unwrap_or(&path))?;
+        private_dir::create(path.parent().unwrap_or(&path))?;
         // Counted first, so that a process that dies here cannot make the cache exceed its limit.
         self.count(|bytes| bytes.saturating_add(space(length)))?;
         fs::rename(from, path).inspect_err(|_| self.uncount(length))

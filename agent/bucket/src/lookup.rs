@@ -118,10 +118,8 @@ impl Bucket {
     pub(crate) fn lookup(&self, parent: Inode, name: &str, caller: u32) -> io::Result<Node> {
         let path = self.path(parent, name)?;
         let directory = split(&path).0;
-        // One listing then serves for all its old files.
-        let is_listed = !self.settings.refresh.is_zero()
-            && self.known(&path).is_none()
-            && self.list_start(directory);
+        // The first listing of a directory also tells its old names from new ones.
+        let is_listed = self.known(&path).is_none() && self.list_start(directory);
         match self.known(&path) {
             Some(node)
                 if node.fetched_for.contains(&caller) && node.checked.elapsed() < REPEATED_OPEN => {

@@ -131,7 +131,8 @@ impl Bucket {
     fn download(&self, inode: Inode, block: u64) -> io::Result<Part> {
         let (node, _guard) = self.hold(inode)?;
         let name = self.name_in(&node, block);
-        let _claim = name.map(|name| self.cache.claim(name)).transpose()?;
+        // Without it, the block may merely be downloaded twice.
+        let _claim = name.map(|name| self.cache.claim(name));
         if let Some(part) = self.on_disk(&node, block) {
             return Ok(part);
         }

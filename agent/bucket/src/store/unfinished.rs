@@ -10,6 +10,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
+use trainyard_runtime::private_dir;
 
 /// The uploads of one [`Client`](super::Client).
 #[derive(Debug)]
@@ -28,7 +29,7 @@ impl Unfinished {
     }
 
     pub(super) fn add(&self, id: &str, url: &str) -> io::Result<()> {
-        fs::create_dir_all(&self.directory)?;
+        private_dir::create(&self.directory)?;
         let path = self.directory.join(uuid::Uuid::new_v4().to_string());
         let mut file = File::create_new(&path)?;
         file.lock()?;

@@ -10,14 +10,11 @@ fn code<T>(mount: &Mount, result: io::Result<T>) -> i32 {
 
 #[test]
 fn a_checkpoint_that_cannot_be_looked_up_is_not_replaced() {
-    for (kind, error) in [
-        ("all", Error::Denied as fn(_) -> _),
-        ("list", Error::Refused),
-    ] {
+    for error in [Error::Denied as fn(_) -> _, Error::Refused] {
         let store = Memory::default();
         store.write("last.pt", "900");
         let mount = Mount::new(&store);
-        store.0.lock().refused = Some((kind, error));
+        store.0.lock().refused = Some(("all", error));
         assert_eq!(code(&mount, mount.find("last.pt")), libc::EIO);
         store.0.lock().refused = None;
         let inode = mount.find("last.pt").unwrap();

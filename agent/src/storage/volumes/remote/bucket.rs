@@ -12,6 +12,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use nix::sys::prctl;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rustix::net::sockopt::set_socket_linger;
 use serde::{Deserialize, Serialize};
 use trainyard_bucket::{Client, Error, Settings};
@@ -159,6 +160,9 @@ fn serve(arguments: &str) -> io::Result<()> {
         .as_deref()
         .map(Lease::open)
         .transpose()?;
+    // Each download has three descriptors, and a job may read with hundreds of threads.
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
     prctl::set_name(c"trainyard-mount")?;
     std::env::set_current_dir(&arguments.settings.directory)?;
     let location = Location::parse(&arguments.url).map_err(io::Error::other)?;

@@ -163,17 +163,16 @@ impl Bucket {
             let probed = self.store.probe();
             let is_down = matches!(probed, Err(Error::Temporary(_)));
             if retries.is_refusal(&error, !is_down, Instant::now()) {
-                match error {
+                let kind = match error {
                     // It is about this object, because others were accepted before and after it.
-                    Error::Denied(message) if probed.is_ok() && was_accepting => {
-                        self.record.set_refusal(&message);
-                        return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+                    Error::Denied(_) if probed.is_ok() => {
+                        was_accepting.then_some(io::ErrorKind::PermissionDenied)
                     }
-                    Error::Denied(_) if probed.is_ok() => {}
-                    why => {
-                        let key = key.to_owned();
-                        return Err(io::Error::other(GivenUp { key, why }));
-                    }
+                    _ => Some(io::ErrorKind::Other),
+                };
+                if let Some(kind) = kind {
+                    let key = key.to_owned();
+                    return Err(io::Error::new(kind, GivenUp { key, why: error }));
                 }
             }
             was_accepting = probed.is_ok();
@@ -182,24 +181,27 @@ impl Bucket {
     }
 
     /// The error number that a program gets. Programs take many errors for a missing file, and
-    /// would replace it or succeed without it, so a request that was given up fails the mount. The
+    /// would replace it or succeed without it, so anything but a denial fails the mount. The
     /// errors of the mount's own requests do not come here.
     pub(crate) fn code(&self, error: &io::Error) -> i32 {
-        let given_up = error.get_ref().and_then(|it| it.downcast_ref::<GivenUp>());
-        if let Some(GivenUp { key, why }) = given_up {
-            let name = if key.is_empty() {
-                "the top directory"
-            } else {
-                key
-            };
+        let Some(GivenUp { key, why }) = error.get_ref().and_then(|it| it.downcast_ref()) else {
+            return error.raw_os_error().unwrap_or(libc::EIO);
+        };
+        let name = if key.is_empty() {
+            "the top directory"
+        } else {
+            key
+        };
+        if error.kind() != io::ErrorKind::PermissionDenied {
             let message = format!("the store failed a request for {name} ({why})");
             self.stop_changes(|| self.record.set_store_error(&message));
+            return libc::EIO;
         }
-        match error.raw_os_error() {
-            Some(code) => code,
-            None if error.kind() == io::ErrorKind::PermissionDenied => libc::EACCES,
-            None => libc::EIO,
+        self.record.set_refusal(&why.to_string());
+        if self.tree.lock().denied.insert(key.clone()) {
+            (self.record).add_note(&format!("the store denied a request for {name} ({why})"));
         }
+        libc::EACCES
     }
 
     /// Refuses all further changes. Many programs ignore an error of `close`, and would go on to

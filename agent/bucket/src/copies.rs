@@ -1,7 +1,6 @@
 //! The private copies of the files that a mount changes. Such a file is *local*: all of it is on
 //! the node's disk. The last few stay after their upload, so that an append needs no download.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -103,49 +102,6 @@ impl Bucket {
             }
             result => result,
         }
-    }
-}
-
-/// The copies that could be deleted.
-#[derive(Debug, Default)]
-pub(crate) struct Kept {
-    /// The key in `order`, and the size.
-    sizes: BTreeMap<Inode, (u64, u64)>,
-    /// From the oldest.
-    order: BTreeMap<u64, Inode>,
-    counter: u64,
-    bytes: u64,
-}
-
-impl Kept {
-    fn add(&mut self, inode: Inode, bytes: u64) {
-        self.remove(inode);
-        (self.counter, self.bytes) = (self.counter + 1, self.bytes + bytes);
-        self.sizes.insert(inode, (self.counter, bytes));
-        self.order.insert(self.counter, inode);
-    }
-
-    fn remove(&mut self, inode: Inode) {
-        if let Some((number, bytes)) = self.sizes.remove(&inode) {
-            self.order.remove(&number);
-            self.bytes -= bytes;
-        }
-    }
-
-    /// Takes the oldest away, until the rest have at most `limit` bytes.
-    fn surplus(&mut self, limit: u64) -> Vec<Inode> {
-        let mut taken = Vec::new();
-        while let Some(inode) = self
-            .order
-            .values()
-            .next()
-            .copied()
-            .filter(|_| self.bytes > limit)
-        {
-            self.remove(inode);
-            taken.push(inode);
-        }
-        taken
     }
 }
 

@@ -80,6 +80,9 @@ impl Bucket {
         } else if is_overdue {
             self.revalidate(&node)?;
         }
+        if access == Access::Replace {
+            self.tree.lock().check_replaceable(&node)?;
+        }
         let added = add_open(&mut self.tree.lock(), inode, access);
         let opened = added.and_then(|()| {
             let opened = match access {
@@ -264,8 +267,8 @@ impl Bucket {
         let node = self.node(inode)?;
         match closing(&node) {
             Closing::Inherited | Closing::Duplicate => return Ok(()),
-            Closing::Killed if !self.is_log(&node) => self.keep_apart(inode)?,
-            Closing::Killed | Closing::Last => {}
+            Closing::Killed => self.keep_apart(inode)?,
+            Closing::Last => {}
         }
         self.upload(inode)
     }
@@ -280,6 +283,8 @@ pub(crate) fn add_open(tree: &mut Tree, inode: Inode, access: Access) -> io::Res
     }
     node.opens += 1;
     if !writes {
+        let path = node.path.clone();
+        tree.denied.remove(&path);
         return Ok(());
     }
     node.writers += 1;

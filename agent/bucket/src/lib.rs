@@ -15,6 +15,7 @@ mod copies;
 mod draft;
 mod files;
 mod fuse;
+mod kept;
 mod locks;
 mod lookup;
 mod names;

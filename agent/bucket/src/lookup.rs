@@ -332,6 +332,7 @@ impl Bucket {
         let path = self.node(inode)?.path;
         self.refresh(&path, Need::Current)?;
         let mut tree = self.tree.lock();
+        tree.denied.remove(&path);
         let entries = tree.directory(&path).entries.clone().into_iter();
         entries
             .map(|(name, inode)| Ok((name, inode, tree.node(inode)?.kind)))

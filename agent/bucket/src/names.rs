@@ -92,6 +92,7 @@ impl Bucket {
         moved: Option<&str>,
         lost: Option<&Node>,
     ) -> io::Result<()> {
+        lost.map_or(Ok(()), |node| self.tree.lock().check_replaceable(node))?;
         let loses_data = lost
             .and_then(|node| node.stored.as_ref())
             .is_some_and(|stored| stored.size > 0);

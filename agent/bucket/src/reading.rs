@@ -12,7 +12,7 @@ use crate::bucket::{Bucket, PARALLEL_REQUESTS};
 use crate::cache::Name;
 use crate::copies::set_size;
 use crate::store::Version;
-use crate::tree::{Inode, Node, errno};
+use crate::tree::{Inode, Node, errno, is_stale};
 
 /// A file on the node's disk, and where it starts in the mount's file.
 pub(crate) struct Part {
@@ -142,8 +142,13 @@ impl Bucket {
             let file = File::open("/dev/null")?;
             return Ok(Part { file, start });
         }
-        let fetched = self.fetch(&node.key(), block, Some(version))?;
-        let (file, _) = fetched.ok_or(errno(libc::ESTALE))?;
+        let fetched = self.fetch(&node.key(), block, Some(version));
+        let fetched = fetched.and_then(|found| found.ok_or(errno(libc::ESTALE)));
+        if fetched.as_ref().is_err_and(is_stale) {
+            // Whatever the user has declared, the next `open` must ask.
+            self.tree.lock().node(inode)?.is_recent = true;
+        }
+        let (file, _) = fetched?;
         Ok(Part { file, start })
     }
 

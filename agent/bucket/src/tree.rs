@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::copies::Kept;
 use crate::draft::Draft;
+use crate::kept::Kept;
 use crate::store::{Version, seconds};
 
 pub(crate) type Inode = u64;
@@ -124,6 +124,8 @@ pub(crate) struct Tree {
     /// The files whose copies can be deleted.
     pub(crate) unreachable: Vec<Inode>,
     pub(crate) kept: Kept,
+    /// The paths for which a program has got `EACCES`, and that none has read since.
+    pub(crate) denied: BTreeSet<String>,
     counter: u64,
     pub(crate) began: SystemTime,
     own_directories: Vec<String>,
@@ -179,6 +181,7 @@ impl Tree {
             unsent: BTreeSet::new(),
             unreachable: Vec::new(),
             kept: Kept::default(),
+            denied: BTreeSet::new(),
             counter: ROOT - 1,
             began,
             own_directories,
@@ -228,6 +231,16 @@ impl Tree {
     /// Whether this mount's version of the file counts, whatever the store has.
     pub(crate) fn is_written(&self, node: &Node) -> bool {
         node.writers > 0 || self.unsent.contains(&node.inode)
+    }
+
+    /// Refuses to lose a file that a program may have taken for missing, because it was not allowed
+    /// to see it.
+    pub(crate) fn check_replaceable(&self, node: &Node) -> io::Result<()> {
+        let hides = |denied: &String| denied.is_empty() || is_within(&node.path, denied);
+        if node.draft.is_none() && self.denied.iter().any(hides) {
+            return Err(errno(libc::EACCES));
+        }
+        Ok(())
     }
 
     /// Whether the mount has a copy of the file that it does not need.

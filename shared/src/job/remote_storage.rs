@@ -188,16 +188,19 @@ impl Location {
 
 fn refresh_seconds(text: &str) -> Result<u32, &'static str> {
     text.parse()
-        .map_err(|_| "refreshSeconds must be a whole number, such as 3600")
+        .map_err(|_| "refreshSeconds must be a whole number below 4294967296, such as 3600")
 }
 
 /// Splits `/PATH:refreshSeconds=N`, the end of a mount's short form.
 ///
 /// # Errors
-/// The number is wrong.
+/// The option is malformed.
 pub fn split_refresh(text: &str) -> Result<(&str, Option<u32>), &'static str> {
     match text.split_once(":refreshSeconds=") {
         Some((path, seconds)) => Ok((path, Some(refresh_seconds(seconds)?))),
+        None if text.contains("refreshSeconds=") => {
+            Err("put a colon before the option, as in STORAGE:/PATH:refreshSeconds=3600")
+        }
         None => Ok((text, None)),
     }
 }

@@ -13,10 +13,9 @@ use std::time::SystemTime;
 
 use http::Request;
 use jiff::Timestamp;
-use opendal_core::options::{DeleteOptions, ListOptions, ReadOptions, WriteOptions};
-use opendal_core::raw::oio::{self, DeleteDyn, ListDyn, ReadDyn, WriteDyn};
-use opendal_core::raw::{OpDelete, OpStat, OpWrite, Servicer};
-use opendal_core::{Buffer, HttpTransport, HttpTransporter, Metadata, OperationContext};
+use opendal_core::options::{ListOptions, ReadOptions, WriteOptions};
+use opendal_core::raw::oio::{self, ListDyn, ReadDyn, WriteDyn};
+use opendal_core::{Buffer, HttpTransport, Metadata};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 
@@ -24,17 +23,15 @@ use super::address::{Address, Route, Service};
 use super::azure::{IS_DIRECTORY, MODIFIED, listed_value};
 use super::errors::Rejection;
 use super::keys::Alphabet;
+use super::link::{Failure, Link, PARALLEL_PARTS, Sent, tag, user_value};
 use super::transport::{Transport, meaning, rejection_of};
 use super::unfinished::Unfinished;
 use super::{Condition, Error, Listing, Object, Result, Store, Upload, Version, copying};
-use crate::tree::join;
 
 const PAGE_NAMES: usize = 1000;
 const PART_BYTES: u64 = 8 << 20;
 /// S3 allows 10,000 parts.
 const PARTS_MAX: u64 = 9_000;
-/// How many parts are on their way at a time. They are in memory, so uploads share this number.
-pub(super) const PARALLEL_PARTS: usize = 8;
 const THREADS_MAX: usize = 4;
 /// The metadata that has [`Upload::id`].
 const UPLOAD_ID: &str = "trainyard";
@@ -59,104 +56,12 @@ pub struct Client {
     large_uploads: AtomicUsize,
 }
 
-/// One way to the bucket.
-#[derive(Clone)]
-pub(super) struct Link {
-    route: Route,
-    pub(super) service: Servicer,
-    pub(super) context: OperationContext,
-    transport: Transport,
-}
-
-impl Link {
-    fn new(address: &Address, route: Route, transport: &Transport) -> opendal_core::Result<Self> {
-        let transport = transport.in_region(&route.region);
-        Ok(Self {
-            service: address.connect(&route)?,
-            route,
-            context: context(&transport),
-            transport,
-        })
-    }
-
-    /// The same way, with other settings for its requests.
-    pub(super) fn with(&self, change: impl FnOnce(&mut Transport)) -> Self {
-        let mut link = self.clone();
-        change(&mut link.transport);
-        link.context = context(&link.transport);
-        link
-    }
-
-    pub(super) async fn metadata(&self, key: &str) -> Sent<Metadata> {
-        let found = self.service.stat_dyn(&self.context, key, OpStat::new());
-        Ok(found.await?.into_metadata())
-    }
-
-    async fn remove(&self, key: &str, if_match: Option<String>) -> Sent<()> {
-        let options = DeleteOptions {
-            if_match,
-            ..DeleteOptions::default()
-        };
-        let options = OpDelete::from_options(&self.service.capability_dyn(), options)?;
-        let mut deleter = self.service.delete_dyn(&self.context)?;
-        deleter.delete_dyn(key, options).await?;
-        Ok(deleter.close_dyn().await?)
-    }
-
-    fn writer(&self, key: &str, options: WriteOptions) -> Sent<oio::Writer> {
-        let (options, _) = OpWrite::from_options(&self.service.capability_dyn(), options)?;
-        Ok(self.service.write_dyn(&self.context, key, options)?)
-    }
-}
-
-fn context(transport: &Transport) -> OperationContext {
-    OperationContext::new().with_http_transport(HttpTransporter::new(transport.clone()))
-}
-
-/// A failure before it is interpreted.
-pub(super) enum Failure {
-    Store(opendal_core::Error),
-    Known(Error),
-}
-
-pub(super) type Sent<T> = std::result::Result<T, Failure>;
-
-impl From<opendal_core::Error> for Failure {
-    fn from(error: opendal_core::Error) -> Self {
-        Failure::Store(error)
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Failure::Known(Error::Local(error))
-    }
-}
-
-impl Failure {
-    pub(super) fn rejection(&self) -> Option<&Rejection> {
-        match self {
-            Failure::Store(error) => rejection_of(error),
-            Failure::Known(_) => None,
-        }
-    }
-}
-
-pub(super) fn tag(metadata: &Metadata) -> Option<Box<str>> {
-    let tag = metadata.etag()?.trim_matches('"');
-    (!tag.is_empty()).then(|| tag.into())
-}
-
 fn if_match(condition: &Condition, is_bare: bool) -> Option<String> {
     match condition {
         Condition::Tag(tag) if is_bare => Some(tag.to_string()),
         Condition::Tag(tag) => Some(format!("\"{tag}\"")),
         Condition::Any | Condition::Absent => None,
     }
-}
-
-pub(super) fn user_value<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str> {
-    metadata.user_metadata()?.get(name)
 }
 
 fn is_marker(metadata: &Metadata) -> bool {
@@ -368,7 +273,7 @@ impl Client {
         let prefix = self.directory_key(directory);
         let wanted = match start {
             "" => prefix.clone(),
-            start => self.alphabet.key(&join(directory, start)),
+            start => prefix.trim_start_matches('/').to_owned() + &self.alphabet.key(start),
         };
         let options = ListOptions {
             limit: Some(limit.min(PAGE_NAMES)),

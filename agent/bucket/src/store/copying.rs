@@ -9,9 +9,9 @@ use opendal_core::options::CopyOptions;
 use opendal_core::raw::OpCopy;
 use opendal_core::raw::oio::CopyDyn;
 
-use super::Error;
 use super::azure::COPY_STATUS;
-use super::client::{Failure, Link, PARALLEL_PARTS, Sent, user_value};
+use super::errors::Error;
+use super::link::{Failure, Link, PARALLEL_PARTS, Sent, user_value};
 
 /// The most that Amazon copies with one request.
 const WHOLE_BYTES_MAX: u64 = 5_000_000_000;

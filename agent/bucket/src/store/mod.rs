@@ -6,6 +6,7 @@ mod client;
 mod copying;
 mod errors;
 mod keys;
+mod link;
 mod signing;
 mod transport;
 mod unfinished;

@@ -1,6 +1,6 @@
 //! Sends OpenDAL's requests, and repeats each that fails, so that an error in one page or part does
-//! not restart a whole listing or upload. Every response that is no
-//! success becomes a [`Rejection`], so that its status and its code are not read from a text.
+//! not restart a whole listing or upload. Every response that is no success becomes a
+//! [`Rejection`], so that its status and its code are not read from a text.
 
 use std::io;
 use std::sync::Arc;

@@ -48,6 +48,38 @@ fn a_denial_of_one_request_and_a_replaced_file_fail_no_job() {
 }
 
 #[test]
+fn a_file_that_was_denied_is_not_replaced_until_it_has_been_read() {
+    let store = Memory::default();
+    store.write("last.pt", "900");
+    let mount = Mount::new(&store);
+    let inode = mount.find("last.pt").unwrap();
+    store.0.lock().refused = Some(("stat", Error::Denied));
+    assert_eq!(code(&mount, mount.find("last.pt")), libc::EACCES);
+    store.0.lock().refused = None;
+    mount.save("tmp", "100");
+    assert_eq!(code(&mount, mount.rename("tmp", "last.pt")), libc::EACCES);
+    assert_eq!(
+        code(&mount, mount.bucket.open(inode, Access::Replace, 0)),
+        libc::EACCES
+    );
+    assert!(mount.bucket.record.notes()[0].contains("last.pt"));
+    assert_eq!(mount.load("last.pt").unwrap(), "900");
+    mount.rename("tmp", "last.pt").unwrap();
+}
+
+#[test]
+fn a_declared_file_that_turns_out_to_be_replaced_is_looked_up_again() {
+    let store = Memory::default();
+    store.0.lock().is_in_the_past = true;
+    store.write("a", &"1".repeat(100));
+    let mount = Mount::declared(&store);
+    let inode = mount.open("a", Access::Read);
+    store.write("a", "2");
+    assert_eq!(code(&mount, mount.bucket.read(inode, 50, 1)), libc::ESTALE);
+    assert_eq!(mount.load("a").unwrap(), "2");
+}
+
+#[test]
 fn a_request_that_no_program_has_asked_for_fails_no_job() {
     let store = Memory::default();
     store.write("set/a", "image");

@@ -118,11 +118,11 @@ fn a_killed_program_leaves_the_complete_checkpoint_in_place() {
     let mount = Mount::new(&store);
     mount.save("last.pt", "complete");
     let inode = mount.open("last.pt", Access::Replace);
-    mount.append(inode, "\0ha");
+    mount.append(inode, "{\n");
     mount.bucket.flush(inode, |_| Closing::Killed).unwrap();
     mount.close(inode).unwrap();
     assert_eq!(mount.load("last.pt").unwrap(), "complete");
-    assert_eq!(store.texts()["last.pt.trainyard-partial"], "\0ha");
+    assert_eq!(store.texts()["last.pt.trainyard-partial"], "{\n");
     assert_eq!(mount.bucket.record.notes().len(), 1);
     mount.save("last.pt", "next");
     assert_eq!(store.texts()["last.pt"], "next");

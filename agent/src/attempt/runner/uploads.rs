@@ -186,7 +186,7 @@ impl Runner {
                 continue;
             };
             has_failed = true;
-            daemon.abandon();
+            uploads::abandon(daemon);
             let message = match uploads::describe(daemon) {
                 Some(files) => {
                     let remedy = rescue(&layout, daemon, &format!("not-uploaded-{index}"));

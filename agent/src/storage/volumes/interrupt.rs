@@ -74,7 +74,8 @@ pub async fn interrupt(
         return Ok(Interrupted::Absent);
     };
     if record.daemon(target).is_bucket() {
-        record.daemon(target).give_up();
+        record.daemon(target).note_given_up();
+        super::remote::uploads::abandon(&record.daemon(target));
         return Ok(Interrupted::Done);
     }
     // A mount that starts now could share the file system.

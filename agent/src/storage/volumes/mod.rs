@@ -126,8 +126,11 @@ pub(crate) async fn mount_for(
     let known = record.get(target);
     let mut request = match &point.volume.source {
         Some(volume::Source::Remote(volume)) => {
-            let mount = remote::Mount::new(volume, user, record.daemon(target), helper.deadline());
-            let mount = mount.map(|mount| mount.declare(point.volume.refresh_seconds));
+            let user = MountUser {
+                refresh_seconds: point.volume.refresh_seconds,
+                ..user.clone()
+            };
+            let mount = remote::Mount::new(volume, &user, record.daemon(target), helper.deadline());
             MountRequest {
                 target: target.clone(),
                 source: Source::Remote(mount.map_err(refuse)?),

@@ -86,9 +86,11 @@ def meant(key: object, names: Iterable[str]) -> str | None:
     return by_lower_case[close[0]] if close else None
 
 
-def split_refresh(text: str) -> tuple[str, dict[str, Any]]:
+def split_refresh(text: str, path: str) -> tuple[str, dict[str, Any]]:
     """Splits `/PATH:refreshSeconds=N`, the end of a mount's short form."""
     start, found, seconds = text.partition(":refreshSeconds=")
+    if "refreshSeconds=" in start:
+        raise invalid(path, "put a colon before the option, as in STORAGE:/PATH:refreshSeconds=3600")
     return start, {"refreshSeconds": int(seconds) if seconds.isdecimal() else seconds} if found else {}
 
 
@@ -97,7 +99,7 @@ def fill(message: Any, values: object, path: str = "") -> None:
     if isinstance(values, (str, os.PathLike)) and (keys := SHORT_FORMS.get(message.DESCRIPTOR.name)):
         text, more = word(values, path), dict[str, Any]()
         if message.DESCRIPTOR.name == "StorageMount":
-            text, more = split_refresh(text)
+            text, more = split_refresh(text, path)
         values = {**dict(zip(keys, text.split(":", len(keys) - 1))), **more}
     if not isinstance(values, Mapping):
         raise invalid(path, f"expected an object, found {kind(values)}")

@@ -304,9 +304,9 @@ def add_dependencies(spec: job_pb2.JobSpec, value: Any) -> None:
 def add_storage(spec: job_pb2.JobSpec, options: Mapping[str, Any]) -> None:
     """Applies `mounts`, `context` and `output_storage`."""
     for name, path in pairs(options.get("mounts"), ":", "mounts"):
-        path, refresh = split_refresh(word(path or "", "mounts"))
+        path, refresh = split_refresh(word(path or "", "mounts"), "mounts")
         if not path.startswith("/") or ":" in path or not path.strip("/"):
-            raise invalid("mounts", "expected STORAGE:/PATH, such as datasets:/data")
+            raise invalid("mounts", "expected STORAGE:/PATH or STORAGE:/PATH:refreshSeconds=N, such as datasets:/data")
         fill(spec.mounts.add(), {"storage": name, "path": f"/{path.strip('/')}", **refresh}, "mounts")
     if "context" in options:
         if spec.working_directory:

@@ -19,7 +19,8 @@ use trainyard_bucket::{Client, Error, Settings};
 use trainyard_shared::job::remote_storage::Location;
 
 use super::daemon::{Daemon, LEASE_EXPIRED, hash};
-use super::{Mount, cache, keys};
+use super::user::MountUser;
+use super::{cache, keys};
 use crate::os::user::Credentials;
 use crate::process::shim::lease::Lease;
 
@@ -47,9 +48,16 @@ struct Arguments {
     lease_file: Option<PathBuf>,
 }
 
-pub(super) fn command(mount: &Mount, location: &Location, target: &Path) -> io::Result<Command> {
-    let (options, user, daemon) = (&location.options, &mount.user, &mount.daemon);
-    let refresh = mount.refresh_seconds.or(options.refresh_seconds);
+pub(super) fn command(
+    url: &str,
+    binding: &str,
+    user: &MountUser,
+    daemon: &Daemon,
+    target: &Path,
+) -> io::Result<Command> {
+    let location = Location::parse(url).map_err(io::Error::other)?;
+    let options = &location.options;
+    let refresh = user.refresh_seconds.or(options.refresh_seconds);
     let mut settings = Settings {
         target: target.to_owned(),
         directory: daemon.directory.clone(),
@@ -60,7 +68,7 @@ pub(super) fn command(mount: &Mount, location: &Location, target: &Path) -> io::
         read_only: options.read_only,
         is_for_requests: false,
         cache: cache::directory(daemon.root()),
-        cache_scope: mount.binding.clone(),
+        cache_scope: binding.to_owned(),
         cache_bytes: options.cache_bytes.unwrap_or(DEFAULT_CACHE_BYTES),
         refresh: Duration::from_secs(refresh.unwrap_or(0).into()),
         own_directories: user.own_directories.clone(),
@@ -79,8 +87,8 @@ pub(super) fn command(mount: &Mount, location: &Location, target: &Path) -> io::
     }
     let arguments = Arguments {
         settings,
-        url: mount.url.clone(),
-        uploads: uploads_directory(daemon, location),
+        url: url.to_owned(),
+        uploads: uploads_directory(daemon, &location),
         lease_file: user.lease_file.clone(),
     };
     Ok(own_program(&[&serde_json::to_string(&arguments)?]))

@@ -98,19 +98,9 @@ impl Daemon {
         }
     }
 
-    /// Kills it because the processes of a stopped job are still waiting for it.
-    pub(crate) fn give_up(&self) {
+    /// Records that it is killed because the processes of a stopped job are still waiting for it.
+    pub(crate) fn note_given_up(&self) {
         let _ = fs::write(self.directory.join(GIVEN_UP), "");
-        self.abandon();
-    }
-
-    /// Kills it, and aborts its unfinished uploads when the store responds again.
-    pub(crate) fn abandon(&self) {
-        let aborter = super::uploads::aborter(self);
-        self.kill();
-        if let Some((aborter, runtime)) = aborter.zip(tokio::runtime::Handle::try_current().ok()) {
-            runtime.spawn(aborter);
-        }
     }
 
     pub(super) fn was_given_up(&self) -> bool {

@@ -70,8 +70,6 @@ pub(super) struct Mount {
     url: String,
     /// See `RemoteVolume`.
     binding: String,
-    /// The job's own, instead of the URL's.
-    refresh_seconds: Option<u32>,
     environment: Environment,
     user: MountUser,
     daemon: Daemon,
@@ -118,7 +116,6 @@ impl Mount {
         Ok(Self {
             url: volume.url.clone(),
             binding: volume.binding.clone(),
-            refresh_seconds: None,
             environment,
             user: user.clone(),
             daemon,
@@ -128,13 +125,6 @@ impl Mount {
                 deadline / 3
             },
         })
-    }
-
-    pub(super) fn declare(self, refresh_seconds: Option<u32>) -> Self {
-        Self {
-            refresh_seconds,
-            ..self
-        }
     }
 
     /// Mounts the volume, unless its mount still works. `clear` leaves an empty mount point.
@@ -177,7 +167,9 @@ impl Mount {
         let mut command = match location.service {
             Service::Lustre => return mount_lustre(location, target),
             Service::Gluster => gluster(location, target),
-            Service::S3 | Service::Azure => bucket::command(self, location, target)?,
+            Service::S3 | Service::Azure => {
+                bucket::command(&self.url, &self.binding, &self.user, &self.daemon, target)?
+            }
         };
         self.user.confine(command.envs(&self.environment))?;
         let mut child = self.daemon.start(&self.url, command)?;
@@ -398,7 +390,6 @@ mod tests {
             let mount = Mount {
                 url: url.to_owned(),
                 binding: String::new(),
-                refresh_seconds: None,
                 environment: [("PATH".to_owned(), empty.path().display().to_string())].into(),
                 user: MountUser::new(&Credentials::own()),
                 daemon: Daemon::new(empty.path(), empty.path()),

@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 use trainyard_bucket::record::CONFIRMATION;
+use trainyard_runtime::daemon::spawn;
 use trainyard_shared::job::remote_storage;
 use trainyard_shared::text::{escape, plural};
 
@@ -124,9 +125,17 @@ pub(crate) async fn responds(daemon: &Daemon) -> bool {
     !matches!(checked, Ok(Err(Fault::Outage(_))))
 }
 
-/// Returns what aborts the daemon's unfinished uploads after its death, as soon as the store
-/// responds. Only the running daemon has the keys, so otherwise the next mount does that.
-pub(super) fn aborter(daemon: &Daemon) -> Option<impl Future<Output = ()> + use<>> {
+/// Kills the daemon, and aborts its unfinished uploads as soon as the store responds.
+pub(crate) fn abandon(daemon: &Daemon) {
+    let aborter = aborter(daemon);
+    daemon.kill();
+    if let Some(aborter) = aborter {
+        spawn::spawn(aborter);
+    }
+}
+
+/// Only a running daemon has the keys. Otherwise the next mount aborts the uploads.
+fn aborter(daemon: &Daemon) -> Option<impl Future<Output = ()> + use<>> {
     let (url, environment) = daemon.url().zip(daemon.environment())?;
     let records = bucket::uploads_directory(daemon, &remote_storage::bucket(&url)?);
     Some(async move {

@@ -18,6 +18,8 @@ pub(crate) struct MountUser {
     pub(crate) is_for_requests: bool,
     /// The UUIDs that name the directories of the job's logs and output on a storage.
     pub(crate) own_directories: Vec<String>,
+    /// What the job has declared for this mount, instead of the binding's option.
+    pub(crate) refresh_seconds: Option<u32>,
     /// The cgroups of the job.
     pub(crate) bounds: Vec<LimitGroup>,
     pub(crate) lease_file: Option<PathBuf>,
@@ -29,6 +31,7 @@ impl MountUser {
             credentials: credentials.clone(),
             is_for_requests: false,
             own_directories: Vec::new(),
+            refresh_seconds: None,
             bounds: Vec::new(),
             lease_file: None,
         }

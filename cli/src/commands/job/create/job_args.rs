@@ -52,8 +52,8 @@ pub(crate) struct JobArgs {
     #[command(flatten)]
     secrets: SecretArgs,
     /// Mount a storage of the workspace at this path in the job, such as datasets:/data. Can be
-    /// repeated. On an object store, add :refreshSeconds=3600 if existing files do not change, which
-    /// saves a request for each open
+    /// repeated. On an object store, add :refreshSeconds=3600 if existing files do not change,
+    /// which saves a request for each open
     #[arg(long = "mount", value_name = "STORAGE:/PATH", value_parser = mounts::parse)]
     mounts: Vec<StorageMount>,
     #[command(flatten)]

@@ -40,6 +40,7 @@ mod tests {
         );
         for wrong in [
             "sets:/data:refreshSeconds=1h",
+            "sets:/data?refreshSeconds=1",
             "sets",
             ":/data",
             "sets:data",

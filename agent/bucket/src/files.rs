@@ -67,11 +67,6 @@ impl Bucket {
         access: Access,
         caller: u32,
     ) -> io::Result<()> {
-        self.tree
-            .lock()
-            .node(inode)?
-            .fetched_for
-            .retain(|thread| *thread != caller);
         let node = self.node(inode)?;
         let is_overdue = self.is_overdue(&self.tree.lock(), &node);
         // A change to an outdated version would be a conflict, and a download declares nothing.
@@ -83,7 +78,11 @@ impl Bucket {
         if access == Access::Replace {
             self.tree.lock().check_replaceable(&node)?;
         }
-        let added = add_open(&mut self.tree.lock(), inode, access);
+        let added = {
+            let mut tree = self.tree.lock();
+            (tree.node(inode)?.fetched_for).retain(|open| open.thread != caller);
+            add_open(&mut tree, inode, access)
+        };
         let opened = added.and_then(|()| {
             let opened = match access {
                 Access::Read | Access::Write => self.download_start(inode),
@@ -98,7 +97,7 @@ impl Bucket {
             opened
         });
         if opened.as_ref().is_err_and(is_stale) {
-            self.download_successor(inode, caller)?;
+            self.download_successor(inode, caller, access != Access::Read)?;
         }
         opened
     }

@@ -11,13 +11,12 @@ use crate::bucket::Bucket;
 use crate::locks::Claim;
 use crate::store::{Listing, Version};
 use crate::tree::{
-    INCOMPLETE, Inode, Kind, LINK_SUFFIX, Node, Tree, check_new, errno, is_name, join, split,
+    INCOMPLETE, Inode, Kind, LINK_SUFFIX, Node, RepeatedOpen, Tree, check_new, errno, is_name,
+    join, split,
 };
 
 /// How long a directory is taken to exist. Every path leads through several.
 const DIRECTORY_LIFETIME: Duration = Duration::from_secs(10);
-/// How soon the kernel repeats an `open` that has met an outdated version.
-const REPEATED_OPEN: Duration = Duration::from_secs(1);
 /// How many names that begin like the wanted one are read before it is asked for in another way.
 const SIMILAR: usize = if cfg!(test) { 10 } else { 100 };
 /// A job is told about `refreshSeconds` when it has waited this long, and for a tenth of its time.
@@ -120,10 +119,9 @@ impl Bucket {
         let directory = split(&path).0;
         // The first listing of a directory also tells its old names from new ones.
         let is_listed = self.known(&path).is_none() && self.list_start(directory);
+        let is_own = |open: &RepeatedOpen| open.thread == caller && Instant::now() < open.until;
         match self.known(&path) {
-            Some(node)
-                if node.fetched_for.contains(&caller) && node.checked.elapsed() < REPEATED_OPEN => {
-            }
+            Some(node) if node.fetched_for.iter().any(is_own) => {}
             Some(node) if self.is_current(&node) => {}
             Some(node) => self.revalidate(&node)?,
             None if is_listed => {}

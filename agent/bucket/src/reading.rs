@@ -6,13 +6,17 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::bucket::{Bucket, PARALLEL_REQUESTS};
 use crate::cache::Name;
 use crate::copies::set_size;
 use crate::store::Version;
-use crate::tree::{Inode, Node, errno, is_stale};
+use crate::tree::{Inode, Node, RepeatedOpen, errno, is_stale};
+
+/// How soon the kernel repeats an `open` that has met an outdated version.
+const REPEATED_WITHIN: Duration = Duration::from_secs(1);
+const SUCCESSORS_MAX: usize = 8;
 
 /// A file on the node's disk, and where it starts in the mount's file.
 pub(crate) struct Part {
@@ -185,18 +189,36 @@ impl Bucket {
     /// Fetches the start of whatever version has replaced a file. The kernel repeats a failed
     /// `open` only once, and that must succeed even if the file is replaced all the time. `caller`:
     /// the thread that is opening it.
-    pub(crate) fn download_successor(&self, inode: Inode, caller: u32) -> io::Result<()> {
-        let ((node, _guard), asked) = (self.hold(inode)?, Instant::now());
-        let Ok(Some((_, version))) = self.fetch(&node.kind.key(&node.path), 0, None) else {
-            return self.compare(&node);
-        };
-        let mut tree = self.tree.lock();
-        tree.observe(&node.path, Some((node.kind, version.clone())), asked);
-        let is_it = |node: &&Node| node.stored.as_ref().is_some_and(|it| it.matches(&version));
-        if let Some(inode) = tree.find(&node.path).filter(is_it).map(|node| node.inode) {
-            tree.node(inode)?.fetched_for.push(caller);
+    pub(crate) fn download_successor(
+        &self,
+        inode: Inode,
+        caller: u32,
+        writes: bool,
+    ) -> io::Result<()> {
+        let (node, _guard) = self.hold(inode)?;
+        // Another thread may find a later version meanwhile.
+        for _ in 0..SUCCESSORS_MAX {
+            let asked = Instant::now();
+            let Ok(Some((_, version))) = self.fetch(&node.kind.key(&node.path), 0, None) else {
+                break;
+            };
+            let mut tree = self.tree.lock();
+            tree.observe(&node.path, Some((node.kind, version.clone())), asked);
+            let is_it = |node: &&Node| {
+                tree.is_written(node)
+                    || !node.fetched_for.is_empty()
+                    || node.stored.as_ref().is_some_and(|it| it.matches(&version))
+            };
+            if let Some(inode) = tree.find(&node.path).filter(is_it).map(|node| node.inode) {
+                tree.node(inode)?.fetched_for.push(RepeatedOpen {
+                    thread: caller,
+                    writes,
+                    until: Instant::now() + REPEATED_WITHIN,
+                });
+                return Ok(());
+            }
         }
-        Ok(())
+        self.compare(&node)
     }
 
     fn cache_limit(&self) -> u64 {

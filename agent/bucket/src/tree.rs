@@ -40,6 +40,15 @@ impl Kind {
     }
 }
 
+/// An `open` that has met an outdated version, and that the kernel is about to repeat.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RepeatedOpen {
+    pub(crate) thread: u32,
+    /// The file then counts as open for writing, so that no other thread's lookup replaces it.
+    pub(crate) writes: bool,
+    pub(crate) until: Instant,
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) inode: Inode,
@@ -54,8 +63,7 @@ pub(crate) struct Node {
     pub(crate) checked: Instant,
     /// Whether it is newer than the mount or is the job's own, and so may well change.
     pub(crate) is_recent: bool,
-    /// The threads for whose `open` it was fetched, which the kernel is about to repeat.
-    pub(crate) fetched_for: Vec<u32>,
+    pub(crate) fetched_for: Vec<RepeatedOpen>,
     /// Whether the kernel may open it without another lookup.
     pub(crate) is_name_cached: bool,
     /// Whether the mount has its own complete copy.
@@ -336,7 +344,13 @@ impl Tree {
             return;
         }
         if known.is_some() {
-            let is_newer = |node: &Node| node.checked > asked || self.is_written(node);
+            let is_awaited = |node: &Node| {
+                node.fetched_for
+                    .iter()
+                    .any(|it| it.writes && asked < it.until)
+            };
+            let is_newer =
+                |node: &Node| node.checked > asked || self.is_written(node) || is_awaited(node);
             if self.subtree(path).iter().any(is_newer) {
                 return;
             }

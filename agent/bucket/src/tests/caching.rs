@@ -171,6 +171,22 @@ fn a_large_directory_is_not_listed_for_one_name() {
 }
 
 #[test]
+fn the_repeated_append_succeeds_although_another_thread_finds_a_later_version() {
+    let store = Memory::default();
+    store.write("log", "1");
+    let mount = Mount::new(&store);
+    let first = mount.find("log").unwrap();
+    store.write("log", "12");
+    mount.bucket.open(first, Access::Append, 1).unwrap_err();
+    let second = mount.bucket.lookup(ROOT, "log", 1).unwrap().inode;
+    store.write("log", "123");
+    mount.bucket.lookup(ROOT, "log", 2).unwrap();
+    mount.bucket.open(second, Access::Append, 1).unwrap();
+    mount.close(second).unwrap();
+    assert_eq!(mount.load("log").unwrap(), "123");
+}
+
+#[test]
 fn the_repeated_open_succeeds_although_the_file_changes_again() {
     let store = Memory::default();
     store.write("latest", "900");

@@ -93,7 +93,7 @@ fn nightly_a_job_that_ignores_an_error_fails_and_a_slow_one_gets_a_hint() {
     put(&site, "last.pt", "900");
     let _relay = disturb(&mut site);
     for (name, rest) in [("exits", "true"), ("goes-on", "sleep 600")] {
-        let line = format!("test -e /sets/broken.pt || echo 100 >/sets/last.pt; {rest}");
+        let line = format!("ls /sets; test -e /sets/broken.pt || echo 100 >/sets/last.pt; {rest}");
         start(&site, name, "data:/sets", &line);
         site.fails(name, "ObjectStoreError");
         site.fails(name, "broken.pt");

@@ -196,7 +196,7 @@ impl Bucket {
         writes: bool,
     ) -> io::Result<()> {
         let (node, _guard) = self.hold(inode)?;
-        // Another thread may find a later version meanwhile.
+        // Another thread may find a later version meanwhile, or still be opening the outdated one.
         for _ in 0..SUCCESSORS_MAX {
             let asked = Instant::now();
             let Ok(Some((_, version))) = self.fetch(&node.kind.key(&node.path), 0, None) else {
@@ -205,7 +205,7 @@ impl Bucket {
             let mut tree = self.tree.lock();
             tree.observe(&node.path, Some((node.kind, version.clone())), asked);
             let is_it = |node: &&Node| {
-                tree.is_written(node)
+                tree.is_written(node) && node.is_local
                     || !node.fetched_for.is_empty()
                     || node.stored.as_ref().is_some_and(|it| it.matches(&version))
             };

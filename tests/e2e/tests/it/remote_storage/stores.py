@@ -126,7 +126,8 @@ class Dialects(Case):
             self.relay.answer("^DELETE .*if-match", "", times=1)
             if takes_parts:
                 self.relay.answer(r"^PUT \S*partNumber", "<CopyPartResult><ETag>part</ETag></CopyPartResult>", times=6)
-                self.relay.answer(r"^POST \S*uploadId", "<CompleteMultipartUploadResult><ETag>all</ETag></CompleteMultipartUploadResult>", 1)
+                completed = "<CompleteMultipartUploadResult><ETag>all</ETag></CompleteMultipartUploadResult>"
+                self.relay.answer(r"^POST \S*uploadId", completed, times=1)
             self.relay.heads.clear()
             (mount / name).rename(mount / name.removesuffix(".tmp"))
             sent = [head for head in self.relay.heads if "x-amz-copy-source" in head]

@@ -4,8 +4,10 @@ import json
 import os
 import shlex
 import threading
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
+from statistics import median
 from typing import Any, NamedTuple
 
 from used_site.site import NODES, Site
@@ -29,6 +31,10 @@ def timed(site: Site, command: str) -> Timing:
 
 def ratio(value: float, reference: float) -> float:
     return round(value / reference, 2)
+
+
+def middle(seconds: Iterable[float]) -> float:
+    return round(median(seconds), 4)
 
 
 @dataclass(frozen=True)

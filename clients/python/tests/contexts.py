@@ -4,6 +4,8 @@ Needs the installation of `parity.py`, whose jobs can read DIRECTORY. With a sec
 `tests/setup/frameworks`, it tests the editable installs of real build backends instead.
 """
 
+import asyncio
+import hashlib
 import json
 import os
 import re
@@ -15,8 +17,9 @@ import uuid
 import warnings
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
-from trainyard import Client, InvalidArgumentError, Job
+from trainyard import AsyncClient, Client, InvalidArgumentError, Job, _upload
 from trainyard.v1 import services_pb2
 
 SITE = f"lib/python3.{sys.version_info.minor}/site-packages"
@@ -154,6 +157,38 @@ print(importlib.util.find_spec('pkg.later'), open(sys.argv[2]).read())"""
         jobs = self.submit(line, venv=".venv") + self.submit(line, venv=".venv", unpack_on="node")
         write(dict.fromkeys([*modules, "bin/train.py", "a b.yaml", "src/pkg/later.py"], "print('new')"))
         self.assertEqual(self.outputs(jobs), {"old old old old old None old 0"})
+
+    def test_only_an_edit_is_sent_and_the_job_gets_all_of_the_context(self) -> None:
+        files = {f"data/{index:03}": os.urandom(1000 * index).hex() for index in range(50)}
+        sizes, requests, line = [], _upload.requests, "cat data/* | sha256sum"
+
+        def counted(*arguments: Any) -> Any:
+            for request in requests(*arguments):
+                sizes.append(request.ByteSize())
+                yield request
+
+        async def run() -> Any:
+            async with AsyncClient() as client:
+                return await client.run(line, gpus=0, context=".")
+
+        def submit(edited: str, *, is_async: bool = False) -> tuple[int, Path]:
+            """Returns the bytes that were sent, and the stored archive."""
+            files[edited] = uuid.uuid4().hex * 20 + files[edited]
+            write(files)
+            sizes.clear()
+            with mock.patch.object(_upload, "requests", counted):
+                job = self.client.jobs.get((asyncio.run(run()) if is_async else self.client.run(line, gpus=0, context=".")).name)
+            self.assertEqual(self.outputs([job]), {hashlib.sha256("".join(files.values()).encode()).hexdigest() + " -"})
+            storage = Path(self.workspace.storage_bindings[0].host_path)
+            return sum(sizes), next(storage.glob(f".trainyard/contexts/*/{job.message.spec.context.sha256}.tar"))
+
+        first = submit("data/000")
+        edits = [submit("data/001"), submit("data/002", is_async=True)]
+        self.assertGreater(first[0], 2_450_000)
+        self.assertLess(max(sent for sent, _ in edits), 50_000)
+        for _, archive in first, *edits:
+            archive.write_bytes(archive.read_bytes().replace(b"a", b"b"))
+        self.assertGreater(submit("data/003")[0], 2_450_000)
 
     def test_the_context_is_imported_without_the_hook(self) -> None:
         shell(f"{sys.executable} -m venv --without-pip .venv")

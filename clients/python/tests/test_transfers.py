@@ -126,9 +126,11 @@ class Fake(grpc.GenericRpcHandler):
 
 
 class Served(unittest.TestCase):
+    FAKE = Fake
+
     def setUp(self):
-        self.fake = Fake()
-        server = grpc.server(ThreadPoolExecutor(2), [self.fake])
+        self.fake = self.FAKE()
+        server = grpc.server(ThreadPoolExecutor(64), [self.fake])
         self.config = Config(servers=(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}",), authority=b"")
         server.start()
         self.addCleanup(server.stop, None)

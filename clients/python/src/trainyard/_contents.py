@@ -9,6 +9,7 @@ from itertools import islice, takewhile
 from pathlib import Path
 from stat import S_ISDIR, S_ISLNK
 
+from ._entries import Entry
 from ._ignore import git
 
 MODULES = (".py", ".so")
@@ -17,16 +18,17 @@ MAX_ENTRIES = 200
 """Most entries of an ignored directory that are searched for modules."""
 MAX_NAMES = 12
 HEAD_BYTES = 256 << 10
+LFS_POINTER = b"version https://git-lfs."
 
 
 class Contents:
     """All paths are relative to `root`, which is canonical."""
 
-    def __init__(self, root: Path, included: Mapping[Path, os.stat_result]) -> None:
+    def __init__(self, root: Path, included: Mapping[str, Entry]) -> None:
         self.root, self.included = root, included
-        directories = [root, *(root / path for path, status in included.items() if S_ISDIR(status.st_mode))]
-        entries = (child.relative_to(root) for path in directories for child in children(path))
-        self._left_out = sorted(path for path in entries if path not in included)
+        prefixes = ["", *(f"{path}/" for path, entry in included.items() if S_ISDIR(entry.mode))]
+        paths = (prefix + name for prefix in prefixes for name in children(os.path.join(root, prefix)))
+        self._left_out = sorted(Path(path) for path in paths if path not in included)
 
     def ignored_modules(self) -> list[Path]:
         """Returns what was left out and Python could import."""
@@ -35,8 +37,8 @@ class Contents:
 
     def not_sent(self) -> str:
         """Names what was left out. A directory whose contents are all ignored is named instead of them."""
-        filled = {Path(), *(path.parent for path in self.included)}
-        paths = {path if path.parent in filled else path.parent for path in self._left_out}
+        filled = {".", *(path.rpartition("/")[0] for path in self.included)}
+        paths = {path if str(path.parent) in filled else path.parent for path in self._left_out}
         found = sorted((len(path.parts), not os.path.isdir(self.root / path), path) for path in paths)
         names = [f"{path}{'' if is_file or path.name == '.git' else '/'}" for _, is_file, path in found[:MAX_NAMES]]
         return ", ".join(names) + (f", and {len(found) - MAX_NAMES} more" if len(found) > MAX_NAMES else "")
@@ -48,11 +50,11 @@ class Contents:
             if not os.path.exists(real) or not real.is_relative_to(self.root):
                 return os.path.exists(real)
             path = real.relative_to(self.root)
-        return path == Path() or path in self.included
+        return path == Path() or str(path) in self.included
 
     def is_behind_link(self, path: Path) -> bool:
         """Whether the path is a link of the context, or leads through one."""
-        return any(above in self.included and S_ISLNK(self.included[above].st_mode) for above in (path, *path.parents))
+        return any(above in self.included and S_ISLNK(self.included[above].mode) for above in map(str, (path, *path.parents)))
 
     def relative(self, text: str) -> Path | None:
         """Returns the relative form of an absolute path in the directory. An environment in the directory does not count."""
@@ -69,9 +71,9 @@ class Contents:
         if commit is None:
             return None
         changes = git(self.root, "--no-optional-locks", "status", "--porcelain", "--untracked-files=no", "--", ".")
-        tracked = {Path(name) for name in (git(self.root, "ls-files", "-z", "--recurse-submodules") or "").split("\0") if name}
-        files = (path for path, status in self.included.items() if not S_ISDIR(status.st_mode))
-        return commit, changes != "" or any(tracked.isdisjoint([path, *path.parents]) for path in files)
+        tracked = set((git(self.root, "ls-files", "-z", "--recurse-submodules") or "").split("\0"))
+        others = (path for path, entry in self.included.items() if path not in tracked and not S_ISDIR(entry.mode))
+        return commit, changes != "" or any(tracked.isdisjoint(map(str, Path(path).parents)) for path in others)
 
     def placeholders(self) -> Iterator[str]:
         """Yields warnings about submodules and Git LFS files whose content was never fetched."""
@@ -80,8 +82,8 @@ class Contents:
             if record.startswith("160000 ") and self.has(Path(name)) and not any(children(self.root / name)):
                 remedy = "run `git submodule update --init --recursive`"
                 yield f"{name} is a submodule that is not checked out, so it is empty in the context; {remedy}"
-        for path, status in self.included.items():
-            if status.st_size < 1024 and not S_ISLNK(status.st_mode) and head(self.root / path).startswith(b"version https://git-lfs."):
+        for path, entry in self.included.items():
+            if len(LFS_POINTER) <= entry.size < 1024 and head(entry.source, len(LFS_POINTER)) == LFS_POINTER:
                 yield f"{path} is a Git LFS pointer, so its content is not in the context; run `git lfs pull`"
 
 
@@ -98,14 +100,14 @@ def is_environment(directory: Path) -> bool:
 
 def has_modules(directory: Path) -> bool:
     """Whether Python could import from it."""
-    return any(child.suffix in MODULES for child in islice(children(directory), MAX_ENTRIES))
+    return any(Path(name).suffix in MODULES for name in islice(children(directory), MAX_ENTRIES))
 
 
-def children(directory: Path) -> Iterator[Path]:
-    """Yields the entries of a directory, or none if it cannot be read."""
+def children(directory: str | Path) -> Iterator[str]:
+    """Yields the names in a directory, or none if it cannot be read."""
     try:
         with os.scandir(directory) as entries:
-            yield from map(Path, entries)
+            yield from (entry.name for entry in entries)
     except (OSError, ValueError):
         return
 
@@ -115,10 +117,10 @@ def is_source(path: Path) -> bool:
     return path.suffix in (".py", ".sh", ".bash", *CONFIGURATIONS) or head(path).startswith(b"#!")
 
 
-def head(path: Path) -> bytes:
+def head(path: str | Path, size: int = HEAD_BYTES) -> bytes:
     """Returns the start of a regular file, or nothing if it cannot be read."""
     # Opening a named pipe would block.
     if not os.path.isfile(path) or not os.access(path, os.R_OK):
         return b""
-    with path.open("rb") as file:
-        return file.read(HEAD_BYTES)
+    with open(path, "rb") as file:
+        return file.read(size)

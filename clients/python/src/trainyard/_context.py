@@ -32,12 +32,11 @@ def send_context(workspace: str, spec: job_pb2.JobSpec, options: Mapping[str, An
     archive: Archive = yield Blocking(lambda _: pack(Path(context.directory), secret_files(options), needs_hook=needs_hook(spec)))
     with archive.file:
         yield Blocking(lambda _: adapt(spec, archive, dry_run=dry_run))
-        write = inside_pb2.StorageWrite(size=archive.size, sha256=archive.digest, context=True)
-        start = inside_pb2.StorageStart(workspace=workspace, storage=context.storage, write=write)
+        start = inside_pb2.StorageStart(workspace=workspace, storage=context.storage, write=archive.write)
         if not dry_run:
             yield Blocking(lambda schedulers: upload(schedulers, start, archive.file))
     context.directory = str(archive.contents.root).encode(errors="replace").decode()
-    context.sha256, context.size_bytes, context.import_hook = archive.digest.hex(), archive.size, archive.has_hook
+    context.sha256, context.size_bytes, context.import_hook = archive.write.sha256.hex(), archive.write.size, archive.has_hook
     context.git_commit, context.git_dirty = archive.revision or ("", False)
 
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -32,18 +33,47 @@ TOKEN = re.compile(r"(?<![^/])\*\*+(?:/|$)|\*+|\\.|\[[!^]?\]?(?:\[:\w+:\]|\\.|[^
 class Rule(NamedTuple):
     """One line of an ignore file."""
 
-    directory: Path
     pattern: re.Pattern[str]
+    is_for_names: bool
+    """Whether the pattern is for the last component of a path, instead of the path below the ignore file's directory."""
     is_negated: bool
     is_for_directories: bool
-    excludes_tracked: bool
 
-    def matches(self, path: Path, is_directory: bool) -> bool:
-        """Whether the pattern matches the path."""
-        prefix, text = os.path.join(self.directory, ""), str(path)
-        return (
-            (is_directory or not self.is_for_directories) and text.startswith(prefix) and bool(self.pattern.fullmatch(text[len(prefix) :]))
-        )
+    def matches(self, below: str, is_directory: bool) -> bool:
+        """Whether the pattern matches the relative path."""
+        text = below.rpartition("/")[2] if self.is_for_names else below
+        return (is_directory or not self.is_for_directories) and bool(self.pattern.fullmatch(text))
+
+
+class IgnoreFile:
+    """The rules of one ignore file, whose patterns are relative to `directory`."""
+
+    def __init__(self, directory: Path, rules: Iterable[Rule], *, excludes_tracked: bool = False) -> None:
+        self._directory, self._prefix = directory, os.path.join(directory, "")
+        self._rules, self._excludes_tracked = list(rules), excludes_tracked
+        # Most paths match no rule, which two expressions tell much faster than a loop.
+        self._names = any_of(rule for rule in self._rules if rule.is_for_names)
+        self._paths = any_of(rule for rule in self._rules if not rule.is_for_names)
+
+    def last_match(self, path: str, is_directory: bool, is_tracked: bool) -> Rule | None:
+        """Returns the rule that decides about an absolute path. Only `.trainyardignore` can exclude a tracked path."""
+        below = path[len(self._prefix) :]
+        if path.startswith(self._prefix) and (self._names.fullmatch(below.rpartition("/")[2]) or self._paths.fullmatch(below)):
+            for rule in reversed(self._rules):
+                if (rule.is_negated or self._excludes_tracked or not is_tracked) and rule.matches(below, is_directory):
+                    return rule
+        return None
+
+    def without_excluding(self, directory: Path) -> IgnoreFile:
+        """Returns a copy without the rules that exclude a directory below the file's own."""
+        below = str(directory)[len(self._prefix) :]
+        kept = (rule for rule in self._rules if rule.is_negated or not rule.matches(below, True))
+        return IgnoreFile(self._directory, kept, excludes_tracked=self._excludes_tracked)
+
+
+def any_of(rules: Iterable[Rule]) -> re.Pattern[str]:
+    """Returns one expression that matches what any of the rules matches."""
+    return re.compile("|".join(rule.pattern.pattern for rule in rules) or "(?!)", re.DOTALL)
 
 
 def translate(token: str) -> str:
@@ -65,8 +95,15 @@ def translate(token: str) -> str:
     return f"(?!/)[{'^' * is_negated}{inside}]"
 
 
-def read_rules(file: Path, directory: Path) -> Iterator[Rule]:
-    """Yields the rules of an ignore file, whose patterns are relative to `directory`. A missing file has none."""
+def read_ignore_file(file: str | Path, directory: Path) -> list[IgnoreFile]:
+    """Returns the file, or nothing if it is missing."""
+    if not os.path.isfile(file):
+        return []
+    return [IgnoreFile(directory, read_rules(Path(file)), excludes_tracked=os.path.basename(file) == ".trainyardignore")]
+
+
+def read_rules(file: Path) -> Iterator[Rule]:
+    """Yields the rules of an ignore file."""
     for number, line in enumerate(pattern_lines(file), 1):
         line = re.sub(r"(?<!\\) +$", "", line.removesuffix("\r"))
         glob = line.removeprefix("!").removesuffix("/")
@@ -74,13 +111,12 @@ def read_rules(file: Path, directory: Path) -> Iterator[Rule]:
             continue
         if problem := lookalike(line):
             warn(f"context: {file}:{number}: the pattern has {problem}")
-        expression = "".join(map(translate, TOKEN.findall(glob.removeprefix("/"))))
-        expression = ("" if "/" in glob else "(?:.*/)?") + expression + (".*" if glob.endswith("/**") else "")
+        expression = "".join(map(translate, TOKEN.findall(glob.removeprefix("/")))) + (".*" if glob.endswith("/**") else "")
         try:
             pattern = re.compile(expression, re.DOTALL)
         except re.error:
             continue
-        yield Rule(directory, pattern, line.startswith("!"), line.endswith("/"), file.name == ".trainyardignore")
+        yield Rule(pattern, "/" not in glob, line.startswith("!"), line.endswith("/"))
 
 
 def git(directory: Path, *arguments: str) -> str | None:
@@ -95,10 +131,10 @@ def git(directory: Path, *arguments: str) -> str | None:
         return None
 
 
-def is_ignored(rules: list[Rule], path: Path, is_directory: bool, *, is_tracked: bool = False) -> bool:
-    """Whether the last matching rule excludes the path. Only `.trainyardignore` can exclude a tracked path."""
-    for rule in reversed(rules):
-        if (rule.is_negated or rule.excludes_tracked or not is_tracked) and rule.matches(path, is_directory):
+def is_ignored(files: list[IgnoreFile], path: str, is_directory: bool, *, is_tracked: bool = False) -> bool:
+    """Whether the last matching rule excludes the path."""
+    for file in reversed(files):
+        if rule := file.last_match(path, is_directory, is_tracked):
             return not rule.is_negated
     return False
 
@@ -108,46 +144,50 @@ class Walk:
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._tracked: set[Path] = set()
+        self._tracked: set[str] = set()
 
-    def paths(self) -> list[Path]:
-        """Returns the files, links and directories below the root, sorted."""
-        root, rules = self._root, []
+    def paths(self) -> list[str]:
+        """Returns the absolute paths of the files, links and directories below the root, sorted by their components."""
+        root, files = self._root, []
         repository = next((it for it in (root, *root.parents) if (it / ".git").exists()), None)
         if repository:
-            rules = self._add_repository(repository, root)
+            files = self._add_repository(repository, root)
             for parent in reversed(root.parents):
                 if parent.is_relative_to(repository):
-                    rules += read_rules(parent / ".gitignore", parent)
-        if not any(is_ignored(rules, it, True) for it in (root, *root.parents)):
-            found = sorted(self._visit(root, rules, False))
+                    files += read_ignore_file(parent / ".gitignore", parent)
+        if not any(is_ignored(files, str(it), True) for it in (root, *root.parents)):
+            found = list(self._visit(root, files, False))
             # A pattern such as `scratch/*` excludes the content without matching the directory.
-            if any(it.is_symlink() or not it.is_dir() for it in found):
+            if any(os.path.islink(it) or not os.path.isdir(it) for it in found):
                 return found
         # Rules from outside exclude the whole directory. Keep those that name particular files, so that a `.env` stays here.
-        return sorted(self._visit(root, [rule for rule in rules if rule.is_negated or not rule.matches(root / "any name", True)], False))
+        return list(self._visit(root, [file.without_excluding(root / "any name") for file in files], False))
 
-    def _add_repository(self, repository: Path, directory: Path) -> list[Rule]:
-        """Records the tracked paths below `directory`, and returns the rules of the repository's exclude files."""
-        listed = git(directory, "ls-files", "-z")
+    def _add_repository(self, repository: Path, directory: Path) -> list[IgnoreFile]:
+        """Records the tracked paths below `directory`, and returns the repository's exclude files."""
+        listed, prefix = git(directory, "ls-files", "-z"), os.path.join(directory, "")
         if listed is None:
             warn(f"context: `git ls-files` failed in {directory}, so tracked files that match an ignore pattern are left out")
         for name in filter(None, (listed or "").split("\0")):
-            self._tracked.update([directory / name, *(directory / name).parents])
+            path = prefix + name.rstrip("/")
+            while path and path not in self._tracked:
+                self._tracked.add(path)
+                path = path.rpartition("/")[0]
         usual = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")) / "git/ignore"
         personal = git(repository, "config", "--path", "core.excludesFile") or usual
         local = git(repository, "rev-parse", "--git-path", "info/exclude") or ".git/info/exclude"
-        return [*read_rules(repository / personal, repository), *read_rules(repository / local, repository)]
+        return read_ignore_file(repository / personal, repository) + read_ignore_file(repository / local, repository)
 
-    def _visit(self, directory: Path, rules: list[Rule], only_tracked: bool) -> Iterator[Path]:
-        if directory != self._root and (directory / ".git").exists():
-            rules = rules + self._add_repository(directory, directory)
-        rules = [*rules, *read_rules(directory / ".gitignore", directory), *read_rules(directory / ".trainyardignore", directory)]
-        for path in directory.iterdir():
-            is_directory = path.is_dir() and not path.is_symlink()
-            ignored = only_tracked or is_ignored(rules, path, is_directory)
-            is_kept = not ignored or path in self._tracked and not is_ignored(rules, path, is_directory, is_tracked=True)
-            if is_kept and path.name != ".git":
+    def _visit(self, directory: Path, files: list[IgnoreFile], only_tracked: bool) -> Iterator[str]:
+        if os.path.exists(f"{directory}/.git") and directory != self._root:
+            files = files + self._add_repository(directory, directory)
+        for name in ".gitignore", ".trainyardignore":
+            files = files + read_ignore_file(os.path.join(directory, name), directory)
+        for entry in sorted(os.scandir(directory), key=attrgetter("name")):
+            path, is_directory = entry.path, entry.is_dir(follow_symlinks=False)
+            ignored = only_tracked or is_ignored(files, path, is_directory)
+            is_kept = not ignored or path in self._tracked and not is_ignored(files, path, is_directory, is_tracked=True)
+            if is_kept and entry.name != ".git":
                 yield path
                 if is_directory:
-                    yield from self._visit(path, rules, ignored)
+                    yield from self._visit(Path(path), files, ignored)

@@ -58,11 +58,11 @@ def start_error(spec: job_pb2.JobSpec, contents: Contents) -> str:
         return ""
     if not os.path.exists(contents.root / path):
         return f"there is no {path} in {contents.root}; check the name and the directory"
-    if path not in contents.included:
+    if str(path) not in contents.included:
         # As in git, a file in an ignored directory cannot be included alone.
         top = next((above for above in reversed(path.parents) if not contents.has(above)), path)
         return f"the command uses {path}, which is ignored and so is not in the context; to send it, add `!/{top}` to .trainyardignore"
     shebang = re.match(rb"#!.*\n?", head(contents.root / path))
-    mode = "" if contents.included[path].st_mode & 0o111 else "is not executable; fix that with `chmod +x`"
+    mode = "" if contents.included[str(path)].mode & 0o111 else "is not executable; fix that with `chmod +x`"
     problem = shebang and script_problem(shebang[0]) or mode
     return f"{path} {problem}" if is_executed and problem else ""

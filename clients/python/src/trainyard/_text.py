@@ -5,7 +5,6 @@ The rules are those of the command's `text::file` and `text::lookalikes`, and a 
 
 from __future__ import annotations
 
-import os
 import re
 from pathlib import Path
 
@@ -64,9 +63,9 @@ def decode(data: bytes) -> str:
 
 
 def pattern_lines(file: Path) -> list[str]:
-    """Reads an ignore file, in which only a comment may be in another encoding. A missing file is empty."""
+    """Reads an ignore file, in which only a comment may be in another encoding."""
     try:
-        text = file.read_bytes().decode("utf-8", "replace") if os.path.isfile(file) else ""
+        text = file.read_bytes().decode("utf-8", "replace")
     except OSError as error:
         raise invalid("context", f"cannot read {file}: {error.strerror}") from None
     # Among other line endings, a single CR is part of a name, as in the icon files of macOS.

@@ -19,6 +19,7 @@ from stat import S_ISREG
 from typing import NamedTuple
 
 from ._archive import LOG_NAME
+from ._concurrent import AT_ONCE, in_order
 from ._errors import NotFoundError, TrainyardError, error_of, invalid
 from ._logs import stream_checked
 from ._messages import warn
@@ -51,12 +52,12 @@ def download(
     job: JobStatus, path: str | os.PathLike[str], to: str | os.PathLike[str], directory: str | None, attempt: int, ignore_times: bool
 ) -> Steps[list[Path]]:
     """See `Job.download`."""
-    places = [(job, candidate) for candidate in ([directory] if directory else result_directories(job))]
+    places = [(job, [directory] if directory else result_directories(job))]
     return (yield from download_first(places, path, to, attempt, ignore_times))
 
 
 def download_first(
-    places: Sequence[tuple[JobStatus, str]],
+    places: Sequence[tuple[JobStatus, list[str]]],
     path: str | os.PathLike[str],
     to: str | os.PathLike[str],
     attempt: int,
@@ -64,33 +65,51 @@ def download_first(
     *,
     is_separate: bool = False,
 ) -> Steps[list[Path]]:
-    """Copies the matches of the first place that has any. A place is a job and the ID of one of its directories.
+    """Copies the matches of the first directory that has any. A place is a job and the IDs of its directories.
 
     `is_separate` says that the jobs share no directory, so that the matches of a second job would be left out.
     """
     pattern = [part for part in os.fspath(path).split("/") if part not in ("", ".")]
     wanted = f"file {'/'.join(pattern)}" if pattern else "files"
-    problems: dict[str, str] = {}
-    first: Selection | None = None
-    for job, candidate in places:
-        if first and (not is_separate or job is first.job):
-            continue
-        try:
-            found = yield from select(job, candidate, pattern, attempt)
-        except NotFoundError as error:
-            problems.setdefault(candidate, str(error))
-            continue
-        for text in found.warnings:
-            warn(text)
-        if not (found.entries or found.failures or found.deleted):
-            problems.setdefault(candidate, f"{job.name} has no {wanted} in the directory {candidate}")
-        elif first:
-            raise invalid("path", f"without a storage, {first.job.id} and {job.id} each have their own {wanted}; download from each job")
-        else:
-            first = found
-    if not first:
-        raise NotFoundError("; ".join(dict.fromkeys(problems.values())), code="NOT_FOUND")
-    return (yield from Download(first, Path(to).expanduser()).run(ignore_times))
+    misses: dict[str, Selection | NotFoundError] = {}
+
+    def search(job: JobStatus, directories: list[str]) -> Steps[Selection | None]:
+        for directory in directories:
+            try:
+                selection = yield from select(job, directory, pattern, attempt)
+            except NotFoundError as error:
+                misses.setdefault(directory, error)
+                continue
+            for text in selection.warnings:
+                warn(text)
+            if selection.entries or selection.failures or selection.deleted:
+                return selection
+            misses.setdefault(directory, selection)
+        return None
+
+    found = [first] if (first := (yield from search(*places[0]))) else []
+    for start in range(1, len(places), AT_ONCE):
+        if len(found) < (2 if is_separate else 1):
+            found += filter(None, (yield from in_order(search(*place) for place in places[start : start + AT_ONCE])))
+    if not found:
+        problems = []
+        for miss in misses.values():
+            problems.append((yield from explain_miss(miss, wanted)) if isinstance(miss, Selection) else str(miss))
+        raise NotFoundError("; ".join(dict.fromkeys(problems)), code="NOT_FOUND")
+    if is_separate and found[1:]:
+        jobs = f"{found[0].job.id} and {found[1].job.id}"
+        raise invalid("path", f"without a storage, {jobs} each have their own {wanted}; download from each job")
+    return (yield from Download(found[0], Path(to).expanduser()).run(ignore_times))
+
+
+def explain_miss(empty: Selection, wanted: str) -> Steps[str]:
+    """Says whether the files or their whole directory are missing. This costs a request, so it is done only for an error message."""
+    try:
+        if empty.lacks_top:
+            yield from empty.check_directory()
+    except NotFoundError as error:
+        return str(error)
+    return f"{empty.job.name} has no {wanted} in the directory {empty.directory}"
 
 
 class Download:
@@ -123,7 +142,7 @@ class Download:
         except TrainyardError as error:
             error.args = (f"{error}; {self._missing()}",)
             raise
-        if has_transfers and not self._failures and not self._flaws:
+        if has_transfers and not self._failures and not self._flaws and not self._is_one_whole_file():
             self._compare((yield from select(found.job, found.directory, found.pattern, found.attempt, is_batched=found.is_batched)))
         more = [f"and {len(self._flaws) - MAX_NAMED} more"] if self._flaws[MAX_NAMED:] else []
         flaws = [*self._flaws[:MAX_NAMED], *more, "download again when the writing has finished"] if self._flaws else []
@@ -231,6 +250,11 @@ class Download:
         names += islice(self._pending, MAX_NAMED - len(names))
         more = len(self._failures) + len(self._pending) - len(names)
         return f"not copied: {', '.join(names)}{f', and {more} more' if more else ''}; fix the cause and download again to get the rest"
+
+    def _is_one_whole_file(self) -> bool:
+        """Whether a single file was named and verified, so that a second listing could tell nothing new."""
+        check = self._checks.get("/".join(self._found.pattern))
+        return check is not None and len(self._found.entries) == 1 and check.is_verified and not check.is_being_written
 
     def _compare(self, after: Selection) -> None:
         """Warns about what changed meanwhile. Each file may be whole, and yet the shards of a checkpoint may be of different steps."""

@@ -207,11 +207,18 @@ class JobArray(SweepStatus[Job]):
         return self
 
     def logs(self, *, follow: bool = True, stderr: bool | None = None, all_ranks: bool = False) -> Iterator[str]:
-        """Yields the output of one job after another, services last, each below the line `==> NAME <==`. See `Job.logs`."""
+        """Yields the output of one job after another, services last, each below the line `==> NAME <==`. See `Job.logs`.
+
+        Reads up to 24 jobs at a time, but follows an unfinished job only in its turn.
+        """
         return self._schedulers.iterate(self._logs(follow, stderr, all_ranks))
 
     def download(self, path: PathLike = "", to: PathLike = ".", *, directory: str | None = None, ignore_times: bool = False) -> list[Path]:
-        """Copies each job's files into `to/NAME-INDEX`. For a set, copies its shared output directories into `to`. See `Job.download`."""
+        """Copies each job's files into `to/NAME-INDEX`. For a set, copies its shared output directories into `to`. See `Job.download`.
+
+        Reads up to 24 jobs at a time, and returns the copies in the order of the jobs. If the download fails for some jobs of a sweep,
+        the files of the others are copied before the first error is raised.
+        """
         return self._schedulers.resolve(self._download(path, to, directory, ignore_times))
 
 

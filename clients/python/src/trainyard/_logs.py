@@ -147,6 +147,11 @@ class Log:
 def logs(job: JobStatus, file: str, follow: bool, attempt: int, stderr: bool | None, all_ranks: bool) -> Steps[None]:
     """See `Job.logs`."""
     yield from job._refresh()
+    yield from logs_of_fetched(job, file, follow, attempt, stderr, all_ranks)
+
+
+def logs_of_fetched(job: JobStatus, file: str, follow: bool, attempt: int, stderr: bool | None, all_ranks: bool) -> Steps[None]:
+    """As `logs`, for a job that has just been fetched or listed."""
     number = attempt or max(job._attempt_number(), 1)
     while True:
         while follow and not job.has_ended and job._attempt_number() < number:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import math
 import time
@@ -20,6 +21,7 @@ J = TypeVar("J", bound=JobStatus)
 POLL_S = 0.5
 DELETE_TRIES = 3
 FIRST_NUMBER = 10_000
+MAX_PAGE = 1000
 NOT_REPEATABLE = (
     services_pb2.JOB_ACTION_RETRY,
     services_pb2.JOB_ACTION_REQUEUE,
@@ -150,7 +152,7 @@ def newest_of_each_place(jobs: Iterable[job_pb2.Job]) -> list[job_pb2.Job]:
 def current_members(name: str, uid: str) -> Steps[list[job_pb2.Job]]:
     """Fetches the jobs of an array or a set."""
     found: list[job_pb2.Job] = []
-    request = services_pb2.ListJobsRequest(parent=name.rpartition("/jobs/")[0], filter=array_filter(name, uid))
+    request = services_pb2.ListJobsRequest(parent=name.rpartition("/jobs/")[0], filter=array_filter(name, uid), page_size=MAX_PAGE)
     while True:
         page = yield request
         found += page.jobs
@@ -204,12 +206,13 @@ class ArrayStatus(Sequence[J], Generic[J]):
         deadline = None if timeout is None else time.monotonic() + timeout
         yield from self._refresh()
         # A job may be continued or retried while the others still run.
-        while not all(job.has_ended for job in self._jobs):
-            try:
-                yield from wait(self._jobs, deadline and max(deadline - time.monotonic(), 0), False)
-            except TimeoutError:
-                unfinished = next(job for job in self._jobs if not job.has_ended)
-                raise TimeoutError(f"{unfinished.name} is {unfinished.state} after {timeout:g} s") from None
+        while unfinished := [job for job in self._jobs if not job.has_ended]:
+            if deadline is not None and time.monotonic() >= deadline:
+                raise TimeoutError(f"{unfinished[0].name} is {unfinished[0].state} after {timeout:g} s")
+            # One of these two usually finishes last, so few lists replace a request for each job.
+            awaited = list(dict.fromkeys([unfinished[-1], unfinished[0]]))
+            with contextlib.suppress(TimeoutError):
+                yield from wait(awaited, deadline and max(deadline - time.monotonic(), 0), False)
             yield from self._refresh()
         yield from wait(self._jobs, None, check, for_set=any(job.message.array.set for job in self._jobs))
 

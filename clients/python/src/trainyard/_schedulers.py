@@ -22,8 +22,9 @@ from google.protobuf.message import Message
 from ._agent import Credential
 from ._config import Config, read
 from ._errors import Refusal
+from ._lanes import AsyncLanes, AsyncStreams, Lanes, Streams
 from ._protocol import method_of
-from ._steps import Blocking, Effect, Emit, Next, Once, Pause, Steps, T
+from ._steps import Blocking, Effect, Emit, Next, Once, Pause, Race, Steps, T
 
 ROLE = "member.trainyard"
 """The name to verify. Server certificates contain a role instead of a host name."""
@@ -246,32 +247,36 @@ class Schedulers(Connections):
         return self._perform(Execution(steps))
 
     def _perform(self, execution: Execution) -> Iterator[Any]:
-        streams: dict[Next, Generator[Any, None, None]] = {}
+        streams: Streams = {}
+        lanes = Lanes(self._apply)
         try:
             for effect in execution:
                 if isinstance(effect, Emit):
                     yield effect.value
                     continue
                 try:
-                    if isinstance(effect, Next):
-                        stream = streams.pop(effect, None) or self.stream(effect.request, resumes=effect.resumes)
-                        execution.result = next(stream, None)
-                        if execution.result is not None:
-                            streams[effect] = stream
-                    elif isinstance(effect, Pause):
-                        time.sleep(effect.seconds)
-                    elif isinstance(effect, Blocking):
-                        execution.result = effect.function(self)
-                    elif isinstance(effect, Once):
-                        execution.result = self.call(effect.request, repeatable=False)
-                    else:
-                        execution.result = self.call(effect)
+                    execution.result = lanes.race(effect) if isinstance(effect, Race) else self._apply(effect, streams)
                 except Exception as error:
                     execution.error = error
         finally:
             execution.close()
+            lanes.close()
             for stream in streams.values():
                 stream.close()
+
+    def _apply(self, effect: Effect, streams: Streams) -> Any:
+        if isinstance(effect, Next):
+            stream = streams.pop(effect, None) or self.stream(effect.request, resumes=effect.resumes)
+            if (message := next(stream, None)) is not None:
+                streams[effect] = stream
+            return message
+        if isinstance(effect, Pause):
+            return time.sleep(effect.seconds)
+        if isinstance(effect, Blocking):
+            return effect.function(self)
+        if isinstance(effect, Once):
+            return self.call(effect.request, repeatable=False)
+        return self.call(cast(Message, effect))
 
 
 class AsyncSchedulers(Connections):
@@ -333,33 +338,37 @@ class AsyncSchedulers(Connections):
         return self._perform(Execution(steps))
 
     async def _perform(self, execution: Execution) -> AsyncGenerator[Any, None]:
-        streams: dict[Next, AsyncGenerator[Any, None]] = {}
+        streams: AsyncStreams = {}
+        lanes = AsyncLanes(self._apply)
         try:
             for effect in execution:
                 if isinstance(effect, Emit):
                     yield effect.value
                     continue
                 try:
-                    if isinstance(effect, Next):
-                        stream = streams.pop(effect, None) or self.stream(effect.request, resumes=effect.resumes)
-                        execution.result = await stream.__anext__()
-                        streams[effect] = stream
-                    elif isinstance(effect, Pause):
-                        await asyncio.sleep(effect.seconds)
-                    elif isinstance(effect, Blocking):
-                        execution.result = await asyncio.to_thread(self._call_blocking, effect)
-                    elif isinstance(effect, Once):
-                        execution.result = await self.call(effect.request, repeatable=False)
-                    else:
-                        execution.result = await self.call(effect)
-                except StopAsyncIteration:
-                    pass
+                    execution.result = await (lanes.race(effect) if isinstance(effect, Race) else self._apply(effect, streams))
                 except Exception as error:
                     execution.error = error
         finally:
             execution.close()
+            await lanes.close()
             for stream in streams.values():
                 await stream.aclose()
+
+    async def _apply(self, effect: Effect, streams: AsyncStreams) -> Any:
+        if isinstance(effect, Next):
+            stream = streams.pop(effect, None) or self.stream(effect.request, resumes=effect.resumes)
+            async for message in stream:
+                streams[effect] = stream
+                return message
+            return None
+        if isinstance(effect, Pause):
+            return await asyncio.sleep(effect.seconds)
+        if isinstance(effect, Blocking):
+            return await asyncio.to_thread(self._call_blocking, effect)
+        if isinstance(effect, Once):
+            return await self.call(effect.request, repeatable=False)
+        return await self.call(cast(Message, effect))
 
     def _call_blocking(self, effect: Blocking) -> Any:
         schedulers = Schedulers(self.config, self.timeout)

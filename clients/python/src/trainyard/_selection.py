@@ -98,6 +98,8 @@ class Selection:
         """The directories that were gone when their turn came."""
         self.warnings: dict[str, None] = {}
         """An ordered set."""
+        self.lacks_top = False
+        """Whether the part of the pattern before its first wildcard does not exist."""
         self._directories: set[str] = set()
         self._waiting: list[list[str]] = []
 
@@ -109,7 +111,7 @@ class Selection:
         return Next(request, resumes=False)
 
     def fill(self) -> Steps[None]:
-        """Lists the matches. Raises NotFoundError if the job's directory does not exist."""
+        """Lists the matches. If the job's directory does not exist, raises NotFoundError or sets `lacks_top`."""
         top = list(takewhile(lambda part: part != ".." and not has_wildcard(part), self.pattern)) if self.is_batched else []
         self._waiting.append(top)
         while self._waiting:
@@ -120,12 +122,15 @@ class Selection:
                 if not above or is_fatal(error) or self.is_batched and not isinstance(error, NotFoundError):
                     raise
                 if above == top:
-                    # Fails if the job's directory is missing too.
-                    stream = self.request(services_pb2.ReadFiles(depth=0))
-                    while (yield stream) is not None:
-                        pass
+                    self.lacks_top = True
                 else:
                     self._fail(above, error)
+
+    def check_directory(self) -> Steps[None]:
+        """Raises NotFoundError if the job's directory is missing."""
+        stream = self.request(services_pb2.ReadFiles(depth=0))
+        while (yield stream) is not None:
+            pass
 
     def deleted_in(self, later: Selection) -> list[str]:
         """Returns the directories with matches that a later listing lacks. A new warning may mean that a node has not responded."""

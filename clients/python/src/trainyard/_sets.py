@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import overload
 
+from ._concurrent import AT_ONCE, in_order
 from ._download import download, download_first, result_directories
-from ._errors import NotFoundError, invalid
-from ._logs import LOGS, logs
+from ._errors import NotFoundError, TrainyardError, invalid
+from ._logs import LOGS, logs_of_fetched
 from ._operations import ArrayStatus, J, place_of
+from ._selection import is_fatal
 from ._steps import Emit, Steps
 from .v1 import services_pb2
 
@@ -23,23 +26,42 @@ class SweepStatus(ArrayStatus[J]):
         # Following a service first would hold back all other output until the set has finished.
         jobs = sorted(self._jobs, key=lambda job: job.message.spec.set_member.service)
         shown: dict[str, int] = {}
+
+        def show(job: J) -> Steps[None]:
+            yield Emit(("\n" if shown or job is not jobs[0] else "") + f"==> {job.short_name} <==\n")
+            yield from logs_of_fetched(job, "", follow, 0, stderr, all_ranks)
+            shown[job.name] = job._attempt_number()
+
         # A job whose output has been shown runs again if the set restarts.
         while pending := [job for job in jobs if shown.get(job.name) != job._attempt_number()]:
-            for job in pending:
-                yield Emit(("\n" if shown else "") + f"==> {job.short_name} <==\n")
-                yield from logs(job, "", follow, 0, stderr, all_ranks)
-                shown[job.name] = job._attempt_number()
-            for job in jobs if follow else []:
-                yield from job._refresh()
+            while pending:
+                if ready := list(takewhile(lambda job: job.has_ended or not follow, pending)):
+                    yield from in_order(map(show, ready))
+                    del pending[: len(ready)]
+                else:
+                    # Following a job occupies a stream of its node for hours, so only one is followed at a time.
+                    yield from show(pending.pop(0))
+                    yield from in_order(job._refresh() for job in pending[:AT_ONCE] if not job.has_ended)
+            if follow:
+                yield from self._refresh()
 
     def _download(
         self, path: str | os.PathLike[str], to: str | os.PathLike[str], directory: str | None, ignore_times: bool
     ) -> Steps[list[Path]]:
+        def copy(job: J) -> Steps[list[Path] | TrainyardError]:
+            try:
+                return (yield from download(job, path, Path(to, place_of(job.id)), directory, 0, ignore_times))
+            except TrainyardError as error:
+                if is_fatal(error):
+                    raise
+                return error
+
         yield from self._refresh()
-        copies: list[Path] = []
-        for job in self._jobs:
-            copies += yield from download(job, path, Path(to, place_of(job.id)), directory, 0, ignore_times)
-        return copies
+        results = yield from in_order(map(copy, self._jobs))
+        if errors := [it for it in results if isinstance(it, TrainyardError)]:
+            errors[0].args = (f"{errors[0]}; the download failed for {len(errors)} of {len(results)} jobs",)
+            raise errors[0]
+        return [file for copies in results if isinstance(copies, list) for file in copies]
 
 
 class SetStatus(SweepStatus[J]):
@@ -62,10 +84,10 @@ class SetStatus(SweepStatus[J]):
         return by_name[index]
 
     def _explain(self) -> Steps[str]:
-        lines = []
-        for job in self._jobs:
-            lines.append(f"{job.short_name}: {(yield services_pb2.ExplainJobRequest(name=job.name)).summary}")
-        return "\n".join(lines)
+        def explain(job: J) -> Steps[str]:
+            return f"{job.short_name}: {(yield services_pb2.ExplainJobRequest(name=job.name)).summary}"
+
+        return "\n".join((yield from in_order(map(explain, self._jobs))))
 
     def _download(
         self, path: str | os.PathLike[str], to: str | os.PathLike[str], directory: str | None, ignore_times: bool
@@ -74,8 +96,8 @@ class SetStatus(SweepStatus[J]):
             raise invalid("directory", f"each job of a set has its own {directory}; download from one of the jobs")
         yield from self._refresh()
         # Usually the first job has the directory, but entries may declare different ones.
-        places = [(job, it) for job in self._jobs for it in result_directories(job) if it != "workdir" and directory in (None, it)]
-        if not places:
+        places = [(job, [it for it in result_directories(job) if it != "workdir" and directory in (None, it)]) for job in self._jobs]
+        if not any(directories for _, directories in places):
             raise NotFoundError(f"{self.name} has no output directory {directory or ''}".strip(), code="NOT_FOUND")
         is_separate = any(job.message.spec.output_storage == "none" for job in self._jobs)
         return (yield from download_first(places, path, to, 0, ignore_times, is_separate=is_separate))

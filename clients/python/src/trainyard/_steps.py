@@ -5,9 +5,9 @@ An operation is a generator. It yields a request or one of the effects below, an
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
 from google.protobuf.message import Message
 
@@ -52,6 +52,18 @@ class Blocking:
     function: Callable[[Schedulers], Any]
 
 
+@dataclass(frozen=True)
+class Race:
+    """Performs effects concurrently, and returns the `Outcome` of the first to finish. Only `in_order` uses it.
+
+    The other effects continue, and the next race must have them again. The streams of a key that it lacks are closed.
+    """
+
+    effects: Mapping[Any, Effect]
+
+
 T = TypeVar("T")
-Effect = Union[Message, Once, Next, Pause, Emit, Blocking]
+Outcome = tuple[Any, Any, Optional[Exception]]
+"""The key of an effect, its result and its error."""
+Effect = Union[Message, Once, Next, Pause, Emit, Blocking, Race]
 Steps = Generator[Effect, Any, T]

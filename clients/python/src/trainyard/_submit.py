@@ -15,7 +15,7 @@ from ._errors import InvalidArgumentError, NotFoundError, PermissionDeniedError,
 from ._hardware import entries, set_clusters
 from ._job_file import NO_SWEEP, SWEEP, Spec, read_job_file
 from ._messages import warn, word
-from ._operations import current_members, each_job, newest_of_each_place, place_of
+from ._operations import MAX_PAGE, current_members, each_job, newest_of_each_place, place_of
 from ._options import SWEEP_KEYS, JobOptions, RunOptions, apply, given, spelled_out, sweep_of
 from ._scope import Scope
 from ._steps import Steps
@@ -100,7 +100,7 @@ def get(config: Config, name: str, workspace: str | None, experiment: str | None
     except NotFoundError:
         parent, _, short = name.rpartition("/jobs/")
         found: list[job_pb2.Job] = []
-        request = services_pb2.ListJobsRequest(parent=parent, filter=f'name >= "{short}-" AND name < "{short}."')
+        request = services_pb2.ListJobsRequest(parent=parent, filter=f'name >= "{short}-" AND name < "{short}."', page_size=MAX_PAGE)
         with contextlib.suppress(NotFoundError, InvalidArgumentError, PermissionDeniedError):
             yield from each_job(request, found.append)
         for job in found:

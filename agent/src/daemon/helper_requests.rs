@@ -22,6 +22,7 @@ use crate::node::rdma_ports::PortsRequest;
 use crate::process::helper::{Envelope, Failure, Request};
 use crate::process::program::write_line;
 use crate::sign_in::accounts::AccountsRequest;
+use crate::storage::trash::Bin;
 use crate::storage::volumes::{InterruptRequest, MountRequest, UnmountRequest};
 use crate::storage::workdir::{RemoveRequest, TidyRequest};
 
@@ -49,6 +50,7 @@ fn dispatch(Envelope { kind, request }: Envelope<Value>) -> Result<Value, Failur
         UnmountRequest::KIND => perform::<UnmountRequest>(request),
         InterruptRequest::KIND => perform::<InterruptRequest>(request),
         RemoveRequest::KIND => perform::<RemoveRequest>(request),
+        Bin::KIND => perform::<Bin>(request),
         TidyRequest::KIND => perform::<TidyRequest>(request),
         PreflightRequest::KIND => perform::<PreflightRequest>(request),
         NvmlRequest::KIND => perform::<NvmlRequest>(request),

@@ -20,6 +20,7 @@ use crate::layout::{AttemptKey, attempt_of, cluster_volumes};
 use crate::node::host::Host;
 use crate::node::{hooks, setup};
 use crate::process::shim::{self, Adopted};
+use crate::storage::trash::Bin;
 use crate::storage::{volumes, workdir};
 
 /// Longest wait for one killed task.
@@ -62,7 +63,7 @@ pub async fn discard(host: &Host, dir: &Path, scan: &Scan) {
         }
     }
     host.unlink_temp(uid, attempt);
-    if let Err(error) = crate::storage::workdir::remove_private_dirs(&host.helper, dir).await {
+    if let Err(error) = workdir::remove_private_dirs(&host.helper, &host.trash, dir).await {
         warn!(dir = %dir.display(), %error, "cannot remove the attempt's /dev/shm or /tmp");
     }
     let uid = uid.to_owned();
@@ -156,6 +157,10 @@ pub async fn sweep(host: &Host, scan: &Scan, set_up: Option<&setup::record::Reco
     let jobs = data_dir::entries(&host.dirs.jobs()).unwrap_or_default();
     let jobs = jobs.into_iter().map(|name| host.dirs.jobs().join(name));
     foreign.extend(jobs.filter(|path| !scratches.contains(path)));
+    foreign.retain(|path| {
+        let bin = Bin::at(path);
+        bin.map(|bin| host.trash.empty(&host.helper, bin)).is_none()
+    });
     if !foreign.is_empty() {
         let named = foreign.iter().take(NAMED_MAX);
         let named: Vec<String> = named.map(|path| path.display().to_string()).collect();

@@ -368,9 +368,10 @@ async fn start_services(
         config.allow_node_exec,
     );
     let budget = Budget::new(budget::DEFAULT_MIB);
+    let server = http2::server(tonic::transport::Server::builder(), &budget);
     let charge = move |request| crate::rpc::budget::charge(&budget, request);
     let serving = spawn::spawn(
-        http2::server(tonic::transport::Server::builder())
+        server
             // A scheduler that vanished must not keep its readers alive.
             .http2_keepalive_interval(Some(Duration::from_secs(20)))
             .http2_keepalive_timeout(Some(Duration::from_secs(10)))

@@ -221,6 +221,7 @@ pub(super) async fn prepare(config: &Config) -> Result<Prepared, DaemonError> {
     let trusted = TrustState::open(heard, tls.clone(), config.tls_dir.clone());
     let host = Arc::new(Host {
         kept: Default::default(),
+        trash: Default::default(),
         new_address: Default::default(),
         node: config.node.clone(),
         lease_file: dirs.lease_file(),

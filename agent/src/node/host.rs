@@ -25,6 +25,7 @@ use crate::process::helper::Helper;
 use crate::process::shim::NodeGuardService;
 use crate::storage::kept::Kept;
 use crate::storage::on_demand::{Access, Mounter, OnDemand};
+use crate::storage::trash::Trash;
 use crate::storage::volumes::{ClusterMounts, MountRecord};
 
 /// An address that the host got while the agent ran.
@@ -89,6 +90,8 @@ pub struct Host {
     pub disk: Disk,
     /// The files of finished attempts on that disk.
     pub kept: Kept,
+    /// Their temporary files, until those are deleted.
+    pub trash: Trash,
     /// Storage that does not answer.
     pub hung_storage: HungStorage,
     /// Takes spans of jobs to a collector.

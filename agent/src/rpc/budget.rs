@@ -24,6 +24,6 @@ pub(crate) fn charge(budget: &Budget, mut request: Request<Body>) -> Request<Bod
         // No service accepts them.
         Some(Role::Client(_)) | None => budget.for_anonymous(String::new()),
     };
-    *request.body_mut() = Body::new(RequestBody::take(&mut request, charge));
+    *request.body_mut() = RequestBody::take(&mut request, charge).stream();
     request
 }

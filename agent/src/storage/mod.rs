@@ -3,5 +3,6 @@
 pub mod kept;
 pub mod on_demand;
 pub mod removed;
+pub mod trash;
 pub mod volumes;
 pub mod workdir;

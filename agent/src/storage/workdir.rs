@@ -29,6 +29,7 @@ use crate::layout::{HOME_NAME, Layout};
 use crate::os::removal::{remove_shallow, remove_tree};
 use crate::os::user::Credentials;
 use crate::process::helper::{Failure, Helper, HelperError, Request};
+use crate::storage::trash::{Bin, Trash};
 use crate::storage::volumes;
 
 /// Id by which its files are listed and read, like those of an output directory.
@@ -100,6 +101,7 @@ pub async fn remove(
 /// The file system refuses.
 pub(crate) async fn tidy(
     helper: &Helper,
+    trash: &Trash,
     layout: &Layout,
     user: &Credentials,
     prepared_ms: Option<u64>,
@@ -120,21 +122,27 @@ pub(crate) async fn tidy(
         prepared_ms,
         logs: layout.stdouterr_dir.clone(),
         user: Some(user.uid),
+        bin: Bin::beside(&layout.job_root),
     };
-    helper.ask_within(request, REMOVE_DEADLINE).await
+    request.send(helper, trash).await
 }
 
 /// Counts what is left in the scratch directory of a finished attempt, and removes it if that is
 /// nothing.
-pub(crate) async fn recount(helper: &Helper, path: &Path) -> Result<KeptFiles, HelperError> {
+pub(crate) async fn recount(
+    helper: &Helper,
+    trash: &Trash,
+    path: &Path,
+) -> Result<KeptFiles, HelperError> {
     let request = TidyRequest {
         path: path.to_owned(),
         own: Vec::new(),
         prepared_ms: None,
         logs: UserPath::default(),
         user: None,
+        bin: Bin::beside(path),
     };
-    helper.ask_within(request, REMOVE_DEADLINE).await
+    request.send(helper, trash).await
 }
 
 /// The name of the link in the scratch directory that leads to a working directory on a volume, as
@@ -178,6 +186,16 @@ pub(crate) struct TidyRequest {
     logs: UserPath,
     prepared_ms: Option<u64>,
     user: Option<u32>,
+    bin: Bin,
+}
+
+impl TidyRequest {
+    async fn send(self, helper: &Helper, trash: &Trash) -> Result<KeptFiles, HelperError> {
+        let bin = self.bin.clone();
+        let left = helper.ask_within(self, REMOVE_DEADLINE).await;
+        trash.empty(helper, bin);
+        left
+    }
 }
 
 impl Request for TidyRequest {
@@ -192,7 +210,14 @@ impl Request for TidyRequest {
         if let Some(user) = self.user {
             volumes::unmount_of_user(&self.path, user)?;
         }
-        tidy_directory(&self.path, &self.own, &self.logs, self.prepared_ms).map_err(|error| {
+        let tidied = tidy_directory(
+            &self.path,
+            &self.own,
+            &self.logs,
+            self.prepared_ms,
+            &self.bin,
+        );
+        tidied.map_err(|error| {
             Failure::new(format!("cannot clean up {}: {error}", self.path.display()))
         })
     }
@@ -209,6 +234,7 @@ fn tidy_directory(
     own: &[String],
     logs: &UserPath,
     prepared_ms: Option<u64>,
+    bin: &Bin,
 ) -> io::Result<KeptFiles> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(KeptFiles::default()),
@@ -222,16 +248,17 @@ fn tidy_directory(
     let top = beneath::open_root(directory)?;
     if let Ok(home) = beneath::open_without_links(&top, HOME_NAME.as_ref()) {
         // By its descriptor, because the user can replace the directory with a link.
-        let home = PathBuf::from(format!("/proc/self/fd/{}", home.as_raw_fd()));
-        for cache in CACHES {
-            remove_entry(&home.join(cache))?;
+        let home = PathBuf::from(format!("/proc/self/fd/{}", home.as_raw_fd())); // That path does not show the mounts below it.
+        let has_mounts = !volumes::mounts_below(&directory.join(HOME_NAME))?.is_empty();
+        for cache in CACHES.iter().filter(|_| !has_mounts) {
+            remove_entry(&home.join(cache), bin)?;
         }
     }
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if own.contains(&name) || CACHES.contains(&name.as_str()) {
-            left.mounted.extend(remove_entry(&entry.path())?);
+            left.mounted.extend(remove_entry(&entry.path(), bin)?);
             continue;
         }
         // The record of a context is no result, but a job that continues this one needs it.
@@ -245,7 +272,7 @@ fn tidy_directory(
         }
     }
     if left.files == 0 {
-        left.mounted = remove_entry(directory)?;
+        left.mounted = remove_entry(directory, bin)?;
     }
     left.is_unchanged = prepared_ms.is_some_and(|ms| left.changed_ms <= ms);
     left.names.sort();
@@ -254,9 +281,9 @@ fn tidy_directory(
 }
 
 /// Returns the mount points that stay.
-fn remove_entry(path: &Path) -> io::Result<Vec<PathBuf>> {
+fn remove_entry(path: &Path, bin: &Bin) -> io::Result<Vec<PathBuf>> {
     match path.symlink_metadata() {
-        Ok(metadata) if metadata.is_dir() => remove_tree(path),
+        Ok(metadata) if metadata.is_dir() => bin.take(path),
         Ok(_) => fs::remove_file(path).map(|()| Vec::new()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
@@ -308,7 +335,11 @@ fn count(
 }
 
 /// Removes the `/dev/shm` and `/tmp` of the attempt with this state directory, if it has any.
-pub(crate) async fn remove_private_dirs(helper: &Helper, state_dir: &Path) -> io::Result<()> {
+pub(crate) async fn remove_private_dirs(
+    helper: &Helper,
+    trash: &Trash,
+    state_dir: &Path,
+) -> io::Result<()> {
     let (shm, tmp) = (state_dir.join(SHM_NAME), state_dir.join(TMP_NAME));
     // Off the agent's only thread: freeing gigabytes takes a while.
     let unmount = move || match umount2(&shm, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
@@ -318,8 +349,10 @@ pub(crate) async fn remove_private_dirs(helper: &Helper, state_dir: &Path) -> io
     };
     tokio::task::spawn_blocking(unmount).await??;
     if tmp.exists() {
-        let removed = remove(helper, &tmp, None).await;
-        removed.map_err(io::Error::other)?;
+        let bin = Bin::beside(state_dir);
+        let (taken, bin) = tokio::task::spawn_blocking(move || (bin.take(&tmp), bin)).await?;
+        trash.empty(helper, bin);
+        taken?;
     }
     Ok(())
 }
@@ -346,7 +379,8 @@ mod tests {
         let logs = work.join("segment/stdouterr");
         fs::write(work.join("model.pt"), vec![1; 10_000]).unwrap();
         fs::write(work.join("runs/1/loss"), "1").unwrap();
-        let left = tidy_directory(&work, &own, &(&logs).into(), None).unwrap();
+        let bin = Bin::beside(&work);
+        let left = tidy_directory(&work, &own, &(&logs).into(), None, &bin).unwrap();
         assert_eq!(
             (left.files, left.names),
             (2, vec!["model.pt".to_owned(), "runs".to_owned()])
@@ -362,7 +396,7 @@ mod tests {
         fs::remove_file(work.join("runs/1/loss")).unwrap();
         for _ in 0..2 {
             assert_eq!(
-                tidy_directory(&work, &own, &(&logs).into(), None).unwrap(),
+                tidy_directory(&work, &own, &(&logs).into(), None, &bin).unwrap(),
                 KeptFiles::default()
             );
             assert!(!work.exists(), "empty directories are nobody's work");
@@ -378,7 +412,8 @@ mod tests {
         let prepared_ms = crate::os::clock::unix_ms();
         std::thread::sleep(Duration::from_millis(30));
         let is_unchanged = |prepared_ms| {
-            let left = tidy_directory(work.path(), &[], &UserPath::default(), prepared_ms);
+            let bin = Bin::beside(work.path());
+            let left = tidy_directory(work.path(), &[], &UserPath::default(), prepared_ms, &bin);
             left.unwrap().is_unchanged
         };
         fs::write(context.join("__pycache__/train.pyc"), "x").unwrap();

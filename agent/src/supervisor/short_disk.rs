@@ -38,8 +38,8 @@ impl Supervisor {
     /// Checks the disk, and takes the next step if it is short of space.
     pub(super) fn make_room(&mut self) {
         // A full disk is left to `reclaim`.
-        if self.stage.is_none() && !self.is_idle() && !self.is_disk_full && self.lacks(1).is_some()
-        {
+        let is_due = self.stage.is_none() && !self.is_disk_full && !self.host.trash.is_pending();
+        if is_due && !self.is_idle() && self.lacks(1).is_some() {
             let device = |path: PathBuf| path.metadata().ok().map(|found| found.dev());
             if device(self.host.mounted.remote_root()) == device(self.host.dirs.jobs()) {
                 self.remove_blocks(cache::empty);
@@ -144,6 +144,6 @@ impl Supervisor {
     }
 
     pub(super) fn is_removing(&self) -> bool {
-        self.removals.iter().any(|removal| !removal.is_finished())
+        self.host.trash.is_pending() || self.removals.iter().any(|removal| !removal.is_finished())
     }
 }

@@ -164,6 +164,7 @@ pub(crate) fn host(place: &Place) -> Host {
     Host {
         new_address: Default::default(),
         kept: Default::default(),
+        trash: Default::default(),
         node: "n1".to_owned(),
         lease_file: dirs.lease_file(),
         facts: NodeFacts {

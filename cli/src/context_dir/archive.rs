@@ -8,8 +8,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tar::{Builder, EntryType, Header};
-use trainyard_proto::v1::FileCheck;
-use trainyard_runtime::copy::CheckedReader;
+use trainyard_proto::v1::{ArchivePieces, FileCheck};
+use trainyard_runtime::copy::{CheckedReader, archive};
 
 use crate::error::Error;
 use crate::storage::client::sha256_of;
@@ -23,8 +23,9 @@ const DIRECTORY_TIME: u64 = 946_684_800;
 pub(super) struct Archive {
     pub(super) file: File,
     pub(super) size: u64,
-    /// SHA-256 in hexadecimal.
-    pub(super) digest: String,
+    /// Its SHA-256.
+    pub(super) digest: Vec<u8>,
+    pub(super) pieces: ArchivePieces,
     /// What happened to each regular file while it was packed.
     pub(super) checks: BTreeMap<PathBuf, FileCheck>,
 }
@@ -119,13 +120,18 @@ fn finish(
     checks: BTreeMap<PathBuf, FileCheck>,
 ) -> io::Result<Archive> {
     let mut file = builder.into_inner()?.into_inner()?;
-    let (digest, size) = sha256_of(&file)?;
+    let (whole, pieces) = std::thread::scope(|scope| {
+        let pieces = scope.spawn(|| archive::pieces(&file, || {}));
+        (sha256_of(&file), pieces.join())
+    });
+    let (digest, size) = whole?;
     file.rewind()?;
-    let digest = hex::encode(digest.finish().as_ref());
     Ok(Archive {
         file,
         size,
-        digest,
+        digest: digest.finish().as_ref().to_vec(),
+        // Without them, all of the archive is sent.
+        pieces: pieces.ok().transpose()?.unwrap_or_default(),
         checks,
     })
 }

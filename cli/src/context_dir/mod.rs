@@ -1,7 +1,7 @@
 //! `--context DIR`: uploads a local directory, which becomes the job's working directory.
 //!
 //! The directory is uploaded as one archive, named by its content. The storage therefore receives
-//! it once, however many jobs use it.
+//! it once, however many jobs use it, and only the pieces that its user has not sent before.
 
 mod archive;
 mod command;
@@ -142,14 +142,15 @@ impl ContextArgs {
             let there = Storage::new(api.clone(), workspace.to_string(), &context.storage, "");
             let progress = Progress::begin("sent");
             progress.expect(archive.size);
-            if !there.put_context(&archive.file, &progress).await? {
+            let put = there.put_context(&archive.file, &archive.digest, &archive.pieces, &progress);
+            if !put.await? {
                 warn(&["other users may be able to read the context, because the storage refused its permissions".to_owned()]);
             }
             remarks.push(progress.summary(snapshot.files));
         }
         remarks.extend(contents.not_sent());
         context.directory = contents.root.to_string_lossy().into_owned();
-        context.sha256.clone_from(&archive.digest);
+        context.sha256 = hex::encode(&archive.digest);
         context.size_bytes = archive.size.try_into().unwrap_or(u32::MAX);
         context.import_hook = snapshot.has_hook;
         (context.git_commit, context.git_dirty) = snapshot

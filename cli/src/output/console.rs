@@ -31,8 +31,8 @@ pub(crate) struct Console {
 impl Console {
     pub(crate) fn standard() -> Self {
         Self {
-            stdout: Box::new(io::stdout()),
-            stderr: Box::new(io::stderr()),
+            stdout: Box::new(Stream::Out),
+            stderr: Box::new(Stream::Err),
             is_terminal: io::stderr().is_terminal(),
             merged: is_merged().then(Merged::default),
             spinner: None,
@@ -165,7 +165,7 @@ fn write_through(
 
 /// Prints a line to stderr: a warning or a note.
 pub(crate) fn note(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", terminal_safe(text));
+    let _ = Stream::Err.write_all(format!("{}\n", terminal_safe(text)).as_bytes());
 }
 
 /// Prints the warnings of a response on stderr.

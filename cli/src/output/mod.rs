@@ -4,6 +4,7 @@
 pub(crate) mod changes;
 pub(crate) mod console;
 pub(crate) mod merged;
+pub(crate) mod ordered;
 pub(crate) mod table;
 pub(crate) mod text;
 

@@ -1,8 +1,10 @@
 //! The client for a workspace's storage: list, read, write and delete. A copy resumes after a lost
 //! connection. The file gets its final name only when it is complete and its checksum matches.
 
+use std::collections::VecDeque;
 use std::fs::{File, Metadata};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,11 +15,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 use trainyard_grpc::storage_service_client::StorageServiceClient;
 use trainyard_proto::v1::{
-    FileCheck, ReadFiles, StorageDelete, StorageList, StorageRead, StorageRequest, StorageResponse,
-    StorageStart, StorageWrite, storage_request, storage_response::Kind, storage_start::Operation,
+    ArchivePieces, ByteRange, FileCheck, ReadFiles, StorageDelete, StorageList, StorageRead,
+    StorageRequest, StorageResponse, StorageStart, StorageWrite, storage_request,
+    storage_response::Kind, storage_start::Operation,
 };
 use trainyard_runtime::copy::batch::attributes;
 use trainyard_runtime::copy::{CheckedReader, Flaw, source_mark};
+use trainyard_runtime::rpc::overload;
 
 use super::changes::Tries;
 use super::destination::PartialFile;
@@ -62,7 +66,7 @@ impl From<Status> for CopyFailure {
         let broken = std::error::Error::source(&status).is_some();
         match status.code() {
             Code::Unavailable | Code::Unknown | Code::Cancelled => Self::Connection(status),
-            _ if broken => Self::Connection(status),
+            _ if broken || overload::delay(&status).is_some() => Self::Connection(status),
             Code::Aborted => Self::Locked(status),
             Code::DataLoss | Code::OutOfRange => Self::Changed,
             _ => Self::Fatal(status.into()),
@@ -257,18 +261,17 @@ impl Storage {
     pub(crate) async fn put_context(
         &self,
         file: &File,
+        sha256: &[u8],
+        pieces: &ArchivePieces,
         progress: &Progress,
     ) -> Result<bool, Error> {
         let remote = "the context";
         let unreadable = |error: io::Error| Error::failure(format!("{remote}: {error}"));
-        let (digest, _) = sha256_of(file).map_err(unreadable)?;
-        let mut asked = write_request(
-            &file.metadata().map_err(unreadable)?,
-            digest.finish().as_ref().to_vec(),
-        );
+        let mut asked = write_request(&file.metadata().map_err(unreadable)?, sha256.to_vec());
         asked.context = true;
-        // The node discards the damaged rest of an earlier upload at the first try.
-        for _ in 0..2 {
+        // The first try fails if an earlier archive or the rest of an earlier upload is damaged.
+        for pieces in [Some(pieces.clone()), None] {
+            asked.pieces = pieces;
             if let Some(applied) = self.put_version(file, remote, &asked, progress).await? {
                 return Ok(applied);
             }
@@ -339,47 +342,45 @@ impl Storage {
     ) -> Result<bool, CopyFailure> {
         let size = asked.size;
         let (to, mut answers) = self.call(remote, Operation::Write(asked)).await?;
-        let mut offset = None;
-        let mut block = vec![0; CHUNK_BYTES];
-        loop {
-            let sending = async {
-                match offset {
-                    Some(at) if at < size => {
-                        // A log may have grown since its checksum was computed.
-                        let wanted = usize::try_from(size - at)
-                            .map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
-                        let count = file.read_at(&mut block[..wanted], at)?;
-                        if count == 0 {
-                            return Err(CopyFailure::Changed);
-                        }
-                        let data = block[..count].to_vec().into();
-                        let kind = Some(storage_request::Kind::Data(data));
-                        // If the receiver is gone, wait: the response stream reports the reason.
-                        if to.send(StorageRequest { kind }).await.is_err() {
-                            std::future::pending::<()>().await;
-                        }
-                        Ok::<usize, CopyFailure>(count)
-                    }
-                    _ => std::future::pending().await,
+        let mut answer = async || match answers.message().await? {
+            Some(answer) => Ok(answer.kind),
+            None => Err(Status::unavailable("the connection ended early")),
+        };
+        let begin = loop {
+            match answer().await? {
+                Some(Kind::Begin(begin)) => break begin,
+                Some(Kind::End(end)) => return Ok(end.attributes_applied),
+                _ => {}
+            }
+        };
+        let sending = async {
+            let mut unsent = gaps(begin.offset, &begin.skipped, size);
+            while !unsent.is_empty() {
+                let data = read_next(file, &mut unsent)?;
+                let count = data.len();
+                let kind = Some(storage_request::Kind::Data(data.into()));
+                // If the receiver is gone, the response stream reports the reason.
+                if to.send(StorageRequest { kind }).await.is_err() {
+                    break;
                 }
-            };
-            tokio::select! {
-                answer = answers.message() => match answer?.and_then(|answer| answer.kind) {
-                    Some(Kind::Begin(begin)) => offset = Some(begin.offset),
-                    Some(Kind::End(end)) => return Ok(end.attributes_applied),
-                    Some(_) => {}
-                    None => return Err(Status::unavailable("the connection ended early").into()),
-                },
-                sent = sending => {
-                    let count = sent?;
-                    offset = offset.map(|at| at + count as u64);
-                    *moved += count as u64;
-                    progress.add(count);
+                *moved += count as u64;
+                progress.add(count);
+            }
+            std::future::pending().await
+        };
+        let ending = async {
+            loop {
+                if let Some(Kind::End(end)) = answer().await? {
+                    return Ok(end.attributes_applied);
                 }
             }
+        };
+        tokio::select! {
+            biased;
+            end = ending => end,
+            failure = sending => failure,
         }
     }
-
     /// Downloads a file, resuming after the data that `part` already has.
     pub(crate) async fn get(
         &self,
@@ -435,6 +436,33 @@ impl Storage {
     }
 }
 
+/// The ranges between `offset` and `size` that are not skipped.
+fn gaps(offset: u64, skipped: &[ByteRange], size: u64) -> VecDeque<Range<u64>> {
+    let starts = std::iter::once(offset).chain(skipped.iter().map(|range| range.end));
+    let ends = skipped.iter().map(|range| range.start).chain([size]);
+    let gaps = starts.zip(ends).map(|(start, end)| start..end.min(size));
+    gaps.filter(|gap| !gap.is_empty()).collect()
+}
+
+/// Takes the data of one message from the start of `unsent`.
+fn read_next(file: &File, unsent: &mut VecDeque<Range<u64>>) -> Result<Vec<u8>, CopyFailure> {
+    let mut data = Vec::new();
+    while let Some(gap) = unsent.front_mut().filter(|_| data.len() < CHUNK_BYTES) {
+        let filled = data.len();
+        let count = (gap.end - gap.start).min((CHUNK_BYTES - filled) as u64);
+        data.resize(filled + count as usize, 0);
+        match file.read_exact_at(&mut data[filled..], gap.start) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return Err(CopyFailure::Changed);
+            }
+            read => read?,
+        }
+        gap.start += count;
+        unsent.pop_front_if(|gap| gap.is_empty());
+    }
+    Ok(data)
+}
+
 fn write_request(status: &Metadata, sha256: Vec<u8>) -> StorageWrite {
     StorageWrite {
         size: status.len(),
@@ -442,6 +470,7 @@ fn write_request(status: &Metadata, sha256: Vec<u8>) -> StorageWrite {
         executable: status.permissions().mode() & 0o100 != 0,
         attributes: Some(attributes(status)),
         context: false,
+        pieces: None,
         source_mark: source_mark::of_local(status),
     }
 }

@@ -17,6 +17,12 @@ use super::selection::Selection;
 use super::source::Source;
 use super::spool::Item;
 use crate::error::Error;
+use crate::output::ordered;
+
+/// The downloads of a sweep overlap only up to this size. A larger one has several streams, and
+/// fills the line alone.
+const SMALL_BYTES: u64 = 4 << 20;
+const SMALL_FILES: usize = 100;
 
 /// Downloads the selected entries into the directory `to`, and prints the warnings and a summary.
 /// With `ignore_times`, also the files that seem to be there.
@@ -35,6 +41,9 @@ pub(crate) async fn download(
         tally,
         ..
     } = selection;
+    if files.data_bytes > SMALL_BYTES || files.count > SMALL_FILES {
+        ordered::until_first().await;
+    }
     let destination = Destination::open(to)?;
     for item in directories.items() {
         let item = item?;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::console::note;
+use crate::output::ordered;
 use crate::output::text::{bytes, count, terminal_safe};
 
 /// The progress display of one copy. Clones share it.
@@ -21,7 +22,11 @@ pub(crate) struct Progress {
 impl Progress {
     /// `verb` describes the bytes in the summary, such as `sent`.
     pub(crate) fn begin(verb: &'static str) -> Self {
-        let bar = ProgressBar::new(0);
+        let bar = if ordered::is_held() {
+            ProgressBar::hidden()
+        } else {
+            ProgressBar::new(0)
+        };
         let style = "{wide_msg} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
         if let Ok(style) = ProgressStyle::with_template(style) {
             bar.set_style(style);

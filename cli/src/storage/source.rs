@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_proto::v1::storage_response::Kind;
 use trainyard_proto::v1::storage_start::Operation;
@@ -187,6 +187,9 @@ impl Source for JobDirectory {
         node: &str,
         read: ReadFiles,
     ) -> Result<Option<Batches>, Error> {
+        if self.top.output_directory_id == "stdouterr" {
+            return Ok(None);
+        }
         let request = CopyJobFilesRequest {
             name: self.top.name.clone(),
             output_directory_id: self.top.output_directory_id.clone(),
@@ -199,11 +202,8 @@ impl Source for JobDirectory {
             let request = request.clone();
             async move { JobServiceClient::new(channel).copy_job_files(request).await }
         };
-        match self.api.client().unary(call).await {
-            // The method does not serve `stdouterr`.
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
-            batches => Ok(Some(Batches::OfJob(batches?.into()))),
-        }
+        let batches = self.api.client().unary(call).await?;
+        Ok(Some(Batches::OfJob(batches.into())))
     }
 
     async fn fetch(

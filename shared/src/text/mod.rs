@@ -13,6 +13,7 @@ pub mod json;
 pub mod lookalikes;
 pub mod plural;
 pub(crate) mod reflect;
+pub mod search;
 pub mod short_names;
 pub mod shorten;
 pub mod signals;

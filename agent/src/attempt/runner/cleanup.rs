@@ -90,6 +90,7 @@ impl Runner {
         }
         stuck::reported(&host, &key, &job, self.finish_uploads()).await;
         stuck::reported(&host, &key, &job, self.remove_all()).await;
+        self.wait_for_space().await;
         self.log
             .line(&format!("cleaned in {} ms", started.elapsed().as_millis()));
         let left = self.progress.left.clone();
@@ -394,7 +395,14 @@ impl Runner {
             }
             let prepared_ms = self.progress.prepared_ms;
             let prepared_ms = prepared_ms.filter(|_| !self.progress.has_earlier_files);
-            let tidied = workdir::tidy(&self.host.helper, &layout, user, prepared_ms).await;
+            let tidied = workdir::tidy(
+                &self.host.helper,
+                &self.host.trash,
+                &layout,
+                user,
+                prepared_ms,
+            )
+            .await;
             match tidied {
                 Ok(left) => {
                     self.tell_left(&left.mounted);
@@ -408,7 +416,8 @@ impl Runner {
         self.host.unlink_temp(&self.key.uid, self.key.attempt);
         let state_dir = self.host.dirs.state_dir(&self.key.uid, self.key.attempt);
         if self.progress.private.shm || self.progress.private.tmp {
-            let released = workdir::remove_private_dirs(&self.host.helper, &state_dir).await;
+            let released =
+                workdir::remove_private_dirs(&self.host.helper, &self.host.trash, &state_dir).await;
             step(released.map_err(|error| error.to_string()))?;
         }
         let _ = remove_tree(&state_dir.join(launch::slurm::TRUNCATED));

@@ -30,7 +30,8 @@ impl Runner {
             return Ok(());
         };
         fs::set_permissions(scratch, Permissions::from_mode(0o1700))?;
-        let tidied = workdir::tidy(&self.host.helper, layout, &layout.user.credentials, None).await;
+        let (host, user) = (&self.host, &layout.user.credentials);
+        let tidied = workdir::tidy(&host.helper, &host.trash, layout, user, None).await;
         tidied.map(drop).map_err(io::Error::other)
     }
 }

@@ -7,7 +7,8 @@
 //! | the job did not fill it and failed | ends with `NodeError`, so the job is queued again |
 //! | the job did not fail | keeps its result |
 //!
-//! In each case, it gets the warning `DiskFull`, because output may be missing.
+//! In each case, it gets the warning `DiskFull`, because output may be missing. A job has not
+//! filled a disk that has room again once the temporary files of earlier jobs are deleted.
 
 use trainyard_proto::v1::{AttemptNodeStatus, BatchAiError};
 use trainyard_shared::job::accessors::detail;
@@ -120,6 +121,20 @@ impl Runner {
         self.progress.status.errors.push((&warning).into());
     }
 
+    /// Waits for pending deletions if the disk has lost half of its free space during this attempt,
+    /// because another job like it would not fit.
+    pub(super) async fn wait_for_space(&mut self) {
+        let free = Space::of(&self.host.dirs.jobs()).map(|space| space.free);
+        let is_short = |(before, now): (Amount, Amount)| {
+            now.bytes < before.bytes / 2 || now.files < before.files / 2
+        };
+        if self.host.trash.is_pending() && self.progress.free.zip(free).is_some_and(is_short) {
+            self.log
+                .line("deleting temporary files first, because the next job may need their space");
+            self.host.trash.emptied().await;
+        }
+    }
+
     /// The disk as it was when it last refused writes during this attempt, and since this time.
     fn refusing_disk(&self, since_ns: u64) -> Option<Space> {
         let is_this_boot = self.progress.boot_id == self.host.boot_id;
@@ -144,6 +159,17 @@ impl Runner {
             .progress
             .free
             .filter(|_| space.failure.is_none() && has_run)?;
+        if self.host.trash.is_pending() {
+            self.host.trash.emptied().await;
+            disk::probe(&self.host).await;
+        }
+        if self
+            .host
+            .trash
+            .was_pending_since(self.host.disk.last_refusal_ns())
+        {
+            return None;
+        }
         let host = std::sync::Arc::clone(&self.host);
         let held = move |key: &AttemptKey| {
             let (uid, attempt) = (key.uid.as_str(), key.attempt);

@@ -122,7 +122,7 @@ impl Runner {
     }
 
     async fn recount(&self, key: AttemptKey, scratch: &Path) {
-        let Ok(left) = workdir::recount(&self.host.helper, scratch).await else {
+        let Ok(left) = workdir::recount(&self.host.helper, &self.host.trash, scratch).await else {
             return;
         };
         let state_dir = self.host.dirs.state_dir(&key.uid, key.attempt);

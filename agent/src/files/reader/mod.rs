@@ -7,6 +7,7 @@
 
 mod relay;
 mod shared_storage;
+mod sieve;
 mod spool;
 mod trees;
 mod zeros;
@@ -420,8 +421,10 @@ impl Files {
             key(asked.uid.clone(), asked.attempt),
             asked.output_directory_id.clone(),
         );
+        let (containing, end_offset) = (asked.containing.clone(), asked.end_offset);
         let chunks = self.read(asked).await;
-        chunks.map_err(|error| self.explain(&key, &id, error))
+        let chunks = chunks.map_err(|error| self.explain(&key, &id, error))?;
+        Ok(sieve::apply(chunks, &containing, end_offset))
     }
 }
 

@@ -16,6 +16,7 @@ mod read;
 mod remove;
 mod remove_context;
 mod remove_job;
+mod reuse;
 mod stale;
 mod write;
 mod write_many;

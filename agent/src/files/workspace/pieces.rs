@@ -179,7 +179,7 @@ fn receive(
     channel.send(Kind::Begin(StorageBegin {
         offset,
         size: length,
-        executable: false,
+        ..StorageBegin::default()
     }))?;
     let mut done = 0;
     while done < length {

@@ -35,6 +35,7 @@ pub(super) fn read(
         offset,
         size: status.len(),
         executable: status.permissions().mode() & 0o100 != 0,
+        skipped: Vec::new(),
     }))?;
     let mut block = vec![0; CHUNK_BYTES];
     while let count @ 1.. = reader.read(&mut block).map_err(failed)? {

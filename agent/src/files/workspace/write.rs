@@ -13,18 +13,26 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, Flock, FlockArg, OFlag, openat, renameat};
 use nix::sys::stat::{Mode, SFlag, fchmod, fstat, fstatat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
-use ring::digest::{SHA256, digest};
+use prost::bytes::Bytes;
+use ring::digest::{Context as Digest, SHA256, digest};
 use tonic::Code;
 use trainyard_proto::v1::storage_response::Kind;
-use trainyard_proto::v1::{FileAttributes, StorageBegin, StorageEnd, StorageWrite};
+use trainyard_proto::v1::{ByteRange, FileAttributes, StorageBegin, StorageEnd, StorageWrite};
 
 use super::attributes;
 use super::common::{digest_of, parent};
+use super::reuse::Reuse;
 use super::stale;
 use crate::files::channel::{Abort, AgentChannel, Failure};
 use crate::files::listing::PART;
+use crate::os::sys;
 
 const LOCK_PAUSE: Duration = Duration::from_millis(200);
+/// Bytes that are copied from an earlier archive at a time.
+const COPY_BYTES: usize = 256 << 10;
+/// The kernel is asked to write back after so many bytes, or the sync at the end would have all of
+/// the file to write while the line is idle.
+const WRITE_BACK_BYTES: u64 = 8 << 20;
 
 /// The name of a file with this content until it is complete.
 pub(super) fn part_of(name: &Path, sha256: &[u8]) -> PathBuf {
@@ -133,19 +141,29 @@ fn try_write(
     let length = file.metadata().map_err(failed)?.len();
     let length = if length > asked.size { 0 } else { length };
     file.set_len(length).map_err(failed)?;
-    let (mut digest, mut offset) = digest_of(&file, length, path, channel)?;
+    let (digest, offset) = digest_of(&file, length, path, channel)?;
+    let rest = ByteRange {
+        start: offset,
+        end: asked.size,
+    };
+    let reuse = match asked.pieces.as_ref().filter(|_| asked.context) {
+        Some(pieces) => Reuse::search(&directory, pieces, rest, channel),
+        None => Reuse::default(),
+    };
     channel.send(Kind::Begin(StorageBegin {
         offset,
         size: asked.size,
         executable: asked.executable,
+        skipped: reuse.skipped(),
     }))?;
-    while offset < asked.size {
-        let data = channel.data()?;
-        file.write_all_at(&data, offset).map_err(failed)?;
-        digest.update(&data);
-        offset += data.len() as u64;
-    }
-    if offset > asked.size || digest.finish().as_ref() != sha256 {
+    let mut writer = Writer {
+        file: &file,
+        path,
+        digest,
+        offset,
+        unwritten: Bytes::new(),
+    };
+    if !writer.fill(asked.size, &reuse, channel)? || writer.digest.finish().as_ref() != sha256 {
         let _ = unlinkat(&directory, &part, UnlinkatFlags::NoRemoveDir);
         let text = format!(
             "{} does not match its announced checksum, because it was changed during the upload; send it again",
@@ -167,4 +185,72 @@ fn try_write(
     file.sync_all().map_err(failed)?;
     renameat(&directory, &part, &directory, &name).map_err(|error| failed(error.into()))?;
     channel.send(finish(&file))
+}
+
+/// Appends to an incomplete file.
+struct Writer<'a> {
+    file: &'a File,
+    /// Its final path.
+    path: &'a Path,
+    digest: Digest,
+    offset: u64,
+    /// The rest of the client's last message.
+    unwritten: Bytes,
+}
+
+impl Writer<'_> {
+    /// Completes the file from the client and from earlier archives. Returns false if the client
+    /// sent too much, or an archive can no longer be read.
+    fn fill(
+        &mut self,
+        size: u64,
+        reuse: &Reuse,
+        channel: &mut AgentChannel,
+    ) -> Result<bool, Abort> {
+        let mut block = vec![0; COPY_BYTES];
+        for found in &reuse.found {
+            self.receive(found.range.start, channel)?;
+            let (archive, start) = found.source;
+            while self.offset < found.range.end {
+                let block = &mut block[..self.until(found.range.end).min(COPY_BYTES)];
+                let at = start + (self.offset - found.range.start);
+                if reuse.archives[archive].read_exact_at(block, at).is_err() {
+                    return Ok(false);
+                }
+                self.append(block)?;
+                channel.report_progress(self.offset)?;
+            }
+        }
+        self.receive(size, channel)?;
+        Ok(self.unwritten.is_empty())
+    }
+
+    fn receive(&mut self, end: u64, channel: &mut AgentChannel) -> Result<(), Abort> {
+        while self.offset < end {
+            if self.unwritten.is_empty() {
+                self.unwritten = channel.data()?;
+            }
+            let data = self
+                .unwritten
+                .split_to(self.until(end).min(self.unwritten.len()));
+            self.append(&data)?;
+        }
+        Ok(())
+    }
+
+    fn until(&self, end: u64) -> usize {
+        usize::try_from(end - self.offset).unwrap_or(usize::MAX)
+    }
+
+    fn append(&mut self, data: &[u8]) -> Result<(), Failure> {
+        let written = self.file.write_all_at(data, self.offset);
+        written.map_err(|error| Failure::at(self.path, &error))?;
+        self.digest.update(data);
+        let before = self.offset / WRITE_BACK_BYTES;
+        self.offset += data.len() as u64;
+        if self.offset / WRITE_BACK_BYTES > before {
+            sys::start_writeback(self.file);
+        }
+        Ok(())
+    }
 }

@@ -43,6 +43,12 @@ impl Disk {
             .map(|(_, space)| space)
     }
 
+    /// When it last refused writes; 0 if never.
+    pub(crate) fn last_refusal_ns(&self) -> u64 {
+        let known = self.known.lock();
+        known.refused.as_ref().map_or(0, |(at_ns, _)| *at_ns)
+    }
+
     /// Sets the results that the condition names from the next check on.
     pub(crate) fn set_kept(&self, kept: Vec<KeptWorkdir>) {
         self.known.lock().kept = kept;

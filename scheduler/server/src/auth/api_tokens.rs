@@ -15,7 +15,6 @@ use trainyard_core::State;
 use trainyard_core::access::{Credential, TokenRefusal};
 use trainyard_proto::v1::Token;
 use trainyard_runtime::client::TOKEN_EXPIRY;
-use trainyard_runtime::rpc::http2::REQUEST_WINDOW_BYTES;
 
 use super::sessions::{self, Session};
 use super::token_lifetime;
@@ -248,7 +247,7 @@ async fn authenticate(
         // request's window.
         let from = from.map_or_else(String::new, |address| address.to_string());
         let mut charge = context.load.budget().for_anonymous(from);
-        charge.set(REQUEST_WINDOW_BYTES as usize)?;
+        charge.set(charge.window_bytes)?;
         peers::catch_up(context).await?;
         found = look();
     }

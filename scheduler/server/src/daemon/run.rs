@@ -453,7 +453,7 @@ fn serve(
         agent_service_server::AgentServiceServer(Sessions), MAX_AGENT_BYTES;
     };
     // Another member forwards all its clients over one connection.
-    let server = http2::server(Server::builder())
+    let server = http2::server(Server::builder(), &context.load.budget())
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .layer(status_size::layer())

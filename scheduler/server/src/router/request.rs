@@ -51,14 +51,14 @@ pub(super) fn max_bytes(request: &Request<Body>) -> usize {
 pub(super) async fn receive(
     request: &mut Request<Body>,
     method: Method,
-    charge: Charge,
+    mut charge: Charge,
 ) -> Result<Option<Charge>, Status> {
     let (service, name) = names(request);
     let is_unary = method.callers == Callers::Strangers || request_of(service, name).is_some();
-    let mut body = RequestBody::take(request, charge);
+    charge.set(0)?;
+    let body = RequestBody::take(request, charge);
     if !is_unary {
-        body.pause()?;
-        *request.body_mut() = Body::new(body);
+        *request.body_mut() = body.stream();
         return Ok(None);
     }
     let (message, charge) = body.unary().await?;

@@ -86,7 +86,9 @@ impl Load {
         let mut known = self.0.write();
         let differs = known.0 != *limits;
         if differs {
-            *known = (*limits, Limiters::new(limits));
+            let mut limiters = Limiters::new(limits);
+            limiters.budget.window_bytes = known.1.budget.window_bytes;
+            *known = (*limits, limiters);
         }
         differs
     }

@@ -31,7 +31,7 @@ const STAGGER: Duration = Duration::from_millis(250);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Enough for logs at 200 MB/s over a round trip of 10 ms.
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 
 /// A connection to one scheduler.
 #[derive(Debug)]

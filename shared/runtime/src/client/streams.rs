@@ -165,7 +165,7 @@ impl Logs {
         if self.request.tail_lines.take().is_some() && chunk.is_tail {
             self.request.offset = chunk.offset;
         }
-        if chunk.after_gap {
+        if chunk.after_gap || chunk.skipped_lines.is_some() {
             self.request.offset = self.request.offset.max(chunk.offset);
         }
         let wanted = self.request.offset;

@@ -4,6 +4,7 @@
 //! compares that with what it has [`Received`]. A log and a checkpoint that is being saved both
 //! grow, but only the first part of a log is useful, so the check says which it is.
 
+pub mod archive;
 pub mod batch;
 mod logs;
 mod reader;

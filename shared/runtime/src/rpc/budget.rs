@@ -3,6 +3,10 @@
 //! One client's new requests get at most a third of it. Its open streams may grow up to half, so a
 //! burst of submissions does not end the same user's shells. Callers without a credential share a
 //! separate eighth by the same rule, each address as one client.
+//!
+//! The HTTP/2 library gives every request the same flow-control window, before it knows the caller.
+//! That window is a fortieth of the budget, which by default fills 1 Gbit/s at a round trip of
+//! 30 ms.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -19,6 +23,7 @@ pub const MAX_ANONYMOUS_BYTES: usize = 16 << 10;
 /// What each request is charged for its headers and its task.
 const OVERHEAD_BYTES: usize = 16 << 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+const USED_UP: &str = "the server holds too many bytes of unfinished requests, in total or from you; send fewer at a time";
 
 type Pool = Arc<Mutex<FairLimit>>;
 
@@ -27,6 +32,8 @@ type Pool = Arc<Mutex<FairLimit>>;
 pub struct Budget {
     authenticated: Pool,
     anonymous: Pool,
+    /// How much of one request may be buffered unread. A running server cannot change it.
+    pub window_bytes: u32,
 }
 
 impl Budget {
@@ -38,19 +45,41 @@ impl Budget {
         Self {
             authenticated: pool(bytes - bytes / 8),
             anonymous: pool(bytes / 8),
+            window_bytes: u32::try_from(bytes / 40).unwrap_or(1 << 30),
         }
     }
 
     /// An empty charge for a request whose messages may have `max_message_bytes`.
     #[must_use]
     pub fn for_client(&self, client: String, max_message_bytes: usize) -> Charge {
-        Charge::new(&self.authenticated, client, max_message_bytes)
+        self.charge(&self.authenticated, client, max_message_bytes)
     }
 
     /// An empty charge for a request without a valid credential.
     #[must_use]
     pub fn for_anonymous(&self, address: String) -> Charge {
-        Charge::new(&self.anonymous, address, MAX_ANONYMOUS_BYTES)
+        self.charge(&self.anonymous, address, MAX_ANONYMOUS_BYTES)
+    }
+
+    fn charge(&self, pool: &Pool, client: String, max_message_bytes: usize) -> Charge {
+        Charge {
+            pool: Arc::clone(pool),
+            client,
+            bytes: 0,
+            max_message_bytes,
+            window_bytes: self.window_bytes as usize,
+            is_started: false,
+        }
+    }
+}
+
+/// For a stream that is safe to repeat after it has started: lets its client wait for the budget.
+#[must_use]
+pub fn as_overload(status: Status) -> Status {
+    if status.message() == USED_UP {
+        overload::refusal(USED_UP, RETRY_DELAY)
+    } else {
+        status
     }
 }
 
@@ -62,21 +91,13 @@ pub struct Charge {
     bytes: usize,
     /// Size limit for each message of the request.
     pub max_message_bytes: usize,
+    /// See [`Budget::window_bytes`].
+    pub window_bytes: usize,
     /// Whether the request is a stream whose work has started.
     pub(super) is_started: bool,
 }
 
 impl Charge {
-    fn new(pool: &Pool, client: String, max_message_bytes: usize) -> Self {
-        Self {
-            pool: Arc::clone(pool),
-            client,
-            bytes: 0,
-            max_message_bytes,
-            is_started: false,
-        }
-    }
-
     /// Sets how many bytes of its body the request holds.
     ///
     /// # Errors
@@ -88,13 +109,11 @@ impl Charge {
         if bytes <= self.bytes {
             pool.leave_many(&self.client, self.bytes - bytes);
         } else if !pool.enter_many(&self.client, bytes - self.bytes, factor) {
-            drop(pool);
-            let text = "the server holds too many bytes of unfinished requests, in total or from you; send fewer at a time";
-            // Clients repeat a request after an overload, which a started stream must not be.
+            drop(pool); // Clients repeat a request after an overload, which a started stream must not be.
             return Err(if self.is_started {
-                Status::resource_exhausted(text)
+                Status::resource_exhausted(USED_UP)
             } else {
-                overload::refusal(text, RETRY_DELAY)
+                overload::refusal(USED_UP, RETRY_DELAY)
             });
         }
         self.bytes = bytes;

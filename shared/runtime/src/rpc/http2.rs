@@ -19,14 +19,14 @@ use tokio::net::TcpListener;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Endpoint, Server};
 
+use super::budget::Budget;
+
 /// Maximum number of concurrent streams on a connection.
 pub const MAX_STREAMS: u32 = 32_768;
 /// The largest window that HTTP/2 allows.
 pub const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// How much of one response may be buffered unread.
 const ANSWER_WINDOW_BYTES: u32 = 1 << 20;
-/// How much of one request may be buffered unread.
-pub const REQUEST_WINDOW_BYTES: u32 = 256 << 10;
 /// Size limit for response headers, which carry the message and the details of an error.
 pub const MAX_ANSWER_HEADERS: u32 = 256 << 10;
 /// In bytes.
@@ -47,12 +47,12 @@ pub fn endpoint(endpoint: Endpoint) -> Endpoint {
         .http2_max_local_error_reset_streams(None)
 }
 
-/// Applies the server side of these settings.
+/// Applies the server side of these settings, for requests that are charged to `budget`.
 #[must_use]
-pub fn server<L>(server: Server<L>) -> Server<L> {
+pub fn server<L>(server: Server<L>, budget: &Budget) -> Server<L> {
     server
         .max_concurrent_streams(Some(MAX_STREAMS))
-        .initial_stream_window_size(Some(REQUEST_WINDOW_BYTES))
+        .initial_stream_window_size(Some(budget.window_bytes))
         .initial_connection_window_size(Some(CONNECTION_WINDOW_BYTES))
         .http2_max_header_list_size(Some(MAX_REQUEST_HEADERS))
         .http2_max_pending_accept_reset_streams(Some(MAX_STREAMS as usize))

@@ -3,12 +3,14 @@
 //!
 //! A message is charged by the size that it declares, before it is received or decompressed, so a
 //! refusal costs no work. A stream stays charged for its largest message, because the decoder keeps
-//! that buffer. While its service is not reading, it is also charged for its flow-control window,
-//! which the client can then fill.
+//! that buffer. It is read a little ahead of its service, so that it is charged for what has
+//! arrived. Only a client that sends more than that is charged for the flow-control window, which
+//! it can then fill.
 
 use std::future::poll_fn;
 use std::io::Read as _;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -16,19 +18,27 @@ use bytes::Bytes;
 use flate2::bufread::GzDecoder;
 use http::Request;
 use http_body::{Body as HttpBody, Frame};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::budget::Charge;
-use super::http2::REQUEST_WINDOW_BYTES;
 use super::overload;
+use crate::daemon::spawn;
 
 /// Before each message: whether it is compressed, and its length.
 pub const HEAD_BYTES: usize = 5;
 const ENCODING: &str = "grpc-encoding";
 /// How long a client may send nothing of a unary request.
 const SILENCE: Duration = Duration::from_secs(10);
+/// How far a stream is read ahead of its service. The unconfirmed input of a step fits.
+const READ_AHEAD_BYTES: usize = 512 << 10;
+/// What a message takes in the queue besides its bytes.
+const QUEUE_ENTRY_BYTES: usize = 256;
+
+/// A message with its room in the queue, or the end of the stream.
+type Queued = Result<Option<(Bytes, OwnedSemaphorePermit)>, Status>;
 
 /// The messages of one request, each with its head.
 #[derive(Debug)]
@@ -41,6 +51,8 @@ pub struct RequestBody {
     /// The part of the next message that has arrived.
     message: Vec<u8>,
     largest: usize,
+    /// The bytes of the messages that wait for the service.
+    queued: usize,
     /// Whether a frame has arrived since this was last reset.
     has_progressed: bool,
 }
@@ -60,6 +72,7 @@ impl RequestBody {
             unread: Bytes::new(),
             message: Vec::new(),
             largest: 0,
+            queued: 0,
             has_progressed: false,
         }
     }
@@ -93,18 +106,57 @@ impl RequestBody {
         .await?;
         Ok((first.unwrap_or_default(), self.charge))
     }
+    /// The body of a stream for its service. It keeps the charge until it is dropped.
+    #[must_use]
+    pub fn stream(mut self) -> Body {
+        let (sender, messages) = mpsc::unbounded_channel();
+        spawn::spawn(async move {
+            let end = tokio::select! {
+                end = self.read_ahead(&sender) => end,
+                () = sender.closed() => return,
+            };
+            // The library now discards whatever else arrives.
+            drop(std::mem::take(&mut self.body));
+            let _ = sender.send(end.map(|()| None));
+            sender.closed().await;
+        });
+        Body::new(Messages(messages))
+    }
 
-    /// Charges for the flow-control window, until the next read.
-    ///
-    /// # Errors
-    /// The budget is used up.
-    pub fn pause(&mut self) -> Result<(), Status> {
-        self.charge
-            .set(self.largest + REQUEST_WINDOW_BYTES as usize)
+    async fn read_ahead(&mut self, to: &mpsc::UnboundedSender<Queued>) -> Result<(), Status> {
+        let room = Arc::new(Semaphore::new(READ_AHEAD_BYTES));
+        loop {
+            let has_queue = self.queued > 0;
+            let message = tokio::select! {
+                biased;
+                message = poll_fn(|task| self.poll_message(task)) => message?,
+                _ = room.acquire_many(READ_AHEAD_BYTES as u32), if has_queue => {
+                    self.queued = 0;
+                    continue;
+                }
+            };
+            let Some(message) = message else {
+                return Ok(());
+            };
+            let bytes = (message.len() + QUEUE_ENTRY_BYTES).min(READ_AHEAD_BYTES);
+            if room.available_permits() < bytes {
+                self.charge
+                    .set(self.largest + self.queued + self.charge.window_bytes)?;
+            }
+            let Ok(permit) = Arc::clone(&room).acquire_many_owned(bytes as u32).await else {
+                return Ok(());
+            };
+            self.queued = message
+                .len()
+                .max(READ_AHEAD_BYTES - room.available_permits());
+            self.charge.set(self.largest + self.queued)?;
+            self.charge.is_started = true;
+            let _ = to.send(Ok(Some((message, permit))));
+        }
     }
 
     fn poll_message(&mut self, task: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
-        self.charge.set(self.largest)?;
+        self.charge.set(self.largest + self.queued)?;
         loop {
             self.fill(HEAD_BYTES);
             if let Some(&[flag, length @ ..]) = self.message.first_chunk::<HEAD_BYTES>() {
@@ -147,7 +199,7 @@ impl RequestBody {
             )));
         }
         if length > self.largest {
-            self.charge.set(length)?;
+            self.charge.set(length + self.queued)?;
             self.largest = length;
         }
         Ok(())
@@ -170,7 +222,10 @@ impl RequestBody {
     }
 }
 
-impl HttpBody for RequestBody {
+/// The messages of a stream that have been read ahead.
+struct Messages(mpsc::UnboundedReceiver<Queued>);
+
+impl HttpBody for Messages {
     type Data = Bytes;
     type Error = Status;
 
@@ -178,12 +233,11 @@ impl HttpBody for RequestBody {
         mut self: Pin<&mut Self>,
         task: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(message) = ready!(self.poll_message(task))? else {
-            return Poll::Ready(None);
-        };
-        self.pause()?;
-        self.charge.is_started = true;
-        Poll::Ready(Some(Ok(Frame::data(message))))
+        let message = ready!(self.0.poll_recv(task)).transpose()?.flatten();
+        if message.is_none() {
+            self.0.close();
+        }
+        Poll::Ready(message.map(|(message, _)| Ok(Frame::data(message))))
     }
 }
 
@@ -221,7 +275,8 @@ mod tests {
     #[tokio::test]
     async fn a_stream_gives_its_messages_without_gzip() {
         let sent = [gzip(b"a"), framed(0, b""), gzip(b""), framed(0, b"b")].concat();
-        let all = request(&Budget::new(8), &sent, true).collect().await;
+        let all = request(&Budget::new(8), &sent, true).stream();
+        let all = all.collect().await;
         let expected = ["a", "", "", "b"].map(|text| framed(0, text.as_bytes()));
         assert_eq!(all.unwrap().to_bytes(), expected.concat());
     }
@@ -252,15 +307,30 @@ mod tests {
             assert_eq!(refused.unwrap_err().code(), code);
         }
     }
-
-    #[tokio::test]
-    async fn only_a_stream_that_is_not_read_is_charged_for_its_window() {
-        let budget = Budget::new(1);
-        let [mut one, mut two] = [(); 2].map(|()| request(&budget, &[0; 5], false));
-        one.frame().await.unwrap().unwrap();
-        assert!(two.pause().is_err());
-        let waiting = tokio::time::timeout(Duration::ZERO, one.frame());
-        assert!(waiting.await.is_err());
-        two.pause().unwrap();
+    #[tokio::test(start_paused = true)]
+    async fn only_a_stream_that_outruns_its_service_is_charged_for_its_window() {
+        let mut budget = Budget::new(16);
+        budget.window_bytes = 8 << 20;
+        let stream = |messages| {
+            let sent = framed(0, &[0; 60_000]).repeat(messages);
+            request(&budget, &sent, true).stream()
+        };
+        let settle = || sleep(Duration::from_secs(1));
+        let slow: Vec<Body> = (0..20).map(|_| stream(1)).collect();
+        settle().await;
+        let full = stream(10);
+        settle().await;
+        let refused = stream(10);
+        settle().await;
+        let error = refused.collect().await.unwrap_err();
+        assert!(overload::delay(&error).is_none(), "{error}");
+        assert!(overload::delay(&crate::rpc::budget::as_overload(error)).is_some());
+        assert_eq!(full.collect().await.unwrap().to_bytes().len(), 600_050);
+        settle().await;
+        let next = stream(10);
+        settle().await;
+        for body in slow.into_iter().chain([next]) {
+            body.collect().await.unwrap();
+        }
     }
 }

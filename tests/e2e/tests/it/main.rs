@@ -27,6 +27,7 @@ mod dashboard_tasks;
 mod detached;
 mod documented;
 mod durability;
+mod edit_loop;
 mod elastic_logs;
 mod everyday;
 mod failover;

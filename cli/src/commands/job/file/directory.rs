@@ -85,10 +85,9 @@ impl JobDirectoryArgs {
     }
 }
 
-/// The names of the jobs of the array `name`. Empty if that is not an array.
-pub(super) async fn members(api: &Api, name: &str) -> Result<Vec<String>, Error> {
-    let jobs = as_array(api, &name.parse()?).await?;
-    Ok(jobs.into_iter().map(|job| job.name).collect())
+/// The jobs of the array `name`. Empty if that is not an array.
+pub(super) async fn members(api: &Api, name: &str) -> Result<Vec<Job>, Error> {
+    Ok(as_array(api, &name.parse()?).await?)
 }
 
 /// The IDs of the directories in which a job's results may be.
@@ -106,7 +105,7 @@ async fn refuse_array(api: &Api, name: &str) -> Result<(), Error> {
         None => Ok(()),
         Some(first) => Err(Error::failure(format!(
             "{name} is an array or a set; name one of its jobs, such as {}, or download the files of all with `trainyard job file get`",
-            last_segment(first)
+            last_segment(&first.name)
         ))),
     }
 }

@@ -2,9 +2,11 @@
 //! final name only when it is complete.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
+use trainyard_proto::v1::Job;
+use trainyard_shared::job::accessors::split_number;
 use trainyard_shared::text::file_name::decode;
 
 use super::directory::{JobDirectoryArgs, below, members, result_directories};
@@ -12,12 +14,13 @@ use crate::api::errors::is_not_found;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::note;
+use crate::output::ordered;
 use crate::output::text::last_segment;
 use crate::storage::download::download;
 use crate::storage::pattern;
 use crate::storage::selection::Selection;
 use crate::storage::source::{JobDirectory, argument, join};
-use trainyard_shared::job::accessors::split_number;
+use crate::wait::interruptible;
 
 #[derive(Debug, Args)]
 pub(crate) struct GetArgs {
@@ -50,34 +53,59 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
     if asked.is_empty() {
         asked.push(String::new());
     }
-    let mut job = args.place.select(context).await?;
+    let job = args.place.select(context).await?;
     let members = members(&job.api, &job.top.name).await?;
-    if members.is_empty() {
-        return get(&job, &asked, may_search, &args.to, args.ignore_times).await;
+    let Some(first) = members
+        .iter()
+        .find(|member| !member.attempts.is_empty())
+        .or(members.first())
+    else {
+        let (directory, selection) = find(&job, &asked, may_search).await?;
+        mention_directory(&job.top.name, &job, &directory);
+        return download(&directory, selection, &args.to, args.ignore_times).await;
+    };
+    let of_member = |directory: &JobDirectory, member: &Job| {
+        let mut directory = directory.clone();
+        directory.top.name.clone_from(&member.name);
+        directory
+    };
+    // The jobs of a sweep have their results in the same directory, so that is tried first.
+    let mut usual = None;
+    if may_search && let Ok((directory, _)) = find(&of_member(&job, first), &asked, true).await {
+        mention_directory(&job.top.name, &job, &directory);
+        usual = Some(directory);
     }
-    let mut failed = 0;
-    for member in &members {
-        job.top.name.clone_from(member);
-        // A continuation has the directory of the job whose place it took.
-        let id = last_segment(member);
-        let place = split_number(id).map_or(id, |(first, _)| first);
-        match get(
-            &job,
-            &asked,
-            may_search,
-            &args.to.join(place),
-            args.ignore_times,
-        )
-        .await
+    let visit = async |member: &Job| {
+        let likely = usual.as_ref().map(|usual| of_member(usual, member));
+        let (directory, selection) = if let Some(likely) = likely
+            && let Ok(Ok(selection)) = select(&likely, &asked).await
         {
+            (likely, selection)
+        } else {
+            let found = find(&of_member(&job, member), &asked, may_search).await?;
+            mention_directory(&member.name, &job, &found.0);
+            found
+        };
+        // A continuation has the directory of the job whose place it took.
+        let id = last_segment(&member.name);
+        let to = args
+            .to
+            .join(split_number(id).map_or(id, |(first, _)| first));
+        download(&directory, selection, &to, args.ignore_times).await
+    };
+    let mut failed = 0;
+    let conclude = |member: &Job, result| {
+        match result {
             Ok(()) => {}
             Err(Error::Interrupted) => return Err(Error::Interrupted),
             Err(error) => {
-                note(&format!("{}: {error}", last_segment(member)));
+                note(&format!("{}: {error}", last_segment(&member.name)));
                 failed += 1;
             }
         }
-    }
+        Ok(())
+    };
+    interruptible(ordered::each(&members, visit, conclude)).await?;
     match failed {
         0 => Ok(()),
         _ => Err(Error::failure(format!(
@@ -87,18 +115,26 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
     }
 }
 
-/// Downloads the files of one job. With `may_search`, files that are not among the logs come from
-/// the one directory that has them.
-async fn get(
+fn mention_directory(name: &str, asked: &JobDirectory, found: &JobDirectory) {
+    let id = &found.top.output_directory_id;
+    if *id != asked.top.output_directory_id {
+        note(&format!(
+            "{}: downloading from the directory {id}",
+            last_segment(name)
+        ));
+    }
+}
+
+/// Selects the files of one job. With `may_search`, files that are not among the logs come from the
+/// one directory that has them.
+async fn find(
     job: &JobDirectory,
     asked: &[String],
     may_search: bool,
-    to: &Path,
-    ignore_times: bool,
-) -> Result<(), Error> {
+) -> Result<(JobDirectory, Selection), Error> {
     let (name, own) = (&job.top.name, &job.top.output_directory_id);
     let problem = match select(job, asked).await {
-        Ok(Ok(selection)) => return download(job, selection, to, ignore_times).await,
+        Ok(Ok(selection)) => return Ok((job.clone(), selection)),
         Ok(Err(missing)) => format!(
             "{name} has no {missing} in the directory {}",
             join(own, &job.top.directory)
@@ -121,13 +157,9 @@ async fn get(
     }
     if may_search
         && found.len() == 1
-        && let Some((id, other, selection)) = found.pop()
+        && let Some((_, other, selection)) = found.pop()
     {
-        note(&format!(
-            "{}: downloading from the directory {id}",
-            last_segment(name)
-        ));
-        return download(&other, selection, to, ignore_times).await;
+        return Ok((other, selection));
     }
     let flags: Vec<String> = found.iter().map(|(id, ..)| format!("-d {id}")).collect();
     let remedy = if flags.is_empty() {

@@ -4,6 +4,8 @@
 //! With a prefix, a line is printed as a terminal would finally show it; until then,
 //! [`Lines::picture`] returns some of the frames.
 
+use trainyard_shared::text::search::Needle;
+
 /// Longest line that is kept together; a longer one is cut, so that a file without line feeds
 /// cannot fill the memory.
 const MAX_LINE_BYTES: usize = 64 * 1024;
@@ -15,8 +17,8 @@ const MAX_REST: u32 = 10;
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     prefix: String,
-    /// The text that lines must contain, in lower case.
-    only: Option<String>,
+    /// The text that lines must contain.
+    only: Option<Needle>,
     /// The line as a terminal would show it now.
     pending: Vec<u8>,
     /// After a carriage return, the next byte restarts the line unless it is a line feed.
@@ -39,7 +41,7 @@ impl Lines {
 
     /// Keeps only lines that contain this text, ignoring case.
     pub(crate) fn only(mut self, text: Option<&str>) -> Self {
-        self.only = text.map(str::to_lowercase);
+        self.only = text.map(Needle::new);
         self
     }
 
@@ -74,6 +76,14 @@ impl Lines {
         ready
     }
 
+    /// As [`Self::push`], for a message of a stream from which the node may leave out lines.
+    pub(crate) fn push_after(&mut self, skipped_lines: Option<u64>, data: &[u8]) -> Vec<u8> {
+        if skipped_lines.is_none() {
+            return self.push(data);
+        }
+        [self.finish(), self.push(data)].concat()
+    }
+
     /// Called once a second. Returns a progress bar's current frame, if it has changed and is due.
     pub(crate) fn picture(&mut self) -> Vec<u8> {
         let is_wanted = self.is_wanted();
@@ -101,11 +111,7 @@ impl Lines {
 
     /// Whether the current line matches the filter.
     fn is_wanted(&self) -> bool {
-        let Some(only) = &self.only else {
-            return true;
-        };
-        let line = String::from_utf8_lossy(&self.pending);
-        line.to_lowercase().contains(only.as_str())
+        (self.only.as_ref()).is_none_or(|only| only.is_in(&self.pending))
     }
 
     fn take_line(&mut self, ready: &mut Vec<u8>) {

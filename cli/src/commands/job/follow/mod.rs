@@ -22,7 +22,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
-use trainyard_proto::v1::{Attempt, AttemptPhase, ExecutionState, Job, ListJobFilesRequest};
+use trainyard_proto::v1::{
+    Attempt, AttemptPhase, ExecutionState, Job, ListJobFilesRequest, StreamLogsRequest,
+};
 use trainyard_shared::job::accessors::{former_nodes, has_ended};
 use trainyard_shared::names::JobName;
 
@@ -368,7 +370,11 @@ impl Follow {
         };
         cursor.pump = Some(self.pumps.spawn(pump(
             self.api.clone(),
-            self.name.to_string(),
+            StreamLogsRequest {
+                name: self.name.to_string(),
+                containing: self.only.clone().unwrap_or_default(),
+                ..StreamLogsRequest::default()
+            },
             key.clone(),
             cursor.epoch,
             start,
@@ -445,10 +451,10 @@ impl Follow {
             return Ok(());
         };
         match event {
-            Event::Data(offset, data) => {
-                cursor.offset = offset.saturating_add(data.len() as u64);
+            Event::Data(chunk) => {
+                cursor.offset = chunk.offset.saturating_add(chunk.data.len() as u64);
                 if let Some(Some((label, lines))) = self.files.get_mut(&key) {
-                    let ready = lines.push(&data);
+                    let ready = lines.push_after(chunk.skipped_lines, &chunk.data);
                     label.write(&mut self.console, &ready)?;
                 }
             }

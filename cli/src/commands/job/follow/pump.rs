@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
-use trainyard_proto::v1::StreamLogsRequest;
+use trainyard_proto::v1::{StreamLogsRequest, StreamLogsResponse};
 use trainyard_runtime::rpc::overload::is_refused_for;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
@@ -21,8 +21,8 @@ pub(super) type Key = (u32, String);
 /// What happens to a file.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// Its next bytes, and their offset. The first event has only the offset.
-    Data(u64, Vec<u8>),
+    /// Its next bytes. The first event has only their offset.
+    Data(StreamLogsResponse),
     /// All of it has been sent.
     End,
     /// All that reached the share has been sent. Its node may have had more.
@@ -36,11 +36,11 @@ pub(super) enum Event {
 /// An event with its file, and the epoch of the file's writer.
 pub(super) type Message = (Key, u64, Event);
 
-/// Sends a file from `start` to its end. Once `ended` is true, a missing file is no longer waited
-/// for.
+/// Sends a file from `start` to its end. `search` has the job and any text to find. Once `ended` is
+/// true, a missing file is no longer waited for.
 pub(super) async fn pump(
     api: Api,
-    job: String,
+    search: StreamLogsRequest,
     key: Key,
     epoch: u64,
     start: Start,
@@ -48,17 +48,20 @@ pub(super) async fn pump(
     mut ended: watch::Receiver<bool>,
 ) {
     let mut request = StreamLogsRequest {
-        name: job,
         file: key.1.clone(),
         attempt: key.0,
         follow: true,
-        ..StreamLogsRequest::default()
+        ..search
     };
     // If the offset is unknown, read the whole file rather than skip a part.
     request.offset = start.offset(&api, &request).await.unwrap_or(0);
     // Fails only if the printer has stopped, which aborts this task.
     let send = async |event| drop(events.send((key.clone(), epoch, event)).await);
-    send(Event::Data(request.offset, Vec::new())).await;
+    let first = StreamLogsResponse {
+        offset: request.offset,
+        ..StreamLogsResponse::default()
+    };
+    send(Event::Data(first)).await;
     let (mut any, mut is_delayed, mut is_copy) = (false, false, false);
     loop {
         let was_ended = *ended.borrow();
@@ -68,7 +71,7 @@ pub(super) async fn pump(
                 Ok(Some(chunk)) => {
                     (any, is_delayed, is_copy) = (true, false, chunk.may_be_incomplete);
                     request.offset = chunk.offset.saturating_add(chunk.data.len() as u64);
-                    send(Event::Data(chunk.offset, chunk.data.into())).await;
+                    send(Event::Data(chunk)).await;
                 }
                 Ok(None) if is_copy => return send(Event::EndOfCopy).await,
                 Ok(None) => return send(Event::End).await,

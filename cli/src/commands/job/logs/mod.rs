@@ -16,7 +16,9 @@ use trainyard_proto::v1::{
     ListJobFilesResponse, StreamLogsRequest,
 };
 use trainyard_runtime::rpc::overload::is_refused_for;
-use trainyard_shared::job::accessors::{all_parts, former_nodes, has_ended, output_warnings_of};
+use trainyard_shared::job::accessors::{
+    all_parts, former_nodes, has_ended, output_warnings_of, short_name,
+};
 use trainyard_shared::names::JobName;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
@@ -34,6 +36,7 @@ use crate::args::job_name::{NameArg, flags};
 use crate::context::Context;
 use crate::error::{Error, INTERRUPTED};
 use crate::output::console::{Console, note};
+use crate::output::ordered;
 use crate::output::text::copy_notice;
 use crate::wait::interruptible;
 use start::Start;
@@ -67,6 +70,12 @@ pub(crate) struct LogsArgs {
 }
 
 impl LogsArgs {
+    /// The text that the node searches for. With `--tail`, the lines are counted here.
+    fn containing(&self) -> String {
+        let text = self.grep.clone().filter(|_| self.tail.is_none());
+        text.unwrap_or_default()
+    }
+
     fn start(&self) -> Start {
         match (self.tail, self.since) {
             (Some(lines), _) => Start::Lines(lines),
@@ -81,7 +90,8 @@ pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error>
     let api = context.api()?;
     let members = as_array(&api, &name).await?;
     if members.is_empty() {
-        return print(api, name, args).await;
+        let job = api.get_job(name.as_str()).await?;
+        return print(api, job, args).await;
     }
     if args.follow && args.file.is_none() && !members.iter().all(has_ended) {
         let attempts = args.attempt.map_or(Attempts::Latest, Attempts::Only);
@@ -89,37 +99,38 @@ pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error>
         let names = Vec::from_iter(members.into_iter().map(|job| job.name));
         return interruptible(group::run(&api, &names, options, args.grep.as_deref())).await;
     }
-    let mut status = 0;
-    for member in members {
-        let Ok(name) = member.name.parse() else {
-            continue;
-        };
-        note(&format!(
-            "==> {} <==",
-            trainyard_shared::job::accessors::short_name(&member)
-        ));
-        if member.attempts.is_empty() && (!args.follow || has_ended(&member)) {
-            note(&format!("no logs; the job is {}", shown_state(&member)));
-            continue;
+    let visit = async |member: &Job| {
+        note(&format!("==> {} <==", short_name(member)));
+        if member.attempts.is_empty() && (!args.follow || has_ended(member)) {
+            note(&format!("no logs; the job is {}", shown_state(member)));
+            return Ok(0);
         }
-        match print(api.clone(), name, args).await {
-            Ok(code) if code == INTERRUPTED => return Ok(code),
-            Ok(code) => status = status.max(code),
+        if !args.follow || has_ended(member) {
+            return print(api.clone(), member.clone(), args).await;
+        }
+        ordered::until_first().await;
+        print(api.clone(), api.get_job(&member.name).await?, args).await
+    };
+    let mut status = 0;
+    let conclude = |_: &Job, result: Result<u8, Error>| {
+        status = match result {
+            Ok(INTERRUPTED) => return Err(Error::Interrupted),
+            Ok(code) => status.max(code),
             Err(error @ (Error::Interrupted | Error::Output(_))) => return Err(error),
             Err(error) => {
                 error.print();
-                status = error.exit_status();
+                error.exit_status()
             }
-        }
-    }
+        };
+        Ok(())
+    };
+    interruptible(ordered::each(&members, visit, conclude)).await?;
     Ok(status)
 }
 
 /// Prints the logs of one job.
-async fn print(api: Api, name: JobName, args: &LogsArgs) -> Result<u8, Error> {
-    let mut console = Console::standard();
-
-    let mut job = api.get_job(name.as_str()).await?;
+async fn print(api: Api, mut job: Job, args: &LogsArgs) -> Result<u8, Error> {
+    let (name, mut console) = (job.name.parse::<JobName>()?, Console::standard());
     let follows = args.follow && (!has_ended(&job) || job.attempts.is_empty());
     if args.attempt.is_none() && (follows || args.file.is_some()) {
         mention_earlier_attempts(&job, &mut console);
@@ -170,6 +181,7 @@ async fn print_file(
         file: file.to_owned(),
         follow: args.follow,
         attempt: args.attempt.unwrap_or(0),
+        containing: args.containing(),
         ..StreamLogsRequest::default()
     };
     request.offset = args.start().offset(api, &request).await?;
@@ -197,7 +209,7 @@ async fn print_some(
         copy = chunk.may_be_incomplete.then_some(chunk.file);
         let data = tail::take_lines(&chunk.data, &mut left);
         match text {
-            Some(_) => console.out(&lines.push(data))?,
+            Some(_) => console.out(&lines.push_after(chunk.skipped_lines, data))?,
             None => console.out(data)?,
         }
         if left == 0 {
@@ -236,6 +248,7 @@ async fn print_present(
             name: name.to_string(),
             file,
             attempt: attempt.number,
+            containing: args.containing(),
             ..StreamLogsRequest::default()
         },
         start: args.start(),
@@ -255,7 +268,7 @@ async fn print_present(
         if skipped.contains(&file) {
             continue;
         }
-        let write = |data: &[u8]| label.write(console, &lines.push(data));
+        let write = |skipped, data: &[u8]| label.write(console, &lines.push_after(skipped, data));
         match read_present(api, request, start, args.tail, write).await {
             Ok(true) => copies.push(file),
             Ok(false) => {}
@@ -315,7 +328,7 @@ async fn read_present(
     mut request: StreamLogsRequest,
     start: Start,
     tail: Option<usize>,
-    mut write: impl FnMut(&[u8]) -> Result<(), Error>,
+    mut write: impl FnMut(Option<u64>, &[u8]) -> Result<(), Error>,
 ) -> Result<bool, Error> {
     request.offset = start.offset(api, &request).await?;
     let mut chunks = api.client().stream_logs(request);
@@ -326,7 +339,10 @@ async fn read_present(
         && let Some(chunk) = chunks.message().await?
     {
         may_be_incomplete = chunk.may_be_incomplete;
-        write(tail::take_lines(&chunk.data, &mut left))?;
+        write(
+            chunk.skipped_lines,
+            tail::take_lines(&chunk.data, &mut left),
+        )?;
     }
     Ok(may_be_incomplete)
 }

@@ -40,6 +40,7 @@ pub(super) async fn interleave(
     };
     let mut request = logs[0].request.clone();
     request.file.insert_str(0, ORDER_PREFIX);
+    request.containing.clear();
     let start = match logs[0].start {
         // The record has a line for each change between the logs, also in the middle of a line.
         Start::Lines(lines) => Start::Lines(lines.saturating_mul(8)),
@@ -73,6 +74,10 @@ pub(super) async fn interleave(
                         return Ok(true);
                     };
                     (*offset, *unread) = (chunk.offset, chunk.data);
+                    if chunk.skipped_lines.is_some() {
+                        log.start = Start::Offset(*offset);
+                        log.label.write(console, &log.lines.finish())?;
+                    }
                     continue;
                 }
                 let data = unread.split_to(unread.len().min((end - *offset) as usize));

@@ -65,6 +65,7 @@ pub(crate) async fn begin(
         file,
         offset: 0,
         follow: false,
+        containing: String::new(),
         ..request.clone()
     };
     match timeout(RECORDS_TIMEOUT, read(api, wanted)).await {

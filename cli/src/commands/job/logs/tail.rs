@@ -16,6 +16,7 @@ pub(crate) async fn begin(
     let mut chunks = api.client().stream_logs(StreamLogsRequest {
         tail_lines: Some(lines as u64),
         follow: false,
+        containing: String::new(),
         ..request.clone()
     });
     match chunks.message().await {

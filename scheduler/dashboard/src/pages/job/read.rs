@@ -62,9 +62,10 @@ pub(super) async fn bytes(
     from: u64,
     length: u64,
 ) -> Result<Vec<u8>, Status> {
+    let mut request = wanted.request(job, from, false);
+    request.end_offset = from.saturating_add(length);
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     in_time(async {
-        let request = wanted.request(job, from, false);
         let mut pieces = calls.jobs().stream_logs(request).await?.into_inner();
         let mut data = Vec::new();
         while data.len() < length

@@ -2,6 +2,7 @@
 //! are ignored. Pure.
 
 use trainyard_shared::text::escape::without_terminal_codes;
+use trainyard_shared::text::search::Needle;
 
 /// A longer line is searched in parts of about this size.
 const LONGEST_LINE: usize = 64 << 10;
@@ -28,28 +29,13 @@ pub(super) struct Match {
 
 #[derive(Debug)]
 pub(super) struct Scanner {
-    wanted: String,
+    wanted: Needle,
     /// Everything before this has been searched.
     pub(super) at: Position,
     /// The bytes that follow `at`.
     rest: Vec<u8>,
     pub(super) found: Vec<Match>,
     most: usize,
-}
-
-/// Lower case with the same offsets, so the few letters whose lower case has another length stay as
-/// they are.
-fn fold(text: &str) -> String {
-    if text.is_ascii() {
-        return text.to_ascii_lowercase();
-    }
-    let lower = |c: char| {
-        c.to_lowercase()
-            .next()
-            .filter(|it| it.len_utf8() == c.len_utf8())
-            .unwrap_or(c)
-    };
-    text.chars().map(lower).collect()
 }
 
 fn plain(data: &[u8]) -> String {
@@ -64,7 +50,7 @@ impl Scanner {
     /// Starts at `at`, and stops after `most` matches.
     pub(super) fn new(wanted: &str, at: Position, most: usize) -> Self {
         Self {
-            wanted: fold(wanted),
+            wanted: Needle::new(wanted),
             at,
             rest: Vec::new(),
             found: Vec::new(),
@@ -83,12 +69,21 @@ impl Scanner {
             self.search(end + 1);
         }
         if self.rest.len() > LONGEST_LINE && !self.is_full() {
-            let kept = if fold(&plain(&self.rest)).contains(&self.wanted) {
+            let kept = if self.wanted.is_in(&self.rest) {
                 0
             } else {
                 OVERLAP
             };
             self.search(self.rest.len() - kept);
+        }
+    }
+
+    /// Continues at `offset`, after so many lines without a match.
+    pub(super) fn skip(&mut self, offset: u64, lines: u64) {
+        self.finish();
+        if !self.is_full() {
+            self.at.offset = offset;
+            self.at.line = self.at.line.saturating_add(lines);
         }
     }
 
@@ -100,7 +95,7 @@ impl Scanner {
     fn search(&mut self, length: usize) {
         let lines: Vec<u8> = self.rest.drain(..length).collect();
         // Most blocks have no match, and are not split into lines.
-        if !self.is_full() && !fold(&plain(&lines)).contains(&self.wanted) {
+        if !self.is_full() && !self.wanted.is_in(&lines) {
             return self.pass(&lines);
         }
         for line in lines.split_inclusive(ends_line) {
@@ -121,8 +116,9 @@ impl Scanner {
     }
 
     fn excerpt(&self, line: &str) -> Option<[String; 3]> {
-        let (before, rest) = line.split_at_checked(fold(line).find(&self.wanted)?)?;
-        let (matched, after) = rest.split_at_checked(self.wanted.len())?;
+        let found = self.wanted.find(line)?;
+        let (before, rest) = line.split_at_checked(found.start)?;
+        let (matched, after) = rest.split_at_checked(found.len())?;
         let before = match before.char_indices().nth_back(CONTEXT.0) {
             Some((at, _)) => format!("…{}", before.get(at..)?),
             None => before.to_owned(),

@@ -84,7 +84,7 @@ pub(crate) async fn search(
         let mut scanner = Scanner::new(text, at, MATCHES - found.len());
         let stop = match timeout_at(
             deadline,
-            scan(&calls, &job, &wanted.of_file(file), &mut scanner),
+            scan(&calls, &job, &wanted.of_file(file), text, &mut scanner),
         )
         .await
         {
@@ -147,14 +147,19 @@ async fn scan(
     calls: &Calls,
     job: &str,
     file: &FileQuery,
+    text: &str,
     scanner: &mut Scanner,
 ) -> Result<(), Status> {
     let _turn = SEARCHES.acquire().await;
-    let request = file.request(job, scanner.at.offset, false);
+    let mut request = file.request(job, scanner.at.offset, false);
+    text.clone_into(&mut request.containing);
     let mut pieces = calls.jobs().stream_logs(request).await?.into_inner();
     while !scanner.is_full()
         && let Some(piece) = pieces.message().await?
     {
+        if let Some(lines) = piece.skipped_lines {
+            scanner.skip(piece.offset, lines);
+        }
         scanner.take(&piece.data);
         tokio::task::yield_now().await;
     }

@@ -13,6 +13,7 @@ use trainyard_proto::v1::{ReadNodeFileRequest, Role, StreamLogsRequest, StreamLo
 use trainyard_runtime::daemon::spawn;
 use trainyard_runtime::rpc::overload;
 use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
+use trainyard_shared::text::search;
 
 use super::locate::{self, FileCandidates, FileLocation, Reader, Source};
 use super::request::{RequestedFile, list_command, removal};
@@ -47,6 +48,10 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
         &request.directory,
         &request.file,
     )?;
+    if request.containing.len() > search::MAX_BYTES {
+        let text = format!("must have at most {} bytes", search::MAX_BYTES);
+        return Err(status::invalid_field("containing", text));
+    }
     open_streams::require(&context, Need::Role(Role::Reader), &request.name)?;
     workdir::resolve(&context, &request.name, &mut wanted)?;
     let (subscription, uid) = context.subscribe_to_job(&request.name)?;
@@ -59,6 +64,8 @@ pub fn stream(context: Arc<Context>, request: &StreamLogsRequest) -> Result<LogS
         attempt: request.attempt,
         offset: request.offset,
         tail_lines: request.tail_lines,
+        containing: request.containing.clone(),
+        end_offset: request.end_offset,
         follow: request.follow,
         verify: request.verify,
         failing: None,
@@ -91,6 +98,8 @@ struct Relay {
     offset: u64,
     /// Until a node has responded.
     tail_lines: Option<u64>,
+    containing: String,
+    end_offset: u64,
     follow: bool,
     verify: bool,
     /// Since when no agent has answered, and the next pause.
@@ -328,6 +337,8 @@ impl Relay {
             file: found.file.clone(),
             offset: self.offset,
             tail_lines: self.tail_lines,
+            containing: self.containing.clone(),
+            end_offset: self.end_offset,
             follow: self.follow && found.alive,
             verify: self.verify && !self.follow,
             other_attempt: reader.other_attempt,
@@ -356,7 +367,7 @@ impl Relay {
             if self.tail_lines.take().is_some() && chunk.is_tail {
                 self.offset = chunk.offset;
             }
-            if chunk.after_gap {
+            if chunk.after_gap || chunk.skipped_lines.is_some() {
                 self.offset = self.offset.max(chunk.offset);
             }
             if chunk.offset != self.offset {
@@ -373,6 +384,7 @@ impl Relay {
                 after_gap: chunk.after_gap,
                 check: chunk.check,
                 is_tail: chunk.is_tail,
+                skipped_lines: chunk.skipped_lines,
                 may_be_incomplete: reader.may_be_incomplete,
                 attempt: found.attempt,
                 file: found.file.clone(),

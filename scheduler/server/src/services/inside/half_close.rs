@@ -7,11 +7,12 @@
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 use trainyard_proto::v1::{
     ExecRequest, ExecResponse, ForwardRequest, ForwardResponse, InputEnd, StepEvent, StepInput,
     StepRequest, StorageRequest, StorageResponse, exec_request, step_event, step_request,
 };
+use trainyard_runtime::rpc::budget;
 
 /// Tonic reports a cancelled request as a half-close, and drops its response a moment later. A
 /// command must not take truncated input for complete.
@@ -26,6 +27,11 @@ pub(super) trait ClientMessage: Sized + Send + 'static {
         None
     }
 
+    /// The error for a client whose messages can no longer be read.
+    fn refusal(error: Status) -> Status {
+        error
+    }
+
     /// What the agent waits for after this response, before it ends the stream.
     fn confirmation(_: &Self::Response) -> Option<Self> {
         None
@@ -38,6 +44,11 @@ impl ClientMessage for ForwardRequest {
 
 impl ClientMessage for StorageRequest {
     type Response = StorageResponse;
+
+    /// An upload resumes.
+    fn refusal(error: Status) -> Status {
+        budget::as_overload(error)
+    }
 }
 
 impl ClientMessage for ExecRequest {
@@ -66,14 +77,17 @@ impl ClientMessage for StepRequest {
     }
 }
 
-/// `confirmation` closes when the response has ended, or the client has left.
+/// `confirmation` closes when the response has ended, or the client has left. `refused` gets
+/// the reason if the client's messages cannot be read.
 pub(super) async fn pass<Q: ClientMessage, N>(
     mut from: Streaming<Q>,
     wrap: fn(Q) -> N,
     to: mpsc::Sender<N>,
     mut confirmation: mpsc::Receiver<Q>,
+    refused: mpsc::Sender<Status>,
 ) -> Option<()> {
-    while let Some(message) = from.message().await.ok()? {
+    let refuse = |error| refused.try_send(Q::refusal(error));
+    while let Some(message) = from.message().await.map_err(refuse).ok()? {
         to.send(wrap(message)).await.ok()?;
     }
     let input_end = Q::input_end()?;

@@ -215,8 +215,9 @@ impl Inside {
         // There is room.
         let _ = to.send(first).await;
         let (confirm, confirmation) = mpsc::channel(1);
+        let (refused, mut refusal) = mpsc::channel(1);
         spawn::spawn(async move {
-            half_close::pass(rest, wrap, to, confirmation).await;
+            half_close::pass(rest, wrap, to, confirmation, refused).await;
         });
         let messages = ReceiverStream::new(messages);
         let answers = call(channel, messages).await;
@@ -230,9 +231,14 @@ impl Inside {
             let _hangup = hangup;
             loop {
                 let answer = tokio::select! {
-                    answer = answers.message() => answer,
+                    biased;
+                    Some(error) = refusal.recv() => {
+                        let _ = sender.send(Err(error)).await;
+                        return;
+                    }
                     () = sender.closed() => return,
                     () = context.stopping.cancelled() => Err(status::stopping()),
+                    answer = answers.message() => answer,
                 };
                 let (answer, last) = match answer {
                     Ok(Some(answer)) => {

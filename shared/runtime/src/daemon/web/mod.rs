@@ -40,6 +40,8 @@ const MAX_CONNECTIONS: usize = 512;
 const MAX_HEADERS: usize = 32 * 1024;
 /// Requests at a time on one connection.
 const MAX_STREAMS: u32 = 64;
+/// How much of the requests of one connection may be buffered unread.
+const WINDOW_BYTES: u32 = 256 << 10;
 /// Timeout for the handshake and the first request.
 const FIRST_REQUEST: Duration = Duration::from_secs(10);
 /// Timeout for an idle connection and for reading headers. It exceeds the usual scrape interval, so
@@ -139,7 +141,7 @@ where
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(IDLE)
-        .initial_connection_window_size(crate::rpc::http2::REQUEST_WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
         .max_header_list_size(u32::try_from(MAX_HEADERS).unwrap_or(u32::MAX))
         .max_concurrent_streams(MAX_STREAMS);
     let serving = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));

@@ -219,7 +219,8 @@ impl Reader<'_> {
         let mut reading = CurveBuilder::new(source);
         for &(offset, length) in sections {
             reading.jump(offset);
-            let request = wanted.request(&self.job.name, offset, false);
+            let mut request = wanted.request(&self.job.name, offset, false);
+            request.end_offset = offset + length;
             let mut pieces = client.stream_logs(request).await?.into_inner();
             while reading.offset < offset + length
                 && let Some(piece) = pieces.message().await?

@@ -67,7 +67,7 @@ def install_package(home: Path) -> None:
 def sign_in(site: Site, home: Path) -> None:
     config = home / ".config/trainyard"
     files.make_directory(config)
-    files.write(config / "ca.pem", (site.directory / ADMIN / ".config/trainyard/ca.pem").read_bytes())
+    files.write(config / "ca.pem", next((site.directory / ADMIN).rglob("ca.pem")).read_bytes())
     token = site.run(USER, "trainyard token create").strip()
     files.write(config / "config.toml", f'servers = ["127.0.0.1:7401"]\ntoken = "{token}"\n'.encode())
     (config / "config.toml").chmod(0o600)

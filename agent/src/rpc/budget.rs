@@ -18,8 +18,8 @@ pub(crate) fn charge(budget: &Budget, mut request: Request<Body>) -> Request<Bod
         // These act for many users, whose stalled shells or steps must not keep logs and witnesses
         // from working.
         Some(role @ (Role::Member(_) | Role::Node(_))) => {
-            let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-            budget.for_client(format!("{role}/{service}"), MAX_MESSAGE_BYTES)
+            let method = request.uri().path();
+            budget.for_client(format!("{role}{method}"), MAX_MESSAGE_BYTES)
         }
         // No service accepts them.
         Some(Role::Client(_)) | None => budget.for_anonymous(String::new()),

@@ -98,6 +98,20 @@ pub struct Charge {
 }
 
 impl Charge {
+    /// A charge for the flow-control window of this stream. A client's windows have a share of
+    /// their own, so that a few uploads do not keep out its other requests.
+    pub(super) fn window(&self) -> Result<Self, Status> {
+        let mut window = Self {
+            pool: Arc::clone(&self.pool),
+            client: format!("{} windows", self.client),
+            bytes: 0,
+            is_started: true,
+            ..*self
+        };
+        window.set(self.window_bytes)?;
+        Ok(window)
+    }
+
     /// Sets how many bytes of its body the request holds.
     ///
     /// # Errors

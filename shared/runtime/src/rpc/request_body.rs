@@ -139,10 +139,8 @@ impl RequestBody {
                 return Ok(());
             };
             let bytes = (message.len() + QUEUE_ENTRY_BYTES).min(READ_AHEAD_BYTES);
-            if room.available_permits() < bytes {
-                self.charge
-                    .set(self.largest + self.queued + self.charge.window_bytes)?;
-            }
+            let must_wait = room.available_permits() < bytes;
+            let _window = must_wait.then(|| self.charge.window()).transpose()?;
             let Ok(permit) = Arc::clone(&room).acquire_many_owned(bytes as u32).await else {
                 return Ok(());
             };
@@ -309,7 +307,7 @@ mod tests {
     }
     #[tokio::test(start_paused = true)]
     async fn only_a_stream_that_outruns_its_service_is_charged_for_its_window() {
-        let mut budget = Budget::new(16);
+        let mut budget = Budget::new(24);
         budget.window_bytes = 8 << 20;
         let stream = |messages| {
             let sent = framed(0, &[0; 60_000]).repeat(messages);
@@ -322,6 +320,8 @@ mod tests {
         settle().await;
         let refused = stream(10);
         settle().await;
+        let other = request(&budget, &framed(0, b"a"), true);
+        other.unary().await.unwrap();
         let error = refused.collect().await.unwrap_err();
         assert!(overload::delay(&error).is_none(), "{error}");
         assert!(overload::delay(&crate::rpc::budget::as_overload(error)).is_some());

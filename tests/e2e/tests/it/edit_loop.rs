@@ -49,7 +49,9 @@ fn a_context_sends_its_changes_and_the_job_gets_all_of_it() {
             &format!("cd .trainyard/contexts/*; {script}"),
         )
     };
-    in_store("for f in *.tar; do printf damage | dd of=$f bs=1 seek=20000 conv=notrunc; done");
+    in_store(
+        "ls -ct | tail -n +2 | xargs rm; printf damage | dd of=$(ls) bs=1 seek=20000 conv=notrunc",
+    );
     sends("echo 333 >main", "34 kB");
     in_store("rm *.tar");
     sends("echo 4444 >main", "2.1 MB");
@@ -118,8 +120,10 @@ fn a_sweep_is_printed_in_order_searched_on_its_node_and_downloaded() {
     let back = cluster.open_folder("back").unwrap();
     let rest = ["-n", "lr", "loss", "--to", back.to_str().unwrap()];
     let get = cluster.attempt(in_experiment(&["job", "file", "get"], &rest));
+    let get = get.unwrap();
     let missing = ["lr-7 has no file loss", "1 of the array's 30 jobs"];
-    get.unwrap().refused(1, &missing).unwrap();
+    let is_said = missing.iter().all(|text| get.stderr.contains(text));
+    assert!(get.status == 1 && is_said, "{get:?}");
     for i in (0..30).filter(|i| *i != 7) {
         let loss = fs::read_to_string(back.join(format!("lr-{i}/loss")));
         assert_eq!(loss.unwrap(), format!("{i}\n"));

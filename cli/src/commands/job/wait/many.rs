@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::output::text::last_segment;
 use crate::wait::{WaitCondition, until};
 
-/// Up to this many jobs of an experiment are fetched individually. More are listed.
+/// Up to this many jobs of an experiment are fetched individually, at once. More are listed.
 const FEW: usize = 20;
 /// Most jobs of one page.
 const MAX_PAGE: usize = 1_000;
@@ -148,11 +148,14 @@ pub(crate) async fn fetch(
             list(api, parent_of(parent), &names, &mut found).await?;
             continue;
         }
-        for name in names {
-            let job = match api.get_job(name).await {
-                Ok(job) => Some(job),
+        let get = |name: &String| {
+            let (api, name) = (api.clone(), name.clone());
+            tokio::spawn(async move { api.get_job(&name).await })
+        };
+        for (request, name) in Vec::from_iter(names.into_iter().map(|name| (get(name), name))) {
+            let job = match request.await.map_err(Error::failure)? {
                 Err(status) if is_not_found(&status) => None,
-                Err(status) => return Err(status.into()),
+                job => Some(job?),
             };
             found.push((name.clone(), job));
         }

@@ -10,6 +10,7 @@ use std::future::poll_fn;
 use std::io::{self, Write};
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use super::merged::Stream;
@@ -35,6 +36,9 @@ tokio::task_local! {
     static HOLD: Hold;
 }
 
+/// Whether the last line of stdout, and of stderr, has no end yet.
+static IS_MID_LINE: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
+
 /// Writes to stdout or stderr, in the order of the current visit, if there is one.
 impl Write for Stream {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
@@ -46,12 +50,12 @@ impl Write for Stream {
                 .extend((held.bytes <= HELD_BYTES).then(|| (*self, data.to_vec())));
             Some(())
         };
-        match (HOLD.try_with(hold).ok().flatten(), *self) {
-            (Some(()), _) => {}
-            (None, Stream::Out) => io::stdout()
-                .write_all(data)
-                .and_then(|()| io::stdout().flush())?,
-            (None, Stream::Err) => io::stderr().write_all(data)?,
+        if let (None, Some(last)) = (HOLD.try_with(hold).ok().flatten(), data.last()) {
+            IS_MID_LINE[*self as usize].store(*last != b'\n', Ordering::Relaxed);
+            match self {
+                Self::Out => (io::stdout().write_all(data)).and_then(|()| io::stdout().flush())?,
+                Self::Err => io::stderr().write_all(data)?,
+            }
         }
         Ok(data.len())
     }
@@ -59,6 +63,16 @@ impl Write for Stream {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Keeps the last line of one visit apart from the first line of the next.
+fn end_lines() -> io::Result<()> {
+    for mut stream in [Stream::Out, Stream::Err] {
+        if IS_MID_LINE[stream as usize].load(Ordering::Relaxed) {
+            stream.write_all(b"\n")?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the caller is a visit that is not yet first.
@@ -150,7 +164,10 @@ pub(crate) async fn each<I, T>(
                     item,
                     state: State::Done(result),
                     ..
-                }) => conclude(item, result)?,
+                }) => {
+                    end_lines()?;
+                    conclude(item, result)?;
+                }
                 _ if running(&visits) == before => return Poll::Pending,
                 _ => {}
             }

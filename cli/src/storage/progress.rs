@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::output::console::note;
 use crate::output::ordered;
 use crate::output::text::{bytes, count, terminal_safe};
 
@@ -58,12 +57,6 @@ impl Progress {
         self.moved.fetch_add(count as u64, Ordering::Relaxed);
         self.skip(count as u64);
     }
-
-    /// Removes the bar, and prints the summary.
-    pub(crate) fn finish(&self, files: usize) {
-        note(&self.summary(files));
-    }
-
     /// Stops the display, and returns the totals.
     pub(crate) fn summary(&self, files: usize) -> String {
         self.stop();

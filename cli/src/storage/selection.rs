@@ -72,6 +72,12 @@ impl Selection {
         &mut self.tally.warnings
     }
 
+    /// Names the download in its summary, among those of other jobs.
+    pub(crate) fn of_job(mut self, name: &str) -> Self {
+        self.tally.label = format!("{name}: ");
+        self
+    }
+
     /// Whether this local path is a selected directory.
     pub(crate) fn has_directory(&self, local: &Path) -> bool {
         self.index.get(local).kind == Some(Kind::Directory)

@@ -13,6 +13,7 @@ use super::progress::Progress;
 use super::spool::Spool;
 use super::warnings::Warnings;
 use crate::error::Error;
+use crate::output::console::note;
 
 /// Concurrent streams.
 const AT_ONCE: usize = 4;
@@ -20,6 +21,8 @@ const AT_ONCE: usize = 4;
 /// What has become of a copy's files so far.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
+    /// What the summary starts with.
+    pub(super) label: String,
     /// Files and links that the destination has now.
     pub(super) copied: usize,
     /// Whether any of them was not there before.
@@ -140,7 +143,7 @@ impl<T> Transfer<T> {
         tally.warnings.print();
         let when = match (tally.failed.0.is_empty(), tally.flawed.0.is_empty()) {
             (true, true) => {
-                self.progress.finish(tally.copied);
+                note(&(tally.label + &self.progress.summary(tally.copied)));
                 return Ok(());
             }
             (true, false) => "the writing has finished",

@@ -83,7 +83,7 @@ fn a_restarted_agent_deletes_the_temporary_files_that_were_waiting() {
 fn a_sweep_is_printed_in_order_searched_on_its_node_and_downloaded() {
     let cluster = site();
     // The second job prints more than is held for a job that is not yet first.
-    let script = "[ $PARAM_I = 1 ] && seq 200000; echo result $PARAM_I; echo Warned $PARAM_I >&2
+    let script = "[ $PARAM_I = 1 ] && seq 200000; echo -n result $PARAM_I; echo Warned $PARAM_I >&2
         [ $PARAM_I = 7 ] || echo $PARAM_I >$TRAINYARD_OUTPUT/loss";
     let rest = [
         "-n",
@@ -121,7 +121,11 @@ fn a_sweep_is_printed_in_order_searched_on_its_node_and_downloaded() {
     let rest = ["-n", "lr", "loss", "--to", back.to_str().unwrap()];
     let get = cluster.attempt(in_experiment(&["job", "file", "get"], &rest));
     let get = get.unwrap();
-    let missing = ["lr-7 has no file loss", "1 of the array's 30 jobs"];
+    let missing = [
+        "lr-7 has no file loss",
+        "lr-8: 1 file, 2 B received",
+        "1 of the array's 30 jobs",
+    ];
     let is_said = missing.iter().all(|text| get.stderr.contains(text));
     assert!(get.status == 1 && is_said, "{get:?}");
     for i in (0..30).filter(|i| *i != 7) {

@@ -91,7 +91,7 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
         let to = args
             .to
             .join(split_number(id).map_or(id, |(first, _)| first));
-        download(&directory, selection, &to, args.ignore_times).await
+        download(&directory, selection.of_job(id), &to, args.ignore_times).await
     };
     let mut failed = 0;
     let conclude = |member: &Job, result| {

@@ -117,7 +117,7 @@ impl Trash {
     }
 
     /// Returns when no deletion is pending.
-    pub(crate) async fn emptied(&self) {
+    pub async fn emptied(&self) {
         let _ = self
             .state
             .subscribe()

@@ -248,10 +248,12 @@ fn tidy_directory(
     let top = beneath::open_root(directory)?;
     if let Ok(home) = beneath::open_without_links(&top, HOME_NAME.as_ref()) {
         // By its descriptor, because the user can replace the directory with a link.
-        let home = PathBuf::from(format!("/proc/self/fd/{}", home.as_raw_fd())); // That path does not show the mounts below it.
-        let has_mounts = !volumes::mounts_below(&directory.join(HOME_NAME))?.is_empty();
-        for cache in CACHES.iter().filter(|_| !has_mounts) {
-            remove_entry(&home.join(cache), bin)?;
+        let home = PathBuf::from(format!("/proc/self/fd/{}", home.as_raw_fd()));
+        for cache in CACHES {
+            // That path does not show the mounts below it.
+            if volumes::mounts_below(&directory.join(HOME_NAME).join(cache))?.is_empty() {
+                remove_entry(&home.join(cache), bin)?;
+            }
         }
     }
     for entry in entries {

@@ -370,7 +370,9 @@ impl Agent {
     pub(crate) async fn finish(&mut self, assignment: &Assignment) -> AttemptNodeStatus {
         let stop = assignment.clone().phase(AttemptPhase::Stop);
         self.desire(&[&stop]).await;
-        self.until(assignment, AttemptNodePhase::Cleaned).await
+        let status = self.until(assignment, AttemptNodePhase::Cleaned).await;
+        self.host.trash.emptied().await;
+        status
     }
 
     /// The agent is gone; its shims are not.

@@ -226,6 +226,8 @@ async fn the_agent_works_on_file_systems_that_an_administrator_mounted() {
     }
     let left = fs::read_dir(place.data().join("jobs")).unwrap();
     let mut left: Vec<_> = left.map(|entry| entry.unwrap().file_name()).collect();
+    // The agent was stopped at once, and may have left a deletion to the next.
+    left.retain(|name| !name.to_string_lossy().starts_with(".trainyard-trash-"));
     left.sort();
     // What the jobs left is kept.
     assert_eq!(left, ["111111112222-1", "111111112222-3", "lost+found"]);

@@ -240,10 +240,10 @@ mod tests {
 
     #[test]
     fn documented_calls_parse() {
-        let document = include_str!("../../../docs/dev/benchmarks.md").replace("\\\n", "");
+        let document = include_str!("../help/all.txt").replace("\\\n", "");
         let calls: Vec<&str> = document
             .lines()
-            .filter(|line| line.starts_with("target/release/trainyard-bench "))
+            .filter(|line| line.starts_with("  trainyard-bench "))
             .collect();
         assert!(calls.len() >= 7, "{calls:?}");
         for call in calls {

@@ -172,6 +172,7 @@ const TABLE: &[(&str, Try)] = &[
     ("ResourceId.id AzureFileShareReference.account_name AzureBlobFileSystemReference.account_name StorageBinding.share ImageBinding.image \
       FileServerDirectory.file_server StorageStart.workspace StorageStart.node ListJobFilesRequest.name StreamLogsRequest.name",
         Not("schedulers look it up in their state")),
+    ("StreamLogsRequest.containing", Not("it is only compared with the lines of a file")),
     ("AzureStorageCredentialsInfo.account_key KeyVaultSecretReference.secret_url AzureBlobFileSystemReference.mount_options \
       AppInsightsReference.instrumentation_key",
         Not("it is refused")),

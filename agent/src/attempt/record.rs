@@ -163,6 +163,9 @@ pub struct Status {
     /// See the protocol.
     #[serde(default)]
     pub is_listening: bool,
+    /// See the protocol.
+    #[serde(default)]
+    pub has_reset_output: bool,
     /// Seconds since 1970 and nanoseconds.
     pub failure_time: Option<(i64, i32)>,
     /// See the protocol.
@@ -289,6 +292,7 @@ impl Status {
             rendezvous_port: self.rendezvous_port,
             set_port: self.set_port,
             is_listening: self.is_listening,
+            has_reset_output: self.has_reset_output,
             failure_time: self
                 .failure_time
                 .map(|(seconds, nanos)| Timestamp { seconds, nanos }),

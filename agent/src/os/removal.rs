@@ -53,9 +53,14 @@ pub fn remove_tree(path: &Path) -> io::Result<Vec<PathBuf>> {
         Err(Errno::EXDEV | Errno::ELOOP) => return Ok(vec![path.to_owned()]),
         Err(error) => return Err(named(error)),
     }
+    remove_tree_in(&parent, path)
+}
+
+/// The same for the last part of `path`, which is in the open directory `parent`.
+pub(crate) fn remove_tree_in(parent: &OwnedFd, path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut always = |_| true;
     let mut removal = Removal::new(Purpose::Remove, &mut always);
-    removal.remove(&parent, path);
+    removal.remove(parent, path);
     let outcome = removal.outcome;
     match outcome.problem.or(outcome.kept_directory) {
         Some((path, error)) => Err(at(&path, error)),

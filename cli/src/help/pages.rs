@@ -25,7 +25,7 @@ const JOB_OPTIONS: &[Group] = &[
     ),
     (
         "Queue and notifications",
-        "priority begin depends-on singleton notify notify-to",
+        "try priority begin depends-on singleton notify notify-to",
     ),
     ("Choice of nodes", "gpu-model gpu-memory node-label exclude"),
     (

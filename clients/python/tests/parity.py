@@ -71,6 +71,7 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
         {"time_limit": 7200, "max_retries": 2, "retry_on": "wallclock,mount", "stop_grace_time": "2m", "stop_signal": signal.SIGINT},
     ),
     ("--credential none true", "true", {"credential": "none"}),
+    ("--try true", "true", {"trial": True}),
     ("--stall-timeout 20m --fail-on-nan --retry-on stall,nan --max-retries 2 true", "true",
      {"stall_timeout": "20m", "fail_on_nan": True, "retry_on": ["stall", "nan"], "max_retries": 2}),
     ("--progress-file alive --progress-pattern ^step true", "true", {"progress_file": "alive", "progress_pattern": "^step"}),

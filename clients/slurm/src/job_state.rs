@@ -99,6 +99,7 @@ impl State {
             ErrorCode::JobPreempted
             | ErrorCode::ClusterPreempted
             | ErrorCode::NodeReclaimed
+            | ErrorCode::TrialEnded
             | ErrorCode::NodeReserved => State::Preempted,
             ErrorCode::JobFailed
             | ErrorCode::ServiceNotReady

@@ -82,6 +82,8 @@ error_codes! {
     JobPreempted,
     /// The job was requeued on request.
     JobRequeued,
+    /// The time of the job's [trial](docs/user/scheduling.md#try-a-job-first) was over.
+    TrialEnded,
     /// The attempt was stopped because another job of its set was interrupted. This uses no retry.
     SetInterrupted,
     /// Another workspace reclaimed a node that the job's workspace had borrowed.

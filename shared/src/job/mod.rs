@@ -48,5 +48,6 @@ pub mod steps;
 pub mod storage;
 pub mod sweep;
 pub mod toolkit;
+pub mod trial;
 pub mod variables;
 pub mod words;

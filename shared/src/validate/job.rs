@@ -462,6 +462,9 @@ fn limits(c: &mut Checker, spec: &JobSpec) {
         for (field, problem) in crate::job::progress_signal::problems(constraints) {
             c.wrong(field, &problem);
         }
+        if let Some(problem) = crate::job::trial::obstacle(spec).filter(|_| constraints.trial) {
+            c.wrong("constraints.trial", problem);
+        }
         let is_slurm = spec.slurm_settings.is_some();
         c.within("constraints", |c| signals(c, constraints, is_slurm));
     }

@@ -324,6 +324,11 @@ fn scheduling_policy(c: &mut Checker, policy: &SchedulingPolicy) {
     {
         c.wrong("maxSetBack", "must be between 0s and a year, such as 14d");
     }
+    if let Some(time) = &policy.short_job_time
+        && !(within_ten_years(time, true) && time.seconds <= 86_400)
+    {
+        c.wrong("shortJobTime", "must be between 0s and a day, such as 10m");
+    }
     if let Some(preemption) = &policy.preemption
         && let Some(least) = &preemption.minimum_run_time
         && !within_ten_years(least, true)

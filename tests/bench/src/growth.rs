@@ -108,13 +108,12 @@ fn plan_behind(jobs: u32) -> Result<Duration> {
     site.add_experiment("e")?;
     for number in 0..=jobs {
         site.submit(&Wanted {
-            segment: 0,
             number,
             experiment: "e",
             user: "bench",
             nodes: if number < jobs { NODES + 1 } else { 1 },
             gpus_per_node: 1,
-            limit_s: None,
+            ..Wanted::default()
         })?;
     }
     let times = (0..ROUNDS).map(|_| {

@@ -244,6 +244,7 @@ fn submit(
             nodes,
             gpus_per_node,
             limit_s,
+            ..Wanted::default()
         });
     let jobs: Vec<Wanted> = jobs.collect();
     *next += jobs.len() as u32;

@@ -19,17 +19,29 @@ pub(crate) enum Policy {
     Default,
     /// The default policy, but a user's short jobs overtake their longer jobs for at most 14 days
     Bounded,
+    /// The default policy, but no job starts out of turn
+    InTurn,
+    /// The same with one node set aside for jobs that declare at most 30 minutes
+    Debug,
+    /// The default policy, with a trial for a quarter of the submissions
+    TrySome,
+    /// The default policy, with a trial for each submission
+    TryAll,
 }
 
 impl Policy {
     /// All of them, in the order of reports.
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Fifo,
         Self::Easy,
         Self::Multifactor,
         Self::Las,
         Self::Default,
         Self::Bounded,
+        Self::InTurn,
+        Self::Debug,
+        Self::TrySome,
+        Self::TryAll,
     ];
 
     /// Its name in reports and on the command line.
@@ -41,6 +53,19 @@ impl Policy {
             Self::Las => "las",
             Self::Default => "default",
             Self::Bounded => "bounded",
+            Self::InTurn => "in-turn",
+            Self::Debug => "debug",
+            Self::TrySome => "try-some",
+            Self::TryAll => "try-all",
+        }
+    }
+
+    /// Percent of the submissions whose first job asks for a trial.
+    pub(crate) fn tried_percent(self) -> u32 {
+        match self {
+            Self::TrySome => 25,
+            Self::TryAll => 100,
+            _ => 0,
         }
     }
 
@@ -51,14 +76,15 @@ impl Policy {
             Self::Easy => (QueueOrder::Fifo, Some(1)),
             Self::Multifactor => (QueueOrder::Multifactor, None),
             Self::Las => (QueueOrder::Leastattained, None),
-            Self::Default => return None,
-            Self::Bounded => (QueueOrder::Fairshare, None),
+            Self::Default | Self::TrySome | Self::TryAll => return None,
+            Self::Bounded | Self::InTurn | Self::Debug => (QueueOrder::Fairshare, None),
         };
         let max_set_back = (self == Self::Bounded).then_some(Duration {
             seconds: 14 * 86_400,
             nanos: 0,
         });
         Some(SchedulingPolicy {
+            short_job_time: (self != Self::Bounded).then(Duration::default),
             order: order.into(),
             backfill_depth,
             max_set_back,

@@ -16,8 +16,10 @@ use trainyard_core::{Change, Reply, State};
 use trainyard_proto::v1::{
     AttemptNodePhase, AttemptNodeStatus, AttemptPhase, Cluster, ExecutionState, Experiment, Gpu,
     Hello, Inventory, Job, JobConstraints, JobSpec, ManualScaleSettings, ObservedAttempt,
-    ResourcesPerNode, RetentionPolicy, ScaleSettings, SchedulingPolicy, Workspace,
+    ResourceId, ResourcesPerNode, RetentionPolicy, ScaleSettings, SchedulingPolicy, Workspace,
 };
+use trainyard_shared::job::accessors::set_clusters;
+use trainyard_shared::names::last_segment;
 use trainyard_store::v1::{
     CreateCluster, CreateExperiment, CreateJob, CreateJobSet, CreateWorkspace, JobReference,
     NewSetJob, RaiseFeatureLevel, RegisterNode, RemoveJobs, ReportAttempts, command::Kind,
@@ -27,13 +29,14 @@ use crate::error::{BenchError, Context, Result};
 
 const WORKSPACE: &str = "workspaces/w";
 const CLUSTER: &str = "workspaces/w/clusters/c";
+const DEBUG_CLUSTER: &str = "workspaces/w/clusters/debug";
 /// Finished jobs that the workspace keeps, so that memory stays flat.
 const KEPT_JOBS: u32 = 1_000;
 /// Most jobs that one command removes.
 const REMOVED_AT_ONCE: usize = 500;
 
 /// A job that is to be created.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Wanted<'a> {
     /// Names it.
     pub(crate) number: u32,
@@ -49,6 +52,10 @@ pub(crate) struct Wanted<'a> {
     pub(crate) gpus_per_node: u32,
     /// `maxWallClockTime` in seconds.
     pub(crate) limit_s: Option<u64>,
+    /// Whether it asks for a trial.
+    pub(crate) trial: bool,
+    /// Whether it also waits for the node of [`Site::add_debug_node`], and prefers that.
+    pub(crate) may_debug: bool,
 }
 
 /// What happened to a job on its nodes.
@@ -159,10 +166,41 @@ impl Site {
             }),
             ..CreateWorkspace::default()
         }))?;
-        site.apply(Kind::CreateCluster(CreateCluster {
+        site.create_cluster(CLUSTER, nodes, policy)?;
+        for number in 0..nodes {
+            site.register(number, gpus_per_node, number.checked_div(rack_size))?;
+        }
+        site.plan()?;
+        site.settle()?;
+        Ok(site)
+    }
+
+    /// Adds a second cluster with one more node.
+    pub(crate) fn add_debug_node(
+        &mut self,
+        gpus: u32,
+        policy: Option<SchedulingPolicy>,
+    ) -> Result<()> {
+        self.create_cluster(DEBUG_CLUSTER, 1, policy)?;
+        self.register(
+            u32::try_from(self.nodes.len()).unwrap_or(u32::MAX),
+            gpus,
+            None,
+        )?;
+        self.plan()?;
+        self.settle().map(drop)
+    }
+
+    fn create_cluster(
+        &mut self,
+        name: &str,
+        nodes: u32,
+        policy: Option<SchedulingPolicy>,
+    ) -> Result<()> {
+        self.apply(Kind::CreateCluster(CreateCluster {
             cluster: Some(Cluster {
-                name: CLUSTER.into(),
-                uid: "c".into(),
+                name: name.into(),
+                uid: last_segment(name).into(),
                 scheduling_policy: policy,
                 scale_settings: Some(ScaleSettings {
                     manual: Some(ManualScaleSettings {
@@ -175,12 +213,7 @@ impl Site {
             }),
             ..CreateCluster::default()
         }))?;
-        for number in 0..nodes {
-            site.register(number, gpus_per_node, number.checked_div(rack_size))?;
-        }
-        site.plan()?;
-        site.settle()?;
-        Ok(site)
+        Ok(())
     }
 
     fn register(&mut self, number: u32, gpus: u32, rack: Option<u32>) -> Result<()> {
@@ -269,7 +302,7 @@ impl Site {
             seconds: i64::try_from(seconds).unwrap_or(i64::MAX),
             nanos: 0,
         });
-        Job {
+        let mut job = Job {
             name,
             uid: wanted.number.to_string(),
             user: wanted.user.into(),
@@ -279,9 +312,10 @@ impl Site {
                     gpus: Some(wanted.gpus_per_node),
                     ..Default::default()
                 }),
-                constraints: limit.map(|limit| {
+                constraints: (limit.is_some() || wanted.trial).then(|| {
                     Box::new(JobConstraints {
-                        max_wall_clock_time: Some(limit),
+                        max_wall_clock_time: limit,
+                        trial: wanted.trial,
                         ..JobConstraints::default()
                     })
                 }),
@@ -291,7 +325,16 @@ impl Site {
                     .spec()
             }),
             ..Job::default()
+        };
+        if let Some(spec) = job.spec.as_mut().filter(|_| wanted.may_debug) {
+            set_clusters(
+                spec,
+                [DEBUG_CLUSTER, CLUSTER]
+                    .map(|id| ResourceId { id: id.into() })
+                    .into(),
+            );
         }
+        job
     }
 
     /// Looks for something to do and does it until nothing is left, as the leader's loop does.
@@ -409,8 +452,13 @@ impl Site {
         let Some(held) = self.held.remove(&job) else {
             return Ok(());
         };
-        let state = self.state.job(&held.name).map(|job| job.execution_state());
-        happened.push(match state {
+        let state = |site: &Self| site.state.job(&held.name).map(|job| job.execution_state());
+        // The success of a later attempt needs a verdict, which has a plan of its own.
+        if state(self) == Some(ExecutionState::Running) {
+            let verdicts = placement::plan(&self.state, &BTreeSet::new(), &self.time());
+            self.apply(Kind::ApplyPlan(verdicts))?;
+        }
+        happened.push(match state(self) {
             Some(ExecutionState::Succeeded) => Happened::Ended(job, held.allocation()),
             Some(ExecutionState::Queued) => Happened::Requeued(job, held.allocation()),
             other => {
@@ -484,13 +532,13 @@ mod tests {
 
     fn wanted(number: u32, nodes: u32) -> Wanted<'static> {
         Wanted {
-            segment: 0,
             number,
             experiment: "e",
             user: "u",
             nodes,
             gpus_per_node: 4,
             limit_s: Some(60),
+            ..Wanted::default()
         }
     }
 

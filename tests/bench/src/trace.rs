@@ -48,6 +48,9 @@ pub(crate) struct TraceArgs {
     /// Replay only this many consecutive jobs, chosen by the seed
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     jobs: Option<u32>,
+    /// Begin after this many jobs of the trace [default: chosen by the seed]
+    #[arg(long, value_name = "N", requires = "jobs")]
+    skip: Option<usize>,
     /// Policies to compare, comma-separated [default: all]
     #[arg(long, value_name = "NAME", value_enum, value_delimiter = ',')]
     policy: Vec<Policy>,
@@ -62,6 +65,9 @@ pub(crate) struct TraceArgs {
     /// beginning
     #[arg(long, value_name = "MINUTES", default_value_t = 30, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     checkpoint: u32,
+    /// Do not measure the estimates of `job explain`, which take most of a replay's time
+    #[arg(long)]
+    no_estimates: bool,
     /// Plot the jobs' waiting times as SVG
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
@@ -90,6 +96,7 @@ pub(crate) fn run(args: &TraceArgs) -> Result<Value> {
         gpus_per_node: args.gpus_per_node,
         load: args.load,
         jobs: args.jobs.map(|jobs| jobs as usize),
+        skip: args.skip,
         limit_factor: args.limit_factor,
         unlimited_percent: args.without_limit,
         seed: args.seed,
@@ -104,6 +111,7 @@ pub(crate) fn run(args: &TraceArgs) -> Result<Value> {
     let conditions = Conditions {
         nodes: args.nodes,
         gpus_per_node: args.gpus_per_node,
+        has_estimates: !args.no_estimates,
         checkpoint_ms: u64::from(args.checkpoint) * 60_000,
     };
     let policies = match &args.policy[..] {
@@ -215,6 +223,8 @@ fn table(reports: &Map<String, Value>) -> String {
         "fairness",
         "preempted",
         "estimate off by",
+        "first start: mean",
+        "long jobs wait: mean",
     ];
     let mut rows = vec![heads.map(str::to_owned)];
     for (name, report) in reports {
@@ -245,6 +255,8 @@ fn table(reports: &Map<String, Value>) -> String {
             report["fairness"].to_string(),
             count("preemptions"),
             time("estimate_error_median_s"),
+            time("mean_first_start_s"),
+            time("long_jobs_wait_s"),
         ]);
     }
     let lines = rows.iter().enumerate().map(|(number, row)| {
@@ -300,10 +312,12 @@ mod tests {
             load: 0.9,
             seed: 1,
             jobs: Some(100),
+            skip: None,
             policy: Vec::new(),
             limit_factor: 10.0,
             without_limit: Some(30),
             checkpoint: 30,
+            no_estimates: false,
             plot: Some(plot.path().into()),
         };
         let report = run(&args).unwrap();

@@ -127,6 +127,7 @@ impl Call {
                 job: Some(Job {
                     name: name.clone(),
                     uid,
+                    user: crate::trials::user(spec),
                     spec: Some(JobSpec::clone(spec)),
                     ..Job::default()
                 }),

@@ -19,9 +19,9 @@ use crate::clock::{MS, Nanos, SECOND};
 use crate::conditions::pick;
 use crate::env::Env;
 use crate::event::Event;
-use crate::jobs::{last_spec, spec};
+use crate::jobs::last_spec;
 use crate::place::Place;
-use crate::{sets, setup};
+use crate::{sets, setup, trials};
 
 /// How long a client waits for one answer.
 const PATIENCE: Nanos = 3 * SECOND;
@@ -65,9 +65,9 @@ struct Current {
 
 impl Client {
     /// A client; the first one sets the cluster up.
-    pub(crate) fn new(index: usize, nodes: u32, shared: bool) -> Self {
+    pub(crate) fn new(index: usize, nodes: u32, shared: bool, trials: bool) -> Self {
         let wishes = match index {
-            0 => setup::steps(nodes, shared)
+            0 => setup::steps(nodes, shared, trials)
                 .into_iter()
                 .map(Wish::SetUp)
                 .collect(),
@@ -326,11 +326,11 @@ impl Client {
                 if env.conditions.sets && env.rng.bool() {
                     Wish::CreateSet(name, sets::entries(env, self.index))
                 } else {
-                    Wish::Create(name, Box::new(spec(env)))
+                    Wish::Create(name, Box::new(trials::spec(env)))
                 }
             }
             8..11 => {
-                let (name, mut spec) = (shared(env), spec(env));
+                let (name, mut spec) = (shared(env), trials::spec(env));
                 if env.conditions.continues {
                     spec.set_if_exists(IfExists::Continue);
                 }

@@ -103,6 +103,8 @@ pub struct Conditions {
     pub continues: bool,
     /// Half of the clients' jobs are sets.
     pub sets: bool,
+    /// Jobs belong to three users, half of them ask for a trial, and a trial takes three seconds.
+    pub trials: bool,
     /// With witnesses, the leader also abandons unstarted attempts on silent nodes.
     pub abandons: bool,
     /// Every job fails on one host until the history heals, and on no other. No host loses its
@@ -252,6 +254,7 @@ impl Conditions {
             images: false,
             continues: false,
             sets: false,
+            trials: false,
             abandons: false,
             bad_host,
         }

@@ -66,5 +66,6 @@ mod steps;
 mod streams;
 mod tasks;
 mod timing;
+mod trials;
 mod witness;
 mod work;

@@ -25,17 +25,17 @@ pub(crate) enum Step {
     /// An experiment of a workspace.
     Experiment(&'static str),
     /// A cluster of a workspace, with so many nodes; it scales by itself where the hosts are
-    /// shared.
-    Cluster(&'static str, u32, bool),
+    /// shared. The last field says whether its trials are short enough to end.
+    Cluster(&'static str, u32, bool, bool),
 }
 
 /// All steps, the first one last. A history starts at the feature level of the last release, and
-/// clients raise it to the newest during the run.
-pub(crate) fn steps(nodes: u32, shared: bool) -> Vec<Step> {
+/// clients raise it to the newest during the run. One with `trials` starts at the newest.
+pub(crate) fn steps(nodes: u32, shared: bool, trials: bool) -> Vec<Step> {
     let [first, second] = WORKSPACES;
     let of = |workspace, guaranteed| {
         [
-            Step::Cluster(workspace, nodes, shared),
+            Step::Cluster(workspace, nodes, shared, trials),
             Step::Experiment(workspace),
             Step::Workspace(workspace, guaranteed),
         ]
@@ -45,7 +45,8 @@ pub(crate) fn steps(nodes: u32, shared: bool) -> Vec<Step> {
         steps.extend(of(second, 1));
     }
     steps.extend(of(first, 0));
-    steps.push(Step::Level(Level::FLOOR.number()));
+    let level = if trials { Level::NEWEST } else { Level::FLOOR };
+    steps.push(Step::Level(level.number()));
     steps
 }
 
@@ -97,11 +98,21 @@ impl Step {
                 }),
                 request_id,
             }),
-            Step::Cluster(workspace, nodes, shared) => Kind::CreateCluster(store::CreateCluster {
-                cluster: Some(cluster(workspace, *nodes, *shared, uid)),
-                request_id,
-                ..Default::default()
-            }),
+            Step::Cluster(workspace, nodes, shared, trials) => {
+                let mut cluster = cluster(workspace, *nodes, *shared, uid);
+                if *trials {
+                    let policy = cluster.scheduling_policy.get_or_insert_default();
+                    policy.short_job_time = Some(prost_types::Duration {
+                        seconds: 3,
+                        nanos: 0,
+                    });
+                }
+                Kind::CreateCluster(store::CreateCluster {
+                    cluster: Some(cluster),
+                    request_id,
+                    ..Default::default()
+                })
+            }
         }
     }
 }

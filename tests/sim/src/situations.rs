@@ -3,6 +3,7 @@
 
 use trainyard_core::State;
 use trainyard_proto::v1::{AttemptNodePhase, ExecutionState, Job};
+use trainyard_shared::job::trial;
 use trainyard_store::v1::{Command, command::Kind};
 
 /// A situation that a history can contain. None is a violation.
@@ -20,6 +21,12 @@ pub enum Situation {
     OutdatedAssignment,
     /// A host with a task shuts down in order.
     ShutdownUnderJob,
+    /// A job starts out of turn because its time limit is short.
+    ShortJob,
+    /// A trial continues with the job's own time limit.
+    ContinuedTrial,
+    /// A gang starts after its trial was stopped.
+    GangAfterTrial,
 }
 
 /// The situations of a job that `command` has just changed.
@@ -28,6 +35,7 @@ pub(crate) fn of_job(
     command: &Command,
     job: &Job,
 ) -> impl Iterator<Item = Situation> + use<> {
+    let last = job.attempts.last();
     [
         (
             needs_lent_nodes(state, job),
@@ -36,6 +44,20 @@ pub(crate) fn of_job(
         (
             was_cleaned_unseen(command, job),
             Situation::CleanupNotReported,
+        ),
+        (
+            last.map(|it| it.out_of_turn && it.trial_seconds == 0),
+            Situation::ShortJob,
+        ),
+        (
+            last.map(|it| !it.out_of_turn && it.trial_seconds > 0),
+            Situation::ContinuedTrial,
+        ),
+        (
+            last.map(|it| {
+                it.nodes.len() > 1 && it.number > 1 && job.attempts.iter().any(trial::was_stopped)
+            }),
+            Situation::GangAfterTrial,
         ),
     ]
     .into_iter()

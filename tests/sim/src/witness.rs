@@ -76,6 +76,7 @@ pub(crate) struct Witness {
     /// What has happened in the steps of jobs.
     pub(crate) steps: crate::step_checks::Steps,
     numbers: Numbers,
+    pub(crate) trials: crate::trials::Trials,
     /// The image in which each job's first task started, by the job's UUID.
     images: BTreeMap<String, String>,
     /// One host fails every job, and no job fails by its own fault.
@@ -269,6 +270,7 @@ impl Witness {
             violation = violation.or_else(|| wrongly_resized(job.as_ref()?));
             violation = violation.or_else(|| shares_files(&ledger.state, job.as_ref()?));
             violation = violation.or_else(|| wrongly_started(job.as_ref()?));
+            violation = violation.or_else(|| self.trials.judge(&ledger.state, job.as_ref()?));
             violation = violation.or_else(|| self.steps.judge(job.as_ref()?));
             let ended = job.as_ref().is_none_or(|job| has_ended(job));
             if self.has_bad_host && violation.is_none() {

@@ -101,7 +101,7 @@ impl World {
         let clients = (0..conditions.clients)
             .map(|client| {
                 env.at(0, Event::Client { client, call: 0 });
-                Client::new(client, nodes, conditions.shared)
+                Client::new(client, nodes, conditions.shared, conditions.trials)
             })
             .collect();
         env.at(conditions.heal_at, Event::Heal);

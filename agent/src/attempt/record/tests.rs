@@ -33,6 +33,7 @@ fn stored(status: &AttemptNodeStatus) -> Status {
         rendezvous_port: status.rendezvous_port,
         set_port: 7,
         is_listening: true,
+        has_reset_output: true,
         failure_time: status.failure_time.as_ref().map(|t| (t.seconds, t.nanos)),
         peak_memory_bytes: status.peak_memory_bytes,
         oom_kills: status.oom_kills,
@@ -80,6 +81,7 @@ fn an_attempt_is_found_again_without_its_secrets() {
         rendezvous_port: 5,
         set_port: 7,
         is_listening: true,
+        has_reset_output: true,
         failure_time: Some(Timestamp {
             seconds: 1,
             nanos: 2,

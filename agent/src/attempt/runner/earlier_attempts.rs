@@ -100,7 +100,12 @@ impl Runner {
         let name = name.unwrap_or_default().to_owned();
         let account = Some(layout.user.credentials.uid);
         let earlier = self.host.observed.files_of_job(&self.key.uid);
-        for (key, files) in earlier.into_iter().rev() {
+        let first = if self.assignment.follows_trial { 2 } else { 1 };
+        for (key, files) in earlier
+            .into_iter()
+            .rev()
+            .filter(|(key, _)| key.attempt >= first)
+        {
             let is_own = files.credentials.as_ref().map(|user| user.uid) == account;
             let rename = || {
                 let (from, to) = (File::open(&files.scratch)?, File::open(&layout.job_root)?);

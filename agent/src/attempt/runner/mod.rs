@@ -28,6 +28,7 @@ mod login_path;
 mod memory;
 pub(crate) mod mounts;
 mod output;
+mod output_reset;
 mod peers;
 mod prepare;
 mod processes;

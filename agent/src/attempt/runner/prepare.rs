@@ -45,6 +45,7 @@ impl Runner {
             self.check_working_directory(layout, false).await?;
             self.mount(layout).await?;
             self.check_working_directory(layout, true).await?;
+            self.reset_output(layout).await?;
             self.create_directories(layout).await?;
             self.link_inputs(layout).await?;
         }
@@ -123,7 +124,7 @@ impl Runner {
     }
 
     /// Creates directories, or only checks that they could be created.
-    async fn use_directories(
+    pub(super) async fn use_directories(
         &mut self,
         wanted: Vec<JobDirectory>,
         creates: bool,

@@ -31,6 +31,7 @@ use crate::files::listing::Page;
 use crate::files::tail::Tail;
 use crate::isolation::paths::job_dirs::{self, JobDirectory};
 use crate::isolation::paths::{AsUser, UserPath};
+use crate::os::removal::remove_tree_in;
 use crate::os::user::Credentials;
 use crate::process::log_gaps::{is_set_aside, read_after_gap, set_log_aside};
 use crate::process::program::write_line;
@@ -71,6 +72,11 @@ pub enum Operation {
     Make {
         /// In order.
         directories: Vec<JobDirectory>,
+    },
+    /// Remove a directory in the job's own, if it exists.
+    Remove {
+        /// The directory.
+        directory: UserPath,
     },
     /// Create symbolic links. Those that another node or attempt has created stay.
     Link {
@@ -223,6 +229,16 @@ fn link(user: &AsUser<'_>, directory: &UserPath, links: &[(String, UserPath)]) -
     Ok(())
 }
 
+fn remove(user: &AsUser<'_>, directory: &UserPath) -> io::Result<()> {
+    let (job, _) = directory.split().ok_or(io::ErrorKind::InvalidInput)?;
+    let parent =
+        match (user.open_own_directory(directory)).and_then(|_| user.open_own_directory(&job)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            opened => opened.map_err(|error| directory.error(error))?,
+        };
+    remove_tree_in(&parent, user.path(directory)).map(drop)
+}
+
 fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
     loop {
         let mut line = String::new();
@@ -243,6 +259,9 @@ fn serve(input: &mut impl BufRead, output: &mut impl Write) -> io::Result<()> {
             Operation::Make { directories } => nothing(AsUser::during(credentials, |user| {
                 job_dirs::create(user, &directories)
             })),
+            Operation::Remove { directory } => {
+                nothing(AsUser::during(credentials, |user| remove(user, &directory)))
+            }
             Operation::Link { directory, links } => {
                 let done = AsUser::during(credentials, |user| link(user, &directory, &links));
                 nothing(done.map_err(|error| directory.error(error)))

@@ -168,6 +168,14 @@ impl JobFiles {
         self.call(what, Operation::Make { directories }).await
     }
 
+    /// Removes the directory `outputs` of a job, if it exists.
+    pub(crate) async fn remove_output(&self, directory: &UserPath) -> Result<(), JobFilesError> {
+        let operation = Operation::Remove {
+            directory: directory.clone(),
+        };
+        self.call(format!("removing {directory}"), operation).await
+    }
+
     /// Creates symbolic links, each by its name and its target, in a directory.
     ///
     /// # Errors

@@ -88,6 +88,12 @@ impl JobDirectory {
     pub fn path(&self) -> UserPath {
         self.prefix.join(&self.segment).join(self.rest.clone())
     }
+
+    /// The directory `outputs` that this one is in, if it is an output directory.
+    pub(crate) fn outputs(&self) -> Option<UserPath> {
+        let is_output = self.rest.starts_with("outputs");
+        is_output.then(|| self.prefix.join(&self.segment).join("outputs"))
+    }
 }
 
 /// Whether a walk changes anything.

@@ -46,6 +46,10 @@ pub(super) struct QueueArgs {
     /// 14d [default: 90 days]
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     max_set_back: Option<Limit<Duration>>,
+    /// Longest time limit with which one job of each user goes first, and the length of a trial; 0s
+    /// turns both off [default: 10 minutes]
+    #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
+    short_job_time: Option<Limit<Duration>>,
     /// Allow jobs with a higher priority to preempt running jobs; turn it off with --preempt=false
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     preempt: Option<bool>,
@@ -85,6 +89,7 @@ impl QueueArgs {
             backfill_depth: self.backfill_depth.and_then(|it| it.0),
             half_life: self.half_life.and_then(|it| it.0),
             max_set_back: self.max_set_back.and_then(|it| it.0),
+            short_job_time: self.short_job_time.and_then(|it| it.0),
             preemption: Some(preemption).filter(|it| *it != PreemptionSettings::default()),
         };
         update.wanted.scheduling_policy =
@@ -96,6 +101,7 @@ impl QueueArgs {
                 ("backfill_depth", self.backfill_depth.is_some()),
                 ("half_life", self.half_life.is_some()),
                 ("max_set_back", self.max_set_back.is_some()),
+                ("short_job_time", self.short_job_time.is_some()),
                 ("preemption.by_priority", self.preempt.is_some()),
                 (
                     "preemption.minimum_run_time",
@@ -163,6 +169,7 @@ pub(super) fn describe(details: &mut Details, cluster: &Cluster) {
         .add("Backfill depth", depth.unwrap_or_default())
         .add("Half-life", time(policy.half_life))
         .add("Maximum set-back", time(policy.max_set_back))
+        .add("Short job time", time(policy.short_job_time))
         .add("Preemption", preempts)
         .add("Minimum run time", time(preemption.minimum_run_time));
 }

@@ -7,6 +7,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::accessors::{failed_to_join, former_nodes, held_nodes, is_held};
 use trainyard_shared::job::set::was_stopped_for_set;
+use trainyard_shared::job::trial;
 use trainyard_shared::text::{escape, plural};
 
 use super::outcome::error_text;
@@ -59,6 +60,7 @@ pub(super) fn attempt_lines(
         }
         AttemptOutcome::Terminated => "cancelled".to_owned(),
         AttemptOutcome::Preempted if was_stopped_for_set(attempt) => "interrupted".to_owned(),
+        AttemptOutcome::Preempted if trial::was_stopped(attempt) => "stopped".to_owned(),
         outcome => short(outcome.as_str_name(), "ATTEMPT_OUTCOME_"),
     };
     let code = attempt
@@ -69,7 +71,15 @@ pub(super) fn attempt_lines(
         Some(start) => format!(", started {}", time(Some(start))),
         None => String::new(),
     };
-    let mut lines = vec![format!("{how}{code}{} after {took}{since}", fault(attempt))];
+    let kind = if trial::is_trial(attempt) {
+        "trial, "
+    } else {
+        ""
+    };
+    let mut lines = vec![format!(
+        "{kind}{how}{code}{} after {took}{since}",
+        fault(attempt)
+    )];
     let causes: Vec<&BatchAiError> = attempt
         .errors
         .iter()

@@ -10,7 +10,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health::outage;
 use trainyard_shared::job::accessors::is_final;
-use trainyard_shared::job::set;
+use trainyard_shared::job::{set, trial};
 use trainyard_shared::names::host_list;
 use trainyard_shared::text::duration;
 use trainyard_shared::text::json::to_json;
@@ -55,6 +55,7 @@ pub(super) async fn run(context: &Context, args: &NameArg) -> Result<u8, Error> 
                     is_consequence
                         .then(|| format!("  {}", output::table::one_line(&explanation.summary))),
                 );
+                lines.extend(trial::describe(&job).map(|trial| format!("  {trial}")));
                 write_lines(lines)?;
             }
             Format::Table => output::write(&text(&explanation, &now()))?,
@@ -97,7 +98,11 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
             host_list::compress(preparing.iter().map(|node| last_segment(node)))
         ));
     }
-    for reason in [&explanation.growth_obstacle, &explanation.set_wait] {
+    for reason in [
+        &explanation.trial,
+        &explanation.growth_obstacle,
+        &explanation.set_wait,
+    ] {
         if !reason.is_empty() {
             text.push_str(&format!("- {}\n", one_line(reason)));
         }
@@ -150,6 +155,9 @@ fn text(explanation: &JobExplanation, now: &Timestamp) -> String {
                 change_text(change)
             ));
         }
+    }
+    if explanation.suggests_trial {
+        text.push_str(&format!("{}\n", trial::SUGGESTION));
     }
     text
 }

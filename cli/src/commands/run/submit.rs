@@ -1,14 +1,18 @@
 //! Submits the job or the array of `trainyard run`, and then detaches from it, follows it, or
 //! attaches the terminal to it.
 
+use std::time::Duration;
+
+use tokio::time::timeout;
 use trainyard_shared::file::SWEEP;
-use trainyard_shared::job::storage;
+use trainyard_shared::job::{storage, trial};
 use trainyard_shared::names::{ExperimentName, JobName};
 
 use super::args::RunArgs;
 use super::{checks, interactive, name, spec};
 use crate::api::Api;
 use crate::api::errors::violations;
+use crate::args::Format;
 use crate::commands::job::create::{
     Created, FieldFlags, Submission, Then, announce, missing_default, report_array,
 };
@@ -18,6 +22,9 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::{Console, note, warn};
 use crate::output::text::ids;
+
+/// How long `run --detach` waits to learn whether the job should have had a trial.
+const SUGGESTION_WAIT: Duration = Duration::from_millis(300);
 
 /// What `trainyard run` creates.
 pub(super) struct Plan {
@@ -68,6 +75,15 @@ pub(super) async fn submit(
     if args.detach {
         say(remarks);
         announce(context, &name, &job)?;
+        if context.output().format() == Format::Table
+            && trial::is_possible(&job)
+            && !trial::is_awaited(&job)
+        {
+            let explained = timeout(SUGGESTION_WAIT, api.explain_job(&job.name)).await;
+            if explained.is_ok_and(|it| it.is_ok_and(|it| it.suggests_trial)) {
+                say(&[trial::SUGGESTION.to_owned()]);
+            }
+        }
         return Ok(0);
     }
     remarks.insert(0, format!("created {name}"));

@@ -59,6 +59,7 @@ class CommonOptions(TypedDict, total=False):
     progress_file: str | None
     progress_pattern: str | None
     fail_on_nan: bool | None
+    trial: bool | None
     stop_grace_time: Duration | None
     stop_signal: str | Signals | None
     warning_time: Duration | None
@@ -128,6 +129,7 @@ KEYS = {
     "progress_file": "constraints.progress_file",
     "progress_pattern": "constraints.progress_pattern",
     "fail_on_nan": "constraints.fail_on_nan",
+    "trial": "constraints.trial",
     "stop_grace_time": "constraints.stop_grace_time",
     "stop_signal": "constraints.stop_signal",
     "warning_time": "constraints.warning_time",

@@ -4,7 +4,7 @@
 use trainyard_proto::v1::{AttemptNode, Job, NodeDeallocationOption, PowerState};
 use trainyard_store::v1::{
     ApplyPlan, ClusterTarget, NodeAssignment, NodeRelease, Preemption, ReleaseCause, Replacement,
-    TerminateCause,
+    TerminateCause, TrialEnd,
 };
 
 use crate::apply::context::{Applied, Context};
@@ -13,6 +13,7 @@ use crate::model::job::{cluster_of, clusters_of, is_early, is_startable, queue_k
 use crate::model::joins;
 use crate::model::levels::Feature;
 use crate::model::outcome::Reply;
+use crate::model::run_time::trial_end;
 use crate::model::{capacity, stops};
 use crate::rules::teams::is_shared;
 use crate::rules::{node_reservations, scaling};
@@ -50,6 +51,9 @@ impl State {
         }
         for stop in &command.idle_stops {
             self.stop_idle_job(context, stop);
+        }
+        for end in &command.trial_ends {
+            self.end_trial(context, end);
         }
         for queue in &command.queue_reservations {
             if queue.reservations.is_empty()
@@ -179,6 +183,22 @@ impl State {
         let attempt = self.jobs.attempt_mut(&preemption.job);
         if attempt.is_some_and(|attempt| stops::preempt_for(attempt, preemption, level)) {
             self.job_changed(context, &preemption.job);
+        }
+    }
+
+    fn end_trial(&mut self, context: &mut Context, end: &TrialEnd) {
+        let is_meant = |job: &Job| job.uid == end.uid && trial_end(job).is_some();
+        if !self.jobs.open(&end.job).is_some_and(is_meant) {
+            return;
+        }
+        match self.jobs.attempt_mut(&end.job) {
+            Some(trial) if end.continues => trial.out_of_turn = false,
+            Some(trial) => stops::end_trial(trial),
+            None => return,
+        }
+        self.job_changed(context, &end.job);
+        if end.continues {
+            self.release_after_start(context, &end.job);
         }
     }
 

@@ -9,7 +9,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::job::accessors::array_of;
 use trainyard_shared::job::hardware::Requirements;
-use trainyard_shared::job::shapes;
+use trainyard_shared::job::{shapes, trial};
 use trainyard_store::v1::{Start, StartNode};
 
 use crate::apply::context::{Context, set_state};
@@ -161,6 +161,7 @@ impl State {
         let fits = job.uid == start.uid
             && clusters_of(job).any(|named| named == cluster)
             && is_startable(job)
+            && (start.trial_seconds == 0 || trial::is_awaited(job))
             && self.is_admitted(context, (job, spec), start, admission)
             && distinct.len() == start.nodes.len()
             && self.is_gang(spec, start.nodes.iter().map(|part| &*part.node))
@@ -265,6 +266,8 @@ impl State {
             elastic: (min_nodes > 0 && self.level.has(Feature::ELASTIC_HISTORY)).then(Box::default),
             number,
             awaits_set,
+            out_of_turn: start.out_of_turn,
+            trial_seconds: start.trial_seconds,
             epoch: context.index,
             nodes,
             start_time: Some(context.now),
@@ -277,9 +280,16 @@ impl State {
             ..ExecutionInfo::default()
         });
         set_state(job, ExecutionState::Running, context);
-        let array = array_of(job).map(str::to_owned);
         self.job_changed(context, &start.job);
-        let mut released = self.release_at_start(&start.job);
+        if start.trial_seconds == 0 {
+            self.release_after_start(context, &start.job);
+        }
+    }
+
+    /// Tells the jobs that wait for the start of this one, or of its array.
+    pub(super) fn release_after_start(&mut self, context: &mut Context, name: &str) {
+        let array = self.jobs.model(name).and_then(array_of).map(str::to_owned);
+        let mut released = self.release_at_start(name);
         if let Some(array) = array {
             released.extend(self.release_at_array_start(context, &array));
         }

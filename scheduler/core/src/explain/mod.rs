@@ -18,6 +18,7 @@ pub(crate) mod queues;
 mod schedule;
 mod set_wait;
 mod sets;
+mod trials;
 mod wait_reasons;
 
 use std::collections::BTreeSet;
@@ -32,7 +33,7 @@ use trainyard_shared::health::outage;
 use trainyard_shared::job::accessors::{
     SINGLETON_SUFFIX, is_cancelled, is_late_replica, reported_state,
 };
-use trainyard_shared::job::stall;
+use trainyard_shared::job::{stall, trial};
 use trainyard_shared::names::{host_list, last_segment};
 use trainyard_shared::text::{plural, time};
 
@@ -65,6 +66,7 @@ impl State {
         let mut explanation = JobExplanation {
             job: job.name.clone(),
             execution_state: reported_state(job).into(),
+            trial: trial::describe(job).unwrap_or_default(),
             ..JobExplanation::default()
         };
         if job.execution_state() != ExecutionState::Queued {
@@ -121,6 +123,7 @@ impl State {
             );
         }
         if let Some(queue_position) = queue_position {
+            trials::add_prospects(job, &queue_position, &mut explanation, now);
             explanation.queue_position = queue_position.place;
             explanation.queue_length = queue_position.length;
             if let Some(estimate) = &queue_position.estimate {

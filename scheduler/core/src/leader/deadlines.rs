@@ -9,6 +9,7 @@ use trainyard_proto::v1::{Attempt, Job};
 use trainyard_store::v1::{ApplyPlan, TerminateCause, TerminateJob};
 
 use crate::model::job::{is_underway, limit_s};
+use crate::model::run_time::trial_end;
 use crate::model::sets::is_service;
 use crate::model::time;
 use crate::rules::idle_gpus::is_overdue;
@@ -59,13 +60,17 @@ impl State {
     }
 }
 
-/// Removes from a plan the evictions and idle stops whose deadline has not passed at `now`, the
-/// time of the majority of the schedulers.
+/// Removes from a plan the evictions, idle stops and ends of trials whose deadline has not passed
+/// at `now`, the time of the majority of the schedulers.
 pub fn postpone_evictions(state: &State, plan: &mut ApplyPlan, now: &Timestamp) {
     let is_due = |name: &str| state.jobs.open(name).is_some_and(|it| is_overdue(it, now));
     if !plan.idle_stops.iter().all(|stop| is_due(&stop.job)) {
         plan.idle_stops.clear();
     }
+    plan.trial_ends.retain(|end| {
+        let time = state.jobs.open(&end.job).and_then(trial_end);
+        time.is_some_and(|time| time <= now.seconds)
+    });
     plan.preemptions.retain(|preemption| {
         state.nodes.get(&preemption.node).is_none_or(|node| {
             let mut deadlines = node.reservations.iter().filter_map(|it| it.deadline);

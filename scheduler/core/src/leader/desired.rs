@@ -9,9 +9,10 @@ use trainyard_shared::job::continuation::previous_node;
 use trainyard_shared::job::image_version::of_steps;
 use trainyard_shared::job::remote_storage::bucket_of;
 use trainyard_shared::job::storage::expand;
+use trainyard_shared::job::trial;
 use trainyard_shared::names::JobName;
 
-use super::{earlier_logs, images, inputs, peers};
+use super::{earlier_logs, images, inputs, output_reset, peers};
 use crate::model::attempt::{epoch_of, phase_for, phase_of, ran_too_long};
 use crate::model::job::{cluster_of, node_is_involved, workspace_of};
 use crate::model::restarts::restart_count;
@@ -190,10 +191,14 @@ impl State {
             number: job.number,
             continuation: job.continuation.clone(),
             inputs,
-            previous_node: previous_node(job, earlier).unwrap_or_default().to_owned(),
+            previous_node: previous_node(job, trial::without_stopped(earlier))
+                .unwrap_or_default()
+                .to_owned(),
             array: job.array.clone(),
             peers: peers::order(self, job, attempt),
             restart_count: restart_count(job),
+            follows_trial: output_reset::follows_trial(job),
+            output_reset: output_reset::order(job, mine).into(),
             earlier_logs: earlier_logs::to_rename(job, position),
         })
     }

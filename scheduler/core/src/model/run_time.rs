@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use trainyard_proto::v1::{AttemptPhase, Job};
+use trainyard_shared::job::trial;
 
-use crate::model::job::{DEFAULT_WALL_CLOCK_S, cluster_of, gpus_held, workspace_of};
+use crate::model::job::{DEFAULT_WALL_CLOCK_S, cluster_of, gpus_held, is_underway, workspace_of};
 
 /// Seconds that a job takes to end when it is told to, if it has no grace time of its own.
 pub(crate) const ENDING_S: i64 = 30;
@@ -26,6 +27,25 @@ pub(crate) fn own_limit(job: &Job) -> Option<i64> {
     Some(limit.seconds.max(1))
 }
 
+/// The seconds that the job's latest attempt may run, if it is a trial.
+fn trial_limit(job: &Job) -> Option<i64> {
+    let trial = job.attempts.last().filter(|last| trial::is_trial(last))?;
+    Some(
+        own_limit(job)
+            .unwrap_or(i64::MAX)
+            .min(trial.trial_seconds.into()),
+    )
+}
+
+/// The second in which the time of the job's running trial is over.
+pub(crate) fn trial_end(job: &Job) -> Option<i64> {
+    let trial = job.attempts.last();
+    let trial = trial.filter(|last| trial::is_trial(last) && is_underway(last))?;
+    let start = trial.start_time?;
+    let start = start.seconds.saturating_add((start.nanos > 0).into());
+    Some(start.saturating_add(trial.trial_seconds.into()))
+}
+
 /// An attempt that has not ended, as far as its end can be foreseen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Run {
@@ -44,7 +64,7 @@ impl Run {
         let ends = if attempt.is_some_and(|attempt| attempt.phase() == AttemptPhase::Stop) {
             let own = constraints.and_then(|constraints| constraints.stop_grace_time);
             EndBasis::Soon(own.map_or(ENDING_S, |grace| grace.seconds.max(ENDING_S)))
-        } else if let Some(limit) = own_limit(job) {
+        } else if let Some(limit) = trial_limit(job).or(own_limit(job)) {
             EndBasis::ByLimit(limit)
         } else {
             let workspace = workspace_of(name);

@@ -4,8 +4,9 @@
 use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, BatchAiError, Job,
 };
-use trainyard_shared::job::accessors::detail;
+use trainyard_shared::job::accessors::{detail, has_run};
 use trainyard_shared::job::error_code::ErrorCode;
+use trainyard_shared::text::duration;
 use trainyard_store::v1::{NodeRelease, Preemption, ReleaseCause, TerminateCause};
 
 use crate::model::attempt::{advance, node_lost, phase_of, ran_too_long, stop, unsaved};
@@ -208,6 +209,21 @@ pub(crate) fn preempt_for(attempt: &mut Attempt, preemption: &Preemption, level:
     let error = code.error(message, [detail]);
     interrupt(attempt, AttemptOutcome::Preempted, error);
     true
+}
+
+/// Stops a trial whose time is over.
+pub(crate) fn end_trial(attempt: &mut Attempt) {
+    let length = duration::length(attempt.trial_seconds.into());
+    let result = if has_run(attempt) {
+        format!("The job did not fail in its trial of {length}")
+    } else {
+        format!("The trial of {length} was over before the job's program started")
+    };
+    let message = format!(
+        "{result}; the job is queued again, and will start with empty output directories. Files elsewhere are not reset."
+    );
+    let error = ErrorCode::TrialEnded.error(message, []);
+    interrupt(attempt, AttemptOutcome::Preempted, error);
 }
 
 /// Stops a running attempt at the request of `user`, so that its job is queued again.

@@ -24,6 +24,7 @@
 //! | | `queue/set_turn`, `queue/spanning_sets`, `nodes/packing` | whether all jobs of a set start, or none |
 //! | | `queue/reservations` | which nodes stay reserved between plans, and which job is overdue |
 //! | | `queue/restarts`, `queue/holds` | which nodes are held for a job that has failed and runs again |
+//! | | `queue/short_jobs`, `queue/trials` | which short jobs and trials start out of turn, and which trials continue |
 //! | 6 | `queue/preemption` | which running jobs are preempted for a higher priority or for a guarantee |
 //! | | `queue/idle_gpus` | which jobs are stopped because their GPUs are idle |
 //!
@@ -142,6 +143,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         .collect();
     let mut parts = 0;
     let absent = |node: &str| unresponsive.contains(node) || given.contains(node);
+    plan.trial_ends = queue::trials::ends(state, |node| unresponsive.contains(node), now);
     let mut alternatives = Alternatives::new(state, now, &absent);
     let spanning = Arc::clone(&admission.spanning_sets);
     // If this plan takes one of the set's nodes, the next plan decides again.
@@ -169,6 +171,16 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
         walk.may_grow = may_grow;
         if teams::is_shared(cluster) {
             walk.planned = Some(Arc::new(guarantees::planned(state, &plan)));
+        }
+        let is_unplaced = |job| alternatives.is_unplaced(name, job, &plan.starts, &admission);
+        if let Some((starts, reservations)) = walk.overtake(&admission, is_unplaced) {
+            plan.starts.extend(starts);
+            plan.queue_reservations.extend(reservations);
+            break;
+        }
+        if let Some(reservations) = walk.close_in(&admission) {
+            plan.queue_reservations.push(reservations);
+            break;
         }
         // Jobs for which others may be preempted.
         let mut asking = if queue::preemption::preempts(state, cluster) {
@@ -243,7 +255,7 @@ pub fn plan(state: &State, unresponsive: &BTreeSet<String>, now: &Timestamp) -> 
             plan.queue_reservations.extend(walk.remembered(&admission));
         }
     }
-    if let Some(turn) = turn {
+    if let Some(turn) = turn.filter(|_| !is_empty(&plan)) {
         turn.record(state, &mut plan);
     }
     if is_empty(&plan) {
@@ -261,6 +273,8 @@ pub fn is_empty(plan: &ApplyPlan) -> bool {
         && plan.replacements.is_empty()
         && plan.preemptions.is_empty()
         && plan.idle_stops.is_empty()
+        && plan.trial_ends.is_empty()
+        && plan.queue_reservations.is_empty()
         && plan.verdicts.is_empty()
         && plan.attempt_verdicts.is_empty()
         && plan.node_effects.is_empty()
@@ -321,6 +335,8 @@ pub fn next_change(state: &State, now: &Timestamp) -> Option<Timestamp> {
         nodes::suspects::next_change(state, now.seconds)
             .map(|seconds| Timestamp { seconds, nanos: 0 }),
         queue::idle_gpus::next_change(state, now),
+        queue::trials::next_change(state, now.seconds)
+            .map(|seconds| Timestamp { seconds, nanos: 0 }),
         queue::preemption::next_change(state, now.seconds)
             .map(|seconds| Timestamp { seconds, nanos: 0 }),
     ];
@@ -332,6 +348,7 @@ fn start(job: &Job, nodes: Vec<StartNode>) -> Start {
         job: job.name.clone(),
         uid: job.uid.clone(),
         nodes,
+        ..Start::default()
     }
 }
 

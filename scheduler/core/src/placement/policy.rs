@@ -12,6 +12,8 @@ const DEFAULT_HALF_LIFE_S: i64 = 7 * 24 * 3600;
 const DEFAULT_SET_BACK_S: i64 = 90 * 24 * 3600;
 /// Seconds for which a job is left alone where the cluster does not say.
 const DEFAULT_RUN_TIME_S: i64 = 600;
+/// The longest time limit of a short job where the cluster does not say, in seconds.
+const DEFAULT_SHORT_S: i64 = 600;
 
 /// How a cluster works off its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +26,9 @@ pub(crate) struct Policy {
     pub(crate) half_life: i64,
     /// Seconds by which the run time of a job lowers its position at most.
     pub(crate) max_set_back: i64,
+    /// The longest time limit of a short job, and the length of a trial, in seconds; 0: no job
+    /// starts out of turn.
+    pub(crate) short: i64,
     /// Whether running jobs are preempted for those of a higher priority.
     pub(crate) preempts_by_priority: bool,
     /// Seconds for which a running job cannot be preempted.
@@ -41,8 +46,15 @@ impl Policy {
         let preemption = settings.preemption.unwrap_or_default();
         let run_time = seconds(preemption.minimum_run_time, DEFAULT_RUN_TIME_S);
         let depth = settings.backfill_depth.unwrap_or(DEFAULT_DEPTH);
+        // Only a reservation protects a job from a stream of short ones.
+        let has_short_jobs = order != QueueOrder::Fifo && depth > 0;
         Self {
             order,
+            short: if has_short_jobs {
+                seconds(settings.short_job_time, DEFAULT_SHORT_S)
+            } else {
+                0
+            },
             depth: usize::try_from(depth).unwrap_or(usize::MAX),
             half_life: seconds(settings.half_life, DEFAULT_HALF_LIFE_S).max(1),
             max_set_back: seconds(settings.max_set_back, DEFAULT_SET_BACK_S),

@@ -262,17 +262,25 @@ impl Counter {
 impl Admission {
     /// What runs now, without claims.
     pub(crate) fn new(state: &State, now: &Timestamp) -> Self {
+        Self::without(state, now, None)
+    }
+
+    /// The same as if this running job had finished.
+    pub(crate) fn without(state: &State, now: &Timestamp, left_out: Option<&Job>) -> Self {
         let counts_users = state.quotas.values().any(user_limits::are_set);
         let limits_all = |quota: &Quota| quota.gpus.is_some() || quota.running_jobs.is_some();
         let mut admission = Self {
             now: *now,
             has_claims: counts_users || state.quotas.values().any(limits_all),
             counts_users,
-            models: models::ModelUsage::new(state),
+            models: models::ModelUsage::of_jobs(state, state.running_except(left_out)),
             ..Self::default()
         };
-        if counts_users {
-            for job in running(state) {
+        if left_out.is_some() {
+            admission.arrays = arrays(state.running_except(left_out)).into();
+        }
+        if counts_users || left_out.is_some() {
+            for job in state.running_except(left_out) {
                 admission.count(workspace_of(&job.name), &job.user, 1, gpus_held(job));
             }
         } else if admission.has_claims {
@@ -583,7 +591,9 @@ impl Admission {
 
     fn within_array(&self, state: &State, job: &Job) -> Result<(), Reason> {
         if let Some(array) = job.array.as_ref().filter(|a| a.max_running_jobs > 0) {
-            let arrays = self.arrays.get_or_init(|| arrays(state));
+            let arrays = self
+                .arrays
+                .get_or_init(|| arrays(state.running_except(None)));
             let running = arrays.get(array.uid.as_str()).copied().unwrap_or(0);
             if running >= array.max_running_jobs {
                 return Err(Reason::ArrayLimit(ArrayLimit {
@@ -596,16 +606,18 @@ impl Admission {
     }
 }
 
-/// Jobs whose latest attempt has not ended.
-fn running(state: &State) -> impl Iterator<Item = &Job> {
-    let names = state.indexes.runs.names();
-    names.filter_map(|name| state.jobs.open(name))
+impl State {
+    /// Jobs whose latest attempt has not ended.
+    pub(crate) fn running_except(&self, left_out: Option<&Job>) -> impl Iterator<Item = &Job> {
+        let jobs = (self.indexes.runs.names()).filter_map(|name| self.jobs.open(name));
+        jobs.filter(move |job| left_out.is_none_or(|other| other.name != job.name))
+    }
 }
 
 /// How many jobs run of each array that has a limit.
-fn arrays(state: &State) -> BTreeMap<String, u32> {
+fn arrays<'a>(running: impl Iterator<Item = &'a Job>) -> BTreeMap<String, u32> {
     let mut arrays = BTreeMap::new();
-    let limited = running(state).filter_map(|job| job.array.as_ref());
+    let limited = running.filter_map(|job| job.array.as_ref());
     for array in limited.filter(|array| array.max_running_jobs > 0) {
         *arrays.entry(array.uid.clone()).or_default() += 1;
     }

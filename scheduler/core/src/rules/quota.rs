@@ -31,7 +31,10 @@ impl State {
     /// What is used and what is the limit: of `workspaces/{w}`, of each (`workspaces/-`), or in
     /// total (empty).
     pub fn usages(&self, parent: &str, now: &Timestamp) -> Vec<Usage> {
-        let (mut hours, models) = (Hours::new(self, now), ModelUsage::new(self));
+        let (mut hours, models) = (
+            Hours::new(self, now),
+            ModelUsage::of_jobs(self, self.running_except(None)),
+        );
         match parent {
             "" => self.usages_of(None, &mut hours, &models),
             "workspaces/-" => self

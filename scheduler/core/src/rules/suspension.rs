@@ -83,6 +83,7 @@ impl State {
         plan.starts.clear();
         plan.replacements.clear();
         plan.idle_stops.clear();
+        plan.trial_ends.clear();
         // Those with a node are the deadlines of drains.
         plan.preemptions.retain(|stop| !stop.node.is_empty());
         plan.releases.retain(|release| {

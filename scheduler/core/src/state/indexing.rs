@@ -17,8 +17,8 @@ use crate::model::attempt::{is_cleaned, missing_nodes, release_time};
 use crate::model::capacity::Holding;
 use crate::model::file_server::managed;
 use crate::model::job::{
-    begin_time, cluster_of, clusters_of, end_key, is_over, is_startable, order_key, queue_key,
-    workspace_of,
+    begin_time, cluster_of, clusters_of, end_key, is_over, is_startable, open_attempt, order_key,
+    queue_key, workspace_of,
 };
 use crate::model::maps::{edit_nested, remove_nested, set_name};
 use crate::model::run_time::Run;
@@ -192,6 +192,11 @@ impl State {
             } else {
                 self.indexes.restarting.remove(name);
             }
+            if attempt.out_of_turn && open_attempt(job).is_some() {
+                self.indexes.out_of_turn.insert(Arc::clone(name));
+            } else {
+                self.indexes.out_of_turn.remove(name);
+            }
             if missing_nodes(attempt) > 0 {
                 self.indexes.short.insert(name.to_string());
             } else {
@@ -258,6 +263,7 @@ impl State {
         self.indexes.short.remove(name);
         self.indexes.undecided.remove(name);
         self.indexes.restarting.remove(name);
+        self.indexes.out_of_turn.remove(name);
         if self.indexes.runs.contains(name) {
             self.record_usage(name);
         }

@@ -68,6 +68,7 @@ fn a_create_an_update_and_a_delete_are_told_apart() {
                 whole_node: true,
                 ..store::StartNode::default()
             }],
+            ..store::Start::default()
         }],
         ..store::ApplyPlan::default()
     };

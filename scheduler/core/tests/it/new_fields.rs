@@ -22,6 +22,12 @@ const GUARDED: &[(&str, Feature)] = &[
         ".trainyard.v1.AttemptNodeStatus.is_listening",
         Feature::READY_SERVICES,
     ),
+    (".trainyard.v1.Attempt.out_of_turn", Feature::SHORT_JOBS),
+    (".trainyard.v1.Attempt.trial_seconds", Feature::SHORT_JOBS),
+    (
+        ".trainyard.v1.AttemptNodeStatus.has_reset_output",
+        Feature::SHORT_JOBS,
+    ),
     (".trainyard.v1.Job.continued_by", Feature::SUCCESSORS),
     // Only in responses.
     (".trainyard.v1.Job.retried_dependents", Feature::SUCCESSORS),

@@ -65,6 +65,10 @@ fn policy(words: &[&str]) -> SchedulingPolicy {
             seconds: seconds(most),
             nanos: 0,
         }),
+        short_job_time: after(words, "short").map(|most| Duration {
+            seconds: seconds(most),
+            nanos: 0,
+        }),
         ..SchedulingPolicy::default()
     }
 }

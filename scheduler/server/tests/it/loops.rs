@@ -279,6 +279,7 @@ async fn records_of_usage_that_are_too_old_are_exported_and_dropped() {
             whole_node: true,
             ..StartNode::default()
         }],
+        ..Start::default()
     };
     let create = Kind::CreateJob(CreateJob {
         job: Some(job),

@@ -15,6 +15,9 @@ use crate::stats::{Samples, round};
 /// matter to anybody.
 const BRIEF_S: f64 = 60.0;
 
+/// A job that runs longer than this is a long one, in seconds.
+const LONG_S: f64 = 600.0;
+
 /// The results of one replay.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Figures {
@@ -23,6 +26,10 @@ pub(crate) struct Figures {
     /// How long each look for something to start took.
     pub(crate) looks: Vec<Duration>,
     completions_s: Vec<f64>,
+    long_waits_s: Vec<f64>,
+    /// How long each submission waited until one of its jobs started, in seconds, by the position
+    /// of its first job, with that job's GPUs.
+    first_starts_s: BTreeMap<usize, (u32, f64)>,
     preemptions: u64,
     /// Of each team: jobs, and the sum of the shares of their time in which they got on.
     teams: HashMap<String, (u32, f64)>,
@@ -98,6 +105,20 @@ impl Figures {
         }
     }
 
+    /// A job of the submission that began with `first` has started.
+    pub(crate) fn serves(&mut self, first: &TraceJob, now_ms: u64) {
+        let wait_s = (now_ms - first.arrives_ms) as f64 / 1e3;
+        self.first_starts_s
+            .entry(first.submission)
+            .or_insert((first.gpus(), wait_s));
+    }
+
+    /// The GPU time of a stopped trial does not count as used.
+    pub(crate) fn discard(&mut self, job: &TraceJob, since_ms: u64) {
+        let ran_ms = self.now_ms.min(self.until_ms).saturating_sub(since_ms);
+        self.used -= f64::from(job.gpus()) * ran_ms as f64;
+    }
+
     /// It is in the queue again.
     pub(crate) fn preempted(&mut self, job: &TraceJob, parts: &[(usize, u32)]) {
         self.preemptions += 1;
@@ -113,6 +134,7 @@ impl Figures {
         self.completions_s.push(completion_s);
         let wait_s = (completion_s - run_s).max(0.0);
         self.waits_s.push(wait_s);
+        self.long_waits_s.extend((run_s > LONG_S).then_some(wait_s));
         self.waits_by_gpus
             .entry(job.gpus().next_power_of_two())
             .or_default()
@@ -176,7 +198,18 @@ impl Figures {
                 round(value).into()
             }
         };
+        let mut by_gpus: BTreeMap<u32, Vec<f64>> = BTreeMap::new();
+        for (gpus, wait_s) in self.first_starts_s.values() {
+            by_gpus
+                .entry(gpus.next_power_of_two())
+                .or_default()
+                .push(*wait_s);
+        }
+        let first_starts: Vec<f64> = by_gpus.values().flatten().copied().collect();
         json!({
+            "mean_first_start_s": round(mean(&first_starts)),
+            "first_starts_by_gpus": by_group(&by_gpus),
+            "long_jobs_wait_s": round(mean(&self.long_waits_s)),
             "mean_completion_s": round(mean(&completions)),
             "median_completion_s": round(percentile(&completions, 50)),
             "p95_completion_s": round(percentile(&completions, 95)),
@@ -251,6 +284,8 @@ mod tests {
             experiment: "e".into(),
             begins_experiment: true,
             limit_s: None,
+            submission: arrives_s as usize,
+            lot: 0,
         }
     }
 
@@ -274,11 +309,14 @@ mod tests {
         figures.pass_to(100_000);
         figures.ends(&jobs[0], &[(0, 2)], 100_000);
         figures.starts(&jobs[1], &[(0, 4)]);
+        figures.serves(&jobs[0], 30_000);
+        figures.serves(&jobs[0], 100_000);
         figures.pass_to(200_000);
         figures.ends(&jobs[1], &[(0, 4)], 200_000);
         let report = figures.report(99.0);
         assert_eq!(report["mean_completion_s"], 150.0);
         assert_eq!(report["max_wait_s"], 100.0);
+        assert_eq!(report["mean_first_start_s"], 30.0);
         assert_eq!(report["waits_by_gpus"]["4"]["max_s"], 100.0);
         assert_eq!(report["waits_by_user"]["a"]["mean_s"], 0.0);
         assert_eq!(report["starved"], 1);

@@ -59,6 +59,10 @@ pub(crate) struct TraceJob {
     pub(crate) begins_experiment: bool,
     /// The time limit that its user gave, in seconds.
     pub(crate) limit_s: Option<u64>,
+    /// Position of the first job of its submission: its team's jobs less than a minute apart.
+    pub(crate) submission: usize,
+    /// A number below 100 that decides whether the job asks for a trial, if it is that first one.
+    pub(crate) lot: u32,
 }
 
 impl TraceJob {
@@ -77,6 +81,8 @@ pub(crate) struct Shape {
     pub(crate) load: f64,
     /// Take a stretch of so many jobs.
     pub(crate) jobs: Option<usize>,
+    /// The position of its first job. Default: chosen by the seed.
+    pub(crate) skip: Option<usize>,
     /// Largest factor between a run time and the limit that its user gives.
     pub(crate) limit_factor: f64,
     /// Percent of the jobs without a limit.
@@ -186,11 +192,10 @@ fn workload(mut lines: Vec<Line>, shape: &Shape) -> Result<Workload> {
     let left_out = all - lines.len();
     lines.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
     let mut random = fastrand::Rng::with_seed(shape.seed);
-    if let Some(count) = shape.jobs.filter(|count| *count < lines.len()) {
-        let first = random.usize(..=lines.len() - count);
-        lines = lines.split_off(first);
-        lines.truncate(count);
-    }
+    let count = shape.jobs.unwrap_or(usize::MAX).min(lines.len());
+    let drawn = (count < lines.len()).then(|| random.usize(..=lines.len() - count));
+    lines.drain(..shape.skip.or(drawn).unwrap_or(0).min(lines.len()));
+    lines.truncate(count);
     let (Some(first), Some(last)) = (lines.first().map(|l| l.at_s), lines.last().map(|l| l.at_s))
     else {
         return Err(BenchError::new(
@@ -199,6 +204,7 @@ fn workload(mut lines: Vec<Line>, shape: &Shape) -> Result<Workload> {
     };
     // Of each team: the number of its experiment, and its latest job.
     let mut experiments: HashMap<String, (u32, f64, u32)> = HashMap::new();
+    let mut submissions: HashMap<String, usize> = HashMap::new();
     let mut jobs: Vec<TraceJob> = Vec::with_capacity(lines.len());
     for line in lines {
         let nodes = line.gpus.div_ceil(shape.gpus_per_node);
@@ -208,6 +214,10 @@ fn workload(mut lines: Vec<Line>, shape: &Shape) -> Result<Workload> {
         let begins = !known.as_ref().is_some_and(goes_on);
         let number = known.map_or(0, |(number, ..)| number) + u32::from(begins);
         experiments.insert(line.team.clone(), (number, line.at_s, line.gpus));
+        let submission = submissions.entry(line.team.clone()).or_default();
+        if known.is_none_or(|(_, at_s, _)| line.at_s - at_s >= PAUSE_S) {
+            *submission = jobs.len();
+        }
         let limit_s = limit(&line, has_real_limits, shape, &mut random);
         let allowed_s = limit_s.map_or(DEFAULT_LIMIT_S, |limit| limit as f64);
         jobs.push(TraceJob {
@@ -219,6 +229,8 @@ fn workload(mut lines: Vec<Line>, shape: &Shape) -> Result<Workload> {
             experiment: format!("{}-{number}", id(&line.team)),
             begins_experiment: begins,
             limit_s,
+            submission: *submission,
+            lot: random.u32(..100),
             team: line.team,
         });
     }
@@ -268,7 +280,7 @@ fn limit(line: &Line, is_real: bool, shape: &Shape, random: &mut fastrand::Rng) 
     }
     // To the next ten minutes, as people write it.
     let wanted = (duration_s * factor.exp()).max(SHORTEST_LIMIT_S);
-    Some((wanted / SHORTEST_LIMIT_S).ceil() as u64 * SHORTEST_LIMIT_S as u64 + 60)
+    Some((wanted / SHORTEST_LIMIT_S).ceil() as u64 * SHORTEST_LIMIT_S as u64)
 }
 
 /// A team's name as a part of a resource id.
@@ -289,6 +301,7 @@ mod tests {
             gpus_per_node: 8,
             load: 0.5,
             jobs: None,
+            skip: None,
             limit_factor: 10.0,
             unlimited_percent: Some(50),
             seed: 1,
@@ -348,6 +361,18 @@ mod tests {
         );
         // 1,400 GPU-seconds are half of what 16 GPUs have in 175 seconds.
         assert_eq!((first.arrives_ms, second.arrives_ms), (0, 175_000));
+    }
+
+    #[test]
+    fn a_submission_is_a_teams_jobs_less_than_a_minute_apart() {
+        let lines = parse(&format!(
+            "{HEAD}0,9,1,0,a\n10,9,1,0,b\n59,9,2,0,a\n100,9,1,0,a\n160,9,1,0,a\n"
+        ));
+        let jobs = workload(lines.unwrap(), &shape()).unwrap().jobs;
+        assert_eq!(
+            Vec::from_iter(jobs.iter().map(|job| job.submission)),
+            [0, 1, 0, 0, 4]
+        );
     }
 
     #[test]

@@ -24,6 +24,9 @@ const RETIRE: usize = 500;
 /// are an even sample of at most twice as many.
 const ESTIMATES: usize = 500;
 
+/// The longest time limit with which a job may use the node of [`Policy::Debug`], in seconds.
+const DEBUG_LIMIT_S: u64 = 1_800;
+
 /// The cluster, and what preemption costs a job.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conditions {
@@ -31,6 +34,8 @@ pub(crate) struct Conditions {
     pub(crate) gpus_per_node: u32,
     /// A job saves what it has done so often, in milliseconds of its run time; 0: never.
     pub(crate) checkpoint_ms: u64,
+    /// Whether a sample of the waiting jobs asks when it will start.
+    pub(crate) has_estimates: bool,
 }
 
 /// What the replay knows of a job.
@@ -59,6 +64,11 @@ struct Replay<'a> {
     stride: usize,
     waited: usize,
     checkpoint_ms: u64,
+    policy: Policy,
+    has_estimates: bool,
+    /// Nodes of the main cluster.
+    nodes: u32,
+    has_debug_node: bool,
 }
 
 /// Replays the jobs under a policy.
@@ -67,13 +77,23 @@ pub(crate) fn replay(work: &Workload, conditions: &Conditions, policy: Policy) -
         nodes,
         gpus_per_node,
         checkpoint_ms,
+        has_estimates,
     } = *conditions;
     let left = |job: &TraceJob| Progress {
         left_ms: job.runs_ms,
         ..Progress::default()
     };
+    let main = nodes - u32::from(policy == Policy::Debug && nodes > 1);
+    let mut site = Site::new(main, gpus_per_node, policy.settings(), BEGIN_MS)?;
+    if main < nodes {
+        site.add_debug_node(gpus_per_node, policy.settings())?;
+    }
     let mut replay = Replay {
-        site: Site::new(nodes, gpus_per_node, policy.settings(), BEGIN_MS)?,
+        site,
+        policy,
+        has_estimates,
+        nodes: main,
+        has_debug_node: main < nodes,
         jobs: &work.jobs,
         progress: work.jobs.iter().map(left).collect(),
         ends: BinaryHeap::new(),
@@ -162,7 +182,12 @@ impl Replay<'_> {
             number: number as u32,
             experiment: &job.experiment,
             user: &job.team,
-            nodes: job.nodes,
+            // Beside a debug node, a job for the whole site does with the others.
+            nodes: job.nodes.min(self.nodes),
+            trial: self.is_tried(number),
+            may_debug: self.has_debug_node
+                && job.nodes == 1
+                && job.limit_s.is_some_and(|limit| limit <= DEBUG_LIMIT_S),
             gpus_per_node: job.gpus_per_node,
             limit_s: job.limit_s,
         })?;
@@ -170,10 +195,15 @@ impl Replay<'_> {
         Ok(())
     }
 
+    fn is_tried(&self, number: usize) -> bool {
+        let job = &self.jobs[number];
+        job.submission == number && job.lot < self.policy.tried_percent()
+    }
+
     /// Notes when a job that waits is told that it will start.
     fn ask(&mut self, number: usize) {
         let job = &self.jobs[number];
-        if self.progress[number].starts > 0 {
+        if !self.has_estimates || self.progress[number].starts > 0 {
             return;
         }
         self.waited += 1;
@@ -241,6 +271,7 @@ impl Replay<'_> {
                     progress.starts,
                 )));
                 self.figures.starts(job, parts);
+                self.figures.serves(&self.jobs[job.submission], now_ms);
                 false
             }
             Happened::Ended(number, parts) => {
@@ -249,6 +280,7 @@ impl Replay<'_> {
                 true
             }
             Happened::Requeued(number, parts) => {
+                let is_tried = self.is_tried(*number as usize);
                 let (job, progress) = (
                     &self.jobs[*number as usize],
                     &mut self.progress[*number as usize],
@@ -257,7 +289,11 @@ impl Replay<'_> {
                 let saved_ms = ran_ms
                     .checked_rem(self.checkpoint_ms)
                     .map_or(0, |lost| ran_ms - lost);
-                progress.left_ms -= saved_ms.min(progress.left_ms);
+                if is_tried && progress.starts == 1 {
+                    self.figures.discard(job, progress.started_ms);
+                } else {
+                    progress.left_ms -= saved_ms.min(progress.left_ms);
+                }
                 // What is in the heap of this start counts no more.
                 progress.starts += 1;
                 self.figures.preempted(job, parts);

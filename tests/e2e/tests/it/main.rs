@@ -87,6 +87,7 @@ mod stalls;
 mod storage;
 mod traces;
 mod training;
+mod trials;
 mod units;
 mod upgrade;
 mod witnesses;

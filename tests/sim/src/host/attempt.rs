@@ -2,7 +2,9 @@
 //! without files or processes.
 
 use trainyard_agent::layout::AttemptKey;
-use trainyard_proto::v1::{Assignment, AttemptNodePhase, AttemptNodeStatus, AttemptPhase};
+use trainyard_proto::v1::{
+    Assignment, AttemptNodePhase, AttemptNodeStatus, AttemptPhase, OutputReset,
+};
 
 use super::{At, Host, Record, Slot};
 use crate::clock::MS;
@@ -180,8 +182,24 @@ impl Host {
         }
     }
 
+    /// Removes the output of a stopped trial when told to. Returns whether the preparation can go
+    /// on.
+    fn reset_output(&mut self, env: &mut Env, key: &AttemptKey) -> bool {
+        let Some(record) = self.disk.records.get(key).filter(|it| !it.prepared) else {
+            return true;
+        };
+        let order = record.assignment.output_reset();
+        if order == OutputReset::Remove && !record.status.has_reset_output {
+            if let Some(wrong) = env.witness.trials.removed(&record.assignment) {
+                env.witness.accuse(|| wrong);
+            }
+            self.show(env, key, |status| status.has_reset_output = true);
+        }
+        order == OutputReset::Unspecified
+    }
+
     fn prepared(&mut self, env: &mut Env, key: &AttemptKey) {
-        if !self.choose_image(env, key) {
+        if !self.reset_output(env, key) || !self.choose_image(env, key) {
             return self.put(key, At::Agrees);
         }
         let fails = env.chance(10) && env.conditions.bad_host.is_none();
@@ -225,6 +243,9 @@ impl Host {
         let assignment = record.assignment.clone();
         if let Some(image) = &record.status.image {
             env.witness.image_used(&assignment.job, &key.uid, &image.id);
+        }
+        if let Some(wrong) = env.witness.trials.launched(&assignment) {
+            env.witness.accuse(|| wrong);
         }
         self.put(key, At::Runs);
         self.start_task(env, key, &assignment);

@@ -30,6 +30,10 @@ pub(crate) struct OptionArgs {
     /// name have finished
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     singleton: Option<String>,
+    /// If the job has to wait for GPUs, first run it for up to ten minutes to show early errors. It
+    /// is then queued again, and its output directories start empty. Other files are not reset
+    #[arg(long = "try")]
+    trial: bool,
     /// What the job's own credential allows in its workspace [default: the value in the job file,
     /// or contributor]
     #[arg(long, value_enum, value_name = "ROLE")]
@@ -232,6 +236,10 @@ impl OptionArgs {
             flag("progressPattern", "progress-pattern", pattern);
         }
         limits.fail_on_nan |= self.fail_on_nan;
+        if self.trial {
+            limits.trial = true;
+            flag("trial", "try", "");
+        }
         if let Some(time) = self.stop_grace_time {
             limits.stop_grace_time = Some(time);
             flag("stopGraceTime", "stop-grace-time", &duration::exact(&time));

@@ -26,6 +26,7 @@ use trainyard_proto::v1::{
     Attempt, AttemptPhase, ExecutionState, Job, ListJobFilesRequest, StreamLogsRequest,
 };
 use trainyard_shared::job::accessors::{former_nodes, has_ended};
+use trainyard_shared::job::trial;
 use trainyard_shared::names::JobName;
 
 pub(crate) use label::{Label, has_reported_all_files, prefixes, reported_files};
@@ -152,6 +153,8 @@ pub(crate) struct Follow {
     story: Narrator,
     /// The waiting reason that was last printed.
     explained: String,
+    /// Whether the user has just submitted the job, and has not been told about trials yet.
+    suggests_trial: bool,
     /// The last state of the job.
     job: Option<Job>,
     /// Every file that was found; `None` once all of it is printed.
@@ -178,6 +181,7 @@ impl Follow {
             tag: None,
             story: Narrator::default(),
             explained: String::new(),
+            suggests_trial: options.asks,
             job: None,
             files: BTreeMap::new(),
             cursors: BTreeMap::new(),
@@ -522,6 +526,9 @@ impl Follow {
         {
             self.say(&text);
             self.explained = text;
+            if explanation.suggests_trial && std::mem::take(&mut self.suggests_trial) {
+                self.say(trial::SUGGESTION);
+            }
         }
     }
 

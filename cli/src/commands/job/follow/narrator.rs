@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::{Attempt, AttemptOutcome, AttemptPhase, ExecutionState, Job};
 use trainyard_shared::job::accessors::{all_parts, failed_to_join, is_held};
-use trainyard_shared::job::{continuation, image_version};
+use trainyard_shared::job::{continuation, image_version, trial};
 use trainyard_shared::text::escape;
 
 use crate::commands::job::attempt_lines::departure;
@@ -32,7 +32,7 @@ pub(super) struct Narrator {
     attempts: BTreeMap<u32, (AttemptPhase, AttemptOutcome)>,
     /// The arrivals and departures of nodes that were reported, each with its attempt and epoch.
     node_changes: BTreeSet<(u32, u64, String)>,
-    /// The warnings about the job's image that were reported.
+    /// The warnings about the job's image, and the news of its trial, that were reported.
     warnings: BTreeSet<String>,
 }
 
@@ -56,6 +56,14 @@ impl Narrator {
                 )));
             }
         }
+        // Its attempt reports how a trial has ended.
+        let is_underway = job
+            .attempts
+            .first()
+            .is_some_and(|it| it.outcome() == AttemptOutcome::Unspecified);
+        let news =
+            trial::describe(job).filter(|news| is_underway && self.warnings.insert(news.clone()));
+        lines.extend(news.map(Line::Happened));
         let state = job.execution_state();
         if state != self.state {
             // The attempts describe a job that runs or stops, and the result is printed at the end.

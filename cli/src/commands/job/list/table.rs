@@ -7,6 +7,7 @@ use prost_types::Timestamp;
 use trainyard_proto::v1::{Attempt, ExecutionState, Job};
 use trainyard_shared::job::accessors::{has_ended, held_nodes};
 use trainyard_shared::job::displayed_state::DisplayedState;
+use trainyard_shared::job::trial;
 use trainyard_shared::text::escape;
 
 use super::estimates::StartEstimates;
@@ -242,12 +243,13 @@ fn of_array(stem: &str, jobs: &[&Job], now: &Timestamp) -> [String; 11] {
 }
 
 fn state_of(job: &Job) -> String {
-    let label = DisplayedState::of(job).label();
-    if job.continued_by.is_empty() {
-        label.to_owned()
-    } else {
-        format!("{label},continued")
-    }
+    let continued = (!job.continued_by.is_empty()).then_some("continued");
+    let words = [
+        Some(DisplayedState::of(job).label()),
+        trial::label(job),
+        continued,
+    ];
+    words.into_iter().flatten().collect::<Vec<_>>().join(",")
 }
 
 /// How long the latest run has taken.

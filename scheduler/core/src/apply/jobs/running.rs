@@ -9,6 +9,7 @@ use trainyard_proto::v1::{
 };
 use trainyard_shared::health::effective_start;
 use trainyard_shared::job::accessors::forbids_requeue;
+use trainyard_shared::job::trial;
 use trainyard_shared::text::signals;
 use trainyard_store::v1::UpdateJob;
 
@@ -107,8 +108,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a longer time limit that would let a running job reach into a reservation of one of
-    /// its nodes.
+    /// Refuses a longer time limit for a job that started out of turn, or that would then reach
+    /// into a reservation of one of its nodes.
     pub(in crate::apply) fn check_extension(
         &self,
         context: &Context,
@@ -129,6 +130,12 @@ impl State {
             start.saturating_add(limit.map_or(DEFAULT_WALL_CLOCK_S, |it| it.seconds))
         };
         let (before, after) = (end(spec), end(wanted));
+        if after > before && attempt.out_of_turn && !trial::is_trial(attempt) {
+            let message = format!(
+                "{name} started ahead of other jobs because its time limit is short, so the limit cannot be extended; submit the job again with a longer one"
+            );
+            return Err(Refusal::precondition(name, message));
+        }
         for node in attempt
             .nodes
             .iter()

@@ -101,6 +101,7 @@ impl State {
             job: job.to_owned(),
             uid: command.uid.clone(),
             nodes: command.nodes.iter().map(take).collect::<Result<_, _>>()?,
+            ..Start::default()
         })
     }
 

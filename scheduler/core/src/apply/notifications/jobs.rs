@@ -16,6 +16,7 @@ use trainyard_shared::job::idle_gpus;
 use trainyard_shared::job::notifications::event_name;
 use trainyard_shared::job::set::was_stopped_for_set;
 use trainyard_shared::job::stall;
+use trainyard_shared::job::trial;
 use trainyard_shared::text::shorten;
 use trainyard_store::v1::{ArrayNotifications, ArraySummary, Notification, WarnOfTimeLimits};
 
@@ -247,7 +248,9 @@ fn changes(old: &Job, new: &Job) -> Vec<Vec<Event>> {
         if was_stopped_for_set(attempt) {
             return Vec::new();
         }
-        let is_preempted = attempt.outcome() == AttemptOutcome::Preempted && !was_requeued(attempt);
+        let is_preempted = attempt.outcome() == AttemptOutcome::Preempted
+            && !was_requeued(attempt)
+            && !trial::was_stopped(attempt);
         let preempted = is_preempted.then_some(Event::Preempted);
         let events = [preempted, Some(Event::Requeued), stopped_as(new)];
         return vec![events.into_iter().flatten().collect()];

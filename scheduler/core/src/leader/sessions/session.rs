@@ -9,6 +9,7 @@ use trainyard_proto::v1::{
     Assignment, AttemptNodePhase, HeartbeatAck, KeptResults, Observed, SchedulerMessage,
     scheduler_message,
 };
+use trainyard_shared::job::trial;
 use trainyard_shared::validate::stop_grace_ms;
 use trainyard_store::v1::ReportAttempts;
 
@@ -121,7 +122,9 @@ impl Session {
             .collect();
         for assignment in &mut desired.assignments {
             assignment.stop_grace_ms = own_grace_ms(assignment).unwrap_or(usual_grace_ms);
-            if state.is_user_suspended(&assignment.user) {
+            // No one will read the checkpoint of a trial.
+            let last = state.jobs.attempt(&assignment.job);
+            if state.is_user_suspended(&assignment.user) || last.is_some_and(trial::was_stopped) {
                 assignment.kill_after_ms = usual_grace_ms;
             }
         }

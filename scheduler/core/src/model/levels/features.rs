@@ -165,4 +165,6 @@ impl Feature {
     /// A mount declares how old its files may be, and a conflict or an error of an object store
     /// fails a job whose programs have succeeded.
     pub const STRICT_BUCKETS: Self = Self(22);
+    /// Short jobs and trials start out of turn.
+    pub const SHORT_JOBS: Self = Self(22);
 }

@@ -1,7 +1,9 @@
 //! The features above the floor that a command needs, because of its kind or a field that it sets.
 
 use trainyard_proto::v1::JobSpec;
+use trainyard_shared::job::trial;
 use trainyard_store::v1::command::Kind;
+use trainyard_store::v1::{CreateCluster, UpdateCluster};
 
 use super::features::Feature;
 
@@ -33,6 +35,22 @@ const RULES: &[Rule] = &[
         specs(kind)
             .flat_map(|spec| &spec.mounts)
             .any(|mount| mount.refresh_seconds.is_some())
+    }),
+    (Feature::SHORT_JOBS, |kind| match kind {
+        Kind::CreateCluster(CreateCluster { cluster, .. })
+        | Kind::UpdateCluster(UpdateCluster { cluster, .. }) => {
+            let mut policy = cluster.iter().flat_map(|it| it.scheduling_policy);
+            policy.any(|policy| policy.short_job_time.is_some())
+        }
+        Kind::ApplyPlan(plan) => {
+            !plan.trial_ends.is_empty()
+                || (plan.starts.iter()).any(|start| start.out_of_turn || start.trial_seconds > 0)
+        }
+        Kind::UpdateJob(update) => {
+            let mut changed = update.job.iter().flat_map(|job| &job.spec);
+            changed.any(trial::is_requested)
+        }
+        _ => specs(kind).any(trial::is_requested),
     }),
 ];
 

@@ -306,8 +306,7 @@ fn leaves_soon(state: &State, node: &Node) -> bool {
 /// Seconds for which a job that was preempted before is protected.
 pub(crate) fn left_alone_for(job: &Job, minimum: i64) -> i64 {
     let gave_way = |outcome: AttemptOutcome| outcome == AttemptOutcome::Preempted;
-    let attempts = job
-        .attempts
+    let attempts = trainyard_shared::job::trial::without_stopped(&job.attempts)
         .iter()
         .filter(|it| !crate::model::attempt::was_requeued(it));
     let attempts = attempts.map(|attempt| attempt.outcome());

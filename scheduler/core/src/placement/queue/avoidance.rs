@@ -4,7 +4,7 @@
 use trainyard_proto::v1::{Job, NodeState};
 use trainyard_shared::job::accessors::has_run;
 use trainyard_shared::job::continuation::previous_node;
-use trainyard_shared::job::storage;
+use trainyard_shared::job::{storage, trial};
 
 use super::order::Waiting;
 use super::walk::{Walk, wanted_gpus};
@@ -139,7 +139,9 @@ impl<'a> Walk<'a> {
         if !has_no_storage && job.continuation.is_none() {
             return Vec::new();
         }
-        let last = job.attempts.iter().rfind(|attempt| has_run(attempt));
+        let last = trial::without_stopped(&job.attempts)
+            .iter()
+            .rfind(|attempt| has_run(attempt));
         let nodes: Vec<&str> = match last {
             Some(attempt) => attempt.nodes.iter().map(|part| &*part.node).collect(),
             None => Vec::from_iter(previous_node(job, &[])),

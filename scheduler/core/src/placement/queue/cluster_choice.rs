@@ -115,6 +115,21 @@ impl<'a> Alternatives<'a> {
             && !self.starts_elsewhere(cluster, job, admission)
     }
 
+    /// Whether a job may start out of turn in this cluster: no other starts it, or has stopped jobs
+    /// for it. `starts` are those of the plan so far.
+    pub(crate) fn is_unplaced(
+        &mut self,
+        cluster: &str,
+        job: &'a SharedJob,
+        starts: &[Start],
+        admission: &Admission,
+    ) -> bool {
+        !has_several_clusters(job.model())
+            || starts.iter().all(|start| start.job != job.name())
+                && claiming_cluster(self.state, job.model(), self.absent, admission).is_none()
+                && !self.starts_elsewhere(cluster, job, admission)
+    }
+
     /// Whether another of the job's clusters has room for it.
     pub(crate) fn starts_elsewhere(
         &mut self,

@@ -16,6 +16,8 @@ pub(crate) mod quota_claims;
 pub(crate) mod reservations;
 mod restarts;
 mod set_turn;
+pub(crate) mod short_jobs;
 pub(crate) mod spanning_sets;
 pub(crate) mod team_usage;
+pub(crate) mod trials;
 pub(crate) mod walk;

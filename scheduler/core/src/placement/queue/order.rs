@@ -17,14 +17,14 @@ use trainyard_proto::v1::{Cluster, QueueOrder};
 use trainyard_store::v1::ApplyPlan;
 
 use crate::model::capacity::Shape;
-use crate::model::job::{OrderKey, QueueKey};
+use crate::model::job::{OrderKey, QueueKey, workspace_of};
 use crate::model::sets::starts_with_set;
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::policy::Policy;
 use crate::placement::queue::team_usage::{Team, Teams};
 use crate::placement::run_time::ExpectedRunTime;
 use crate::state::State;
-use crate::state::index::queue::{Entry, QueueIndex, Streams};
+use crate::state::index::queue::{Entry, Streams, UserJobs};
 use crate::state::jobs::shared_job::SharedJob;
 use crate::state::ledger::UserHistory;
 
@@ -86,6 +86,7 @@ type Turn = (Rank, u64, Option<Position>, usize);
 
 #[derive(Debug)]
 struct User<'a> {
+    workspace: &'a str,
     history: Option<&'a UserHistory>,
     /// Recent GPU-seconds, including those of running jobs.
     usage: f64,
@@ -140,23 +141,35 @@ impl Waiting<'_> {
     }
 }
 
+/// A user's recent GPU-seconds in a workspace, and those of their running jobs on the cluster.
+pub(super) fn recent_usage(
+    state: &State,
+    cluster: &Cluster,
+    (workspace, user): (&str, &str),
+    now: i64,
+) -> f64 {
+    let history = state.indexes.user_histories.history(workspace, user);
+    let running = (state.indexes.runs.on(&cluster.name)).and_then(|runs| runs.get(user));
+    history.map_or(0.0, |it| it.gpu_seconds(now, Policy::of(cluster).half_life))
+        + running.map_or(0.0, |sum| sum.gpu_seconds(now))
+}
+
 impl<'a> QueueIter<'a> {
     /// `promoted`: see the field.
     pub(crate) fn new(
         state: &'a State,
         cluster: &'a Cluster,
         hardware: Hardware,
-        promoted: Vec<(Waiting<'a>, bool)>,
+        (queued, promoted): (impl Iterator<Item = UserJobs<'a>>, Vec<(Waiting<'a>, bool)>),
         planned: Option<&ApplyPlan>,
         now: &Timestamp,
     ) -> Self {
         let policy = Policy::of(cluster);
-        let queue_index = state.indexes.queue_indexes.get(&cluster.name);
         let mut known: BTreeMap<(&str, &str), usize> = BTreeMap::new();
         let mut lanes = Vec::new();
         let mut turns: BTreeMap<&str, Vec<(Rank, usize, usize)>> = BTreeMap::new();
         let is_fair = policy.order == QueueOrder::Fairshare;
-        for jobs in queue_index.into_iter().flat_map(QueueIndex::by_user) {
+        for jobs in queued {
             let next = known.len();
             let user = *known.entry((jobs.workspace, jobs.user)).or_insert(next);
             let team = if is_fair { jobs.workspace } else { "" };
@@ -170,23 +183,18 @@ impl<'a> QueueIter<'a> {
             });
         }
         let needs_usage = known.len() > 1 && (is_fair || policy.order == QueueOrder::Multifactor);
-        let runs = state.indexes.runs.on(&cluster.name);
         let mut known: Vec<((&str, &str), usize)> = known.into_iter().collect();
         known.sort_unstable_by_key(|(_, user)| *user);
-        let users = known.into_iter().map(|((workspace, name), _)| {
-            let history = state.indexes.user_histories.history(workspace, name);
-            let mut usage = 0.0;
-            if needs_usage {
-                usage += history.map_or(0.0, |it| it.gpu_seconds(now.seconds, policy.half_life));
-                let running = runs.and_then(|runs| runs.get(name));
-                usage += running.map_or(0.0, |sum| sum.gpu_seconds(now.seconds));
-            }
-            User {
-                history,
-                usage,
-                ahead: 0.0,
-                is_skipped: false,
-            }
+        let users = known.into_iter().map(|((workspace, name), _)| User {
+            workspace,
+            history: state.indexes.user_histories.history(workspace, name),
+            usage: if needs_usage {
+                recent_usage(state, cluster, (workspace, name), now.seconds)
+            } else {
+                0.0
+            },
+            ahead: 0.0,
+            is_skipped: false,
         });
         let users: Vec<User<'a>> = users.collect();
         let mut order = Self {
@@ -220,6 +228,25 @@ impl<'a> QueueIter<'a> {
         if let Some(user) = self.last_user.and_then(|user| self.users.get_mut(user)) {
             user.is_skipped = true;
         }
+    }
+
+    /// Whether a job is still to come that this one must not overtake: one of a higher priority,
+    /// one for which others were preempted, or one of another workspace below its guarantee.
+    pub(super) fn has_protected_job(&mut self, waits: &Waiting<'_>) -> bool {
+        let (own, workspace) = (waits.job.queue_key().0, workspace_of(waits.job.name()));
+        let mut promoted = self.promoted.iter().skip(self.promoted_read);
+        promoted.any(|(other, is_above_all)| *is_above_all || other.job.queue_key().0 < own)
+            || (0..self.teams.len()).any(|team| {
+                self.first_of(team).is_some_and(|(rank, _, _, lane)| {
+                    let user = self.lanes.get(lane).and_then(|it| self.users.get(it.user));
+                    rank < own
+                        || self
+                            .teams
+                            .get(team)
+                            .is_some_and(|it| it.0.is_below_guarantee())
+                            && user.is_some_and(|user| user.workspace != workspace)
+                })
+            })
     }
 
     /// The usage that orders a user's next job.

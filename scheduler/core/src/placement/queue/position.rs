@@ -57,6 +57,8 @@ pub(crate) struct QueuePosition {
     pub(crate) starts_alone: bool,
     /// When it may start.
     pub(crate) estimate: Option<StartEstimate>,
+    /// The seconds of the trial that it would get, if it asked for one.
+    pub(crate) trial_seconds: Option<i64>,
     /// Changes with which it would start now.
     pub(crate) options: Vec<StartOption>,
 }
@@ -119,6 +121,7 @@ pub(crate) fn queue_position(
             continue;
         }
         let model_limit = walk.limit_on(&waits, &avoided);
+        let trial_seconds = walk.short_time().filter(|_| walk.offers_trial(&waits));
         let (mut estimate, mut options, mut kept_from) = (None, Vec::new(), None);
         let (mut starts_alone, mut wait, mut minor_wait) = (true, None, None);
         if found == Decision::Waits {
@@ -162,6 +165,7 @@ pub(crate) fn queue_position(
             first,
             kept_from,
             estimate,
+            trial_seconds,
             options,
         });
     }

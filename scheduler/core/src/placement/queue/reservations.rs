@@ -1,6 +1,7 @@
 //! Reservations for waiting jobs, and what the state records about them between plans.
 //!
-//! - A reservation stays on its nodes. It moves only to nodes that are certain to be free earlier.
+//! - A reservation stays on its nodes. It moves only to nodes that are certain to be free earlier,
+//!   or where only jobs that started out of turn are in its way.
 //! - A job is backfilled by its estimated run time only while the reservation itself depends on an
 //!   estimate. Once the reservation has waited twice as long as first estimated, it is firm: jobs
 //!   are then backfilled only by their time limit.
@@ -9,18 +10,19 @@
 //!   first in its priority. Only one job of each priority is overdue at a time, so that an old
 //!   parameter sweep cannot take the cluster back from other users.
 //!
-//! A plan writes this information only together with starts or preemptions, because nothing else
-//! can delay a waiting job.
+//! A plan writes this information together with starts or preemptions, which can delay a waiting
+//! job, and when [`super::short_jobs`] needs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trainyard_proto::v1::{AttemptPhase, ExecutionState};
+use trainyard_proto::v1::{AttemptPhase, EstimateBasis, ExecutionState};
 use trainyard_store::v1::{JobReservation, OverdueJob, QueueReservations};
 
 use super::order::Waiting;
 use super::preemption::fits_without;
 use super::walk::Walk;
 use crate::model::job::workspace_of;
+use crate::model::run_time::ENDING_S;
 use crate::placement::nodes::fit::{Hold, Reservation};
 use crate::rules::admission::Admission;
 use crate::state::State;
@@ -39,14 +41,14 @@ const MAX_STORED: usize = 16;
 /// A reservation that this walk has made.
 #[derive(Debug, Clone)]
 pub(crate) struct NewReservation<'a> {
-    waits: Waiting<'a>,
+    pub(super) waits: Waiting<'a>,
     pub(super) reservation: Reservation<'a>,
     firm_from: Option<i64>,
-    is_claim: bool,
+    pub(super) is_claim: bool,
 }
 
 impl<'a> Walk<'a> {
-    fn stored(&self) -> Option<&'a QueueReservations> {
+    pub(super) fn stored(&self) -> Option<&'a QueueReservations> {
         self.state.queue_reservations.get(&self.cluster.name)
     }
 
@@ -156,6 +158,14 @@ impl<'a> Walk<'a> {
         let mut found = self
             .room
             .reserve(waits, self.now, &avoided, nodes, with_away)?;
+        let latest = self.now.saturating_add(self.policy.short + ENDING_S);
+        if !self.overtaken.is_empty()
+            && (found.basis != EstimateBasis::Limit || found.from > latest)
+        {
+            let times = (self.now, latest);
+            let certain = (self.room).reserve_for_certain(waits, times, &avoided, &self.overtaken);
+            found = certain.unwrap_or(found);
+        }
         found.from = brief.iter().map(|wait| wait.end).fold(found.from, i64::max);
         Some(found)
     }
@@ -337,8 +347,10 @@ impl<'a> Walk<'a> {
                 }
                 stays
             }
-            None => (self.state.jobs.model(&it.job))
-                .is_some_and(|job| job.execution_state() == ExecutionState::Running),
+            None => (self.state.jobs.model(&it.job)).is_some_and(|job| {
+                job.execution_state() == ExecutionState::Running
+                    || self.state.indexes.out_of_turn.contains(&*it.job)
+            }),
         });
         let Some(queue_index) = self.state.indexes.queue_indexes.get(&self.cluster.name) else {
             return all;

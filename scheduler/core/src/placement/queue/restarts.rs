@@ -99,7 +99,8 @@ impl<'a> Restart<'a> {
         now: &Timestamp,
     ) -> Option<Self> {
         let model = job.model();
-        let attempt = model.attempts.last()?;
+        // Its turn may be far off.
+        let attempt = model.attempts.last().filter(|last| !last.out_of_turn)?;
         let parts = attempt.nodes.iter();
         let parts: Vec<&AttemptNode> = parts
             .filter(|part| !is_vacant(part) && phase_of(part) == AttemptNodePhase::Cleaned)

@@ -212,11 +212,7 @@ impl<'a> Walk<'a> {
             admission.models.pass(waits.rank(), true);
             self.note_start(waits, &nodes, admission);
             self.restarts.forget(waits.job);
-            Start {
-                job: waits.job.name.clone(),
-                uid: waits.job.uid.clone(),
-                nodes,
-            }
+            crate::placement::start(waits.job, nodes)
         });
         Ok(starts.collect())
     }

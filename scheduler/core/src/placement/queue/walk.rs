@@ -11,16 +11,17 @@
 //! preemptions are for its smallest shape.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::Cluster;
 use trainyard_proto::v1::blocker::Reason;
+use trainyard_proto::v1::{Cluster, Job};
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_store::v1::{ApplyPlan, Start, StartNode};
 
 use crate::model::capacity::Shape;
+use crate::model::job::cluster_of;
 use crate::placement::nodes::cluster_size::ClusterSize;
 use crate::placement::nodes::fit::FreeCapacity;
 use crate::placement::nodes::selection::Selection;
@@ -66,6 +67,12 @@ pub(crate) struct Walk<'a> {
     pub(super) sets: SetTurns<'a>,
     /// What the plan at hand has decided in other clusters, as far as guarantees depend on it.
     pub(crate) planned: Option<Arc<ApplyPlan>>,
+    /// Places of the nodes on which jobs run out of turn, or start so.
+    pub(super) overtaken: BTreeSet<usize>,
+    /// While a job is placed out of turn, or on the nodes of its trial: those that it must not use.
+    pub(super) closed: Option<Vec<&'a str>>,
+    /// A running trial, which the walk takes for a queued job.
+    pub(super) returning: Option<&'a QueueIndex>,
     /// The first jobs that do not fit: they hold, or are to get, a reservation.
     pub(crate) blocked: Vec<Waiting<'a>>,
     /// GPU-seconds that the others will take.
@@ -123,6 +130,15 @@ pub(super) fn wanted_gpus<'a>(waits: &Waiting<'a>) -> WantedGpus<'a> {
     wanted
 }
 
+/// The short jobs and trials that hold nodes of a cluster out of turn.
+pub(super) fn out_of_turn<'a>(
+    state: &'a State,
+    cluster: &Cluster,
+) -> impl Iterator<Item = &'a Job> {
+    let jobs = (state.indexes.out_of_turn.iter()).filter_map(|name| state.jobs.open(name));
+    jobs.filter(|job| cluster_of(job) == cluster.name)
+}
+
 /// What a walk has decided about sets.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SetTurns<'a> {
@@ -144,13 +160,28 @@ impl<'a> Walk<'a> {
         now: &Timestamp,
         absent: impl Fn(&str) -> bool,
     ) -> Self {
+        let room = FreeCapacity::new(state, &cluster.name, now, absent);
+        Self::in_room(state, cluster, now, room)
+    }
+
+    pub(super) fn in_room(
+        state: &'a State,
+        cluster: &'a Cluster,
+        now: &Timestamp,
+        room: FreeCapacity<'a>,
+    ) -> Self {
+        let parts = out_of_turn(state, cluster).flat_map(|job| job.attempts.last());
+        let parts = parts.flat_map(|attempt| &attempt.nodes);
         Self {
+            overtaken: parts.filter_map(|part| room.place_of(&part.node)).collect(),
+            closed: None,
+            returning: None,
             state,
             cluster,
             now: now.seconds,
             policy: Policy::of(cluster),
             bounds: ClusterSize::of(state, cluster),
-            room: FreeCapacity::new(state, &cluster.name, now, absent),
+            room,
             suspects: Suspects::new(state, cluster, now.seconds),
             restarts: Restarts::of(state, cluster, now),
             reserved: TeamNodes::new(state, &cluster.name, now),
@@ -180,7 +211,16 @@ impl<'a> Walk<'a> {
             bounds: self.bounds,
         };
         let (promoted, planned) = (self.promoted(), self.planned.as_deref());
-        QueueIter::new(self.state, self.cluster, hardware, promoted, planned, now)
+        let queued = self.state.indexes.queue_indexes.get(&self.cluster.name);
+        let jobs = (queued.into_iter().chain(self.returning)).flat_map(QueueIndex::by_user);
+        QueueIter::new(
+            self.state,
+            self.cluster,
+            hardware,
+            (jobs, promoted),
+            planned,
+            now,
+        )
     }
 
     /// Whether the rest of the queue need not be looked at.
@@ -318,11 +358,7 @@ impl<'a> Walk<'a> {
         let placed = match self.limit(waits, admission) {
             Some(_) if never_fits => None,
             Some(reason) => return Decision::Limited(reason),
-            None if has_choices => self.place_any_shape(waits, admission),
-            None => {
-                let allowed = self.within_quotas(waits, admission);
-                self.place(&allowed).map(|nodes| (allowed, nodes))
-            }
+            None => self.place_admitted(waits, admission),
         };
         match placed {
             Some((started, nodes)) => {
@@ -340,6 +376,19 @@ impl<'a> Walk<'a> {
                 Decision::Waits
             }
         }
+    }
+
+    /// Places a job that no limit holds back. Returns it in the shape in which it starts.
+    pub(super) fn place_admitted(
+        &mut self,
+        waits: &Waiting<'a>,
+        admission: &Admission,
+    ) -> Option<(Waiting<'a>, Vec<StartNode>)> {
+        if waits.has_choices() {
+            return self.place_any_shape(waits, admission);
+        }
+        let allowed = self.within_quotas(waits, admission);
+        self.place(&allowed).map(|nodes| (allowed, nodes))
     }
 
     pub(super) fn never_fits(&self, waits: &Waiting<'a>) -> bool {
@@ -422,7 +471,10 @@ impl<'a> Walk<'a> {
         let avoids_any = suspects.iter().any(|node| avoided.contains(node));
         Shape::choices(job.spec.as_ref()?).find_map(|shape| {
             let gpus = shape.gpus(self.room.gpus_of_a_node());
-            let length = ExpectedRunTime::of(self.state, job, gpus);
+            let length = match self.closed {
+                Some(_) => waits.length,
+                None => ExpectedRunTime::of(self.state, job, gpus),
+            };
             let reshaped = Waiting {
                 shape,
                 gpus,
@@ -457,6 +509,7 @@ impl<'a> Walk<'a> {
             self.keep(self.policy.depth.max(1));
             let mut avoided = self.avoided(waits);
             avoided.extend(self.rival_claims(waits));
+            avoided.extend(self.closed.iter().flatten());
             let (job, shape) = (waits.job.model(), &waits.shape);
             let last = self.suspects.last_choices(job, shape);
             let count = self.dispensable(waits, &avoided, &last);

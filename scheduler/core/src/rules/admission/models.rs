@@ -76,14 +76,13 @@ pub(crate) fn has_model(node: &Node, model: &str) -> bool {
 }
 
 impl ModelUsage {
-    /// What runs now.
-    pub(crate) fn new(state: &State) -> Self {
+    /// What these running jobs use.
+    pub(crate) fn of_jobs<'a>(state: &State, running: impl Iterator<Item = &'a Job>) -> Self {
         let mut usage = Self::idle(state);
         if !usage.is_limited {
             return usage;
         }
-        let names = state.indexes.runs.names();
-        for job in names.filter_map(|name| state.jobs.open(name)) {
+        for job in running {
             let parts = job.attempts.last().into_iter().flat_map(|it| &it.nodes);
             usage.take_parts(state, job, parts.map(|part| (&part.node, &part.gpus)));
         }

@@ -81,6 +81,8 @@ pub(crate) struct Indexes {
     /// Jobs that are queued after a failed attempt, each with the time in seconds at which the
     /// attempt released its nodes. The time is `i64::MAX` while the attempt is stopping.
     pub(crate) restarting: BTreeMap<Arc<str>, i64>,
+    /// Short jobs and trials that have started out of turn, and still hold nodes.
+    pub(crate) out_of_turn: BTreeSet<Arc<str>>,
     /// Jobs that run without some of the nodes that they asked for, and would take others.
     pub(crate) short: BTreeSet<String>,
     /// Jobs of each cluster that have not ended. A queued job belongs to all of its clusters.

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use foldhash::fast::FixedState;
+use trainyard_shared::job::trial;
 
 use crate::model::capacity::Shape;
 use crate::model::job::{DEFAULT_WALL_CLOCK_S, OrderKey, QueueKey, workspace_of};
@@ -24,6 +25,8 @@ pub(crate) struct QueueIndex {
     shapes: BTreeMap<Shape, TimeLimits>,
     /// The same for all shapes of the jobs that have several.
     choices: BTreeMap<Shape, TimeLimits>,
+    /// The jobs that wait for a trial.
+    trials: BTreeMap<OrderKey, Entry>,
     length: usize,
     demand: Demand,
 }
@@ -155,6 +158,19 @@ impl QueueIndex {
         self.choices.contains_key(shape)
     }
 
+    /// The jobs that wait for a trial, the oldest first.
+    pub(crate) fn trials(&self) -> impl Iterator<Item = &Entry> {
+        self.trials.values()
+    }
+
+    fn add_trial(&mut self, entry: &Entry) {
+        if trial::is_awaited(entry.job.model()) {
+            self.trials.insert(entry.job.order_key(), entry.clone());
+        } else {
+            self.trials.remove(&entry.job.order_key());
+        }
+    }
+
     fn add_choices(&mut self, entry: &Entry) {
         for shape in entry.choices() {
             let limits = self.choices.entry(shape).or_default();
@@ -174,6 +190,7 @@ impl QueueIndex {
                 continue;
             };
             queue_index.add_choices(&entry);
+            queue_index.add_trial(&entry);
             let (model, class) = (job.model(), limit_class(entry.limit));
             let key = (
                 *rank,
@@ -220,6 +237,7 @@ impl QueueIndex {
         };
         self.demand.add(job.model(), entry.shape);
         self.add_choices(&entry);
+        self.add_trial(&entry);
         let (model, shape, class) = (job.model(), entry.shape, limit_class(entry.limit));
         let lengths = self.shapes.entry(shape).or_default();
         *lengths.0.entry(entry.limit_or_default()).or_default() += 1;
@@ -248,6 +266,7 @@ impl QueueIndex {
         });
         if let Some(old) = old {
             self.length -= 1;
+            self.trials.remove(&job.order_key());
             self.forget(&old);
         }
     }

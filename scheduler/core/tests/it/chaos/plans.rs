@@ -18,9 +18,20 @@ impl Chaos {
                     gpus: (0..u32::from(s.c % 4)).collect(),
                     whole_node: s.d.is_multiple_of(2),
                 }],
+                out_of_turn: s.b.is_multiple_of(3),
+                trial_seconds: u32::from(s.b.is_multiple_of(6)),
             })
             .collect();
         store::ApplyPlan {
+            trial_ends: jobs
+                .iter()
+                .filter(|_| s.c.is_multiple_of(5))
+                .map(|j| store::TrialEnd {
+                    job: j.name.clone(),
+                    uid: j.uid.clone(),
+                    continues: s.d.is_multiple_of(2),
+                })
+                .collect(),
             assignments: (0..4)
                 .map(|n| store::NodeAssignment {
                     node: format!("nodes/{}", node(n)),

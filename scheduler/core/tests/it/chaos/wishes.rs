@@ -213,6 +213,7 @@ fn fixed_spec(s: &Step) -> JobSpec {
             Box::new(JobConstraints {
                 max_retry_count: u32::from(s.c % 3),
                 no_requeue: s.b % 4 == 1,
+                trial: s.b % 4 == 2,
                 ..JobConstraints::default()
             })
         }),

@@ -4,6 +4,7 @@ use maud::{Html, html};
 use trainyard_proto::v1::{Attempt, AttemptOutcome, FailureCause, Job};
 use trainyard_shared::job::accessors::{all_parts, failed_to_join, held_nodes, is_held};
 use trainyard_shared::job::set::was_stopped_for_set;
+use trainyard_shared::job::trial;
 
 use super::address::FileQuery;
 use crate::view::text::{ago, count, gpus, length, link, now, seconds, sentence};
@@ -25,6 +26,7 @@ pub(super) fn outcome(attempt: &Attempt) -> (&'static str, &'static str) {
         AttemptOutcome::Terminated => ("cancelled", "cancelled"),
         AttemptOutcome::NodeLost => ("node lost", "lost"),
         AttemptOutcome::Preempted if was_stopped_for_set(attempt) => ("interrupted", "queued"),
+        AttemptOutcome::Preempted if trial::was_stopped(attempt) => ("trial ended", "queued"),
         AttemptOutcome::Preempted => ("preempted", "queued"),
     }
 }

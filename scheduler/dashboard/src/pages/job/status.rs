@@ -10,7 +10,7 @@ use trainyard_shared::health::Severity;
 use trainyard_shared::job::accessors::{has_ended, is_cancelled, is_late_replica, output_warnings};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::log_metrics::{diverged_loss, last_value, metrics, short, warnings};
-use trainyard_shared::job::{idle_gpus, oom_kills, stall};
+use trainyard_shared::job::{idle_gpus, oom_kills, stall, trial};
 use trainyard_shared::text::duration;
 use trainyard_shared::text::shorten::capital;
 
@@ -67,6 +67,7 @@ fn ended(job: &Job) -> Html {
             @if let Some((start, end)) = info.start_time.zip(info.end_time) { " after " (length(seconds(&start, &end))) }
             "."
         }
+        @if let Some(trial) = trial::describe(job) { p.remark { (capital(&trial)) "." } }
         (errors(&info.errors))
     }
 }
@@ -194,6 +195,7 @@ fn explained(it: &JobExplanation, now: &Timestamp) -> Html {
                 "."
             }
         }
+        @if !it.trial.is_empty() { p.remark { (capital(&it.trial)) "." } }
         @if let Some(preemption) = &it.preemption { p { "Last attempt: " (preemption.message) } }
         @if it.blockers.len() > 1 {
             ul {

@@ -42,7 +42,10 @@ pub(super) async fn run(context: Arc<Context>, leadership: Arc<Leadership>) {
                 (ApplyPlan::default(), LONGEST, Duration::ZERO)
             }
         };
-        if !plan.idle_stops.is_empty() || plan.preemptions.iter().any(|it| !it.node.is_empty()) {
+        if !plan.idle_stops.is_empty()
+            || !plan.trial_ends.is_empty()
+            || plan.preemptions.iter().any(|it| !it.node.is_empty())
+        {
             let now = peers::majority_time(&context).await;
             postpone_evictions(&context.state(), &mut plan, &now);
             wait = wait.min(POSTPONED);

@@ -1,5 +1,7 @@
 //! Finds the nodes and the time of a reservation.
 
+use std::collections::BTreeSet;
+
 use trainyard_proto::v1::EstimateBasis;
 
 use super::{FreeCapacity, Reservation, Use};
@@ -54,6 +56,50 @@ impl<'a> FreeCapacity<'a> {
             .earliest(waits, times)
             .filter(|it| it.from < current.from);
         moved.or(Some(current))
+    }
+
+    /// A reservation that is certain to begin by `latest`, among the nodes that have room now and
+    /// the `busy` ones.
+    pub(crate) fn reserve_for_certain(
+        &mut self,
+        waits: &Waiting<'_>,
+        (now, latest): (i64, i64),
+        avoided: &[&str],
+        busy: &BTreeSet<usize>,
+    ) -> Option<Reservation<'a>> {
+        let mut spots = busy.clone();
+        spots.extend(self.fitting(waits.shape.part));
+        spots.retain(|index| {
+            let nodes = self.spots.get(*index).zip(self.fleet_node(*index));
+            nodes.is_some_and(|(spot, node)| {
+                spot.serves && !spot.is_closed && !avoided.contains(&&*node.name)
+            })
+        });
+        self.ask(spots.iter().copied());
+        let times = spots.into_iter().filter_map(|index| {
+            let time = self.free_from(index, waits.shape.part, now, waits.length)?;
+            // An estimate that ends earlier must not hide the limit that decides.
+            let ends = self
+                .uses_of(index)
+                .filter(|held| held.basis == EstimateBasis::Limit);
+            let mut times: Vec<i64> = ends.map(|held| held.until).chain([now]).collect();
+            times.retain(|end| (time..=latest).contains(end));
+            times.sort_unstable();
+            let certain = times
+                .into_iter()
+                .find(|end| self.is_certain(index, waits, *end))?;
+            Some((certain, index))
+        });
+        let found = self.earliest(waits, times.collect());
+        found.filter(|found| found.from <= latest)
+    }
+
+    /// Whether the node has room for the job then, even if only jobs with a time limit have ended.
+    fn is_certain(&self, index: usize, waits: &Waiting<'_>, at: i64) -> bool {
+        let stays = |held: &Use<'_>| {
+            held.from <= at && (at < held.until || held.basis != EstimateBasis::Limit)
+        };
+        self.fits_beside_uses(index, waits.shape.part, self.uses_of(index).filter(stays))
     }
 
     /// A reservation of exactly these nodes; `None`: they cannot take the job any more.

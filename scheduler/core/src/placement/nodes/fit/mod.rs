@@ -128,7 +128,24 @@ impl<'a> FreeCapacity<'a> {
         now: &Timestamp,
         absent: impl Fn(&str) -> bool,
     ) -> Self {
-        let fleet = state.indexes.fleets.get(cluster);
+        Self::of_fleet(
+            state,
+            cluster,
+            state.indexes.fleets.get(cluster),
+            now,
+            absent,
+        )
+    }
+
+    /// The same for nodes that differ from the state's. [`Self::set_unallocated`] must follow for
+    /// each of those.
+    pub(crate) fn of_fleet(
+        state: &'a State,
+        cluster: &'a str,
+        fleet: Option<&'a Fleet>,
+        now: &Timestamp,
+        absent: impl Fn(&str) -> bool,
+    ) -> Self {
         let fleet_nodes = fleet.map_or(&[][..], Fleet::fleet_nodes);
         let mut room = Self {
             state,
@@ -189,6 +206,24 @@ impl<'a> FreeCapacity<'a> {
         room.open = open.into_iter().collect();
         room.whole = whole.into_iter().collect();
         room
+    }
+
+    /// Says which GPUs of a node are free, instead of the state.
+    pub(crate) fn set_unallocated(&mut self, node: &str, free: Free) {
+        self.taken
+            .extend(self.place_of(node).map(|index| (index, free)));
+    }
+
+    /// The place of a node.
+    pub(crate) fn place_of(&self, node: &str) -> Option<usize> {
+        self.fleet?.place(node).ok()
+    }
+
+    /// What is free of the node at this place.
+    pub(crate) fn free_of(&self, index: usize) -> Part {
+        self.spots
+            .get(index)
+            .map_or_else(Part::default, |spot| spot.free)
     }
 
     /// Keeps the times in which a node is for none of the teams of the cluster. Returns whether
@@ -533,9 +568,20 @@ impl<'a> FreeCapacity<'a> {
     /// Whether there is room for such a part beside all that is held at a time.
     fn fits_at(&self, index: usize, part: Part, at: i64) -> bool {
         let uses = self.uses_of(index);
-        let mut held = uses
-            .filter(|held| held.from <= at && at < held.until)
-            .map(|held| held.part);
+        self.fits_beside_uses(
+            index,
+            part,
+            uses.filter(|held| held.from <= at && at < held.until),
+        )
+    }
+
+    fn fits_beside_uses(
+        &self,
+        index: usize,
+        part: Part,
+        uses: impl Iterator<Item = Use<'a>>,
+    ) -> bool {
+        let mut held = uses.map(|held| held.part);
         if part.whole_node {
             return held.next().is_none();
         }

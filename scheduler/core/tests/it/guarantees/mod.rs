@@ -1,6 +1,8 @@
 //! The guarantees of the queue in `docs/reference/scheduling-rules.md`, each tried on seeded
 //! workloads with and without time limits.
 
+mod short_jobs;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
@@ -27,6 +29,7 @@ struct Wish {
     gpus: u32,
     runs: i64,
     limit: Option<i64>,
+    trial: bool,
     priority: SchedulingPriority,
 }
 
@@ -39,6 +42,7 @@ impl Wish {
             gpus,
             runs,
             limit: limited.then_some(runs * 2),
+            trial: false,
             priority: SchedulingPriority::Normal,
         }
     }
@@ -50,13 +54,17 @@ impl Wish {
             1
         };
         let user = USERS[rng.usize(..USERS.len())];
-        Self::new(
+        let wish = Self::new(
             user,
             nodes,
             rng.u32(1..=GPUS),
             rng.i64(600..4 * HOUR),
             limited,
-        )
+        );
+        Self {
+            trial: wish.runs % 4 == 0,
+            ..wish
+        }
     }
 }
 
@@ -142,6 +150,7 @@ impl Site {
             }),
             constraints: Some(Box::new(JobConstraints {
                 max_wall_clock_time: wish.limit.map(seconds),
+                trial: wish.trial,
                 ..Default::default()
             })),
             segment: wish.segment,
@@ -178,6 +187,9 @@ impl Site {
             let end = self.now + self.wishes[&start.job].runs;
             self.ends.insert(start.job.clone(), end);
         }
+        for stopped in plan.trial_ends.iter().filter(|end| !end.continues) {
+            self.end(&stopped.job);
+        }
         if let Some(stored) = plan.queue_reservations.first() {
             self.stored = stored.clone();
         }
@@ -188,9 +200,14 @@ impl Site {
         while self.step().is_some() {}
     }
 
-    /// Lets time pass until the next attempt ends, but no more than `most` seconds.
+    /// Lets time pass until the next attempt or trial ends, but no more than `most` seconds.
     fn pass(&mut self, most: i64) {
-        let next = self.ends.values().copied().min();
+        let trials = self.ends.keys().filter_map(|name| {
+            let last = self.state.job(name)?.attempts.last()?.clone();
+            let end = last.start_time?.seconds + i64::from(last.trial_seconds);
+            (last.out_of_turn && end > self.now).then_some(end)
+        });
+        let next = self.ends.values().copied().chain(trials).min();
         let until = next.unwrap_or(i64::MAX).min(self.now + most);
         for name in self.ends.keys() {
             let wish = &self.wishes[name];
@@ -440,7 +457,11 @@ fn the_oldest_job_starts_within_the_bound_though_new_users_never_stop_coming() {
             while site.waiting.len() < 20 {
                 let user = format!("u{}", site.wishes.len());
                 let runs = rng.i64(HOUR..LONGEST / 2);
-                site.submit(Wish::new(&user, 1, rng.u32(2..=GPUS), runs, limited));
+                let wish = Wish::new(&user, 1, rng.u32(2..=GPUS), runs, limited);
+                site.submit(Wish {
+                    trial: runs % 4 == 0,
+                    ..wish
+                });
             }
             site.plan();
             site.pass(HOUR);
@@ -569,7 +590,7 @@ fn a_shorter_time_limit_never_costs_a_place_or_a_start() {
                     ..wish.clone()
                 });
                 let position = site.explain(&name).queue_position;
-                site.step();
+                site.plan();
                 (position, site.waiting.contains_key(&name))
             });
             let never_worse =

@@ -1,6 +1,6 @@
 //! Trials (`run --try`): which jobs get a short first run out of turn, and how one stands.
 
-use trainyard_proto::v1::{Attempt, AttemptOutcome, IfExists, Job, JobSpec};
+use trainyard_proto::v1::{Attempt, AttemptOutcome, ExecutionState, IfExists, Job, JobSpec};
 
 use super::accessors::{forbids_requeue, has_ended};
 use super::command::INTERACTIVE;
@@ -62,6 +62,12 @@ pub fn was_stopped(attempt: &Attempt) -> bool {
     is_trial(attempt) && (attempt.errors.iter()).any(|error| error.code == ErrorCode::TrialEnded)
 }
 
+/// Whether the job has had an attempt other than a trial.
+#[must_use]
+pub fn has_had_turn(job: &Job) -> bool {
+    !job.attempts.iter().all(is_trial)
+}
+
 /// The attempts of a job without its stopped trial, which leaves no files for the others.
 #[must_use]
 pub fn without_stopped(attempts: &[Attempt]) -> &[Attempt] {
@@ -75,7 +81,8 @@ pub fn without_stopped(attempts: &[Attempt]) -> &[Attempt] {
 #[must_use]
 pub fn label(job: &Job) -> Option<&'static str> {
     let trial = job.attempts.last().filter(|last| is_trial(last))?;
-    Some(if was_stopped(trial) { "tried" } else { "trial" })
+    let is_over = was_stopped(trial) || job.execution_state() == ExecutionState::Queued;
+    Some(if is_over { "tried" } else { "trial" })
 }
 
 /// How the job's trial stands or has ended, if it has had one.

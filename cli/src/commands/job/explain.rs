@@ -218,6 +218,16 @@ fn silent_text(silent: &SilentNode, now: &Timestamp) -> String {
     )
 }
 
+/// What the user who has just submitted a job should know about trials.
+pub(crate) fn trial_advice(explanation: &JobExplanation) -> Option<&str> {
+    if explanation.suggests_trial {
+        Some(trial::SUGGESTION)
+    } else {
+        Some(explanation.trial.as_str())
+            .filter(|text| !text.is_empty() && explanation.queue_position > 0)
+    }
+}
+
 /// One line for the stderr of a command that follows a job which waits.
 pub(super) fn waiting_text(explanation: &JobExplanation) -> Option<String> {
     if explanation.execution_state() != ExecutionState::Queued {

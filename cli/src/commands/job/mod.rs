@@ -9,7 +9,7 @@ pub(crate) mod create;
 mod delete;
 mod delete_files;
 mod exec;
-mod explain;
+pub(crate) mod explain;
 mod export;
 mod file;
 pub(crate) mod follow;

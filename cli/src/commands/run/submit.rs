@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
+use trainyard_proto::v1::IfExists;
 use trainyard_shared::file::SWEEP;
 use trainyard_shared::job::{storage, trial};
 use trainyard_shared::names::{ExperimentName, JobName};
@@ -16,6 +17,7 @@ use crate::args::Format;
 use crate::commands::job::create::{
     Created, FieldFlags, Submission, Then, announce, missing_default, report_array,
 };
+use crate::commands::job::explain::trial_advice;
 use crate::commands::job::follow::{Follow, Options};
 use crate::commands::job::results;
 use crate::context::Context;
@@ -23,8 +25,8 @@ use crate::error::Error;
 use crate::output::console::{Console, note, warn};
 use crate::output::text::ids;
 
-/// How long `run --detach` waits to learn whether the job should have had a trial.
-const SUGGESTION_WAIT: Duration = Duration::from_millis(300);
+/// How long `run --detach` waits to learn whether the job gets a trial, or should.
+const ADVICE_WAIT: Duration = Duration::from_millis(300);
 
 /// What `trainyard run` creates.
 pub(super) struct Plan {
@@ -52,6 +54,10 @@ pub(super) async fn submit(
         let earlier = job.continuation.iter().map(|earlier| ids(&earlier.job));
         remarks.extend(earlier.map(|earlier| format!("it has the files of {earlier}")));
     }
+    if trial::is_requested(&plan.wanted.spec) && plan.wanted.spec.if_exists() != IfExists::Continue
+    {
+        remarks.push("after a trial, only $TRAINYARD_OUTPUT and the job's copy of a --context start afresh; other files are not reset".to_owned());
+    }
     let job = match created {
         Created::Job(job) => job,
         Created::Array(array) => {
@@ -77,12 +83,9 @@ pub(super) async fn submit(
         announce(context, &name, &job)?;
         if context.output().format() == Format::Table
             && trial::is_possible(&job)
-            && !trial::is_awaited(&job)
+            && let Ok(Ok(explanation)) = timeout(ADVICE_WAIT, api.explain_job(&job.name)).await
         {
-            let explained = timeout(SUGGESTION_WAIT, api.explain_job(&job.name)).await;
-            if explained.is_ok_and(|it| it.is_ok_and(|it| it.suggests_trial)) {
-                say(&[trial::SUGGESTION.to_owned()]);
-            }
+            say(trial_advice(&explanation).map(str::to_owned).as_slice());
         }
         return Ok(0);
     }

@@ -1,7 +1,7 @@
-//! Says whether a queued job will get a trial, or should ask for one.
+//! Says whether a queued job can start out of turn, or should ask for a trial.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{EstimateBasis, Job, JobExplanation};
+use trainyard_proto::v1::{EstimateBasis, Job, JobExplanation, StartEstimate};
 use trainyard_shared::job::trial;
 use trainyard_shared::text::duration;
 
@@ -17,23 +17,26 @@ pub(super) fn add_prospects(
     if position.found != Decision::Waits {
         return;
     }
-    match (position.trial_seconds, trial::is_awaited(job)) {
+    let sooner =
+        "ahead of its place if enough GPUs become free; each user has one such job at a time";
+    explanation.trial = match (position.short_time, trial::is_awaited(job)) {
+        (Some(_), _) if position.is_short => format!("the job is short, so it starts {sooner}"),
         (Some(seconds), true) => {
-            explanation.trial = format!(
-                "the job waits for a trial of {}, which starts sooner if enough GPUs become free; each user has one at a time",
-                duration::length(seconds.unsigned_abs())
-            );
+            let length = duration::length(seconds.unsigned_abs());
+            format!("the job waits for a trial of {length}, which starts {sooner}")
         }
         (None, true) => {
-            "the job needs no trial or gets none, because its time limit is short or its cluster has no trials"
-                .clone_into(&mut explanation.trial);
+            "the job gets no trial, because its cluster's scheduling policy has none".to_owned()
         }
         (Some(seconds), false) => {
-            explanation.suggests_trial = position.estimate.iter().any(|start| {
+            let is_far = |start: &StartEstimate| {
                 let time = start.time.unwrap_or_default().seconds;
                 start.basis() == EstimateBasis::Guess || time > now.seconds.saturating_add(seconds)
-            });
+            };
+            explanation.suggests_trial =
+                trial::is_possible(job) && position.estimate.iter().any(is_far);
+            return;
         }
-        (None, false) => {}
-    }
+        (None, false) => return,
+    };
 }

@@ -26,13 +26,12 @@ use trainyard_proto::v1::{
     Attempt, AttemptPhase, ExecutionState, Job, ListJobFilesRequest, StreamLogsRequest,
 };
 use trainyard_shared::job::accessors::{former_nodes, has_ended};
-use trainyard_shared::job::trial;
 use trainyard_shared::names::JobName;
 
 pub(crate) use label::{Label, has_reported_all_files, prefixes, reported_files};
 pub(crate) use lines::Lines;
 
-use super::explain::waiting_text;
+use super::explain::{trial_advice, waiting_text};
 use super::logs::start::Start;
 use super::outcome::result;
 use super::state::exit_status;
@@ -526,8 +525,10 @@ impl Follow {
         {
             self.say(&text);
             self.explained = text;
-            if explanation.suggests_trial && std::mem::take(&mut self.suggests_trial) {
-                self.say(trial::SUGGESTION);
+            if let Some(advice) = trial_advice(&explanation)
+                && std::mem::take(&mut self.suggests_trial)
+            {
+                self.say(advice);
             }
         }
     }

@@ -195,7 +195,8 @@ impl State {
             .any(|(_, slot)| match slot {
                 Slot::Open(job, _) => {
                     let job = job.model();
-                    job.attempts.is_empty() && !is_final(job.execution_state())
+                    !trainyard_shared::job::trial::has_had_turn(job)
+                        && !is_final(job.execution_state())
                 }
                 Slot::Sealed(..) => false,
             })

@@ -11,6 +11,7 @@ use trainyard_proto::v1::{
     BatchAiError, DependencyCondition, ExecutionState, Job, JobDependency, JobSpec, ResourceId,
 };
 use trainyard_shared::job::accessors::{detail, has_ended, is_provisional};
+use trainyard_shared::job::trial;
 use trainyard_shared::names::JobName;
 use trainyard_shared::validate::{FieldViolation, violation};
 
@@ -128,7 +129,7 @@ impl State {
             let Some(job) = self.jobs.lean(name) else {
                 continue;
             };
-            if dependency.condition() == DependencyCondition::Start && !job.attempts.is_empty() {
+            if dependency.condition() == DependencyCondition::Start && trial::has_had_turn(&job) {
                 continue;
             }
             if !self.has_result(&job) {

@@ -57,8 +57,10 @@ pub(crate) struct QueuePosition {
     pub(crate) starts_alone: bool,
     /// When it may start.
     pub(crate) estimate: Option<StartEstimate>,
-    /// The seconds of the trial that it would get, if it asked for one.
-    pub(crate) trial_seconds: Option<i64>,
+    /// The seconds of a trial, if the cluster has them.
+    pub(crate) short_time: Option<i64>,
+    /// Whether its time limit lets it start out of turn there.
+    pub(crate) is_short: bool,
     /// Changes with which it would start now.
     pub(crate) options: Vec<StartOption>,
 }
@@ -121,7 +123,7 @@ pub(crate) fn queue_position(
             continue;
         }
         let model_limit = walk.limit_on(&waits, &avoided);
-        let trial_seconds = walk.short_time().filter(|_| walk.offers_trial(&waits));
+        let (short_time, is_short) = (walk.short_time(), walk.is_short(&waits));
         let (mut estimate, mut options, mut kept_from) = (None, Vec::new(), None);
         let (mut starts_alone, mut wait, mut minor_wait) = (true, None, None);
         if found == Decision::Waits {
@@ -165,7 +167,8 @@ pub(crate) fn queue_position(
             first,
             kept_from,
             estimate,
-            trial_seconds,
+            short_time,
+            is_short,
             options,
         });
     }

@@ -22,7 +22,6 @@ use super::order::Waiting;
 use super::preemption::fits_without;
 use super::walk::Walk;
 use crate::model::job::workspace_of;
-use crate::model::run_time::ENDING_S;
 use crate::placement::nodes::fit::{Hold, Reservation};
 use crate::rules::admission::Admission;
 use crate::state::State;
@@ -158,7 +157,7 @@ impl<'a> Walk<'a> {
         let mut found = self
             .room
             .reserve(waits, self.now, &avoided, nodes, with_away)?;
-        let latest = self.now.saturating_add(self.policy.short + ENDING_S);
+        let latest = self.end_of_short_jobs();
         if !self.overtaken.is_empty()
             && (found.basis != EstimateBasis::Limit || found.from > latest)
         {

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_proto::v1::Job;
-use trainyard_shared::job::{set, trial};
+use trainyard_shared::job::set;
 use trainyard_store::v1::{QueueReservations, Start};
 
 use super::order::{QueueIter, Waiting, recent_usage};
@@ -21,7 +21,7 @@ use super::walk::{Decision, LOOKED_AT, Walk, out_of_turn};
 use crate::model::capacity::{Part, Shape};
 use crate::model::job::workspace_of;
 use crate::model::levels::Feature;
-use crate::model::run_time::{EndBasis, limit_class};
+use crate::model::run_time::{ENDING_S, EndBasis, limit_class};
 use crate::placement::run_time::ExpectedRunTime;
 use crate::placement::start;
 use crate::rules::admission::Admission;
@@ -39,6 +39,9 @@ struct Candidate<'a> {
     is_trial: bool,
 }
 
+/// A reserved job that has only short jobs in its way, with the places of its nodes.
+type Due<'a> = (Waiting<'a>, Vec<usize>);
+
 impl<'a> Walk<'a> {
     /// The starts out of turn, with the reservations that follow from them. To be called before the
     /// walk has begun. `is_unplaced` is false for a job that starts in another cluster.
@@ -54,7 +57,8 @@ impl<'a> Walk<'a> {
         }
         let (mut walk, mut left) = (self.clone(), admission.clone());
         let mut queue = self.queue(admission.now());
-        let mut starts = walk.start_first(candidates, &mut queue, &mut left);
+        let due = self.look_ahead(admission).0.due(self.stored());
+        let mut starts = walk.start_first((candidates, &due), &mut queue, &mut left);
         let placed: BTreeSet<String> = starts.iter().map(|start| start.job.clone()).collect();
         self.remove_ordinary(&mut starts, admission);
         if starts.is_empty() {
@@ -82,18 +86,29 @@ impl<'a> Walk<'a> {
         if self.overtaken.is_empty() {
             return None;
         }
+        let (walk, admission) = self.look_ahead(admission);
+        let new = walk
+            .remembered(&admission)
+            .filter(|_| walk.started.is_empty())?;
+        (walk.due(Some(&new)).len() > walk.due(self.stored()).len()).then_some(new)
+    }
+
+    /// An ordinary walk, as far as jobs get reservations.
+    fn look_ahead(&self, admission: &Admission) -> (Self, Admission) {
         let (mut walk, mut admission) = (self.clone(), admission.clone());
-        for waits in self.queue(admission.now()).take(LOOKED_AT) {
-            if let Decision::Starts(_) = walk.next(&waits, &mut admission) {
-                return None;
-            }
-            if walk.blocked.len() >= self.policy.depth {
-                break;
-            }
+        let mut queue = self.queue(admission.now()).take(LOOKED_AT);
+        while walk.blocked.len() < self.policy.depth
+            && let Some(waits) = queue.next()
+        {
+            walk.next(&waits, &mut admission);
         }
         walk.keep(self.policy.depth);
-        let new = walk.remembered(&admission)?;
-        (self.due(Some(&new)).count() > self.due(self.stored()).count()).then_some(new)
+        (walk, admission)
+    }
+
+    /// The second by which a job that starts out of turn now has left its nodes.
+    pub(super) fn end_of_short_jobs(&self) -> i64 {
+        self.now.saturating_add(self.policy.short + ENDING_S)
     }
 
     /// The seconds of a trial, if this cluster has them.
@@ -141,7 +156,7 @@ impl<'a> Walk<'a> {
         all.sort_by_cached_key(|Candidate { waits, .. }| {
             let user = (workspace_of(waits.job.name()), &*waits.job.model().user);
             let usage = recent_usage(self.state, self.cluster, user, self.now) as u64;
-            let has_asked = trial::is_awaited(waits.job.model());
+            let has_asked = waits.job.awaits_trial();
             (
                 waits.job.queue_key().0,
                 usage,
@@ -181,7 +196,7 @@ impl<'a> Walk<'a> {
     /// overtake.
     fn start_first(
         &mut self,
-        mut candidates: Vec<Candidate<'a>>,
+        (mut candidates, due): (Vec<Candidate<'a>>, &[Due<'a>]),
         queue: &mut QueueIter<'a>,
         admission: &mut Admission,
     ) -> Vec<Start> {
@@ -194,7 +209,7 @@ impl<'a> Walk<'a> {
                 let user = &candidate.waits.job.model().user;
                 if starts.len() < MAX_STARTS
                     && !served.contains(user)
-                    && let Some(start) = self.start_out_of_turn(candidate, admission)
+                    && let Some(start) = self.start_out_of_turn(candidate, due, admission)
                 {
                     served.insert(user);
                     starts.push(start);
@@ -214,6 +229,7 @@ impl<'a> Walk<'a> {
     fn start_out_of_turn(
         &mut self,
         candidate: Candidate<'a>,
+        due: &[Due<'a>],
         admission: &mut Admission,
     ) -> Option<Start> {
         let waits = &candidate.waits;
@@ -235,7 +251,7 @@ impl<'a> Walk<'a> {
         if self.never_fits(waits) || self.limit(waits, &left).is_some() {
             return None;
         }
-        self.closed = Some(self.nodes_of_due_jobs(waits));
+        self.closed = Some(self.nodes_needed_by(due, waits));
         let placed = self.place_admitted(waits, &left);
         self.closed = None;
         let (started, nodes) = placed?;
@@ -250,14 +266,15 @@ impl<'a> Walk<'a> {
         Some(Start {
             out_of_turn: true,
             trial_seconds: if candidate.is_trial { seconds } else { 0 },
-            ..start(waits.job.model(), nodes)
+            ..start(waits.job, nodes)
         })
     }
-    /// The reserved jobs that have only short jobs in their way, each with the places of its nodes.
-    fn due(
-        &self,
-        all: Option<&QueueReservations>,
-    ) -> impl Iterator<Item = (Waiting<'a>, Vec<usize>)> {
+    /// The due jobs among these reservations, after [`Self::look_ahead`]. One that also waits for
+    /// an earlier reservation is not due.
+    fn due(&self, all: Option<&QueueReservations>) -> Vec<Due<'a>> {
+        let soon =
+            (self.made.iter()).filter(|made| made.reservation.from <= self.end_of_short_jobs());
+        let soon = soon.map(|made| &made.waits).chain(&self.started);
         let is_short = |held: &Held| match held.run.ends {
             EndBasis::Soon(_) => true,
             EndBasis::ByLimit(limit) => limit <= self.policy.short,
@@ -271,7 +288,9 @@ impl<'a> Walk<'a> {
         all.into_iter()
             .flat_map(|it| &it.reservations)
             .filter_map(move |reserved| {
-                let waits = self.queued(&reserved.job, reserved.sequence)?;
+                let waits = *soon
+                    .clone()
+                    .find(|waits| waits.job.name() == reserved.job)?;
                 let places = reserved.nodes.iter().map(|node| self.room.place_of(node));
                 let places: Vec<usize> = places.collect::<Option<_>>()?;
                 let mut nodes = places
@@ -281,14 +300,16 @@ impl<'a> Walk<'a> {
                     .all(|node| has_room(node, waits.shape.part))
                     .then_some((waits, places))
             })
+            .collect()
     }
 
-    /// The nodes on which this job would take room from one of those.
-    fn nodes_of_due_jobs(&self, waits: &Waiting<'a>) -> Vec<&'a str> {
+    /// The nodes on which this job would take room from a due one.
+    fn nodes_needed_by(&self, due: &[Due<'a>], waits: &Waiting<'a>) -> Vec<&'a str> {
         let mut needed: BTreeMap<usize, Part> = BTreeMap::new();
-        for (other, places) in self.due(self.stored()) {
+        for (other, places) in due {
             for place in places
-                .into_iter()
+                .iter()
+                .copied()
                 .filter(|_| other.job.name() != waits.job.name())
             {
                 let part = needed.entry(place).or_insert(waits.shape.part);
@@ -317,12 +338,5 @@ impl<'a> Walk<'a> {
                 starts.retain(|start| start.job != waits.job.name());
             }
         }
-    }
-
-    /// Whether this waiting job would get a trial here if it asked for one.
-    pub(crate) fn offers_trial(&self, waits: &Waiting<'_>) -> bool {
-        self.short_time().is_some()
-            && !self.is_short(waits)
-            && trial::is_possible(waits.job.model())
     }
 }

@@ -8,7 +8,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use foldhash::fast::FixedState;
-use trainyard_shared::job::trial;
 
 use crate::model::capacity::Shape;
 use crate::model::job::{DEFAULT_WALL_CLOCK_S, OrderKey, QueueKey, workspace_of};
@@ -164,7 +163,7 @@ impl QueueIndex {
     }
 
     fn add_trial(&mut self, entry: &Entry) {
-        if trial::is_awaited(entry.job.model()) {
+        if entry.job.awaits_trial() {
             self.trials.insert(entry.job.order_key(), entry.clone());
         } else {
             self.trials.remove(&entry.job.order_key());

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use prost::Message;
 use trainyard_proto::v1::{ExecutionState, Job, JobSpec};
 use trainyard_shared::job::array_uids::member_uid;
+use trainyard_shared::job::trial;
 
 use crate::model::job::{OrderKey, QueueKey, derived_segment, is_derived, order_key, queue_key};
 use crate::state::jobs::overrides;
@@ -123,6 +124,11 @@ impl SharedJob {
             sequence,
             self.alike.as_ref().map_or(index, |alike| alike.index),
         )
+    }
+
+    /// See [`trial::is_awaited`]. Costs nothing for the later jobs of an array.
+    pub(crate) fn awaits_trial(&self) -> bool {
+        self.order_key().1 == 0 && trial::is_awaited(&self.read())
     }
 
     /// See [`queue_key`].

@@ -226,6 +226,98 @@ fn a_trial_does_not_continue_on_nodes_that_are_reserved_for_an_earlier_job() {
 }
 
 #[test]
+fn jobs_that_wait_behind_a_reservation_do_not_close_its_nodes_to_trials() {
+    let (mut site, _) = Site::full(NODES);
+    for _ in 0..20 {
+        site.submit(Wish::new("bob", 1, GPUS, 2 * DAY, true));
+    }
+    site.run_for(HOUR);
+    for _ in 0..3 {
+        let job = site.submit(tried("ann", 1, GPUS, 5));
+        site.run_for(5);
+        assert_eq!(site.attempts(&job)[0].outcome(), AttemptOutcome::Succeeded);
+    }
+}
+
+#[test]
+fn a_sweep_has_one_trial_and_each_of_its_short_jobs_can_go_first() {
+    for (limit, expected) in [(2 * DAY, 1), (SHORT, 20)] {
+        let (mut site, _) = Site::full(2);
+        let limits = JobConstraints {
+            max_wall_clock_time: Some(seconds(limit)),
+            trial: true,
+            ..Default::default()
+        };
+        site.apply(Kind::CreateJobArray(store::CreateJobArray {
+            job: Some(Job {
+                name: job("sweep"),
+                uid: "sweep".into(),
+                user: "ann".into(),
+                spec: Some(JobSpec {
+                    constraints: Some(limits.into()),
+                    ..spec(1)
+                }),
+                ..Job::default()
+            }),
+            sweep: Some(ParameterSweep {
+                parameters: vec![SweepParameter {
+                    name: "I".into(),
+                    values: (0..20).map(|i| i.to_string()).collect(),
+                    ..Default::default()
+                }],
+                ..Default::default()
+            }),
+            ..Default::default()
+        }));
+        let names = Vec::from_iter((0..20).map(|index| job(&format!("sweep-{index}"))));
+        for name in &names {
+            site.wishes
+                .insert(name.clone(), Wish::new("ann", 1, GPUS, 5, false));
+            site.waiting.insert(name.clone(), site.now);
+        }
+        site.run_for(2 * HOUR);
+        let started = names
+            .iter()
+            .take_while(|name| !site.attempts(name).is_empty());
+        assert_eq!(started.count(), expected);
+    }
+}
+
+#[test]
+fn a_trial_is_not_the_start_that_a_dependent_waits_for() {
+    let (mut site, _) = Site::full(1);
+    let name = site.submit(tried("ann", 1, GPUS, DAY));
+    for (wait, id) in [(0, "before"), (HOUR, "during"), (SHORT, "after")] {
+        site.run_for(wait);
+        let start = JobDependency {
+            job: Some(ResourceId { id: name.clone() }),
+            condition: DependencyCondition::Start.into(),
+            array: false,
+        };
+        let spec = Some(JobSpec {
+            depends_on: vec![start],
+            ..spec(NODES + 1)
+        });
+        let job = Some(Job {
+            name: job(id),
+            uid: id.into(),
+            spec,
+            ..Job::default()
+        });
+        site.apply(Kind::CreateJob(store::CreateJob {
+            job,
+            ..Default::default()
+        }));
+    }
+    let waits = |site: &Site| {
+        ["before", "during", "after"].map(|id| site.state.job(&job(id)).unwrap().waiting_for.len())
+    };
+    assert_eq!(waits(&site), [1; 3]);
+    site.run_for(DAY);
+    assert_eq!(waits(&site), [0; 3]);
+}
+
+#[test]
 fn a_trial_on_a_silent_node_may_have_finished_and_is_not_stopped() {
     let (mut site, _) = Site::full(1);
     let job = site.submit(tried("ann", 1, 1, 2 * SHORT));

@@ -22,6 +22,7 @@ mod py_spy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,10 +57,17 @@ const SPAWN_FRAME: &str = "join (torch/multiprocessing/spawn.py";
 /// Most frames of a stack, and bytes of a frame.
 const FRAMES_MAX: usize = 64;
 const FRAME_BYTES: usize = 240;
-/// Writes to the flight recorder's pipes below the prefix `$1`, and gives the ranks time to write
-/// their dumps.
-const TRIGGER_DUMP: &str = r#"for pipe in "$1"*.pipe; do [ -p "$pipe" ] && echo 1 1<>"$pipe" && found=1; done
-[ -z "$found" ] || sleep 3"#;
+/// Time for the flight recorder's dumps. A rank's first one takes seconds.
+const DUMP_TIME: Duration = Duration::from_secs(12);
+/// Writes to the flight recorder's pipes below the prefix `$1`, and waits up to ten seconds until
+/// each rank's dump is newer than that.
+const TRIGGER_DUMP: &str = r#"dump=${TORCH_FR_DUMP_TEMP_FILE:-$TORCH_NCCL_DEBUG_INFO_TEMP_FILE} asked=()
+for pipe in "$1"*.pipe; do [ -p "$pipe" ] && echo 1 1<>"$pipe" && asked+=("$pipe"); done
+for pipe in "${asked[@]}"; do
+  rank=${pipe#"$1"}
+  while [ "$pipe" -nt "$dump${rank%.pipe}" ] && ((SECONDS < 10)); do sleep 0.2; done
+done
+[ -z "$asked" ] || sleep 0.5"#;
 
 /// What the inspection of one attempt needs.
 struct Inspection {
@@ -108,8 +116,16 @@ pub(crate) async fn collect(
     }
     let found = group(&members, &samples);
     if let Some(prefix) = members.iter().find_map(|member| member.pipe.as_deref()) {
-        monitors.expect_dump(&inspection.key);
-        inspection.script(TRIGGER_DUMP, prefix).await;
+        let mut dump = pin!(inspection.script(TRIGGER_DUMP, prefix, DUMP_TIME));
+        loop {
+            monitors.expect_dump(&inspection.key);
+            if tokio::time::timeout(Duration::from_secs(1), &mut dump)
+                .await
+                .is_ok()
+            {
+                break;
+            }
+        }
     }
     found
 }
@@ -240,16 +256,9 @@ fn kernel_frame(process: &Process) -> String {
 
 impl Inspection {
     /// Runs a script in the job.
-    async fn script(&self, script: &str, argument: &str) -> Option<String> {
+    async fn script(&self, script: &str, argument: &str, time: Duration) -> Option<String> {
         let command = ["bash", "-c", script, "trainyard", argument].map(str::to_owned);
-        program::output_in_job(
-            &self.remote,
-            &self.key,
-            &self.user,
-            command.to_vec(),
-            PROGRAM_TIME,
-        )
-        .await
+        program::output_in_job(&self.remote, &self.key, &self.user, command.to_vec(), time).await
     }
 }
 

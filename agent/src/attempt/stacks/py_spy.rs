@@ -59,7 +59,7 @@ async fn stack(inspection: &Inspection, installed: Option<&Path>, pid: i32) -> O
         let pids = proc::field(&status, "NSpid:");
         let inside = pids.and_then(|pids| pids.split_whitespace().next_back());
         let inside = inside.map_or_else(|| pid.to_string(), str::to_owned);
-        return frames(&inspection.script(OWN_PY_SPY, &inside).await?);
+        return frames(&inspection.script(OWN_PY_SPY, &inside, PROGRAM_TIME).await?);
     };
     let dump = || async {
         let mut command = program::as_tracer(py_spy, &inspection.user);

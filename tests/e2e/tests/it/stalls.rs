@@ -12,9 +12,9 @@ use crate::frameworks::interpreter;
 
 const WAIT: std::time::Duration = std::time::Duration::from_secs(300);
 const STEPS: &str = "for step in 1 2 3 4 5 6; do echo step $step; sleep 0.2; done";
-/// Imitates PyTorch's flight recorder.
+/// Imitates PyTorch's flight recorder, whose first dump takes seconds.
 const RECORDER: &str = r#"pipe=${TORCH_NCCL_DEBUG_INFO_PIPE_FILE}0.pipe; mkfifo "$pipe"
-while read -r <"$pipe"; do echo collectives >"${TORCH_NCCL_DEBUG_INFO_TEMP_FILE}0"; done &"#;
+while read -r <"$pipe"; do sleep ${delay-4}; delay=0; echo collectives >"${TORCH_NCCL_DEBUG_INFO_TEMP_FILE}0"; done &"#;
 
 fn shell_job(command: &str, constraints: Value) -> JobFile {
     let job = JobFile::custom(command).set("constraints", constraints);

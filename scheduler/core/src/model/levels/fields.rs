@@ -43,7 +43,9 @@ const RULES: &[Rule] = &[
             policy.any(|policy| policy.short_job_time.is_some())
         }
         Kind::ApplyPlan(plan) => {
+            let mut reserved = (plan.queue_reservations.iter()).flat_map(|it| &it.reservations);
             !plan.trial_ends.is_empty()
+                || reserved.any(|it| it.was_overtaken)
                 || (plan.starts.iter()).any(|start| start.out_of_turn || start.trial_seconds > 0)
         }
         Kind::UpdateJob(update) => {

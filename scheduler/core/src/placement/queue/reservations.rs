@@ -61,6 +61,11 @@ impl<'a> Walk<'a> {
         self.stored_for(waits).is_some_and(|it| it.is_claim)
     }
 
+    /// Whether short jobs have already delayed this one.
+    pub(super) fn was_overtaken(&self, waits: &Waiting<'_>) -> bool {
+        self.stored_for(waits).is_some_and(|it| it.was_overtaken)
+    }
+
     /// The job of this name and sequence number, if it is in the queue.
     pub(super) fn queued(&self, job: &str, sequence: u64) -> Option<Waiting<'a>> {
         let kept = self.state.jobs.kept(job)?;
@@ -283,6 +288,7 @@ impl<'a> Walk<'a> {
                 nodes: self.room.names(&made.reservation.spots),
                 firm_from_s: made.firm_from,
                 is_claim: made.is_claim,
+                was_overtaken: self.was_overtaken(&made.waits) || self.is_overtaken(made),
             })
             .collect();
         let empty = QueueReservations::default();

@@ -3,8 +3,8 @@
 //!
 //! Such a job reserves and preempts nothing. It comes after all jobs that it must not overtake, and
 //! respects what they keep. The jobs that it overtakes then reserve its nodes, if that lets them
-//! start sooner. Once only short jobs are in the way of a reservation, its room is closed to the
-//! next ones. So they delay a reserved job by one short time at most.
+//! start sooner. Their reservations record the delay, and their room is closed to the next short
+//! jobs. So these delay a reserved job by one short time at most.
 //!
 //! A job that the ordinary walk starts anyway does not start out of turn. The starts have a plan of
 //! their own, and the next plan does the ordinary walk.
@@ -17,6 +17,7 @@ use trainyard_store::v1::{QueueReservations, Start};
 
 use super::order::{QueueIter, Waiting, recent_usage};
 use super::preemption::fits_without;
+use super::reservations::NewReservation;
 use super::walk::{Decision, LOOKED_AT, Walk, out_of_turn};
 use crate::model::capacity::{Part, Shape};
 use crate::model::job::workspace_of;
@@ -25,7 +26,7 @@ use crate::model::run_time::{ENDING_S, EndBasis, limit_class};
 use crate::placement::run_time::ExpectedRunTime;
 use crate::placement::start;
 use crate::rules::admission::Admission;
-use crate::state::index::fleet::{FleetNode, Held};
+use crate::state::index::fleet::Held;
 use crate::state::index::queue::QueueIndex;
 use crate::state::jobs::shared_job::SharedJob;
 
@@ -39,7 +40,7 @@ struct Candidate<'a> {
     is_trial: bool,
 }
 
-/// A reserved job that has only short jobs in its way, with the places of its nodes.
+/// A job that short ones have delayed and that is about to start, with the places of its nodes.
 type Due<'a> = (Waiting<'a>, Vec<usize>);
 
 impl<'a> Walk<'a> {
@@ -57,7 +58,7 @@ impl<'a> Walk<'a> {
         }
         let (mut walk, mut left) = (self.clone(), admission.clone());
         let mut queue = self.queue(admission.now());
-        let due = self.look_ahead(admission).0.due(self.stored());
+        let due = self.due(admission);
         let mut starts = walk.start_first((candidates, &due), &mut queue, &mut left);
         let placed: BTreeSet<String> = starts.iter().map(|start| start.job.clone()).collect();
         self.remove_ordinary(&mut starts, admission);
@@ -79,31 +80,63 @@ impl<'a> Walk<'a> {
         }
         Some((starts, kept))
     }
-
-    /// New reservations, if one more job has only short jobs in its way, and no job starts. They
-    /// must be stored before those jobs end, or the next ones would take their place.
+    /// New reservations, if short jobs have begun to delay one more job, and no job starts. This
+    /// must be stored before they end, or the next ones would take their place.
     pub(crate) fn close_in(&self, admission: &Admission) -> Option<QueueReservations> {
         if self.overtaken.is_empty() {
             return None;
         }
-        let (walk, admission) = self.look_ahead(admission);
-        let new = walk
-            .remembered(&admission)
-            .filter(|_| walk.started.is_empty())?;
-        (walk.due(Some(&new)).len() > walk.due(self.stored()).len()).then_some(new)
+        let (walk, admission, starting) = self.look_ahead(admission);
+        let mut delayed = walk.made.iter().filter(|made| walk.is_overtaken(made));
+        if !starting.is_empty() || delayed.all(|made| self.was_overtaken(&made.waits)) {
+            return None;
+        }
+        walk.remembered(&admission)
     }
 
-    /// An ordinary walk, as far as jobs get reservations.
-    fn look_ahead(&self, admission: &Admission) -> (Self, Admission) {
-        let (mut walk, mut admission) = (self.clone(), admission.clone());
+    /// Whether the job is expected to start when the short jobs have ended, and one that started
+    /// out of turn has a node which it could use.
+    pub(super) fn is_overtaken(&self, made: &NewReservation<'a>) -> bool {
+        let is_short = |held: &Held| match held.run.ends {
+            EndBasis::Soon(_) => true,
+            EndBasis::ByLimit(limit) => limit <= self.policy.short,
+            EndBasis::AsEarlier(_) => false,
+        };
+        let mut nodes = (self.overtaken.iter()).filter_map(|place| self.room.fleet_node(*place));
+        made.reservation.from <= self.end_of_short_jobs()
+            && nodes.any(|node| {
+                fits_without(node, made.waits.shape.part, |job| {
+                    (node.held.iter()).any(|held| *held.run.job == *job && is_short(held))
+                })
+            })
+    }
+
+    fn due(&self, admission: &Admission) -> Vec<Due<'a>> {
+        let mut stored = self.stored().into_iter().flat_map(|it| &it.reservations);
+        if !stored.any(|reserved| reserved.was_overtaken) {
+            return Vec::new();
+        }
+        let (walk, _, mut due) = self.look_ahead(admission);
+        let soon = (walk.made.iter()).filter(|it| it.reservation.from <= self.end_of_short_jobs());
+        due.extend(soon.map(|made| (made.waits, made.reservation.spots.clone())));
+        due.retain(|(waits, _)| self.was_overtaken(waits));
+        due
+    }
+
+    /// An ordinary walk, as far as jobs get reservations. Also returns the jobs that start in it.
+    fn look_ahead(&self, admission: &Admission) -> (Self, Admission, Vec<Due<'a>>) {
+        let (mut walk, mut admission, mut starting) = (self.clone(), admission.clone(), Vec::new());
         let mut queue = self.queue(admission.now()).take(LOOKED_AT);
         while walk.blocked.len() < self.policy.depth
             && let Some(waits) = queue.next()
         {
-            walk.next(&waits, &mut admission);
+            if let Decision::Starts(nodes) = walk.next(&waits, &mut admission) {
+                let places = nodes.iter().filter_map(|it| self.room.place_of(&it.node));
+                starting.push((waits, places.collect()));
+            }
         }
         walk.keep(self.policy.depth);
-        (walk, admission)
+        (walk, admission, starting)
     }
 
     /// The second by which a job that starts out of turn now has left its nodes.
@@ -269,40 +302,6 @@ impl<'a> Walk<'a> {
             ..start(waits.job, nodes)
         })
     }
-    /// The due jobs among these reservations, after [`Self::look_ahead`]. One that also waits for
-    /// an earlier reservation is not due.
-    fn due(&self, all: Option<&QueueReservations>) -> Vec<Due<'a>> {
-        let soon =
-            (self.made.iter()).filter(|made| made.reservation.from <= self.end_of_short_jobs());
-        let soon = soon.map(|made| &made.waits).chain(&self.started);
-        let is_short = |held: &Held| match held.run.ends {
-            EndBasis::Soon(_) => true,
-            EndBasis::ByLimit(limit) => limit <= self.policy.short,
-            EndBasis::AsEarlier(_) => false,
-        };
-        let has_room = move |node: &FleetNode, part: Part| {
-            fits_without(node, part, |job| {
-                (node.held.iter()).any(|held| *held.run.job == *job && is_short(held))
-            })
-        };
-        all.into_iter()
-            .flat_map(|it| &it.reservations)
-            .filter_map(move |reserved| {
-                let waits = *soon
-                    .clone()
-                    .find(|waits| waits.job.name() == reserved.job)?;
-                let places = reserved.nodes.iter().map(|node| self.room.place_of(node));
-                let places: Vec<usize> = places.collect::<Option<_>>()?;
-                let mut nodes = places
-                    .iter()
-                    .filter_map(|place| self.room.fleet_node(*place));
-                nodes
-                    .all(|node| has_room(node, waits.shape.part))
-                    .then_some((waits, places))
-            })
-            .collect()
-    }
-
     /// The nodes on which this job would take room from a due one.
     fn nodes_needed_by(&self, due: &[Due<'a>], waits: &Waiting<'a>) -> Vec<&'a str> {
         let mut needed: BTreeMap<usize, Part> = BTreeMap::new();

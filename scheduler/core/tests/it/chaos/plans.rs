@@ -55,6 +55,7 @@ impl Chaos {
                 reservations: jobs
                     .iter()
                     .map(|j| store::JobReservation {
+                        was_overtaken: s.c.is_multiple_of(3),
                         job: j.name.clone(),
                         sequence: j.sequence,
                         nodes: vec![format!("nodes/{}", node(s.b))],

@@ -238,7 +238,7 @@ impl Site {
                     session_epoch: self.state.node(&part.node).unwrap().session_epoch,
                     attempts: vec![ObservedAttempt {
                         job: name.to_owned(),
-                        uid: name.to_owned(),
+                        uid: self.state.job(name).unwrap().uid.clone(),
                         attempt: attempt.number,
                         epoch: attempt.epoch,
                         status: Some(AttemptNodeStatus {

@@ -241,8 +241,11 @@ fn jobs_that_wait_behind_a_reservation_do_not_close_its_nodes_to_trials() {
 
 #[test]
 fn a_sweep_has_one_trial_and_each_of_its_short_jobs_can_go_first() {
-    for (limit, expected) in [(2 * DAY, 1), (SHORT, 20)] {
-        let (mut site, _) = Site::full(2);
+    for (limit, expected) in [(2 * DAY, 1), (SHORT, 2)] {
+        let (mut site, _) = Site::full(1);
+        for _ in 0..NODES {
+            site.submit(Wish::new("bob", 1, GPUS, 9 * DAY, true));
+        }
         let limits = JobConstraints {
             max_wall_clock_time: Some(seconds(limit)),
             trial: true,
@@ -275,11 +278,9 @@ fn a_sweep_has_one_trial_and_each_of_its_short_jobs_can_go_first() {
                 .insert(name.clone(), Wish::new("ann", 1, GPUS, 5, false));
             site.waiting.insert(name.clone(), site.now);
         }
-        site.run_for(2 * HOUR);
-        let started = names
-            .iter()
-            .take_while(|name| !site.attempts(name).is_empty());
-        assert_eq!(started.count(), expected);
+        site.run_for(DAY);
+        let attempts = names.iter().flat_map(|name| site.attempts(name));
+        assert_eq!(attempts.filter(|it| it.out_of_turn).count(), expected);
     }
 }
 

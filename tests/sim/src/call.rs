@@ -127,7 +127,8 @@ impl Call {
                 job: Some(Job {
                     name: name.clone(),
                     uid,
-                    user: crate::trials::user(spec),
+                    user: (spec.environment_variables.first())
+                        .map_or_else(String::new, |user| user.value.clone()),
                     spec: Some(JobSpec::clone(spec)),
                     ..Job::default()
                 }),

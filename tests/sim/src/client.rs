@@ -19,9 +19,9 @@ use crate::clock::{MS, Nanos, SECOND};
 use crate::conditions::pick;
 use crate::env::Env;
 use crate::event::Event;
-use crate::jobs::last_spec;
+use crate::jobs::{last_spec, single_spec};
 use crate::place::Place;
-use crate::{sets, setup, trials};
+use crate::{sets, setup};
 
 /// How long a client waits for one answer.
 const PATIENCE: Nanos = 3 * SECOND;
@@ -326,11 +326,11 @@ impl Client {
                 if env.conditions.sets && env.rng.bool() {
                     Wish::CreateSet(name, sets::entries(env, self.index))
                 } else {
-                    Wish::Create(name, Box::new(trials::spec(env)))
+                    Wish::Create(name, Box::new(single_spec(env)))
                 }
             }
             8..11 => {
-                let (name, mut spec) = (shared(env), trials::spec(env));
+                let (name, mut spec) = (shared(env), single_spec(env));
                 if env.conditions.continues {
                     spec.set_if_exists(IfExists::Continue);
                 }

@@ -2,9 +2,10 @@
 
 use trainyard_builders::JobBuilder;
 use trainyard_proto::v1::{
-    ContainerSettings, ImageSourceRegistry, JobConstraints, JobShape, JobSpec, ResourcesPerNode,
-    SchedulingPriority, TorchrunSettings,
+    ContainerSettings, EnvironmentVariable, ImageSourceRegistry, JobConstraints, JobShape, JobSpec,
+    ResourcesPerNode, SchedulingPriority, TorchrunSettings,
 };
+use trainyard_shared::job::trial;
 
 use crate::clock::{EPOCH_S, SECOND};
 use crate::conditions::pick;
@@ -111,6 +112,20 @@ pub(crate) fn spec(env: &mut Env) -> JobSpec {
     };
     let spec = with_step(env, spec);
     with_choices(env, spec, run_ms)
+}
+
+/// A random job that is no part of a set. With trials, a variable names its user.
+pub(crate) fn single_spec(env: &mut Env) -> JobSpec {
+    let mut spec = spec(env);
+    if env.conditions.trials {
+        let asks = env.rng.bool() && trial::obstacle(&spec).is_none();
+        spec.constraints.get_or_insert_default().trial = asks;
+        spec.environment_variables.push(EnvironmentVariable {
+            name: "SIMULATED_USER".to_owned(),
+            value: (*pick(&mut env.rng, &["ann", "bob", "cyd"])).to_owned(),
+        });
+    }
+    spec
 }
 
 /// Lets some gangs also run on one node, adds an image, and delays some short jobs, in histories

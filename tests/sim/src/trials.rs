@@ -1,39 +1,9 @@
-//! Short jobs and trials: the jobs that ask for one, and the witness's checks.
+//! The witness's checks of short jobs and trials.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trainyard_core::State;
-use trainyard_proto::v1::{Assignment, AttemptPhase, EnvironmentVariable, Job, JobSpec};
-use trainyard_shared::job::trial;
-
-use crate::conditions::pick;
-use crate::env::Env;
-use crate::jobs;
-
-/// The variable by which a random job names its user.
-const USER: &str = "SIMULATED_USER";
-
-/// A random job that is no part of a set.
-pub(crate) fn spec(env: &mut Env) -> JobSpec {
-    let mut spec = jobs::spec(env);
-    if env.conditions.trials {
-        let asks = env.rng.bool() && trial::obstacle(&spec).is_none();
-        spec.constraints.get_or_insert_default().trial = asks;
-        spec.environment_variables.push(EnvironmentVariable {
-            name: USER.to_owned(),
-            value: (*pick(&mut env.rng, &["ann", "bob", "cyd"])).to_owned(),
-        });
-    }
-    spec
-}
-
-pub(crate) fn user(spec: &JobSpec) -> String {
-    let mut variables = spec.environment_variables.iter();
-    let named = variables.find(|variable| variable.name == USER);
-    named
-        .map(|variable| variable.value.clone())
-        .unwrap_or_default()
-}
+use trainyard_proto::v1::{Assignment, AttemptPhase, Job};
 
 /// What the attempts of jobs have written to a storage that all hosts share.
 #[derive(Debug, Default)]

@@ -7,8 +7,8 @@ use crate::job::trial;
 
 /// The metrics of a job: the extremes over all attempts, and the last value from the latest attempt
 /// that printed the metric. Within an attempt, the first node that printed a metric counts, unless
-/// a loss has turned from finite to NaN or infinity on another. A stopped trial counts only until the
-/// job runs again.
+/// a loss has turned from finite to NaN or infinity on another. A stopped trial counts only until
+/// the job runs again.
 #[must_use]
 pub fn metrics(job: &Job) -> Vec<PrintedMetric> {
     let mut found: Vec<PrintedMetric> = Vec::new();

@@ -80,6 +80,7 @@ impl<'a> Walk<'a> {
         }
         Some((starts, kept))
     }
+
     /// New reservations, if short jobs have begun to delay one more job, and no job starts. This
     /// must be stored before they end, or the next ones would take their place.
     pub(crate) fn close_in(&self, admission: &Admission) -> Option<QueueReservations> {
@@ -302,6 +303,7 @@ impl<'a> Walk<'a> {
             ..start(waits.job, nodes)
         })
     }
+
     /// The nodes on which this job would take room from a due one.
     fn nodes_needed_by(&self, due: &[Due<'a>], waits: &Waiting<'a>) -> Vec<&'a str> {
         let mut needed: BTreeMap<usize, Part> = BTreeMap::new();

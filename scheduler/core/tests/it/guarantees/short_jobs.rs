@@ -293,7 +293,7 @@ fn a_trial_is_not_the_start_that_a_dependent_waits_for() {
         let start = JobDependency {
             job: Some(ResourceId { id: name.clone() }),
             condition: DependencyCondition::Start.into(),
-            array: false,
+            ..Default::default()
         };
         let spec = Some(JobSpec {
             depends_on: vec![start],

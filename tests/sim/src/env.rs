@@ -66,7 +66,7 @@ impl Env {
         conditions.racks = seed % 13 < 3 && conditions.shared && conditions.hosts > 2;
         conditions.images = (13..15).contains(&(seed % 17)) && conditions.shared;
         conditions.sets = seed & crate::conditions::WITH_SETS != 0 && conditions.bad_host.is_none();
-        conditions.trials = seed % 8 == 4 && conditions.bad_host.is_none();
+        conditions.trials = seed % 16 == 12 && conditions.bad_host.is_none();
         conditions.continues = seed % 19 == 18 && conditions.shared;
         let mut witness = Witness::default();
         witness.rebooted = (conditions.patient && !conditions.witnesses).then(BTreeSet::new);

@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import re
+import select
 import shutil
 import signal
 import socket
@@ -132,8 +133,10 @@ class Site:
     def restart_agent(self) -> None:
         pid = self.agent_pid()
         words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")[1:-1]
-        os.kill(pid, signal.SIGKILL)
-        until("the agent has exited", lambda: threads.states(pid) in ("", "Z"))
+        # A pidfd is readable only when the last thread has exited, and so has released the lock on the data directory.
+        with open(os.pidfd_open(pid), "rb") as process:
+            os.kill(pid, signal.SIGKILL)
+            until("the agent has exited", lambda: select.select([process], [], [], 0)[0])
         self.start_daemon(self.data / f"logs/agent-{NODE}.log", "trainyard-agent", *words)
 
     def stop(self) -> None:

@@ -50,6 +50,8 @@ fn rare_histories_hold() {
         (110, Situation::RepeatedQuarantine),
         (35, Situation::RepeatedQuarantine),
         (29, Situation::OutdatedAssignment),
+        (60, Situation::ShortJob),
+        (92, Situation::GangAfterTrial),
     ] {
         assert!(
             check(seed, 1).situations.contains_key(&situation),

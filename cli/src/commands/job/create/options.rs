@@ -30,8 +30,9 @@ pub(crate) struct OptionArgs {
     /// name have finished
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     singleton: Option<String>,
-    /// If the job has to wait for GPUs, first run it for up to ten minutes to show early errors. It
-    /// is then queued again, and its output directories start empty. Other files are not reset
+    /// If the job has to wait for GPUs, first run it briefly (by default ten minutes) to show early
+    /// errors. It is then queued again, and its output directories start empty. Other files are not
+    /// reset
     #[arg(long = "try")]
     trial: bool,
     /// What the job's own credential allows in its workspace [default: the value in the job file,

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,7 @@ use crate::context::audit_buffer::AuditBuffer;
 pub use crate::daemon::error::RunError;
 use crate::daemon::join;
 use crate::daemon::lost_data;
+use crate::daemon::peer_runtime::PeerRuntime;
 use crate::daemon::reload;
 use crate::external::notifications::Notifier;
 use crate::http::{self, Ports, Tokens};
@@ -215,7 +217,8 @@ impl Daemon {
         let changes = Arc::new(Changes::default());
         let (machine, state) = Machine::knowing(config.feature_level, Arc::clone(&changes));
         let options = options(&config, &identity);
-        let log = start_log(options.clone(), live.clone(), machine).await?;
+        let peer_runtime = PeerRuntime::start()?;
+        let log = start_log(options.clone(), live.clone(), machine, &peer_runtime).await?;
         lost_data::mark(&config, identity.cluster_id());
         let peers = PeerServer::service(&options, log.inbound());
         let (published, leadership) = watch::channel(None);
@@ -260,7 +263,7 @@ impl Daemon {
         spawn::spawn(check_provider(Arc::clone(&context)));
         let open = context.connections.clone();
         let (incoming, listening) = connections::accept(listener, max_connections(), open);
-        let (server, health) = serve(&context, incoming, peers, drain.clone())?;
+        let (server, health) = serve(&context, incoming, peers, peer_runtime, drain.clone())?;
         let http = match http {
             None => None,
             Some(http) => {
@@ -387,9 +390,9 @@ async fn start_log(
     options: Options,
     identity: Live,
     machine: Machine,
+    runtime: &PeerRuntime,
 ) -> Result<Handle<Decision>, RunError> {
-    let runtime = tokio::runtime::Handle::current();
-    let transport = GrpcTransport::new(&options, runtime, move |peer| {
+    let transport = GrpcTransport::new(&options, runtime.handle.clone(), move |peer| {
         channels::peer(&identity, &peer.address)
     });
     let started =
@@ -405,6 +408,7 @@ fn serve(
     context: &Arc<Context>,
     incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
     peers: PeerServiceServer<PeerServer>,
+    peer_runtime: PeerRuntime,
     drain: CancellationToken,
 ) -> Result<(ServerTask, JoinHandle<()>), RunError> {
     let wrong = |error: &dyn std::fmt::Display| RunError::Serve(error.to_string());
@@ -470,8 +474,22 @@ fn serve(
     let incoming = (context.identity).handshakes(incoming, HANDSHAKE_WAIT, |connection| {
         connection.guard.address()
     });
-    let drained = drain.cancelled_owned();
-    let server = spawn::spawn(server.serve_with_incoming_shutdown(incoming, drained));
+    let (ordinary, of_peers) = peer_runtime.split(incoming);
+    // One type of stream, so that the server is compiled once.
+    let serve = |incoming: Pin<Box<dyn Stream<Item = _> + Send>>| {
+        let drained = drain.clone().cancelled_owned();
+        spawn::boxed((server.clone()).serve_with_incoming_shutdown(incoming, drained))
+    };
+    let for_peers = peer_runtime.handle.spawn(serve(Box::pin(of_peers)));
+    let for_others = serve(Box::pin(ordinary));
+    let server = spawn::spawn(async move {
+        let served = for_others.await;
+        if for_peers.await.is_err() {
+            tracing::error!("the task that serves the other schedulers panicked (a bug)");
+        }
+        drop(peer_runtime);
+        served
+    });
     let health = spawn::spawn(report_health(Arc::clone(context), reporter));
     Ok((server, health))
 }

@@ -190,7 +190,7 @@ impl Drop for ConnectionGuard {
 /// A connection to another member for replication alone, so that no other traffic delays a
 /// heartbeat.
 pub fn peer(identity: &Live, address: &str) -> Result<Channel, String> {
-    let connector = identity.connector(Server::Member, CONNECT_TIMEOUT);
+    let connector = identity.log_connector(CONNECT_TIMEOUT);
     Ok(endpoint(address)?.connect_with_connector_lazy(connector))
 }
 

@@ -1,10 +1,13 @@
 //! Three members: every one answers, and the loss of the leader costs no acknowledged job.
 
+use std::time::Duration;
+
 use tonic::{Code, Request};
 use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_grpc::member_service_client::MemberServiceClient;
 use trainyard_proto::v1::*;
 use trainyard_runtime::client::{Client, ClientConfig, new_request_id};
+use trainyard_scheduler::daemon::run::Daemon;
 
 use crate::common::{self, Group, create_job, furnish, get_job, job_request, within};
 
@@ -128,4 +131,26 @@ async fn the_stop_of_the_leader_loses_nothing() {
     let found = get_job(&group.admin(leader), &names[0]).await;
     assert!(found.is_ok(), "the restarted member forwards: {found:?}");
     group.stop().await;
+}
+
+#[tokio::test]
+async fn the_leader_keeps_its_term_while_no_service_gets_to_run() {
+    let group = Group::start(3).await;
+    let leader = group.leader().await;
+    furnish(&group.admin(leader), 0).await;
+    let log = group.daemons[leader].as_ref().unwrap().context.log.status();
+    within("all members are connected", async {
+        let knows_all = |daemon: &Daemon| daemon.context.log.status().borrow().releases.len() == 3;
+        while !group.daemons.iter().flatten().all(knows_all) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+    let term = log.borrow().term;
+
+    // The services of all three members share this thread. This is five election timeouts.
+    std::thread::sleep(Duration::from_secs(2));
+
+    create_job(&group.admin(leader), "j").await;
+    assert_eq!(log.borrow().term, term);
 }

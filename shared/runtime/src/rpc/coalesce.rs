@@ -48,6 +48,11 @@ impl<T> Coalesced<T> {
             yielded: false,
         }
     }
+
+    /// The stream below. Writing to it overtakes what is buffered.
+    pub fn get_mut(&mut self) -> &mut T {
+        &mut self.stream
+    }
 }
 
 impl<T: AsyncWrite + Unpin> Coalesced<T> {

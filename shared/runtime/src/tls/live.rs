@@ -49,10 +49,25 @@ pub const MAX_ANONYMOUS_CONNECTIONS: usize = 1_024;
 
 /// The ALPN name of HTTP/2, which gRPC requires.
 const PROTOCOL: &[u8] = b"h2";
+/// The ALPN name of HTTP/2 on a connection that carries the replicated log.
+const LOG_PROTOCOL: &[u8] = b"trainyard-log";
 /// How long a rejected peer has to read the TLS alert.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+type Outgoing = TokioIo<client::TlsStream<Coalesced<TcpStream>>>;
+
+/// Opens the TLS connections of a channel.
+pub trait Connector:
+    Service<Uri, Response = Outgoing, Error = BoxError, Future: Send> + Clone + Send + 'static
+{
+}
+
+impl<T> Connector for T where
+    T: Service<Uri, Response = Outgoing, Error = BoxError, Future: Send> + Clone + Send + 'static
+{
+}
 
 /// A daemon's replaceable TLS identity. Clones share it.
 #[derive(Debug, Clone)]
@@ -66,6 +81,15 @@ struct Current {
     identity: Identity,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    /// The client of a connection that carries the log.
+    log_client: Arc<ClientConfig>,
+}
+
+/// Whether a scheduler has opened this connection with [`Live::log_connector`].
+pub fn carries_log<T>(stream: &server::TlsStream<T>) -> bool {
+    let (_, session) = stream.get_ref();
+    let role = || peer_role(session.peer_certificates().unwrap_or_default());
+    session.alpn_protocol() == Some(LOG_PROTOCOL) && matches!(role(), Ok((_, Role::Member(_))))
 }
 
 /// Omits the private key.
@@ -127,26 +151,28 @@ impl Live {
 
     /// A connector to a server of this role, for `Endpoint::connect_with_connector`. The endpoint's
     /// URL must start with `http:`, because the connector adds TLS. `limit` covers only TCP.
-    pub fn connector(
+    pub fn connector(&self, server: Server, limit: Duration) -> impl Connector + use<> {
+        self.connector_as(|current| &current.client, server, limit)
+    }
+
+    /// As [`Live::connector`], to another scheduler, for the replicated log alone.
+    pub fn log_connector(&self, limit: Duration) -> impl Connector + use<> {
+        self.connector_as(|current| &current.log_client, Server::Member, limit)
+    }
+
+    fn connector_as(
         &self,
+        client: fn(&Current) -> &Arc<ClientConfig>,
         server: Server,
         limit: Duration,
-    ) -> impl Service<
-        Uri,
-        Response = TokioIo<client::TlsStream<Coalesced<TcpStream>>>,
-        Error = BoxError,
-        Future: Send,
-    >
-    + Clone
-    + Send
-    + 'static
-    + use<> {
+    ) -> impl Connector + use<> {
         let (live, tcp) = (self.clone(), coalesce::connector(limit));
         tower::service_fn(move |address: Uri| {
             let (live, tcp) = (live.clone(), tcp.clone());
             async move {
                 let stream = tcp.oneshot(address).await?.into_inner();
-                Ok::<_, BoxError>(TokioIo::new(live.connect(server, stream).await?))
+                let stream = connect(client(&live.current()), server, stream).await?;
+                Ok::<_, BoxError>(TokioIo::new(stream))
             }
         })
     }
@@ -177,7 +203,7 @@ impl Live {
             let latch = latch.clone().unwrap_or_default();
             async move {
                 let stream = Guarded::new(tcp.oneshot(address).await?.into_inner(), latch);
-                let stream = live.connect(Server::Node, stream).await?;
+                let stream = connect(&live.current().client, Server::Node, stream).await?;
                 let (guarded, session) = stream.get_ref();
                 let shown = Certified::read(session.peer_certificates().unwrap_or_default())?;
                 if shown.role != meant {
@@ -193,19 +219,6 @@ impl Live {
                 }
             }
         })
-    }
-
-    async fn connect<T: AsyncRead + AsyncWrite + Unpin>(
-        &self,
-        server: Server,
-        stream: T,
-    ) -> Result<client::TlsStream<T>, BoxError> {
-        let tls = TlsConnector::from(Arc::clone(&self.current().client));
-        let name = ServerName::try_from(server.domain_name())?;
-        match timeout(HANDSHAKE_TIMEOUT, tls.connect(name, stream)).await {
-            Ok(connected) => Ok(connected?),
-            Err(_) => Err("the TLS handshake timed out".into()),
-        }
     }
 
     /// Runs the handshakes of incoming connections concurrently, for `serve_with_incoming`.
@@ -283,6 +296,19 @@ impl Live {
     }
 }
 
+async fn connect<T: AsyncRead + AsyncWrite + Unpin>(
+    client: &Arc<ClientConfig>,
+    server: Server,
+    stream: T,
+) -> Result<client::TlsStream<T>, BoxError> {
+    let tls = TlsConnector::from(Arc::clone(client));
+    let name = ServerName::try_from(server.domain_name())?;
+    match timeout(HANDSHAKE_TIMEOUT, tls.connect(name, stream)).await {
+        Ok(connected) => Ok(connected?),
+        Err(_) => Err("the TLS handshake timed out".into()),
+    }
+}
+
 /// Delivers the TLS alert, so that the rejected peer stops retrying. Drains the input, because
 /// closing with unread data resets the connection and may lose the alert.
 async fn say_farewell<T: AsyncRead + AsyncWrite + Unpin>(mut stream: T) {
@@ -325,7 +351,7 @@ impl Current {
             shown,
             key()?,
             Some(Arc::new(RecordingVerifier(verifier))),
-            &[PROTOCOL],
+            &[LOG_PROTOCOL, PROTOCOL],
         )
         .map_err(|error| unusable(&error))?;
         let mut client = ClientConfig::builder_with_provider(provider)
@@ -335,9 +361,12 @@ impl Current {
             .with_client_auth_cert(own, key()?)
             .map_err(|error| unusable(&error))?;
         client.alpn_protocols.push(PROTOCOL.to_vec());
+        let mut log_client = client.clone();
+        log_client.alpn_protocols.insert(0, LOG_PROTOCOL.to_vec());
         Ok(Self {
             server,
             client: Arc::new(client),
+            log_client: Arc::new(log_client),
             identity,
         })
     }

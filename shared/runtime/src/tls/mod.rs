@@ -37,7 +37,7 @@ pub use introduction::{introduce, introduce_by_fingerprint};
 pub use invitation::{Invitation, NoInvitation};
 pub use latch::Latch;
 pub use latched::{Describe, Guard, Latched};
-pub use live::{Live, MAX_ANONYMOUS_CONNECTIONS};
+pub use live::{Connector, Live, MAX_ANONYMOUS_CONNECTIONS, carries_log};
 pub use pending::PendingKey;
 pub use refusal::{explain, explain_time};
 pub use role::{Certified, Role, Server, peer_role};

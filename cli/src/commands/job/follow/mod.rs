@@ -12,6 +12,7 @@ mod interrupt;
 mod label;
 mod lines;
 mod narrator;
+mod options;
 mod pump;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use trainyard_shared::names::JobName;
 
 pub(crate) use label::{Label, has_reported_all_files, prefixes, reported_files};
 pub(crate) use lines::Lines;
+pub(crate) use options::{Attempts, Options};
 
 use super::explain::{trial_advice, waiting_text};
 use super::logs::start::Start;
@@ -58,87 +60,6 @@ const LAST_ASK_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pieces of files that wait to be printed; a piece holds at most 64 KiB.
 const PENDING_EVENTS: usize = 32;
-
-/// Which runs of the job are printed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Attempts {
-    All,
-    /// The attempt that is current at the start, and all later ones.
-    Latest,
-    /// The attempt with this number.
-    Only(u32),
-}
-
-/// What to follow and what to return.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Options {
-    /// `None`: no files at all.
-    logs: Option<Attempts>,
-    /// Whether the exit status is the job's own.
-    own_exit_status: bool,
-    /// Where to start reading files that already exist.
-    start: Start,
-    /// Whether Ctrl-C prompts the user, on a terminal.
-    asks: bool,
-    /// Whether the steps that every job has leave no line.
-    is_quiet: bool,
-    /// Whether the job's result is printed at the end.
-    has_result: bool,
-}
-
-impl Options {
-    /// Prints all attempts' output, and exits with the job's status.
-    pub(crate) fn whole_job() -> Self {
-        Self {
-            logs: Some(Attempts::All),
-            own_exit_status: true,
-            start: Start::Whole,
-            asks: false,
-            is_quiet: false,
-            has_result: true,
-        }
-    }
-
-    /// Prints only state changes, and exits with the job's status.
-    pub(crate) fn states_only() -> Self {
-        Self {
-            logs: None,
-            ..Self::whole_job()
-        }
-    }
-
-    /// Prints the output of `attempts` from `start`. Exits with 0 unless the end of the last
-    /// attempt's output cannot be read.
-    pub(crate) fn of_logs(attempts: Attempts, start: Start) -> Self {
-        Self {
-            logs: Some(attempts),
-            own_exit_status: false,
-            start,
-            ..Self::whole_job()
-        }
-    }
-
-    /// For the command that has submitted the job.
-    pub(crate) fn quiet(self) -> Self {
-        Self {
-            is_quiet: true,
-            ..self
-        }
-    }
-
-    /// For a command that reports the results itself.
-    pub(crate) fn without_result(self) -> Self {
-        Self {
-            has_result: false,
-            ..self
-        }
-    }
-
-    /// Makes Ctrl-C ask whether to detach, cancel the job, or continue.
-    pub(crate) fn asking(self) -> Self {
-        Self { asks: true, ..self }
-    }
-}
 
 pub(crate) struct Follow {
     api: Api,

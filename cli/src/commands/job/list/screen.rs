@@ -12,7 +12,7 @@ use super::estimates::StartEstimates;
 use super::table::table;
 use crate::args::Format;
 use crate::args::scope::is_any;
-use crate::commands::job::show::exit_code;
+use crate::commands::job::show::fields::exit_code;
 use crate::commands::job::state::shown_state;
 use crate::error::Error;
 use crate::output::console::Console;

@@ -14,7 +14,7 @@ use super::estimates::StartEstimates;
 use crate::args::scope::is_any;
 use crate::commands::job::metrics;
 use crate::commands::job::parameters::parameters;
-use crate::commands::job::show::{cluster, exit_code, nodes};
+use crate::commands::job::show::fields::{cluster, exit_code, nodes};
 use crate::output::table::Table;
 use crate::output::text::{age, last_segment, length, seconds_between, short_name, starts_in};
 use trainyard_shared::job::accessors;

@@ -1,15 +1,14 @@
 //! `trainyard job show`: shows a job with its attempts and the location of its logs, or the
 //! environment variables of its tasks.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(super) mod fields;
+
+use std::collections::BTreeMap;
 
 use clap::Args;
 use prost_types::Timestamp;
-use trainyard_proto::v1::{
-    DependencyCondition, ExecutionState, ImageVersion, Job, JobCredential, JobExplanation, JobSpec,
-    StreamLogsRequest,
-};
-use trainyard_shared::job::accessors::{self, clusters, has_ended};
+use trainyard_proto::v1::{ExecutionState, Job, JobExplanation, StreamLogsRequest};
+use trainyard_shared::job::accessors::{self, has_ended};
 use trainyard_shared::job::arguments::masked_command;
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::files::WORKDIR;
@@ -20,7 +19,6 @@ use trainyard_shared::job::storage::OUTPUT;
 use trainyard_shared::job::{
     continuation, file_pattern, idle_gpus, log_metrics, memory, oom_kills, stall,
 };
-use trainyard_shared::limits::UNLIMITED_TIME_S;
 use trainyard_shared::text::escape;
 
 use super::attempt_lines::attempt_lines;
@@ -38,8 +36,12 @@ use crate::error::Error;
 use crate::output::console::Console;
 use crate::output::table::Details;
 use crate::output::table::one_line;
-use crate::output::text::{abbreviated_list, age, ids, last_segment, now, short_name, time};
+use crate::output::text::{abbreviated_list, age, ids, last_segment, now, time};
 use crate::output::write_lines;
+use fields::{
+    array, avoids, cluster, credential, depends_on, exit_code, image, nodes, place_in_set,
+    requested_gpus, retries, time_limit,
+};
 
 /// See [`super::Command::Show`].
 #[derive(Debug, Args)]
@@ -135,49 +137,6 @@ fn environment_file(job: &Job, node: Option<&str>) -> String {
     }
 }
 
-/// The cluster in which the job runs or ran, or all that it waits in, as people write them.
-pub(super) fn cluster(job: &Job) -> String {
-    let is_placed = job.execution_state() != ExecutionState::Queued && !job.attempts.is_empty();
-    let named = job.spec.iter().flat_map(|spec| {
-        if is_placed {
-            spec.cluster.as_slice()
-        } else {
-            clusters(spec)
-        }
-    });
-    let names: Vec<String> = named.map(|it| cluster_text(job, &it.id)).collect();
-    names.join(",")
-}
-
-fn cluster_text(job: &Job, id: &str) -> String {
-    let workspace = job.name.split('/').nth(1);
-    // A cluster of another workspace keeps its workspace.
-    short_name(id, id.split('/').nth(1) != workspace)
-}
-
-pub(super) fn nodes(job: &Job) -> u32 {
-    job.spec.as_ref().map_or(0, |spec| spec.node_count)
-}
-
-fn requested_gpus(spec: &JobSpec) -> String {
-    let part = spec.resources_per_node.unwrap_or_default();
-    let text = match part.gpus {
-        None => "all of each node".to_owned(),
-        Some(0) => "none".to_owned(),
-        Some(count) => format!("{count} on each node"),
-    };
-    match part.charged_gpus {
-        0 => text,
-        count => format!("{text}; its CPUs or memory count as {count}"),
-    }
-}
-
-/// The exit code, once there is one.
-pub(super) fn exit_code(job: &Job) -> String {
-    let code = job.execution_info.as_ref().and_then(|info| info.exit_code);
-    code.map_or_else(String::new, |code| code.to_string())
-}
-
 /// Where the job's files are.
 #[derive(Debug, Default)]
 struct Locations {
@@ -232,108 +191,6 @@ fn array_details(name: &str, jobs: &[Job]) -> String {
         "{name} is an array: {}\nlist its jobs: trainyard job list --filter 'array = \"{uid}\"'\n",
         states.join(", ")
     )
-}
-
-/// Empty for the default.
-fn credential(job: &Job) -> &'static str {
-    match job.spec.as_ref().map(|spec| spec.credential()) {
-        Some(JobCredential::Reader) => "reader",
-        Some(JobCredential::None) => "none",
-        _ => "",
-    }
-}
-
-/// `prep, clean (any result)`.
-fn depends_on(job: &Job) -> String {
-    let dependencies = job.spec.iter().flat_map(|spec| &spec.depends_on);
-    let texts: Vec<String> = dependencies
-        .map(|dependency| {
-            let id = dependency.job.as_ref().map_or("", |job| job.id.as_str());
-            let id = if id.contains('/') {
-                ids(id)
-            } else {
-                id.to_owned()
-            };
-            match dependency.condition() {
-                DependencyCondition::End => format!("{id} (any result)"),
-                DependencyCondition::Failure => format!("{id} (failure)"),
-                DependencyCondition::Start => format!("{id} (start)"),
-                DependencyCondition::Success | DependencyCondition::Unspecified => id,
-            }
-        })
-        .collect();
-    texts.join(", ")
-}
-
-fn place_in_set(job: &Job) -> String {
-    let Some((name, member)) = set::name(job).zip(set::member(job)) else {
-        return String::new();
-    };
-    let roles = [
-        (member.service, ", as a service"),
-        (member.restart_alone, ", restarts alone"),
-        (member.ready_within.is_some(), ", starts first"),
-    ];
-    let roles = roles.into_iter().filter(|(has, _)| *has);
-    last_segment(name).to_owned() + &roles.map(|(_, role)| role).collect::<String>()
-}
-
-fn array(job: &Job) -> String {
-    job.array
-        .as_ref()
-        .filter(|array| array.set.is_empty())
-        .map_or_else(String::new, |array| {
-            let limit = match (array.max_failed_jobs, array.cancel_running_jobs) {
-                (0, _) => String::new(),
-                (limit, false) => format!(", failure limit {limit}"),
-                (limit, true) => format!(", failure limit {limit} (also cancels running jobs)"),
-            };
-            format!(
-                "index {} of {} in {}{limit}",
-                array.index, array.size, array.uid
-            )
-        })
-}
-
-fn time_limit(job: &Job) -> String {
-    let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
-    let limit = constraints.and_then(|it| it.max_wall_clock_time.as_ref());
-    match limit {
-        Some(limit) if limit.seconds >= UNLIMITED_TIME_S => "unlimited".to_owned(),
-        Some(limit) => trainyard_shared::text::duration::exact(limit),
-        None => String::new(),
-    }
-}
-
-fn retries(job: &Job) -> String {
-    let allowed = job
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.constraints.as_ref())
-        .map_or(0, |constraints| constraints.max_retry_count);
-    if allowed == 0 && job.retry_count == 0 {
-        String::new()
-    } else {
-        format!("{} of {allowed}", job.retry_count)
-    }
-}
-
-/// Nodes that could not run it.
-fn avoids(job: &Job) -> String {
-    let nodes = job.avoided_nodes.iter();
-    let names: BTreeSet<&str> = nodes.map(|avoided| last_segment(&avoided.node)).collect();
-    names.into_iter().collect::<Vec<_>>().join(", ")
-}
-
-/// With a digest, `--image` takes this text to run the same version again.
-fn image(version: &ImageVersion) -> String {
-    let name = version.name.split('@').next().unwrap_or_default();
-    let text = if version.digest.is_empty() {
-        format!("{name} ({})", image_version::label(version))
-    } else {
-        format!("{name}@{}", version.digest)
-    };
-    escape::line(&text).to_string()
 }
 
 fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Timestamp) -> String {
@@ -466,9 +323,10 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
 #[cfg(test)]
 pub(super) mod tests {
     use trainyard_proto::v1::{
-        Attempt, AttemptNode, AttemptOutcome, BatchAiError, ExecutionInfo, JobArrayMember,
-        JobDependency, ResourceId,
+        Attempt, AttemptNode, AttemptOutcome, BatchAiError, DependencyCondition, ExecutionInfo,
+        JobArrayMember, JobDependency, JobSpec, ResourceId,
     };
+    use trainyard_shared::limits::UNLIMITED_TIME_S;
 
     use super::*;
 

@@ -68,6 +68,7 @@ const IGNORED: &[(&str, &[&str], &str)] = &[
             "followsJobs",
             "unsharedFrom",
             "sharedSince",
+            "watchesByDefault",
         ],
         BY_SCHEDULER,
     ),

@@ -1,15 +1,23 @@
 //! The times of a cluster's idle-GPU policy, and the wording of its warning.
 
 use prost_types::Timestamp;
-use trainyard_proto::v1::{Attempt, IdleGpuPolicy, IdleGpus, Job};
+use trainyard_proto::v1::{Attempt, Cluster, IdleGpus, Job};
 
 use crate::text::time;
 
-/// Seconds of idle time after which a job gets a warning. `None` if the policy is off.
+/// The warning time of a cluster that sets neither it nor a timeout.
+const DEFAULT_WARNING_S: i64 = 1_800;
+
+/// Seconds of idle time after which a job of this cluster gets a warning. `None` if it gets none.
 #[must_use]
-pub fn warning_seconds(policy: &IdleGpuPolicy) -> Option<u32> {
-    let seconds = policy.warning.map(|it| it.seconds);
-    let seconds = seconds.or(policy.timeout.map(|it| it.seconds / 2))?;
+pub fn warning_seconds(cluster: &Cluster) -> Option<u32> {
+    let policy = cluster.idle_gpu_policy.as_ref();
+    let warning = policy.and_then(|it| it.warning).map(|it| it.seconds);
+    let seconds = match (warning, policy.and_then(|it| it.timeout)) {
+        (None | Some(0), Some(timeout)) => timeout.seconds / 2,
+        (None, None) if cluster.watches_by_default => DEFAULT_WARNING_S,
+        (seconds, _) => seconds?,
+    };
     u32::try_from(seconds).ok().filter(|it| *it > 0)
 }
 

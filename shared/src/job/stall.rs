@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use prost_types::Duration;
 use trainyard_proto::v1::{
-    AttemptPhase, BatchAiError, Job, JobProgress, JobSpec, JobStacks, RankProcess, Stall,
+    AttemptPhase, BatchAiError, Cluster, Job, JobProgress, JobSpec, JobStacks, RankProcess, Stall,
 };
 
 use crate::names::last_segment;
@@ -39,6 +40,31 @@ pub const COLLECTIVES: [&str; 9] = [
     "mpi4py/",
     "multihost_utils.py",
 ];
+
+/// The stall timeout of a cluster that sets none.
+const DEFAULT_TIMEOUT_S: i64 = 600;
+
+/// The stall timeout that applies to a cluster's jobs because the cluster sets none. No one has
+/// chosen it, so it needs more proof than one that is set.
+#[must_use]
+pub fn default_timeout(cluster: &Cluster) -> Option<Duration> {
+    let is_set = cluster
+        .job_limits
+        .is_some_and(|it| it.stall_timeout.is_some());
+    (cluster.watches_by_default && !is_set).then(|| duration::from_seconds(DEFAULT_TIMEOUT_S))
+}
+
+/// A cluster's stall timeout, for people. Empty if it has none.
+#[must_use]
+pub fn describe_timeout(cluster: &Cluster) -> String {
+    let set = cluster.job_limits.and_then(|it| it.stall_timeout);
+    match (set, default_timeout(cluster)) {
+        (Some(set), _) if set.seconds == 0 => "none".to_owned(),
+        (Some(set), _) => duration::exact(&set),
+        (None, Some(default)) => format!("{} (default)", duration::exact(&default)),
+        (None, None) => String::new(),
+    }
+}
 
 /// Whether a frame such as `load (train.py:4)` is in the user's own code. Only the files of
 /// libraries are named with a directory.

@@ -10,10 +10,8 @@ const MAX_EXEMPTIONS: usize = 256;
 const YEAR_S: i64 = 365 * 86_400;
 
 pub(super) fn check(c: &mut Checker, policy: &IdleGpuPolicy) {
-    for (key, time, least) in [
-        ("timeout", policy.timeout, 2),
-        ("warning", policy.warning, 1),
-    ] {
+    let warning = policy.warning.filter(|it| *it != Default::default());
+    for (key, time, least) in [("timeout", policy.timeout, 2), ("warning", warning, 1)] {
         if time.is_some_and(|it| it.nanos != 0 || !(least..=YEAR_S).contains(&it.seconds)) {
             let message = format!(
                 "must be a whole number of seconds between {least}s and one year, such as 1h"

@@ -341,10 +341,11 @@ fn scheduling_policy(c: &mut Checker, policy: &SchedulingPolicy) {
 }
 
 fn job_limits(c: &mut Checker, limits: &JobLimits) {
+    let stall_timeout = limits.stall_timeout.filter(|it| *it != Default::default());
     for (key, time) in [
         ("defaultTime", limits.default_time),
         ("maxTime", limits.max_time),
-        ("stallTimeout", limits.stall_timeout),
+        ("stallTimeout", stall_timeout),
         ("stallWarningTime", limits.stall_warning_time),
     ] {
         if time.is_some_and(|time| !within_ten_years(&time, false) || time.nanos != 0) {

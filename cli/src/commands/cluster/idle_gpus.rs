@@ -2,7 +2,7 @@
 
 use clap::Args;
 use prost_types::Duration;
-use trainyard_proto::v1::{IdleExemption, IdleGpuPolicy, ListUsersRequest};
+use trainyard_proto::v1::{Cluster, IdleExemption, IdleGpuPolicy, ListUsersRequest};
 use trainyard_shared::job::idle_gpus::warning_seconds;
 use trainyard_shared::names::{JobName, UserName, WorkspaceName};
 use trainyard_shared::text::duration;
@@ -23,7 +23,7 @@ pub(super) struct IdleArgs {
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     idle_timeout: Option<Limit<Duration>>,
     /// Warn the owner of a job whose GPUs have all been idle for this long [default: half of
-    /// --idle-timeout]
+    /// --idle-timeout, or 30m without one]
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     idle_warning: Option<Limit<Duration>>,
     /// Record which jobs would be stopped, but stop none; end the dry run with --idle-dry-run=false
@@ -41,7 +41,7 @@ impl IdleArgs {
     pub(super) async fn apply(&self, context: &Context, update: &mut Update) -> Result<(), Error> {
         let mut policy = IdleGpuPolicy {
             timeout: self.idle_timeout.and_then(|it| it.0),
-            warning: self.idle_warning.and_then(|it| it.0),
+            warning: update.time_or_off(self.idle_warning),
             dry_run: self.idle_dry_run.unwrap_or(false),
             exemptions: Vec::new(),
         };
@@ -126,9 +126,10 @@ fn exempted(text: &str) -> Result<String, &'static str> {
 }
 
 /// Adds the policy to the details of a cluster.
-pub(super) fn describe(details: &mut Details, policy: &IdleGpuPolicy) {
+pub(super) fn describe(details: &mut Details, cluster: &Cluster) {
+    let policy = cluster.idle_gpu_policy.clone().unwrap_or_default();
     let mut text = String::new();
-    if let Some(seconds) = warning_seconds(policy) {
+    if let Some(seconds) = warning_seconds(cluster) {
         let warning = duration::exact(&duration::from_seconds(seconds.into()));
         let stop = policy.timeout.as_ref().map(duration::exact);
         let stop = stop.map(|it| format!(", stop after {it} if queued jobs need them"));

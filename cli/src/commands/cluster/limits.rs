@@ -2,7 +2,8 @@
 
 use clap::Args;
 use prost_types::Duration;
-use trainyard_proto::v1::JobLimits;
+use trainyard_proto::v1::{Cluster, JobLimits};
+use trainyard_shared::job::stall;
 
 use super::request::Update;
 use crate::args::limit::{Limit, limit, size_limit, time_limit};
@@ -27,7 +28,7 @@ pub(super) struct LimitArgs {
     #[arg(long, value_name = "GB|none", value_parser = size_limit)]
     memory_per_gpu: Option<Limit<u32>>,
     /// Stop attempts that make no progress for this long, such as 30m, unless the job sets its own
-    /// timeout. Also applies to running jobs
+    /// timeout. Also applies to running jobs [default: 10m, which needs more proof]
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     stall_timeout: Option<Limit<Duration>>,
     /// Shortest time without progress after which a job is shown as stalled [default: 5m]
@@ -42,7 +43,7 @@ impl LimitArgs {
             max_time: self.max_time.and_then(|it| it.0),
             cpus_per_gpu: self.cpus_per_gpu.and_then(|it| it.0).unwrap_or(0),
             memory_gb_per_gpu: self.memory_per_gpu.and_then(|it| it.0).unwrap_or(0),
-            stall_timeout: self.stall_timeout.and_then(|it| it.0),
+            stall_timeout: update.time_or_off(self.stall_timeout),
             stall_warning_time: self.stall_warning_time.and_then(|it| it.0),
         };
         update.wanted.job_limits = Some(limits).filter(|it| *it != JobLimits::default());
@@ -61,7 +62,8 @@ impl LimitArgs {
 }
 
 /// Adds the limits that are set to the details of a cluster.
-pub(super) fn describe(details: &mut Details, limits: &JobLimits) {
+pub(super) fn describe(details: &mut Details, cluster: &Cluster) {
+    let limits = cluster.job_limits.unwrap_or_default();
     let time = |time: Option<Duration>| {
         time.as_ref()
             .map(trainyard_shared::text::duration::exact)
@@ -74,7 +76,7 @@ pub(super) fn describe(details: &mut Details, limits: &JobLimits) {
     details
         .add("Default time limit", time(limits.default_time))
         .add("Maximum time limit", time(limits.max_time))
-        .add("Stall timeout", time(limits.stall_timeout))
+        .add("Stall timeout", stall::describe_timeout(cluster))
         .add("Stall warning time", time(limits.stall_warning_time))
         .add("CPUs per GPU", amount(limits.cpus_per_gpu, ""))
         .add("Memory per GPU", amount(limits.memory_gb_per_gpu, " GB"));

@@ -1,9 +1,10 @@
 //! An update of a cluster. It names single fields, which the scheduler merges into the cluster.
 
-use prost_types::FieldMask;
+use prost_types::{Duration, FieldMask};
 use trainyard_proto::v1::{Cluster, UpdateClusterRequest};
 
 use super::name::NameArg;
+use crate::args::limit::Limit;
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::changes::{Change, between};
@@ -37,6 +38,12 @@ impl Update {
             wanted,
             paths: Vec::new(),
         })
+    }
+
+    /// The value of an option whose default is not `none`, which is then stored as zero.
+    pub(super) fn time_or_off(&self, option: Option<Limit<Duration>>) -> Option<Duration> {
+        let off = self.current.watches_by_default.then(Duration::default);
+        option?.0.or(off)
     }
 
     /// Adds the `fields` of `parent` whose options were given.

@@ -123,10 +123,8 @@ pub(super) fn details(cluster: &Cluster) -> String {
         .add("Created", time(cluster.creation_time.as_ref()))
         .add_all("Error", cluster.errors.iter().map(error_line));
     super::policy::describe(&mut details, cluster);
-    super::limits::describe(&mut details, &cluster.job_limits.unwrap_or_default());
-    if let Some(policy) = &cluster.idle_gpu_policy {
-        super::idle_gpus::describe(&mut details, policy);
-    }
+    super::limits::describe(&mut details, cluster);
+    super::idle_gpus::describe(&mut details, cluster);
     details.render()
 }
 

@@ -12,6 +12,7 @@ use trainyard_store::v1::{CreateCluster, Delete, TerminateCause, UpdateCluster};
 
 use crate::apply::context::{Applied, Context, Prepared, check_etag, parse, paths_of, required};
 use crate::model::job::workspace_of;
+use crate::model::levels::Feature;
 use crate::model::outcome::{Change, Refusal, Reply};
 use crate::rules::quota::most_nodes;
 use crate::rules::{idle_gpus, job_limits, node_class, resolve, scaling, teams};
@@ -58,6 +59,7 @@ impl State {
         cluster.shared_with.clear();
         cluster.shared_since.clear();
         cluster.unshared_from.clear();
+        cluster.watches_by_default = self.level.has(Feature::WATCHED_CLUSTERS);
         cluster.creation_time = Some(context.now);
         cluster.allocation_state_transition_time = Some(context.now);
         cluster.set_provisioning_state(ProvisioningState::Succeeded);

@@ -27,6 +27,7 @@ pub(super) struct Progress<'a> {
     pub(super) longest_pause_ms: u64,
     /// Whether the job's own signal has replaced all other evidence.
     pub(super) has_signal: bool,
+    is_cautious: bool,
     /// A rank waits in a collective or for a GPU, so a wait for something outside holds up the job.
     awaits_peers: bool,
     /// A thread waits on a connection that leaves the job.
@@ -44,7 +45,9 @@ pub(super) struct Limits {
 }
 
 impl<'a> Progress<'a> {
-    pub(super) fn of(reports: &'a [AttemptProgress]) -> Self {
+    /// `is_cautious`: a missing signal proves no hang, and neither does a wait for something
+    /// outside, whatever the other ranks do.
+    pub(super) fn of(reports: &'a [AttemptProgress], is_cautious: bool) -> Self {
         let has_signal = reports.iter().any(|report| report.signal_age_ms.is_some());
         let has_steps = reports.iter().any(|report| report.has_steps);
         let last = |report: &'a AttemptProgress| {
@@ -63,7 +66,7 @@ impl<'a> Progress<'a> {
         let stepping = reports
             .iter()
             .filter(|report| report.has_steps == has_steps);
-        let awaits_peers = activities(reports).any(|ranks| ranks.awaits_peers);
+        let awaits_peers = !is_cautious && activities(reports).any(|ranks| ranks.awaits_peers);
         let own: BTreeSet<&u64> = activities(reports)
             .flat_map(|ranks| &ranks.own_sockets)
             .collect();
@@ -85,22 +88,33 @@ impl<'a> Progress<'a> {
         Self {
             last: reports.iter().filter_map(last).min(),
             quiet_ms,
-            proven_ms: if has_signal { quiet_ms } else { still_ms },
+            proven_ms: match (has_signal, is_cautious) {
+                (true, true) => 0,
+                (true, false) => quiet_ms,
+                (false, _) => still_ms,
+            },
             longest_pause_ms: stepping
                 .map(pause)
                 .min()
                 .filter(|_| !has_signal)
                 .unwrap_or(0),
             has_signal,
+            is_cautious,
             awaits_peers,
             awaits_server,
             reports,
         }
     }
 
+    /// The job's timeout, unless it cannot stop the job.
+    pub(super) fn timeout(&self, timeout_ms: Option<u64>) -> Option<u64> {
+        timeout_ms.filter(|_| !(self.has_signal && self.is_cautious))
+    }
+
     /// The settings of a job, adjusted to its pace.
     pub(super) fn limits(&self, warning_ms: u64, timeout_ms: Option<u64>) -> Limits {
         let paced = |times: u64| self.longest_pause_ms.saturating_mul(times);
+        let timeout_ms = self.timeout(timeout_ms);
         let paced_timeout = timeout_ms.map(|set| {
             paced(TIMEOUT_PACE)
                 .min(set.saturating_mul(LONGEST_TIMEOUT))

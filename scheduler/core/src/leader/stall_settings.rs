@@ -2,6 +2,7 @@
 
 use prost_types::Duration;
 use trainyard_proto::v1::Job;
+use trainyard_shared::job::stall;
 
 use crate::model::job::cluster_of;
 use crate::state::State;
@@ -17,6 +18,8 @@ const NAN_POLL_MS: u64 = 2_000;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Settings {
     pub(super) timeout_ms: Option<u64>,
+    /// Whether the timeout is the default, which no one has chosen.
+    pub(super) is_default: bool,
     pub(super) warning_ms: u64,
     /// The shorter of the two, among all jobs of the job's set.
     pub(super) shortest_ms: u64,
@@ -42,10 +45,13 @@ impl Settings {
         let cluster = state.clusters.get(cluster_of(job));
         let limits = cluster.and_then(|it| it.job_limits).unwrap_or_default();
         let timeout = own.and_then(|it| it.stall_timeout).or(limits.stall_timeout);
+        let is_default = timeout.is_none();
+        let timeout = timeout.or_else(|| cluster.and_then(stall::default_timeout));
         let timeout_ms = timeout.map(ms).filter(|ms| *ms > 0);
         let warning_ms = limits.stall_warning_time.map_or(WARNING_MS, ms);
         Self {
             timeout_ms,
+            is_default,
             warning_ms,
             shortest_ms: warning_ms.min(timeout_ms.unwrap_or(u64::MAX)),
             fails_on_nan: own.is_some_and(|it| it.fail_on_nan),

@@ -1,7 +1,7 @@
 //! Decides which attempts have stalled, from the progress that the leader polls from their nodes.
 //!
 //! A quiet attempt is only reported. It is stopped if its hang is proven, or if the progress signal
-//! that its owner chose is missing.
+//! that its owner chose is missing for a timeout that someone has set.
 //!
 //! A job is judged as a whole: progress on any node counts, and there is no verdict unless every
 //! node responds. Only monotonic clocks are compared, and only time in which this leader watched
@@ -172,7 +172,7 @@ impl Stalls {
             poll.quiet_ms = 0;
             return Verdict::Unchanged;
         }
-        let progress = Progress::of(reports);
+        let progress = Progress::of(reports, watched.settings.is_default);
         (poll.has_signal, poll.progress) = (progress.has_signal, Some(summary(watched, &progress)));
         // A node may know of an outage before the log does, or may only suspect one. That stops the
         // count, and does not restart it.
@@ -477,10 +477,11 @@ fn summary(watched: &Watched, progress: &Progress<'_>) -> JobProgress {
     let limitation = progress
         .limitation()
         .map(|why| format!("not watched closely, because {}", sentence(why)));
+    let timeout_ms = progress.timeout(watched.settings.timeout_ms);
     JobProgress {
         cause: sentence(cause),
         age_seconds: seconds(age_ms),
-        stall_timeout_seconds: seconds(watched.settings.timeout_ms.unwrap_or(0)),
+        stall_timeout_seconds: seconds(timeout_ms.unwrap_or(0)),
         limitation: signal
             .into_iter()
             .chain(limitation)

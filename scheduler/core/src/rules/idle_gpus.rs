@@ -4,6 +4,8 @@
 //! job is never stopped sooner after its warning than the policy promises, whatever the policy was
 //! before. A job that uses any of its GPUs is only warned.
 
+use std::sync::LazyLock;
+
 use prost_types::Timestamp;
 use trainyard_proto::v1::{
     Attempt, AttemptNode, AttemptNodePhase, AttemptPhase, IdleExemption, IdleGpuPolicy, IdleGpus,
@@ -108,15 +110,13 @@ fn partial_warning<'a>(
 impl State {
     /// The policy that applies to a running job, with its warning time in seconds.
     fn idle_policy(&self, job: &Job) -> Option<(&IdleGpuPolicy, u32)> {
-        let policy = self
-            .clusters
-            .get(cluster_of(job))?
-            .idle_gpu_policy
-            .as_ref()?;
+        static UNSET: LazyLock<IdleGpuPolicy> = LazyLock::new(IdleGpuPolicy::default);
+        let cluster = self.clusters.get(cluster_of(job))?;
+        let policy = cluster.idle_gpu_policy.as_ref().unwrap_or(&UNSET);
         let is_exempt = policy.exemptions.iter().any(|it| covers(it, job));
         let attempt = job.attempts.last()?;
         let counts = attempt.phase() == AttemptPhase::Run && !self.is_suspended(attempt);
-        (counts && !is_exempt).then_some((policy, warning_seconds(policy)?))
+        (counts && !is_exempt).then_some((policy, warning_seconds(cluster)?))
     }
 
     /// The idle time that a node in this phase must report; 0 for none. The time before the tasks

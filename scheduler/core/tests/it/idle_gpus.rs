@@ -377,3 +377,31 @@ fn a_pause_or_an_outage_on_one_node_withdraws_the_warning_and_tells_all_nodes() 
         assert_eq!(stopped(&w, &["idle"]), ["idle"]);
     }
 }
+
+#[test]
+fn a_new_cluster_warns_after_thirty_minutes_and_stops_nothing() {
+    let warning_s = |w: &World| w.state.desired("nodes/n1").assignments[0].idle_warning_seconds;
+    let mut older = World::new(1, 4);
+    older.rise();
+    start(&mut older, "idle", 1, 4, 1_800);
+    assert_eq!(
+        (warning_s(&older), older.attempt("idle").idle_gpus),
+        (0, None)
+    );
+
+    let mut w = World::newest(1, 4);
+    start(&mut w, "idle", 1, 4, 1_800);
+    assert_eq!(warning_s(&w), 1_800);
+    assert_eq!(w.attempt("idle").idle_gpus.unwrap().stop_time, None);
+    w.submit("next", 1);
+    w.now += 86_400;
+    w.plan();
+    assert_eq!(w.execution("idle"), ExecutionState::Running);
+
+    w.ok(update("warning", |it| it.warning = seconds(0)));
+    assert_eq!((warning_s(&w), w.attempt("idle").idle_gpus), (0, None));
+    // The default is not in the way of a shorter timeout.
+    w.ok(update("warning", |_| {}));
+    w.ok(update("timeout", |it| it.timeout = seconds(100)));
+    assert_eq!(warning_s(&w), 50);
+}

@@ -4,7 +4,7 @@ use AttemptNodePhase::{Cleaned, Prepared, Running};
 use prost_types::Duration;
 use trainyard_core::stalls::{Stalls, Verdict, timed_out, with_stacks};
 use trainyard_proto::v1::*;
-use trainyard_store::v1::{ReportProgress, command::Kind};
+use trainyard_store::v1::{ReportProgress, UpdateCluster, command::Kind};
 
 use crate::suspension::{pause, report_conditions, resume};
 use crate::world::{self, World};
@@ -64,6 +64,10 @@ impl Site {
     fn new(constraints: JobConstraints) -> Self {
         let mut w = World::new(2, 4);
         w.rise();
+        Self::on(w, constraints)
+    }
+
+    fn on(mut w: World, constraints: JobConstraints) -> Self {
         let spec = JobSpec {
             constraints: Some(Box::new(constraints)),
             ..world::spec(2)
@@ -125,7 +129,7 @@ impl Site {
 }
 
 #[test]
-fn by_default_a_stall_is_marked_once_and_cleared_once() {
+fn without_a_timeout_a_stall_is_marked_once_and_cleared_once() {
     let mut site = Site::new(JobConstraints::default());
     let written = site.run(9_000, |now| vec![stepped(600, now), silent(now)]);
     assert_eq!(written, [900]);
@@ -448,5 +452,82 @@ fn a_wait_for_something_outside_is_stopped_only_while_a_rank_waits_for_its_peers
             is_stopped,
             "{polls} {socket:?} {awaits_peers}"
         );
+    }
+}
+
+fn set_cluster_timeout(seconds: i64) -> Kind {
+    Kind::UpdateCluster(UpdateCluster {
+        cluster: Some(Cluster {
+            name: world::C.into(),
+            job_limits: Some(JobLimits {
+                stall_timeout: Some(Duration { seconds, nanos: 0 }),
+                ..JobLimits::default()
+            }),
+            ..Cluster::default()
+        }),
+        update_mask: Some(prost_types::FieldMask {
+            paths: vec!["job_limits.stall_timeout".into()],
+        }),
+    })
+}
+
+#[test]
+fn a_new_cluster_stops_a_proven_hang_after_ten_minutes() {
+    let mut site = Site::on(World::newest(2, 4), JobConstraints::default());
+    let written = site.run(900, |now| vec![stepped(0, now), silent(now)]);
+    assert_eq!(written, [300, 600]);
+    assert_eq!(site.w.attempt("j").errors[0].code, "JobStalled");
+}
+
+#[test]
+fn zero_turns_the_default_timeout_off_for_a_job_or_a_cluster() {
+    for is_of_job in [true, false] {
+        let mut w = World::newest(2, 4);
+        if !is_of_job {
+            w.ok(set_cluster_timeout(0));
+        }
+        let own = is_of_job.then(|| timeout(0));
+        let mut site = Site::on(w, own.unwrap_or_default());
+        assert_eq!(site.run(9_000, |now| vec![silent(now); 2]), [300]);
+        assert_eq!(site.w.execution("j"), ExecutionState::Running);
+    }
+}
+
+#[test]
+fn only_a_timeout_that_is_set_stops_a_wait_outside_or_a_missing_signal() {
+    type Change = fn(&mut AttemptProgress, u64);
+    let cases: [(Change, &str); 3] = [
+        (
+            |report, _| {
+                let ranks = report.ranks.as_mut().unwrap();
+                ranks.waiting_ms = std::mem::take(&mut ranks.still_ms);
+                ranks.doubt = "rank 0 may wait for something outside the job".into();
+            },
+            "outside the job",
+        ),
+        (
+            |report, _| report.ranks.as_mut().unwrap().awaited_sockets = vec![2],
+            "a server outside the job",
+        ),
+        (
+            |report, now_s| report.signal_age_ms = Some(now_s * 1_000),
+            "has no stall timeout",
+        ),
+    ];
+    for (change, why) in cases {
+        let reports = |now_s| {
+            let [mut first, mut second] = [silent(now_s), silent(now_s)];
+            change(&mut first, now_s);
+            second.ranks.as_mut().unwrap().awaits_peers = true;
+            vec![first, second]
+        };
+        let mut site = Site::on(World::newest(2, 4), JobConstraints::default());
+        assert_eq!(site.run(9_000, reports), [300], "{why}");
+        let summary = site.w.explain("j").summary;
+        assert!(summary.contains(why), "{summary}");
+
+        site.w.ok(set_cluster_timeout(600));
+        site.run(9_700, reports);
+        assert_eq!(site.w.attempt("j").errors[0].code, "JobStalled", "{why}");
     }
 }

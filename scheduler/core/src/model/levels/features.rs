@@ -167,4 +167,6 @@ impl Feature {
     pub const STRICT_BUCKETS: Self = Self(22);
     /// Short jobs and trials start out of turn.
     pub const SHORT_JOBS: Self = Self(22);
+    /// A new cluster has a stall timeout and a warning about idle GPUs, which zero turns off.
+    pub const WATCHED_CLUSTERS: Self = Self(22);
 }

@@ -1,5 +1,6 @@
 //! The features above the floor that a command needs, because of its kind or a field that it sets.
 
+use prost_types::Duration;
 use trainyard_proto::v1::JobSpec;
 use trainyard_shared::job::trial;
 use trainyard_store::v1::command::Kind;
@@ -53,6 +54,15 @@ const RULES: &[Rule] = &[
             changed.any(trial::is_requested)
         }
         _ => specs(kind).any(trial::is_requested),
+    }),
+    (Feature::WATCHED_CLUSTERS, |kind| match kind {
+        Kind::CreateCluster(CreateCluster { cluster, .. })
+        | Kind::UpdateCluster(UpdateCluster { cluster, .. }) => cluster.iter().any(|it| {
+            let stall = it.job_limits.and_then(|limits| limits.stall_timeout);
+            let idle = it.idle_gpu_policy.as_ref().and_then(|idle| idle.warning);
+            [stall, idle].contains(&Some(Duration::default()))
+        }),
+        _ => false,
     }),
 ];
 

@@ -29,7 +29,17 @@ impl World {
     /// A workspace `w` with an experiment `e` and a cluster `c` of `nodes` nodes with `gpus` GPUs
     /// each.
     pub fn new(nodes: u32, gpus: u32) -> Self {
+        Self::furnish(Self::default(), nodes, gpus)
+    }
+
+    /// As [`World::new`], on a site that has had the newest feature level from its start.
+    pub fn newest(nodes: u32, gpus: u32) -> Self {
         let mut world = Self::default();
+        world.rise();
+        Self::furnish(world, nodes, gpus)
+    }
+
+    fn furnish(mut world: Self, nodes: u32, gpus: u32) -> Self {
         world.ok(Kind::CreateWorkspace(store::CreateWorkspace {
             workspace: Some(Workspace {
                 name: W.into(),

@@ -161,10 +161,10 @@ fn policy(cluster: &Cluster) -> Html {
     let scheduling = cluster.scheduling_policy.unwrap_or_default();
     let limits = cluster.job_limits.unwrap_or_default();
     let idle = cluster.idle_gpu_policy.as_ref();
+    let stall_timeout = trainyard_shared::job::stall::describe_timeout(cluster);
     let times = [
         ("Default time limit", limits.default_time),
         ("Maximum time limit", limits.max_time),
-        ("Stall timeout", limits.stall_timeout),
         (
             "Idle GPU timeout",
             idle.filter(|it| !it.dry_run).and_then(|it| it.timeout),
@@ -184,6 +184,7 @@ fn policy(cluster: &Cluster) -> Html {
                 @if scheduling.preemption.is_some_and(|it| it.by_priority) { ", with preemption by priority" }
             }
             @for (label, time) in times { @if let Some(time) = time { dt { (label) } dd { (length(time.seconds.unsigned_abs())) } } }
+            @if !stall_timeout.is_empty() { dt { "Stall timeout" } dd { (stall_timeout) } }
             @if !cluster.shared_with.is_empty() {
                 dt { "Shared with" } dd { (cluster.shared_with.iter().map(|guest| last(guest)).collect::<Vec<_>>().join(", ")) }
             }
